@@ -1,16 +1,20 @@
 //! What it costs another thread to read a key from the memory of whoever writes it.
 //!
 //! A table of 10,000 keys, which takes 4 MB: 100 of them that stay in the processor's cache, all of them, and all of them while somebody
-//! writes without a pause.
+//! writes without a pause. Then the same 100 under a lease, with the clock that a node reads for it: by one thread, and by as many at once as there
+//! are processors. Reads scale if the time stays.
 
 use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quorate_engine::ids::{EntryId, Epoch, LogIndex};
+use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::sync::lines::{LineReader, LineWriter};
+use quorate_engine::time::Instant;
 
 const KEYS: u64 = 10_000;
 
@@ -56,5 +60,33 @@ fn lines(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, lines);
+fn leased(c: &mut Criterion) {
+    let mut writer = LeasedWriter::new(1024);
+    let mut keys: Vec<Vec<u8>> = (0..100).map(key).collect();
+    keys.iter().for_each(|key| writer.put(EntryId::START, key, b"2-1 (90+3)"));
+    writer.lease(Instant(u64::MAX));
+    let reader = writer.reader();
+    // One that has lost its place to another would be over sooner.
+    keys.retain(|key| reader.read(key, &mut Vec::new(), quorate::clock::now).is_some());
+    let read = |count: u64| {
+        let (mut value, began) = (Vec::with_capacity(128), time::Instant::now());
+        for (_, key) in (0..count).zip(keys.iter().cycle()) {
+            black_box((reader.read(key, &mut value, quorate::clock::now), &value));
+        }
+        began.elapsed()
+    };
+    let cpus = thread::available_parallelism().map_or(1, usize::from);
+    for (name, threads) in [("one_thread", 1), ("all_threads", cpus)] {
+        c.bench_function(&format!("lines/read_leased/{name}"), |b| {
+            b.iter_custom(|count| {
+                thread::scope(|scope| {
+                    let readers: Vec<_> = (0..threads).map(|_| scope.spawn(|| read(count))).collect();
+                    readers.into_iter().map(|reader| reader.join().expect("it only reads")).max().unwrap_or_default()
+                })
+            });
+        });
+    }
+}
+
+criterion_group!(benches, lines, leased);
 criterion_main!(benches);

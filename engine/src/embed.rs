@@ -142,6 +142,8 @@ impl Cluster {
     /// let (mut reader, mut value) = (cluster.reader(), Vec::new());
     /// assert_eq!(reader.get(b"px:ACME", &mut value), Read::Value(write.id()));
     /// assert_eq!(value, b"100.25");
+    /// assert!(reader.with(b"px:ACME", |_, price| price.starts_with(b"100.")));
+    /// assert_eq!(reader.with(b"px:NONE", |found, price| (found, price.len())), (Read::Absent, 0));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]

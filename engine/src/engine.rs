@@ -29,7 +29,7 @@ use std::collections::BinaryHeap;
 use crate::cache::Cache;
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
-use crate::group::{Group, GroupStatus, Request, Shared, Submitted, Timer};
+use crate::group::{Group, GroupStatus, Offers, Request, Shared, Submitted, Timer};
 use crate::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::links::Links;
 use crate::log::LogFull;
@@ -108,6 +108,8 @@ pub struct Engine {
     cache: Option<Cache>,
     /// Groups that have ended a turn since they were asked for, if anybody asks.
     followed: Option<Vec<usize>>,
+    /// What other threads may answer, by position; empty if there are none.
+    offers: Vec<Offers>,
 }
 
 /// When and where keys are gone through next, to find bytes that nobody wrote.
@@ -177,6 +179,7 @@ impl Engine {
             groups,
             scrub: Scrub::default(),
             followed: None,
+            offers: Vec::new(),
         };
         for position in 0..engine.groups.len() {
             engine.mark_dirty(position);
@@ -216,6 +219,9 @@ impl Engine {
             Input::PeerReady(peer) => self.on_peer_ready(peer),
             Input::News { group, news } => self.handle_news(now, group, news),
         }
+        if !self.offers.is_empty() {
+            self.review_offers(now, &input);
+        }
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
@@ -252,6 +258,9 @@ impl Engine {
         self.scrub(now);
         while let Some(position) = self.dirty.pop() {
             self.groups[position].end_turn(&mut self.shared, now);
+            if let Some(offers) = self.offers.get_mut(position) {
+                offers.review(&self.shared, now, &self.groups[position]);
+            }
             self.set_alarm(position);
             if let Some(followed) = &mut self.followed {
                 followed.push(position);
@@ -364,6 +373,19 @@ impl Engine {
 
     fn position(&self, group: GroupId) -> Option<usize> {
         *self.positions.get(group.0 as usize)?
+    }
+
+    /// Has other threads answer with nothing that an input has made doubtful, before anybody hears of that input.
+    fn review_offers(&mut self, now: Instant, input: &Input<'_>) {
+        let positions = match input {
+            Input::Request(Request { group, .. })
+            | Input::Message(Envelope { group, .. })
+            | Input::News { group, .. } => self.position(*group).map_or(0..0, |position| position..position + 1),
+            Input::PeerConnected(_) | Input::PeerLost(_) | Input::PeerBusy(_) | Input::PeerReady(_) => {
+                0..self.groups.len()
+            }
+        };
+        positions.for_each(|position| self.offers[position].review(&self.shared, now, &self.groups[position]));
     }
 
     fn handle_request(&mut self, now: Instant, request: &Request<'_>) {

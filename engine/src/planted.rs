@@ -70,12 +70,14 @@
 //! | 217 | `live_coh_view` | a story of a reader that is a member no more, below 1 s |
 //! | 218 | `table_lost` | the same |
 //! | 219 | `ack_old` | 175, 30 s |
+//! | 220 | `end_late` | a story of a reader that stands still behind its copy, below 1 s; loom too |
+//! | 221 | `pending_old`, for other threads | SEED221 |
 //!
 //! The other rows of that section: `no_wait`, `short` and `sealed_grants` are [`rule::WAIT_FOR_LEASES`], [`rule::WHOLE_GRANT`] and
 //! [`rule::SEALED_IS_DEPOSED`], which the model finds, and `fill_nobase` is bug 41. Without `loose`, `live_cap_new` or `live_nocheck` nothing
 //! goes wrong here: a reader answers only in an epoch that it knows to be active, and new members have granted the leader its lease later
-//! than any reader has got one. `coh_low` shows nothing old, as who asks waits; `end_late` has no place, as whoever writes a line knows
-//! itself whether it may; and of `coh_unmatched` the protocol itself says that nothing was found.
+//! than any reader has got one. `coh_low` shows nothing old, as who asks waits;
+//! and of `coh_unmatched` the protocol itself says that nothing was found.
 //!
 //! # Threads
 //! One switch for the process: seeds with different bugs do not run side by side.
@@ -184,9 +186,13 @@ pub mod coherence {
     pub const LEASES_STAY: u32 = 218;
     /// What a reader has acknowledged before does not (`ack_old`).
     pub const ACKNOWLEDGED_ANEW: u32 = 219;
+    /// Another thread takes the end of the lease before it copies a line (`end_late`).
+    pub const END_FIRST: u32 = 220;
+    /// A line is withdrawn before an entry that changes it is acknowledged (`pending_old`, for other threads).
+    pub const LINES_MARKED: u32 = 221;
 
     /// All of them.
-    pub const ALL: [u32; 19] = [
+    pub const ALL: [u32; 21] = [
         WRITERS_WAIT,
         LEADER_WAITS,
         PENDING_WAITS,
@@ -206,7 +212,25 @@ pub mod coherence {
         COHERENT_STAYS,
         LEASES_STAY,
         ACKNOWLEDGED_ANEW,
+        END_FIRST,
+        LINES_MARKED,
     ];
+}
+
+/// Orderings of [`lines`](crate::sync::lines) that can be weakened by one step: all that are stronger than relaxed. Loom finds each
+/// (`tests/loom_lines.rs`).
+pub mod ordering {
+    /// The fence between an odd sequence and the words.
+    pub const WRITER_FENCE: u32 = 301;
+    /// The store of the even sequence behind them.
+    pub const SEQUENCE_RELEASED: u32 = 302;
+    /// The first load of the sequence.
+    pub const SEQUENCE_ACQUIRED: u32 = 303;
+    /// The fence between the words and the second one.
+    pub const READER_FENCE: u32 = 304;
+
+    /// All of them.
+    pub const ALL: [u32; 4] = [WRITER_FENCE, SEQUENCE_RELEASED, SEQUENCE_ACQUIRED, READER_FENCE];
 }
 
 #[cfg(planted)]
@@ -223,7 +247,10 @@ pub fn choose(bug: u32) {
 #[cfg(planted)]
 #[must_use]
 pub fn is(bug: u32) -> bool {
-    debug_assert!([&ALL[..], &rule::ALL, &coherence::ALL].iter().any(|all| all.contains(&bug)), "{bug} is not listed");
+    debug_assert!(
+        [&ALL[..], &rule::ALL, &coherence::ALL, &ordering::ALL].iter().any(|all| all.contains(&bug)),
+        "{bug} is not listed"
+    );
     CHOSEN.load(Ordering::Relaxed) == bug
 }
 

@@ -6,7 +6,7 @@
 //! keeps readers of bytes out, a mailbox record belongs to one side at a time.
 //!
 //! This is the only module of the crate with `unsafe`: views of words as bytes, whose contract is in `words` and is kept by
-//! `pool` and `mailbox`, and the length of what `lines` have been copied to. It is checked by `tests/loom.rs` and `tests/loom_sleeper.rs`, where the atomics are loom's.
+//! `pool` and `mailbox`, and the length of what `lines` have been copied to. It is checked by `tests/loom*.rs`, where the atomics are loom's.
 //!
 //! # Threads
 //! [`pool::Pool`]: one owner, any number of `PoolReader`s. [`mailbox`]: one producer, one consumer.

@@ -4,8 +4,10 @@ use quorate_engine::Level;
 use quorate_engine::changes::{ChangeId, Wanted};
 use quorate_engine::config::Config;
 use quorate_engine::ids::{GroupId, LogIndex, NodeId};
+use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::output::Token;
+use quorate_engine::sync::lines::leased::LeasedReader;
 use quorate_engine::testing::cluster::Cluster;
 
 const A: NodeId = NodeId(1);
@@ -210,4 +212,80 @@ fn nobody_reads_under_a_leader_that_may_not() {
     assert_eq!(cluster.read_at(C, b"match").as_deref(), Some("nil"), "it asks for another lease");
     cluster.run_for(LEASE * 6 / 10);
     assert_eq!(cluster.read_at(C, b"match"), None);
+}
+
+/// Another thread of each of the three nodes, which have offered the score.
+struct Threads([LeasedReader; 3]);
+
+impl Threads {
+    fn of(cluster: &mut Cluster) -> Self {
+        let threads = Self([A, B, C].map(|node| cluster.engine_mut(node).begin_offers(16).remove(0).1));
+        threads.assert(cluster, [None; 3]);
+        Self::offer(cluster);
+        threads.assert(cluster, [Some("1-0"); 3]);
+        threads
+    }
+
+    fn offer(cluster: &mut Cluster) {
+        let now = cluster.now();
+        [A, B, C].into_iter().for_each(|node| cluster.engine_mut(node).offer(now, G, b"match"));
+    }
+
+    #[track_caller]
+    fn assert(&self, cluster: &Cluster, expected: [Option<&str>; 3]) {
+        let found = self.0.each_ref().map(|reader| {
+            let mut answer = Vec::new();
+            reader.read(b"match", &mut answer, || cluster.now())?;
+            let Some((Answer::Bulk(text), _)) = Answer::read(&answer) else { panic!("no string: {answer:?}") };
+            Some(String::from_utf8_lossy(text).into_owned())
+        });
+        assert_eq!(found.each_ref().map(Option::as_deref), expected);
+    }
+}
+
+#[test]
+fn other_threads_answer_with_neither_value_while_a_write_is_on_its_way() {
+    let mut cluster = three_who_read();
+    let threads = Threads::of(&mut cluster);
+    cluster.set(b"another", b"1");
+    cluster.settle();
+    threads.assert(&cluster, [Some("1-0"); 3]);
+    score(&mut cluster, "2-0");
+    cluster.end_turn(A);
+    cluster.deliver(A, B);
+    cluster.deliver(B, A);
+    // It is committed, and C has not heard of it.
+    Threads::offer(&mut cluster);
+    threads.assert(&cluster, [None, None, Some("1-0")]);
+    cluster.settle();
+    threads.assert(&cluster, [None; 3]);
+    Threads::offer(&mut cluster);
+    threads.assert(&cluster, [Some("2-0"); 3]);
+    cluster.submit(Command::new(Op::Flush, b""));
+    cluster.settle();
+    threads.assert(&cluster, [None; 3]);
+}
+
+#[test]
+fn other_threads_stop_by_themselves_when_the_owner_stands_still() {
+    let mut cluster = three_who_read();
+    let threads = Threads::of(&mut cluster);
+    cluster.pause(C);
+    let goal = score(&mut cluster, "2-0");
+    cluster.run_for(LEASE / 2);
+    threads.assert(&cluster, [None, None, Some("1-0")]);
+    while cluster.end(goal).is_none() {
+        cluster.run_for(1);
+    }
+    cluster.assert_done(goal);
+    threads.assert(&cluster, [None; 3]);
+}
+
+#[test]
+fn a_seal_stops_other_threads_though_their_lease_runs() {
+    let mut cluster = three_who_read();
+    let threads = Threads::of(&mut cluster);
+    cluster.take_over(G, B);
+    cluster.settle();
+    threads.assert(&cluster, [None; 3]);
 }

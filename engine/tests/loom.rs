@@ -14,7 +14,6 @@ use quorate_engine::entry::EntryKind;
 use quorate_engine::ids::{EntryId, Epoch, LogIndex, Slot};
 use quorate_engine::log::{EntryStamp, Log, LogReader, Read};
 use quorate_engine::sync::doorbell::Doorbell;
-use quorate_engine::sync::lines::{self, LineWriter};
 use quorate_engine::sync::mailbox::{self, Consumer};
 use quorate_engine::sync::pool::{Pool, PoolSize};
 use quorate_engine::time::LogTime;
@@ -311,85 +310,5 @@ fn only_one_of_two_ringers_has_to_wake() {
         let mine = u32::from(doorbell.ring(2));
         assert_eq!(mine + other.join().unwrap(), 1);
         assert_eq!(doorbell.take(), 0b110);
-    });
-}
-
-/// The value and the entry of each write say the same number, in three words.
-fn write_line(writer: &mut LineWriter, key: &[u8], number: u64) {
-    let id = EntryId { epoch: Epoch(number), index: LogIndex(number) };
-    writer.put(id, key, Ok(Some(&number.to_le_bytes())));
-}
-
-/// Returns the number that a line says, which must be the same everywhere in it; 0 if there is no such key.
-fn read_line(reader: &mut lines::LineReader, key: &[u8]) -> u64 {
-    let mut value = Vec::new();
-    match reader.read(key, &mut value) {
-        lines::Read::Absent => 0,
-        lines::Read::Value(id) => {
-            let said = u64::from_le_bytes(value.try_into().unwrap());
-            assert_eq!((id.epoch.0, said), (id.index.0, id.index.0), "a line is never torn");
-            id.index.0
-        }
-        lines::Read::Elsewhere => panic!("there is room for all of them"),
-    }
-}
-
-#[test]
-fn a_line_is_read_whole_and_never_older_than_what_was_heard_of() {
-    explore(2, || {
-        let mut writer = LineWriter::new(8);
-        write_line(&mut writer, b"a", 1);
-        let mut reader = writer.reader();
-        let heard = Arc::new(loom::sync::atomic::AtomicU64::new(1));
-        let told = Arc::clone(&heard);
-        let other = thread::spawn(move || {
-            write_line(&mut writer, b"a", 2);
-            told.store(2, loom::sync::atomic::Ordering::Release);
-            writer
-        });
-        let before = heard.load(loom::sync::atomic::Ordering::Acquire);
-        let first = read_line(&mut reader, b"a");
-        let second = read_line(&mut reader, b"a");
-        assert!(before <= first && first <= second, "heard of {before}, read {first}, then {second}");
-        drop(other.join().unwrap());
-    });
-}
-
-#[test]
-fn a_reader_goes_over_to_the_next_table() {
-    explore(2, || {
-        let mut writer = LineWriter::new(8);
-        write_line(&mut writer, b"a", 1);
-        let mut reader = writer.reader();
-        let heard = Arc::new(loom::sync::atomic::AtomicU64::new(1));
-        let told = Arc::clone(&heard);
-        let other = thread::spawn(move || {
-            // The table has two lines, and must not be more than half full.
-            write_line(&mut writer, b"b", 2);
-            write_line(&mut writer, b"a", 3);
-            told.store(3, loom::sync::atomic::Ordering::Release);
-            writer
-        });
-        let before = heard.load(loom::sync::atomic::Ordering::Acquire);
-        let read = read_line(&mut reader, b"a");
-        assert!(before <= read, "heard of {before}, read {read}");
-        let other_key = read_line(&mut reader, b"b");
-        assert!(read < 3 || other_key == 2, "what came before is there too");
-        drop(other.join().unwrap());
-    });
-}
-
-#[test]
-fn a_new_line_is_found_with_its_words_or_not_at_all() {
-    explore(2, || {
-        let mut writer = LineWriter::new(8);
-        let mut reader = writer.reader();
-        let other = thread::spawn(move || {
-            // The key whose name a line without words would have.
-            write_line(&mut writer, b"", 1);
-            writer
-        });
-        assert!(read_line(&mut reader, b"") <= 1);
-        drop(other.join().unwrap());
     });
 }

@@ -14,9 +14,11 @@ use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::planted::{ALL, choose, coherence};
 use quorate_engine::sync::lines::LineWriter;
+use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::sim::{Mode, run};
 use quorate_engine::testing::wheel_model::run_bytes;
+use quorate_engine::time::Instant;
 
 /// How many seeds are tried for one bug.
 const SEEDS: u64 = 20_000;
@@ -55,7 +57,7 @@ const FOUND: [(u32, u64); 28] = [
 ];
 
 /// Rules of reads at followers, and the same for each of them.
-const COHERENCE: [(u32, u64); 11] = [
+const COHERENCE: [(u32, u64); 12] = [
     (201, 9),
     (202, 107),
     (203, 105),
@@ -67,10 +69,11 @@ const COHERENCE: [(u32, u64); 11] = [
     (211, 136),
     (213, 136),
     (219, 175),
+    (221, 1),
 ];
 
 /// Bugs that are found otherwise, and how. Each is a story that has to end well without the bug, and not with it.
-const STORIES: [(u32, fn()); 12] = [
+const STORIES: [(u32, fn()); 13] = [
     (25, ten_takeovers_renew_no_lease),
     (29, a_wheel_does_as_its_model),
     (44, whoever_goes_on_misses_nothing_of_an_entry),
@@ -82,6 +85,7 @@ const STORIES: [(u32, fn()); 12] = [
     (coherence::ACTIVE_FIRST, nobody_reads_under_a_leader_that_may_not_lead_yet),
     (coherence::CAPPED_BY_NEXT, nobody_reads_longer_than_new_members_have_agreed_to),
     (coherence::COHERENT_STAYS, a_change_of_members_ends_no_wait_for_readers),
+    (coherence::END_FIRST, a_copy_is_not_made_right_by_a_later_lease),
     (coherence::LEASES_STAY, a_change_of_members_ends_no_wait_for_readers),
 ];
 
@@ -249,6 +253,18 @@ fn whoever_reads_a_line_sees_one_value() {
         is_over.store(true, Ordering::Relaxed);
         assert!(is_whole, "{value:?}");
     });
+}
+
+fn a_copy_is_not_made_right_by_a_later_lease() {
+    let mut writer = LeasedWriter::new(1);
+    writer.put(EntryId::START, b"match", b"1-0");
+    writer.lease(Instant(1));
+    let read = writer.reader().read(b"match", &mut Vec::new(), || {
+        writer.withdraw(b"match");
+        writer.lease(Instant(10));
+        Instant(5)
+    });
+    assert_eq!(read, None);
 }
 
 fn a_wheel_does_as_its_model() {

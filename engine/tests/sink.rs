@@ -389,6 +389,38 @@ fn what_a_source_has_numbered_takes_effect_in_that_order() {
     assert_eq!(stage.value(A, "{match}:1"), Some(text("feed#2")));
 }
 
+/// One feed writes keys that wait for the database and keys that do not, in one slot.
+#[test]
+fn a_message_that_waits_is_no_repetition_of_a_later_one_that_does_not() {
+    let mut stage = Stage::new();
+    stage.write(A);
+    let bring = |stage: &mut Stage, request: &[u8], key: &[u8], level| {
+        let mut write = Vec::new();
+        Command { number: 1, ..Command::new(Op::Increment, key) }.encode_into(&mut write);
+        let message = Carried { fence: None, request: Some(request) }.around(&write);
+        let token = stage.cluster.submit_at(message, level, LogIndex(0));
+        stage.cluster.settle();
+        stage.cluster.told(token)
+    };
+    let decide = |stage: &mut Stage| {
+        stage.write(A);
+        // It is said again as time goes by.
+        stage.settle(A).remove(0)
+    };
+    for expected in ["1", "DUPLICATE"] {
+        assert_eq!(bring(&mut stage, b"feed#1", b"{match}:goals", Level::Decided), "QUEUED");
+        assert_eq!(bring(&mut stage, b"feed#2", b"{match}:passes", Level::Commit), expected);
+        assert_eq!(decide(&mut stage), expected);
+    }
+    // A key whose writes have come to wait since, or wait no more.
+    assert_eq!(bring(&mut stage, b"feed#3", b"{match}:passes", Level::Commit), "2");
+    assert_eq!(bring(&mut stage, b"feed#3", b"{match}:passes", Level::Decided), "QUEUED");
+    assert_eq!(decide(&mut stage), "DUPLICATE");
+    assert_eq!(bring(&mut stage, b"feed#1", b"{match}:goals", Level::Commit), "DUPLICATE");
+    stage.write(A);
+    stage.assert_equal(A);
+}
+
 /// The database has agreed to a write whose lease has ended before the log says so.
 #[test]
 fn a_successor_takes_back_what_the_database_has_and_the_group_refuses() {

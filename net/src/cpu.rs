@@ -17,7 +17,7 @@
 //! turn takes another one.
 //!
 //! # Threads
-//! Single owner. Other CPUs reach it through its links and its bell only.
+//! Single owner. Other CPUs reach it through its links and its bell only, and read its [`lines`].
 
 mod agreed;
 mod brings;
@@ -32,6 +32,7 @@ mod events;
 mod front;
 mod info;
 mod key_events;
+mod lines;
 mod links;
 mod log_read;
 mod meta;
@@ -60,7 +61,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_engine::control::record::Ask;
 use quorate_engine::engine::{Engine, Input};
-use quorate_engine::ids::{CpuId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
+use quorate_engine::ids::{CpuId, EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, resolve_absolute};
 use quorate_engine::message::Message;
@@ -150,6 +151,9 @@ impl Cpu {
         let me = ReplicaId { node: facts.node, incarnation: Incarnation(0) };
         let mut engine = Engine::new(facts.engine.clone(), me, facts.groups_on(id));
         engine.follow(facts.settings.sink().is_some());
+        if facts.cpu_count > 1 {
+            lines::share(&mut engine, &shared);
+        }
         let outflow = facts.settings.sink().map(Outflow::new);
         let front = Front::new(id, facts, shared, links, transport);
         Self {
@@ -299,7 +303,10 @@ impl Cpu {
     fn execute(&mut self, origin: Origin, task: &Task<'_>) {
         let home = self.front.facts.home_of(task.group);
         if home != self.front.id {
-            return self.front.pass_to_cpu(origin, home, RecordKind::Frame, task);
+            if !self.read_line(origin, task) {
+                self.front.pass_to_cpu(origin, home, RecordKind::Frame, task);
+            }
+            return;
         }
         if Command::asks_replica(task.command) {
             return self.ask_replica(origin, task);
@@ -310,6 +317,9 @@ impl Cpu {
         let is_meant = task.hops == 0 || self.engine.leads(task.group);
         if let Some(refusal) = self.engine.check_sound(task.group).err().filter(|_| is_meant) {
             return self.front.finish(origin, &Ending::Failed((&refusal).into()));
+        }
+        if may_read_here && matches!(origin, Origin::Cpu { .. }) {
+            self.offer(task);
         }
         if task.level == Level::Coherent && may_read_here && task.hops == 0 && self.read_here(origin, task) {
             return;
@@ -360,12 +370,16 @@ impl Cpu {
         let reads = &self.front.shared.counters(self.front.id).follower_reads;
         // Only this thread writes it, and whoever sets it back.
         reads.fetch_add(1, Ordering::Relaxed);
-        let about = About { group: task.group, epoch: id.epoch };
-        let loss_gen = self.front.directory.loss_gen(task.group);
-        let ending = Ending::Done { about, loss_gen, index: id.index, answer: &self.scratch };
-        let underway = Underway { origin, executor: Executor::Here, effect: Effect::None, group: task.group };
-        self.front.finish_underway(&underway, &ending);
+        self.finish_read(origin, task.group, id);
         true
+    }
+
+    /// Answers a read with what is in `scratch`, which has seen the entry `id`.
+    fn finish_read(&mut self, origin: Origin, group: GroupId, id: EntryId) {
+        let (about, loss_gen) = (About { group, epoch: id.epoch }, self.front.directory.loss_gen(group));
+        let ending = Ending::Done { about, loss_gen, index: id.index, answer: &self.scratch };
+        let underway = Underway { origin, executor: Executor::Here, effect: Effect::None, group };
+        self.front.finish_underway(&underway, &ending);
     }
 
     /// Returns how a request reaches the leader of its group, if it does now.

@@ -20,6 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use quorate_engine::control::core;
 use quorate_engine::control::state::Birth as Began;
 use quorate_engine::ids::{CpuId, NodeId};
+use quorate_engine::sync::lines::leased::LeasedReader;
 use thiserror::Error;
 
 use crate::admin::{self, Admin};
@@ -60,6 +61,8 @@ pub(crate) struct Shared {
     pub trackers: AtomicUsize,
     /// By group: whether the CPU on which it lives hears of all its changes.
     pub heard: Box<[AtomicBool]>,
+    /// By group: what other CPUs may answer, once the one on which it lives runs.
+    pub lines: Box<[std::sync::OnceLock<LeasedReader>]>,
     pause_until_us: AtomicU64,
     is_pause_for_writes: AtomicBool,
     /// Set once, when the node is to stop.
@@ -120,6 +123,8 @@ pub(crate) struct Counters {
     pub engine_replies: AtomicU64,
     /// Reads answered from memory of groups that others lead.
     pub follower_reads: AtomicU64,
+    /// Reads answered from lines of other CPUs.
+    pub line_reads: AtomicU64,
     /// Connections of RESP clients accepted.
     pub connections: AtomicU64,
     /// Keys held.
@@ -256,6 +261,7 @@ impl Node {
             denials: Mutex::new(VecDeque::new()),
             trackers: AtomicUsize::new(0),
             heard: facts.groups().map(|_| AtomicBool::new(false)).collect(),
+            lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
             pause_until_us: AtomicU64::new(0),
             is_pause_for_writes: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),

@@ -4,7 +4,8 @@
 //! its leader. And a client of the leader writes that key, in turn acknowledged by a quorum and when all who read agree. So all of these
 //! are measured under the same load, and can be compared.
 //!
-//! Then other keys are written all the time, and it is seen when what a client writes is held by all nodes, as each of them says.
+//! Then other keys are written all the time, and it is seen when what a client writes is held by all nodes, as each of them says. At last
+//! a node that answers reads stands still, again and again, for less time than it takes to be succeeded.
 //!
 //! # Time and units
 //! The machine's monotonic clock, from before a request is sent until its reply is there. The clients do not sleep meanwhile: they look
@@ -17,9 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use quorate::cli::status::ask::Asker;
 use quorate::cli::status::ask_node;
+use quorate::client::Submission;
+use quorate::client::blocking::{Client, Value};
+use quorate::wire::Level;
+use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::slots::slot_of;
 use serde::Serialize;
 
@@ -27,7 +32,7 @@ use crate::clock::{Clock as _, OsClock};
 use crate::eager::Eager;
 use crate::load::Figures;
 use crate::nodes::{Nodes, VALUE};
-use crate::peers::ratios::Ratios;
+use crate::peers::ratios::{Ratio, Ratios};
 use crate::report::Report;
 use crate::rounds::Rounds;
 
@@ -53,16 +58,24 @@ pub struct Outcome {
     pub read_here_to_echo: Ratios,
     /// The same, to reads from the leader.
     pub read_here_to_leader: Ratios,
+    /// Such reads by the native client, to the same echoes.
+    pub native_read_to_echo: Ratios,
     /// Writes that wait until all who read agree, to those that wait for a quorum.
     pub coherent_to_commit: Ratios,
     /// Under load: until all nodes hold a write, to until it is acknowledged.
     pub everywhere_to_acknowledged: Ratios,
+    /// Writes that wait for a quorum while a reader with a lease stands still, to those just before.
+    pub paused_to_healthy: Ratios,
+    /// Milliseconds from when it was stopped until a write that waits for all who read was acknowledged.
+    pub paused_coherent_ms: Ratio,
 }
 
 /// What is measured, in this order.
-const KINDS: [&str; 5] = ["echo", "read-here", "read-at-leader", "write", "coherent-write"];
+const KINDS: [&str; 6] = ["echo", "read-here", "read-here-native", "read-at-leader", "write", "coherent-write"];
 /// The same, while others write.
 const LOADED_KINDS: [&str; 2] = ["write-loaded", "everywhere-loaded"];
+/// The same, around a pause.
+const PAUSED_KINDS: [&str; 2] = ["write-healthy", "write-paused"];
 
 impl Trial {
     /// Starts the cluster, runs all rounds, reports lines and the outcome, and returns that.
@@ -74,17 +87,24 @@ impl Trial {
         let key = led_by_first(&nodes)?;
         let mut clients = Clients::of(&nodes)?;
         let rounds = Rounds { kinds: KINDS, count: self.rounds, requests: self.requests };
-        let [echo, here, leader, write, coherent] = rounds.run(report, || self.run_round(&mut clients, &key))?;
+        let [echo, here, native, leader, write, coherent] =
+            rounds.run(report, || self.run_round(&mut clients, &key))?;
         let traffic = Traffic::start(nodes.resp(1))?;
         let rounds = Rounds { kinds: LOADED_KINDS, count: self.rounds, requests: self.requests / LOADED_LESS + 1 };
         let mut number = 0;
         let [acknowledged, everywhere] =
             rounds.run(report, || self.spread(&mut clients, &key, rounds.requests, &mut number))?;
         traffic.stop()?;
+        let rounds = Rounds { kinds: PAUSED_KINDS, count: self.rounds, requests: PAUSED_WRITES };
+        let mut delays_ms = Vec::new();
+        let [healthy, paused] = rounds.run(report, || pause_reader(&nodes, &mut clients, &key, &mut delays_ms))?;
         let outcome = Outcome {
             rounds: self.rounds,
             everywhere_to_acknowledged: Ratios::new(&everywhere, &acknowledged),
             read_here_to_echo: Ratios::new(&here, &echo),
+            native_read_to_echo: Ratios::new(&native, &echo),
+            paused_to_healthy: Ratios::new(&paused, &healthy),
+            paused_coherent_ms: Ratio::of(&delays_ms),
             read_here_to_leader: Ratios::new(&here, &leader),
             coherent_to_commit: Ratios::new(&coherent, &write),
         };
@@ -95,7 +115,7 @@ impl Trial {
     fn run_round(&self, clients: &mut Clients, key: &str) -> Result<[Figures; KINDS.len()]> {
         let (clock, value) = (OsClock::start(), str::from_utf8(VALUE)?);
         let mut figures: [Figures; KINDS.len()] = Default::default();
-        let [echo, here, leader, write, coherent] = &mut figures;
+        let [echo, here, native, leader, write, coherent] = &mut figures;
         let timed = |figures: &mut Figures, client: &mut Eager, question: String, expected: &str| {
             let sent_ns = clock.now_ns();
             client.ask(question.as_bytes(), expected.as_bytes())?;
@@ -103,7 +123,8 @@ impl Trial {
             Ok::<(), anyhow::Error>(())
         };
         let text = format!("${}\r\n{value}\r\n", value.len());
-        let Clients { reader, other, asker, writer } = clients;
+        let Clients { reader, native_reader, other, asker, writer } = clients;
+        let get = Submission { level: Level::Coherent, ..Submission::new(Command::new(Op::Get, key.as_bytes())) };
         let mut writes =
             [(coherent, format!("SET {key} {value} ACK COHERENT\r\n")), (write, format!("SET {key} {value}\r\n"))];
         for _ in 0..self.requests {
@@ -115,6 +136,10 @@ impl Trial {
             timed(leader, asker, format!("GET {key}\r\n"), &text)?;
             timed(echo, asker, format!("ECHO {value}\r\n"), &text)?;
             timed(here, reader, format!("GET {key}\r\n"), &text)?;
+            let sent_ns = clock.now_ns();
+            let read = native_reader.execute_with(&get)?.value;
+            native.note(clock.now_ns() - sent_ns);
+            ensure!(matches!(&read, Some(Value::Bulk(read)) if read == VALUE), "{key} was read as {read:?}");
             other.ask(format!("GET {key}\r\n").as_bytes(), text.as_bytes())?;
         }
         Ok(figures)
@@ -154,6 +179,44 @@ impl Trial {
     }
 }
 
+/// Writes before and after the third node is stopped, just after it has read. Adds how long that has held up a coherent write.
+fn pause_reader(
+    nodes: &Nodes,
+    clients: &mut Clients,
+    key: &str,
+    delays_ms: &mut Vec<f64>,
+) -> Result<[Figures; PAUSED_KINDS.len()]> {
+    let (clock, value) = (OsClock::start(), str::from_utf8(VALUE)?);
+    let Clients { other, writer, .. } = clients;
+    let [plain, coherent] = ["", " ACK COHERENT"].map(|level| format!("SET {key} {value}{level}\r\n"));
+    let write = |writer: &mut Eager| -> Result<Figures> {
+        let mut figures = Figures::default();
+        for _ in 0..PAUSED_WRITES {
+            let sent_ns = clock.now_ns();
+            writer.ask(plain.as_bytes(), b"+OK\r\n")?;
+            figures.note(clock.now_ns() - sent_ns);
+        }
+        Ok(figures)
+    };
+    let mut take_new_lease = |writer: &mut Eager| {
+        thread::sleep(SETTLED_WITHIN);
+        // Nodes that have slept are slow at first.
+        write(writer)?;
+        let (question, text) = (format!("GET {key}\r\n"), format!("${}\r\n{value}\r\n", value.len()));
+        (0..10).try_for_each(|_| other.ask(question.as_bytes(), text.as_bytes()))
+    };
+    take_new_lease(writer)?;
+    let healthy = write(writer)?;
+    take_new_lease(writer)?;
+    nodes.while_paused(3, || {
+        let stopped_ns = clock.now_ns();
+        let paused = write(writer)?;
+        writer.ask(coherent.as_bytes(), b"+OK\r\n")?;
+        delays_ms.push(Duration::from_nanos(clock.now_ns() - stopped_ns).as_secs_f64() * 1e3);
+        Ok([healthy, paused])
+    })
+}
+
 /// Writes of others: so many a second over a thousand keys.
 struct Traffic {
     is_over: Arc<AtomicBool>,
@@ -189,6 +252,8 @@ impl Traffic {
 
 /// After this all nodes hold what was written last.
 const SETTLED_WITHIN: Duration = Duration::from_secs(1);
+/// So few that they are over long before a lease is.
+const PAUSED_WRITES: u32 = 500;
 /// Fifty thousand a second.
 const WRITES_PER_MS: u64 = 50;
 /// Requests under load take longer: so many times fewer of them will do.
@@ -198,6 +263,7 @@ const LOADED_LESS: u32 = 10;
 struct Clients {
     /// Reads at the second node, from its own memory.
     reader: Eager,
+    native_reader: Client,
     /// The same at the third one: writes have to wait for both.
     other: Eager,
     /// Asks the second node, and has it ask the leader.
@@ -210,6 +276,7 @@ impl Clients {
     fn of(nodes: &Nodes) -> Result<Self> {
         let mut clients = Self {
             reader: Eager::connect(&nodes.resp(2))?,
+            native_reader: Client::connect(nodes.native(2))?,
             other: Eager::connect(&nodes.resp(3))?,
             asker: Eager::connect(&nodes.resp(2))?,
             writer: Eager::connect(&nodes.resp(1))?,
@@ -240,13 +307,16 @@ impl fmt::Display for Outcome {
         let rows = [
             ("read from the node's own memory, to an echo", &self.read_here_to_echo),
             ("the same, to a read from the leader", &self.read_here_to_leader),
+            ("such a read by the native client, to an echo", &self.native_read_to_echo),
             ("write that all who read agree on, to one that a quorum holds", &self.coherent_to_commit),
             (
                 "until all nodes hold a write, to until it is acknowledged (50,000 others a second)",
                 &self.everywhere_to_acknowledged,
             ),
+            ("write that a quorum holds while a reader stands still, to one before", &self.paused_to_healthy),
         ];
-        rows.iter().try_for_each(|(what, Ratios { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))
+        rows.iter().try_for_each(|(what, Ratios { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))?;
+        write!(f, "\n  ms for which that reader holds up coherent writes: {}", self.paused_coherent_ms)
     }
 }
 

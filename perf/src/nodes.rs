@@ -13,8 +13,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use quorate::cli::status::ask::Asker;
 use quorate::cli::status::ask_node;
+use quorate::client::ClientOptions;
 use quorate::report::GroupEntry;
 
 use crate::process::{Process, Program, TempFolder, await_ready, free_ports};
@@ -24,6 +27,8 @@ use standing::Standing;
 pub const CORE_NODES: u16 = 3;
 /// What is written to them where the value does not matter.
 pub const VALUE: &[u8] = b"abcdefghijklmnopqrstuvwxyzabcdefghijklmnopqrstuvwxyzabcdefghijkl";
+/// Writes to keys that begin like this wait for the database, if there is one.
+pub const GROUP_PREFIX: &str = "group:";
 /// Most nodes of a cluster: each is a process with its own threads and memory.
 pub const NODES_MAX: u16 = 48;
 
@@ -87,6 +92,18 @@ impl Nodes {
     pub fn kill_last(&mut self) {
         // Dropping it kills it and waits for its end.
         drop(self.processes.pop());
+    }
+
+    /// Has a node stand still while `work` is done.
+    ///
+    /// # Errors
+    /// It has ended, or the work fails.
+    pub fn while_paused<T>(&self, id: u16, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let pid = Pid::from_raw(self.processes[usize::from(id - 1)].pid().try_into()?);
+        kill(pid, Signal::SIGSTOP)?;
+        let done = work();
+        kill(pid, Signal::SIGCONT)?;
+        done
     }
 
     /// Starts the node again that was killed last.
@@ -159,6 +176,13 @@ impl Nodes {
         self.door(RESP, id).to_string()
     }
 
+    /// Returns how a native client reaches a node.
+    #[must_use]
+    pub fn native(&self, id: u16) -> ClientOptions {
+        let addresses = vec![self.door(NATIVE, id).to_string()];
+        ClientOptions { addresses, cluster: CLUSTER.to_owned(), ..ClientOptions::default() }
+    }
+
     fn door(&self, door: u16, id: u16) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.ports[usize::from(door * self.shape.nodes + id - 1)]).into()
     }
@@ -181,7 +205,7 @@ impl Nodes {
             push(format!("[replication]\nsuspicion = \"{} ms\"", suspicion.as_millis()));
         }
         if let Some(database) = &self.shape.database {
-            push(format!("[sink]\ndatabase = {database:?}"));
+            push(format!("[sink]\ndatabase = {database:?}\ngroup = [\"{GROUP_PREFIX}*\"]"));
         }
         for other in (1..=self.shape.nodes).filter(|other| *other != id) {
             let (peer, core) = (self.door(PEER, other), is_core(other));

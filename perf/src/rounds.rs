@@ -10,7 +10,7 @@ use crate::report::{Report, ResultLine, Subject};
 /// Which rounds there are.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rounds<const N: usize> {
-    /// What is measured in each, in this order.
+    /// What is measured in each, in this order: over RESP, unless its name ends in `-native`.
     pub kinds: [&'static str; N],
     /// How many there are.
     pub count: u32,
@@ -34,7 +34,8 @@ impl<const N: usize> Rounds<N> {
         for round in 1..=self.count {
             let note = format!("round {round} of {}", self.count);
             for ((kind, figures), samples) in self.kinds.iter().zip(run_one()?).zip(&mut samples) {
-                let subject = Subject { system: kind, protocol: "resp", value_bytes: VALUE.len() };
+                let protocol = if kind.ends_with("-native") { "native" } else { "resp" };
+                let subject = Subject { system: kind, protocol, value_bytes: VALUE.len() };
                 let line = ResultLine::new(&subject, &plan, &figures, &[&note]);
                 report.record(&line, &figures, &format!("-{kind}-round{round}"))?;
                 samples.push(Sample { p50: line.p50_us, p99: line.p99_us, per_second: line.per_second });

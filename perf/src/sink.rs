@@ -1,17 +1,20 @@
 //! What a database beside the cluster costs those who write, and how fast it gets what they write.
 //!
 //! One cluster writes to a database and another one does not. A client of each writes one key, in turn, so that both are measured under the same
-//! load. Then many keys are written to the first one as fast as it takes them, and it is seen how long the database needs until it has all.
+//! load. Then many keys are written to the first one as fast as it takes them, and it is seen how long the database needs until it has all:
+//! keys that it follows (`behind`), keys whose writes wait for it (`group`), and one such key again and again.
 //!
 //! # Time and units
 //! The machine's monotonic clock.
 
 use std::fmt;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{Shutdown, TcpStream};
 use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate::cli::status::ask::{Asker, Reply};
 use serde::Serialize;
 
@@ -19,7 +22,7 @@ use crate::clock::{Clock as _, OsClock};
 use crate::coherence::led_by_first;
 use crate::eager::Eager;
 use crate::load::Figures;
-use crate::nodes::{CORE_NODES, Nodes, VALUE};
+use crate::nodes::{CORE_NODES, GROUP_PREFIX, Nodes, VALUE};
 use crate::peers::ratios::{Ratio, Ratios};
 use crate::report::Report;
 use crate::rounds::Rounds;
@@ -50,6 +53,10 @@ pub struct Outcome {
     pub followed_to_alone: Ratios,
     /// Keys that the database got in a second, from the first write until it had all.
     pub rows_per_second: Ratio,
+    /// The same where each write is acknowledged only when the database has it.
+    pub group_rows_per_second: Ratio,
+    /// How often a database was written to for 10,000 such writes to one key within 100 ms.
+    pub hot_key_writes: Ratio,
 }
 
 const KINDS: [&str; 2] = ["write", "write-followed"];
@@ -67,10 +74,15 @@ impl Trial {
         let rounds = Rounds { kinds: KINDS, count: self.rounds, requests: self.requests };
         let [one, other] = rounds.run(report, || self.write(&mut clients, &keys))?;
         let speeds = (0..self.rounds).map(|round| self.fill(&followed, round)).collect::<Result<Vec<f64>>>()?;
+        let group_speeds =
+            (0..self.rounds).map(|round| self.fill_group(&followed, round)).collect::<Result<Vec<f64>>>()?;
+        let hot_key_writes = (0..self.rounds).map(|_| hammer(&followed)).collect::<Result<Vec<f64>>>()?;
         let outcome = Outcome {
             rounds: self.rounds,
             followed_to_alone: Ratios::new(&other, &one),
             rows_per_second: Ratio::of(&speeds),
+            group_rows_per_second: Ratio::of(&group_speeds),
+            hot_key_writes: Ratio::of(&hot_key_writes),
         };
         report.show_object(&outcome, &outcome.to_string())?;
         Ok(outcome)
@@ -95,10 +107,7 @@ impl Trial {
     /// Writes all keys; returns how many the database got in a second.
     fn fill(&self, nodes: &Nodes, round: u32) -> Result<f64> {
         let clock = OsClock::start();
-        let mut askers = Vec::new();
-        for node in 1..=CORE_NODES {
-            askers.push(Asker::connect(&nodes.resp(node), None, ANSWER_WITHIN)?);
-        }
+        let mut askers = askers(nodes)?;
         let began_ns = clock.now_ns();
         let mut client = Eager::connect(&nodes.resp(1))?;
         let all: Vec<u32> = (0..self.rows).collect();
@@ -106,27 +115,88 @@ impl Trial {
             let line = |row: &u32| format!("SET row:{row} {round}\r\n");
             client.ask_many(some.iter().map(line).collect::<String>().as_bytes(), b"+OK\r\n", some.len())?;
         }
-        let deadline_ns = began_ns + u64::try_from(FILLED_WITHIN.as_nanos())?;
-        while clock.now_ns() < deadline_ns {
-            let left = askers.iter_mut().map(waiting).collect::<Result<Vec<i64>>>()?;
-            if left.iter().all(|left| *left == 0) {
-                let seconds = Duration::from_nanos(clock.now_ns() - began_ns).as_secs_f64();
-                return Ok(f64::from(self.rows) / seconds);
-            }
-            // Who asks all the time keeps the nodes from sleeping, and processors from the database.
-            thread::sleep(LOOK_EVERY);
-        }
-        let states = askers.iter_mut().map(|asker| status(asker, "state")).collect::<Result<Vec<Reply>>>()?;
-        bail!("the database has not got everything within {} s; the nodes say: {states:?}", FILLED_WITHIN.as_secs())
+        wait_written(&mut askers)?;
+        Ok(f64::from(self.rows) / Duration::from_nanos(clock.now_ns() - began_ns).as_secs_f64())
+    }
+
+    /// The same with keys whose writes wait for the database, from a client at each node.
+    fn fill_group(&self, nodes: &Nodes, round: u32) -> Result<f64> {
+        let share = |node: u16| {
+            let rows = (u32::from(node)..=self.rows).step_by(CORE_NODES.into());
+            (nodes.resp(node), [rows.map(|row| format!("SET {GROUP_PREFIX}{row} {round}\r\n")).collect::<String>()])
+        };
+        let (shares, clock): (Vec<_>, _) = ((1..=CORE_NODES).map(share).collect(), OsClock::start());
+        let began_ns = clock.now_ns();
+        thread::scope(|scope| {
+            let clients: Vec<_> = shares.iter().map(|(door, writes)| scope.spawn(|| stream(door, writes))).collect();
+            clients.into_iter().try_for_each(|client| client.join().expect("it does not panic"))
+        })?;
+        // Copies that followers keep for themselves.
+        wait_written(&mut askers(nodes)?)?;
+        Ok(f64::from(self.rows) / Duration::from_nanos(clock.now_ns() - began_ns).as_secs_f64())
     }
 }
 
-/// Returns how many keys of a node the database lacks.
-fn waiting(asker: &mut Asker) -> Result<i64> {
-    match status(asker, "waiting")? {
-        Reply::Int(count) => Ok(count),
-        other => bail!("SINK STATUS says {other:?} of what waits"),
+/// Writes one key 10,000 times within 100 ms; returns in how many transactions the node has written it that needed most.
+fn hammer(nodes: &Nodes) -> Result<f64> {
+    let mut askers = askers(nodes)?;
+    wait_written(&mut askers)?;
+    let before = counts(&mut askers, "transactions")?;
+    let burst = |ms| (0..100).map(|number| format!("SET {GROUP_PREFIX}hot {ms}.{number}\r\n")).collect();
+    stream(&nodes.resp(1), &(0..100).map(burst).collect::<Vec<String>>())?;
+    let written = counts(&mut askers, "transactions")?.into_iter().zip(before).map(|(after, before)| after - before);
+    Ok(u32::try_from(written.max().unwrap_or(0))?.into())
+}
+
+/// Sends a burst of writes each millisecond, and sleeps until all are acknowledged: the database needs the processors.
+fn stream(door: &str, bursts: &[String]) -> Result<()> {
+    let (socket, clock) = (TcpStream::connect(door)?, OsClock::start());
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+    thread::scope(|scope| {
+        let sender = scope.spawn(|| {
+            (0_u64..).zip(bursts).try_for_each(|(ms, burst)| {
+                thread::sleep(Duration::from_nanos((ms * 1_000_000).saturating_sub(clock.now_ns())));
+                (&socket).write_all(burst.as_bytes())
+            })
+        });
+        let mut replies = BufReader::new(&socket).lines();
+        let heard = bursts.iter().flat_map(|burst| burst.lines()).try_for_each(|write| {
+            let reply = replies.next().context("the node has closed the connection")??;
+            ensure!(reply == "+OK", "{write} was answered {reply}");
+            Ok(())
+        });
+        // After a refusal the sender may still wait for room; a connection that is gone has none to be woken.
+        let _ = socket.shutdown(Shutdown::Both);
+        heard.and(sender.join().expect("it does not panic").map_err(Into::into))
+    })
+}
+
+/// Waits until no node has anything left to write.
+fn wait_written(askers: &mut [Asker]) -> Result<()> {
+    let clock = OsClock::start();
+    while Duration::from_nanos(clock.now_ns()) < FILLED_WITHIN {
+        if counts(askers, "waiting")?.iter().all(|left| *left == 0) {
+            return Ok(());
+        }
+        // Who asks all the time keeps the nodes from sleeping, and processors from the database.
+        thread::sleep(LOOK_EVERY);
     }
+    let states = askers.iter_mut().map(|asker| status(asker, "state")).collect::<Result<Vec<Reply>>>()?;
+    bail!("the database has not got everything within {} s; the nodes say: {states:?}", FILLED_WITHIN.as_secs())
+}
+
+fn askers(nodes: &Nodes) -> Result<Vec<Asker>> {
+    (1..=CORE_NODES).map(|node| Ok(Asker::connect(&nodes.resp(node), None, ANSWER_WITHIN)?)).collect()
+}
+
+/// Returns a number of `SINK STATUS` for each node.
+fn counts(askers: &mut [Asker], name: &str) -> Result<Vec<i64>> {
+    let count = |asker: &mut Asker| match status(asker, name)? {
+        Reply::Int(count) => Ok(count),
+        other => bail!("SINK STATUS says {other:?} of {name}"),
+    };
+    askers.iter_mut().map(count).collect()
 }
 
 /// Returns what `SINK STATUS` says under a name.
@@ -141,7 +211,9 @@ impl fmt::Display for Outcome {
         let Ratios { p50, p99, .. } = &self.followed_to_alone;
         writeln!(f, "sink, {} rounds: median (min-max)", self.rounds)?;
         writeln!(f, "  write where a database follows, to one where there is none: p50 {p50}, p99 {p99}")?;
-        write!(f, "  rows that the database gets in a second: {}", self.rows_per_second)
+        writeln!(f, "  rows that the database gets in a second, behind: {}", self.rows_per_second)?;
+        writeln!(f, "  the same, group: {}", self.group_rows_per_second)?;
+        write!(f, "  transactions for 10,000 writes to one key in 100 ms, group: {}", self.hot_key_writes)
     }
 }
 

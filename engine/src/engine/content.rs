@@ -4,7 +4,7 @@ use core::ops::ControlFlow;
 
 use crate::changes::{self, Change, ChangeId, Progress, Untold, Wanted};
 use crate::entry::Entry;
-use crate::group::Shared;
+use crate::group::{Offers, Shared};
 use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -15,6 +15,7 @@ use crate::machine::state::State;
 use crate::machine::stored::Stored;
 use crate::slots::SlotRange;
 use crate::sync::lines::LineReader;
+use crate::sync::lines::leased::LeasedReader;
 use crate::time::Instant;
 
 use super::{Engine, LogReadError};
@@ -49,6 +50,29 @@ impl Engine {
             return cache.read((settings, now), config, (command, after), outputs, answer);
         }
         self.groups[position].read(&mut self.shared, now, (slot, command, after), answer)
+    }
+
+    /// Makes room for [`Engine::offer`]: about `lines_len` lines of 128 bytes, shared evenly by the groups. Returns where other threads read
+    /// those of each. What they find is the encoded answer to a [`Get`](crate::machine::command::Op::Get), as good as one of [`Engine::read`].
+    ///
+    /// # Panics
+    /// If it was called before.
+    pub fn begin_offers(&mut self, lines_len: usize) -> Vec<(GroupId, LeasedReader)> {
+        assert!(self.offers.is_empty(), "nobody would withdraw what was offered before");
+        self.offers = self.groups.iter().map(|_| Offers::new(lines_len / self.groups.len())).collect();
+        self.groups.iter().zip(&self.offers).map(|(group, offers)| (group.id(), offers.reader())).collect()
+    }
+
+    /// Has other threads answer for a key by themselves, until it is about to change or the lease of this replica is about to end. Does nothing
+    /// unless this replica could answer at once, with a short string or that there is none. It renews no lease: the read that it follows does.
+    ///
+    /// Cost: as [`Engine::read`]; from then on a hash for each key that is written in the group, until nobody has read there for a second.
+    pub fn offer(&mut self, now: Instant, group: GroupId, key: &[u8]) {
+        if let Some(position) = self.position(group)
+            && let Some(offers) = self.offers.get_mut(position)
+        {
+            offers.offer(&self.shared, now, &self.groups[position], key);
+        }
     }
 
     /// Keeps a copy of what the leader of a group has answered at [`Level::Coherent`](crate::group::Level::Coherent), if there is memory for

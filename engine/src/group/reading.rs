@@ -57,6 +57,11 @@ impl Reading {
         now < self.until
     }
 
+    /// Returns when its lease has run out.
+    pub(super) fn until(&self) -> Instant {
+        self.until
+    }
+
     /// Returns when it has asked for a lease last.
     pub(crate) fn asked(&self) -> Option<Instant> {
         self.asked
@@ -105,6 +110,11 @@ impl Group {
         self.replica.advance_commit(told.through.min(matched));
     }
 
+    /// Whether the epoch that it follows is known to be active: an answer names the loss generation, which only the core's news tell.
+    pub(super) fn knows_epoch(&self) -> bool {
+        self.news.as_ref().is_none_or(|news| news.active.epoch == self.promise) || planted::is(coherence::ACTIVE_FIRST)
+    }
+
     /// See [`Engine::read`](crate::engine::Engine::read).
     pub(crate) fn read(
         &mut self,
@@ -113,9 +123,7 @@ impl Group {
         (slot, command, after): (Slot, &Command<'_>, LogIndex),
         answer: &mut AnswerSink<'_>,
     ) -> Option<EntryId> {
-        // An answer names the loss generation, which only the core's news tell.
-        let knows_epoch = self.news.as_ref().is_none_or(|news| news.active.epoch == self.promise)
-            || planted::is(coherence::ACTIVE_FIRST);
+        let knows_epoch = self.knows_epoch();
         let Role::Follower(follower) = &mut self.role else { return None };
         if !command.op.reads_keys() || self.diverged.is_some() || !knows_epoch {
             return None;

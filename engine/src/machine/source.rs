@@ -4,6 +4,9 @@
 //! above that was there before. So an answer need not be kept, and nothing is ever forgotten: a number is all there is. Numbers may have gaps;
 //! but for one slot they have to come in their order, as a stream that is delivered again has them.
 //!
+//! A message that waits for a database ([`proposed`](super::proposed)) takes effect behind later ones that do not. It is no repetition of
+//! those, so it is judged by a number that leaves them out.
+//!
 //! # Bounds
 //! One record for each source and each slot it has written to, until all keys are deleted: a feed has one name, and not a new one each time it is
 //! read. They are limited as answers are.
@@ -31,18 +34,32 @@ pub fn source_of(id: &[u8]) -> Option<(&[u8], u64)> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Brought {
     number: u64,
+    /// The same without those that were [`Turn::Ahead`], if there were others.
+    in_order: Option<u64>,
+}
+
+/// When a message takes effect, beside others of its slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// As it comes, and nothing waits.
+    InOrder,
+    /// As it comes, while earlier writes wait for a database.
+    Ahead,
+    /// After it has waited for one.
+    Settled,
 }
 
 impl Record for Brought {
     const KIND: u8 = 8;
 
     fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.number.to_le_bytes());
+        out.extend([self.number].into_iter().chain(self.in_order).flat_map(u64::to_le_bytes));
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let ([number], rest) = numbers(bytes)?;
-        rest.is_empty().then_some(Self { number })
+        let in_order = if rest.is_empty() { None } else { Some(u64::from_le_bytes(rest.try_into().ok()?)) };
+        Some(Self { number, in_order })
     }
 
     fn due(&self) -> Option<LogTime> {
@@ -51,8 +68,11 @@ impl Record for Brought {
 }
 
 /// Whether a message was there before.
-pub(super) fn is_known(brought: &Table<Brought>, slot: Slot, source: &[u8], number: u64) -> bool {
-    brought.get(slot, source).is_some_and(|last| number <= last.number)
+pub(super) fn is_known(brought: &Table<Brought>, slot: Slot, (source, number): (&[u8], u64), turn: Turn) -> bool {
+    brought.get(slot, source).is_some_and(|last| match turn {
+        Turn::InOrder | Turn::Ahead => number <= last.number,
+        Turn::Settled => Some(number) <= last.in_order,
+    })
 }
 
 /// Whether an error says that a write can be done later: somebody has a lease, or a slot has too much to remember. Any other one is all the
@@ -63,8 +83,14 @@ pub fn is_passing(why: &[u8]) -> bool {
 }
 
 /// Notes a message that has had its effect.
-pub(super) fn note(brought: &mut Table<Brought>, slot: Slot, source: &[u8], number: u64) {
-    brought.change(slot, source, |last| *last = Some(Brought { number }));
+pub(super) fn note(brought: &mut Table<Brought>, slot: Slot, (source, number): (&[u8], u64), turn: Turn) {
+    brought.change(slot, source, |last| {
+        let last = last.get_or_insert(Brought { number, in_order: None });
+        last.number = last.number.max(number);
+        if turn != Turn::Ahead {
+            last.in_order = Some(number);
+        }
+    });
 }
 
 #[cfg(test)]

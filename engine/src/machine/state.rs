@@ -27,7 +27,7 @@ use super::renewals::Renewals;
 use super::request::{self, Answered, Verdict};
 use super::scrub::Scrubbed;
 use super::snapshot::{Coverage, Damaged};
-use super::source::{self, Brought};
+use super::source::{self, Brought, Turn};
 use super::staged::{self, Staged};
 use super::stored::Stored;
 use super::table::{AnyTable, Changed, Table};
@@ -286,7 +286,8 @@ impl State {
             self.kv.apply_in(slot, Moment { time }, command, answer);
         } else if self.kv.coverage().reaches(slot) || command.op == Op::RequestForget {
             // What is forgotten lies in lower slots too.
-            self.apply_covered(At { id, slot, time }, command, answer);
+            let turn = if self.proposed.has(slot) { Turn::Ahead } else { Turn::InOrder };
+            self.apply_covered(At { id, slot, time }, turn, command, answer);
         }
         if self.lines.is_some() {
             self.publish(id, command, self.kv.change_count() != changes);
@@ -301,6 +302,11 @@ impl State {
         reader
     }
 
+    /// Calls `look` with the string under a key: `Ok(None)` if there is no such key, `Err` if it holds something else.
+    pub(crate) fn with_text(&self, key: &[u8], look: impl FnOnce(Result<Option<&[u8]>, ()>)) {
+        self.kv.with_text(key, look);
+    }
+
     /// Tells other threads what a command has changed. `has_changed`: whether it has written any key.
     #[cold]
     fn publish(&mut self, id: EntryId, command: &Command<'_>, has_changed: bool) {
@@ -313,7 +319,7 @@ impl State {
         });
     }
 
-    fn apply_covered(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    fn apply_covered(&mut self, at: At, turn: Turn, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let At { id, slot, time } = at;
         if command.op != Op::Carry {
             return self.execute(at, None, command, answer);
@@ -323,7 +329,7 @@ impl State {
         };
         let Some(name) = carried.request else { return self.execute(at, carried.fence, &inner, answer) };
         if let Some(message) = source::source_of(name) {
-            return self.execute_message(at, (carried.fence, &inner), message, answer);
+            return self.execute_message((at, turn), (carried.fence, &inner), message, answer);
         }
         match request::verdict(&self.answered, slot, time, name) {
             Verdict::Known(answered) => answered.repeat(&inner, answer),
@@ -344,12 +350,12 @@ impl State {
     /// Executes what a source has brought, unless it was there before.
     fn execute_message(
         &mut self,
-        at: At,
+        (at, turn): (At, Turn),
         (fence, command): (Option<EntryId>, &Command<'_>),
-        (source, number): (&[u8], u64),
+        message: (&[u8], u64),
         answer: &mut AnswerSink<'_>,
     ) {
-        if source::is_known(&self.brought, at.slot, source, number) {
+        if source::is_known(&self.brought, at.slot, message, turn) {
             return answer.word(source::DUPLICATE);
         }
         if self.brought.is_full(at.slot) {
@@ -360,7 +366,7 @@ impl State {
         self.execute(at, fence, command, &mut AnswerSink::into(&mut given));
         answer.whole(&given);
         if !matches!(Answer::read(&given), Some((Answer::Error(why), _)) if source::is_passing(why)) {
-            source::note(&mut self.brought, at.slot, source, number);
+            source::note(&mut self.brought, at.slot, message, turn);
         }
         self.scratch = given;
     }
@@ -439,7 +445,7 @@ impl State {
             return answer.error(&String::from_utf8_lossy(command.value));
         }
         let write = Command::decode(command.value).expect("checked before it was proposed");
-        self.apply_covered(at, &write, answer);
+        self.apply_covered(at, Turn::Settled, &write, answer);
     }
 
     /// Has what is known of renewals follow a change of a lease, whose holder was `before`.
@@ -543,7 +549,7 @@ impl State {
         let carried = if write.op == Op::Carry { Carried::read(&write) } else { None };
         let (carried, inner) = carried.unwrap_or((Carried::default(), write));
         let is_new = |name| match source::source_of(name) {
-            Some((source, number)) => !source::is_known(&self.brought, slot, source, number),
+            Some(message) => !source::is_known(&self.brought, slot, message, Turn::Settled),
             None => matches!(request::verdict(&self.answered, slot, time, name), Verdict::New),
         };
         let at = At { id, slot, time };

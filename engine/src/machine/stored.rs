@@ -63,14 +63,19 @@ impl Kv {
         Ok(Some(Stored { value, ends_at_ns: Some(name).filter(|name| *name != 0) }))
     }
 
+    /// Calls `look` with the string under a key: `Ok(None)` if there is no such key, `Err` if it holds something else.
+    pub(super) fn with_text(&self, key: &[u8], look: impl FnOnce(Result<Option<&[u8]>, ()>)) {
+        match self.item(key).map(|item| &item.value) {
+            None => look(Ok(None)),
+            Some(Value::Text(text)) => look(Ok(Some(text))),
+            Some(Value::Integer(number)) => with_decimal(*number, |text| look(Ok(Some(text)))),
+            Some(Value::Hash(_)) => look(Err(())),
+        }
+    }
+
     /// Has other threads read what a key holds now.
     pub(super) fn publish(&self, id: EntryId, key: &[u8], lines: &mut LineWriter) {
-        match self.item(key).map(|item| &item.value) {
-            None => lines.put(id, key, Ok(None)),
-            Some(Value::Text(text)) => lines.put(id, key, Ok(Some(text))),
-            Some(Value::Integer(number)) => with_decimal(*number, |text| lines.put(id, key, Ok(Some(text)))),
-            Some(Value::Hash(_)) => lines.put(id, key, Err(())),
-        }
+        self.with_text(key, |text| lines.put(id, key, text));
     }
 
     /// The same for all keys.

@@ -3,7 +3,8 @@
 //! Each key has a *line* of two cache lines: a sequence lock, the entry that has changed the key last, and key and value if they are short
 //! together. The lines of one group are a table in which a key is found by its hash. A line belongs to its key for as long as there is
 //! the table, and every key has one; so a key without a line is not there. A table that is half full makes room for another one, twice as
-//! large, and says that it is retired: whoever reads then goes over.
+//! large, and says that it is retired: whoever reads then goes over, and the last one to leave frees it. These tables have all keys of a replica
+//! that nobody succeeds; where a lease decides who may answer, there is [`leased`].
 //!
 //! ```text
 //!  writer: sequence odd · fence · words · sequence even (release)
@@ -27,14 +28,16 @@
 //! # Source
 //! Seqlocks as in Boehm, Can Seqlocks Get Along With Programming Language Memory Models?, 2012, figure 6: the data are relaxed atomics.
 
+pub mod leased;
+
 use std::fmt;
 use std::sync::Arc;
 
 use rapidhash::v3::rapidhash_v3;
 
-use super::atomic::{AtomicU64, Mutex, Ordering, fence};
+use super::atomic::{ArcSwap, AtomicU64, Ordering, fence};
 use crate::ids::{EntryId, Epoch, LogIndex};
-use crate::planted;
+use crate::planted::{self, ordering};
 
 /// Words of a line behind its hash and its sequence: the entry (2), the lengths, and key and value, each in whole words.
 #[cfg(not(loom))]
@@ -69,7 +72,7 @@ struct Table {
 }
 
 /// Where readers find the table that counts.
-struct Shared(Mutex<Arc<Table>>);
+type Shared = ArcSwap<Table>;
 
 /// Writes the lines of one group. Dropping it has readers look elsewhere.
 pub struct LineWriter {
@@ -163,14 +166,16 @@ impl Line {
     #[inline(always)]
     fn try_read(&self, key: &[u8], value: &mut Vec<u8>) -> Option<Option<Read>> {
         // Acquire: the words read below are those of this sequence or later ones. Pairs with the release store in `store`.
-        let before = self.sequence.load(Ordering::Acquire);
+        let before = self.sequence.load(ordered(Ordering::Acquire, ordering::SEQUENCE_ACQUIRED));
         if !before.is_multiple_of(2) {
             return None;
         }
         let shape = Shape(self.word(2));
         let found = self.is_of(shape, key).then(|| self.copy(shape, value));
         // Acquire fence: if any word is of a later write, the sequence read behind it is too. Pairs with the fence in `store`.
-        fence(Ordering::Acquire);
+        if !planted::is(ordering::READER_FENCE) {
+            fence(Ordering::Acquire);
+        }
         (self.sequence.load(Ordering::Relaxed) == before || planted::is(46)).then_some(found)
     }
 
@@ -214,14 +219,22 @@ impl Line {
         // Relaxed: only this thread writes it.
         let before = self.sequence.load(Ordering::Relaxed);
         self.sequence.store(before.wrapping_add(1), Ordering::Relaxed);
-        // Release fence: whoever sees one of the words finds the odd sequence, or a later one. Pairs with the fence in `load`.
-        fence(Ordering::Release);
+        // Release fence: whoever sees one of the words finds the odd sequence, or a later one. Pairs with the fence in `try_read`.
+        if !planted::is(ordering::WRITER_FENCE) {
+            fence(Ordering::Release);
+        }
         for (place, word) in self.words.iter().zip(words) {
             place.store(*word, Ordering::Relaxed);
         }
-        // Release: whoever sees this sequence sees the words. Pairs with the acquire load in `load`.
-        self.sequence.store(before.wrapping_add(2), Ordering::Release);
+        // Release: whoever sees this sequence sees the words. Pairs with the acquire load in `try_read`.
+        self.sequence.store(before.wrapping_add(2), ordered(Ordering::Release, ordering::SEQUENCE_RELEASED));
     }
+}
+
+/// Returns an ordering, unless that is the one which is weakened to show that it is needed.
+#[inline(always)]
+fn ordered(needed: Ordering, rule: u32) -> Ordering {
+    if planted::is(rule) { Ordering::Relaxed } else { needed }
 }
 
 /// Returns a number that is not 0.
@@ -273,7 +286,7 @@ impl LineWriter {
     #[must_use]
     pub fn new(lines_max: usize) -> Self {
         let table = Table::new(LINES_MIN);
-        let shared = Arc::new(Shared(Mutex::new(Arc::clone(&table))));
+        let shared = Arc::new(Shared::new(Arc::clone(&table)));
         Self { shared, table, used: 0, absent: 0, lines_max }
     }
 
@@ -345,9 +358,9 @@ impl LineWriter {
     }
 
     fn replace(&mut self, next: Arc<Table>) {
-        *self.shared.0.lock().expect("nobody panics with it") = Arc::clone(&next);
+        self.shared.store(Arc::clone(&next));
         let before = core::mem::replace(&mut self.table, next);
-        // Relaxed: as in `put`. And whoever sees it takes the lock later than this thread did, so it finds the next table.
+        // Relaxed: as in `put`. Whoever sees it and does not find the next table yet sees it again, and looks once more.
         before.retired.store(1, Ordering::Relaxed);
     }
 }
@@ -357,7 +370,7 @@ fn add(table: &Table, hash: u64, words: &[u64; WORDS]) {
     let free = table.places(hash).find(|line| line.hash.load(Ordering::Relaxed) == 0);
     let line = free.expect("half of a table is free");
     line.store(words);
-    // Relaxed: whoever sees the hash sees a store behind the fence in `Line::store`, so the fence in `Line::load` has it find that the
+    // Relaxed: whoever sees the hash sees a store behind the fence in `Line::store`, so the fence in `Line::try_read` has it find that the
     // sequence is not 0 any more, and read again.
     line.hash.store(hash, Ordering::Relaxed);
 }
@@ -399,7 +412,7 @@ impl LineReader {
                 1 => {}
                 _ => return Read::Elsewhere,
             }
-            self.table = Arc::clone(&*self.shared.0.lock().expect("nobody panics with it"));
+            self.table = self.shared.load_full();
         }
     }
 

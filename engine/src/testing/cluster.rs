@@ -511,6 +511,12 @@ impl Cluster {
         }
     }
 
+    /// Returns what all clocks show.
+    #[must_use]
+    pub fn now(&self) -> Instant {
+        self.now
+    }
+
     /// Reads `key` at a node that need not lead: `None` if it cannot answer by itself.
     ///
     /// # Panics

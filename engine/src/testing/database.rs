@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{GroupId, LogIndex, Slot};
-use crate::machine::stored::Stored;
+use crate::machine::stored::{Stored, StoredValue};
 use crate::sink::{Answer, Ask, Batch, Kept, Question, Refused, Row};
 
 /// See the module.
@@ -18,6 +18,8 @@ pub struct Database {
     /// Keys that it does not take, as a constraint would have it.
     barred: BTreeSet<Vec<u8>>,
     refused: Vec<Refused>,
+    /// All strings that it has ever taken, behind their keys.
+    taken: BTreeSet<(Vec<u8>, Vec<u8>)>,
 }
 
 /// One key.
@@ -57,6 +59,9 @@ impl Database {
             if let Some(kept) = self.rows.get(key) {
                 assert!((kept.loss_gen, kept.at) <= (loss_gen, batch.at), "an older {} is written", key.escape_ascii());
             }
+            if let Some(Stored { value: StoredValue::Text(text), .. }) = stored {
+                self.taken.insert((key.clone(), text.clone()));
+            }
             match stored.clone() {
                 Some(stored) => {
                     drop(self.rows.insert(key.clone(), Held { slot: *slot, loss_gen, at: batch.at, stored }))
@@ -83,6 +88,12 @@ impl Database {
     /// Returns all keys, with what they hold.
     pub fn rows(&self) -> impl Iterator<Item = (&[u8], &Stored)> {
         self.rows.iter().map(|(key, kept)| (key.as_slice(), &kept.stored))
+    }
+
+    /// Whether it has ever held this string under a key.
+    #[must_use]
+    pub fn has_had(&self, key: &[u8], text: &[u8]) -> bool {
+        self.taken.contains(&(key.to_vec(), text.to_vec()))
     }
 
     /// Returns how many transactions have written something.

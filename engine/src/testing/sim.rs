@@ -145,7 +145,7 @@ pub fn sometimes(mode: Mode) -> Vec<&'static str> {
     SOMETIMES.iter().chain(with_core).chain(without).copied().collect()
 }
 
-const SOMETIMES_WITH_CORE: [&str; 21] = [
+const SOMETIMES_WITH_CORE: [&str; 23] = [
     "a byte flipped",
     "a cache answered a read",
     "a database had what the cluster has lost",
@@ -166,6 +166,8 @@ const SOMETIMES_WITH_CORE: [&str; 21] = [
     "a replica was found to be wrong",
     "a run that lives was said to be over",
     "a run was said to be over",
+    "a value was read that had waited for the database",
+    "another thread answered a read",
     "the core had no answer",
 ];
 
@@ -605,7 +607,10 @@ impl Sim {
             return;
         }
         if self.nodes[&node].engine.is_some() {
-            return self.deliver(node, Inbound::Request(request));
+            return match self.read_line(node, &request) {
+                Some(reply) => self.dispatch(reply),
+                None => self.deliver(node, Inbound::Request(request)),
+            };
         }
         self.dispatch(Sent::Reply { token: request.token, end: End::Gone { is_sent: false }, read_by: None });
     }

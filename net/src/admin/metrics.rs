@@ -112,6 +112,7 @@ impl Page {
         self.counter("engine_replies", "Requests that the engine has answered", of_each(|c| &c.engine_replies));
         let reads = of_each(|counters| &counters.follower_reads);
         self.counter("follower_reads", "Reads answered from memory of groups that other nodes lead", reads);
+        self.counter("line_reads", "Reads answered from lines of other CPUs", of_each(|c| &c.line_reads));
         self.counter("connections", "Connections of RESP clients accepted", of_each(|c| &c.connections));
         self.counter("turns", "Turns of the loop of a CPU", of_each(|counters| &counters.turns));
         self.gauge("keys", "Keys held, brought up to date every 20 ms", of_each(|counters| &counters.keys));

@@ -30,6 +30,11 @@ fn check_sink(config: &Config, errors: &mut Vec<ConfigError>) {
     if has_tables && !has_server {
         push(errors, config.origin(KeyId::SinkTables), Conflict::TablesWithoutServer);
     }
+    for id in [KeyId::SinkGroup, KeyId::SinkSync] {
+        if config.value(id).is_some() && config.value(KeyId::SinkDatabase).is_none() {
+            push(errors, config.origin(id), Conflict::ModeWithoutDatabase);
+        }
+    }
 }
 
 /// Returns the nodes of the consistent core, ascending: those that are marked, else the 5, 3 or 1 with the smallest numbers.

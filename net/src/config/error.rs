@@ -213,6 +213,11 @@ pub enum Conflict {
     /// Tables of the user's own, and nothing that has them.
     #[error("`sink.tables` needs a PostgreSQL server: write its address as sink.database, or leave the tables out")]
     TablesWithoutServer,
+    /// Writes that are to wait for a database, and would not.
+    #[error(
+        "`sink.group` and `sink.sync` need a database to wait for: write its address as sink.database, or leave them out"
+    )]
+    ModeWithoutDatabase,
     /// A cache that votes.
     #[error(
         "`node.cache` is for nodes outside of the consistent core: mark its nodes with core = true under [[peers]], and write core = false under [node]"

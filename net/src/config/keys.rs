@@ -60,6 +60,8 @@ pub enum KeyId {
     SinkKeys,
     SinkTables,
     SinkMode,
+    SinkGroup,
+    SinkSync,
     SinkInterval,
     PeerId,
     PeerAddress,
@@ -570,6 +572,20 @@ pub const KEYS: &[Key] = &[
         Fallback::Text("behind"),
         "when a write to these keys is acknowledged: behind, when a quorum holds it, and the database follows; group, when the database \
          has it too, with all others of the same moment; sync, when the database has agreed, and nobody sees it before or if that refuses it",
+    ),
+    key(
+        KeyId::SinkGroup,
+        ("sink", "group"),
+        Kind::Patterns { len_max: 64 },
+        Fallback::Absent("sink.mode goes for all keys"),
+        "keys whose mode is group at least, like [\"match:*\"]; the database gets them whatever sink.keys says",
+    ),
+    key(
+        KeyId::SinkSync,
+        ("sink", "sync"),
+        Kind::Patterns { len_max: 64 },
+        Fallback::Absent("sink.mode goes for all keys"),
+        "keys whose mode is sync, like [\"trade:*\"]; the database gets them whatever sink.keys says",
     ),
     key(
         KeyId::SinkInterval,

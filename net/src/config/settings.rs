@@ -144,6 +144,8 @@ pub struct SinkSettings {
     pub tables: Vec<TableMap>,
     /// When a write to these keys is acknowledged.
     pub mode: SinkMode,
+    /// Patterns of those among them that have a stricter mode, the strictest first.
+    pub stricter: Vec<(SinkMode, Vec<String>)>,
     /// How long changes are collected.
     pub interval: Duration,
 }
@@ -494,7 +496,7 @@ fn sink(config: &Config) -> Option<SinkSettings> {
     {
         *path = node(config).data_dir.join("keys.redb");
     }
-    let keys = patterns(config, KeyId::SinkKeys);
+    let mut keys = patterns(config, KeyId::SinkKeys);
     let tables = match config.value(KeyId::SinkTables) {
         Some((Value::Tables(tables), _)) => tables,
         _ => Vec::new(),
@@ -505,7 +507,17 @@ fn sink(config: &Config) -> Option<SinkSettings> {
         "sync" => SinkMode::Sync,
         other => unreachable!("the table has no such word for sink.mode: {other}"),
     };
-    Some(SinkSettings { database, keys, tables, mode, interval: span(config, KeyId::SinkInterval) })
+    let mut stricter = Vec::new();
+    for (own, id) in [(SinkMode::Sync, KeyId::SinkSync), (SinkMode::Group, KeyId::SinkGroup)] {
+        let named = patterns(config, id).unwrap_or_default();
+        if let Some(keys) = &mut keys {
+            keys.extend_from_slice(&named);
+        }
+        if own > mode && !named.is_empty() {
+            stricter.push((own, named));
+        }
+    }
+    Some(SinkSettings { database, keys, tables, mode, stricter, interval: span(config, KeyId::SinkInterval) })
 }
 
 fn peer_settings(peer: &PeerEntries, own: &ListenSettings) -> PeerSettings {

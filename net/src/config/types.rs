@@ -205,8 +205,8 @@ impl fmt::Display for DatabaseAddress {
     }
 }
 
-/// When a write to a key that a database gets is acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// When a write to a key that a database gets is acknowledged. The stricter mode is the greater one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SinkMode {
     /// When a quorum holds it; the database follows.
     Behind,

@@ -152,6 +152,7 @@ fn core(text: &mut String, front: &Front, _: &Engine) {
 fn coherence(text: &mut String, front: &Front, _: &Engine) {
     let reads = front.shared.sum(|counters| &counters.follower_reads);
     line(text, format_args!("coherence_follower_reads:{reads}"));
+    line(text, format_args!("coherence_line_reads:{}", front.shared.sum(|counters| &counters.line_reads)));
 }
 
 fn quorum(text: &mut String, front: &Front, engine: &Engine) {

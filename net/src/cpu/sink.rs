@@ -11,6 +11,7 @@
 //! As many answers are kept back as requests may wait; one more write is refused before it is executed.
 
 mod commands;
+mod keyspaces;
 mod loading;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,12 +23,11 @@ use quorate_engine::machine::command::{Change, Command, Op};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::proposed;
 use quorate_engine::output::Token;
-use quorate_engine::sink::{Progress, Refused, Right, Settings, Settled, Sink, Wanted};
+use quorate_engine::sink::{Progress, Refused, Right, Settings, Settled, Sink};
 use quorate_engine::time::Instant;
 
 use crate::config::{DatabaseAddress, SinkMode, SinkSettings};
 use crate::control::exchange::FromDatabase;
-use crate::resp::glob;
 use crate::sink::Outlet;
 use crate::wire::{About, Audience, Certainty, Publish, RefusalCode};
 
@@ -36,6 +36,7 @@ use super::front::{Front, overload};
 use super::requests::{Effect, Executor, Key, Origin, Underway};
 use super::{Cpu, EngineRequest, Task};
 
+use keyspaces::{Keyspaces, Mixed};
 pub(super) use loading::Loading;
 
 /// The channel on which refused rows are told.
@@ -47,8 +48,7 @@ const ROWS_PER_TURN: usize = 512;
 #[derive(Debug)]
 pub(super) struct Outflow {
     sink: Sink,
-    mode: SinkMode,
-    wanted: Wanted,
+    keyspaces: Keyspaces,
     /// Whether every node has a database of its own, for all that it holds.
     is_own: bool,
 }
@@ -97,13 +97,9 @@ struct Held {
 
 impl Outflow {
     pub(super) fn new(settings: &SinkSettings) -> Self {
-        let wanted = match settings.keys.clone() {
-            None => Wanted::all(),
-            Some(patterns) => Wanted::new(move |key| glob::matches_any(&patterns, key)),
-        };
-        let (mode, interval) = (settings.mode, settings.interval);
-        let sink = Sink::new(Settings { wanted: wanted.clone(), interval, ..Settings::default() });
-        Self { sink, mode, wanted, is_own: matches!(settings.database, DatabaseAddress::Redb(_)) }
+        let (keyspaces, interval) = (Keyspaces::new(settings), settings.interval);
+        let sink = Sink::new(Settings { wanted: keyspaces.wanted.clone(), interval, ..Settings::default() });
+        Self { sink, keyspaces, is_own: matches!(settings.database, DatabaseAddress::Redb(_)) }
     }
 
     /// Returns when there is something to ask next.
@@ -113,19 +109,7 @@ impl Outflow {
 
     /// Whether reads of a connection have to wait for its writes: those take effect later than they stand in the log.
     pub(super) fn delays_writes(&self) -> bool {
-        self.mode == SinkMode::Sync
-    }
-
-    /// Whether a command may change a key that the database gets.
-    fn wants(&self, command: &Command<'_>) -> bool {
-        let mut is_wanted = false;
-        command.changes(|change| {
-            is_wanted |= match change {
-                Change::Key(key) => self.wanted.has(key),
-                Change::Slot | Change::Group => true,
-            };
-        });
-        is_wanted
+        self.keyspaces.strictest() == SinkMode::Sync
     }
 }
 
@@ -290,23 +274,29 @@ impl Cpu {
         };
         if task.effect == Effect::None
             || task.level == Level::Restored
-            || (!is_asked_for && outflow.mode == SinkMode::Behind)
+            || (!is_asked_for && outflow.keyspaces.strictest() == SinkMode::Behind)
         {
             return Ok(None);
         }
         let command = Command::decode(task.command).expect("checked where it entered");
-        if outflow.mode == SinkMode::Sync && stages(&command) {
-            let text = "ERR with sink.mode sync there are no PREFIX leases: what is written under one would be seen before the database agrees";
+        if outflow.delays_writes() && stages(&command) {
+            let text = "ERR with keys that are sync (sink.mode, sink.sync) there are no PREFIX leases: what is written under one would be seen before the database agrees";
             return Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text));
         }
-        if !outflow.wants(&command) {
-            return refuse("ERR the database does not get this key: see sink.keys");
-        }
+        let mode = match outflow.keyspaces.mode_of(&command) {
+            Ok(None) => return refuse("ERR the database does not get this key: see sink.keys"),
+            Ok(Some(SinkMode::Behind)) if !is_asked_for => return Ok(None),
+            Ok(Some(mode)) => mode,
+            Err(Mixed) => {
+                let text = "ERR some of these keys are sync (sink.mode, sink.sync) and others are not: write them with two commands";
+                return Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text));
+            }
+        };
         let limit = self.front.facts.settings.limits().waiters_len_max;
         if self.front.awaiting.len() >= limit || outflow.sink.is_crowded(limit) {
             return Err(overload("the list of those who wait for the database"));
         }
-        let is_settled = outflow.mode == SinkMode::Sync && proposed::is_apt(&command);
+        let is_settled = mode == SinkMode::Sync && proposed::is_apt(&command);
         Ok(Some(if is_settled { Until::Settled } else { Until::Written }))
     }
 

@@ -119,8 +119,8 @@ impl ServerView for View<'_> {
 
     fn reset_statistics(&mut self) {
         for counters in self.front.shared.all_counters() {
-            let Counters { commands, engine_replies, follower_reads, connections, .. } = counters;
-            for counter in [commands, engine_replies, follower_reads, connections] {
+            let Counters { commands, engine_replies, follower_reads, line_reads, connections, .. } = counters;
+            for counter in [commands, engine_replies, follower_reads, line_reads, connections] {
                 counter.store(0, Ordering::Relaxed);
             }
         }

@@ -23,9 +23,13 @@ pub(super) fn goals(reply: &Reply) -> Option<u64> {
 
 /// How many reads a node has answered for groups that others lead.
 pub(super) fn follower_reads(cluster: &Cluster, node: u16) -> u64 {
+    count_of(cluster, node, "coherence_follower_reads:")
+}
+
+fn count_of(cluster: &Cluster, node: u16, name: &str) -> u64 {
     let Reply::Bulk(info) = cluster.connect(node).ask(&["INFO", "coherence"]) else { panic!("no text") };
     let info = String::from_utf8(info).expect("text");
-    let count = info.lines().find_map(|line| line.strip_prefix("coherence_follower_reads:"));
+    let count = info.lines().find_map(|line| line.strip_prefix(name));
     count.and_then(|count| count.parse().ok()).unwrap_or_else(|| panic!("no count in {info}"))
 }
 
@@ -42,6 +46,36 @@ fn wtc_1_after_a_coherent_write_no_node_answers_with_what_was_there_before() {
     }
     let answered = [1, 2, 3].map(|node| follower_reads(&cluster, node));
     assert!(answered.iter().filter(|count| **count > 1_000).count() >= 2, "by themselves: {answered:?}");
+}
+
+/// The group lives on the first CPU of each node, and clients ask the second one.
+#[test]
+fn wtc_1_other_cpus_answer_from_lines_and_never_with_what_was_there_before() {
+    let cluster = Cluster::start(&Shape::three().cpus(&[2, 2, 2]).set("reads", "any", r#"["match:*"]"#));
+    let mut readers = [1, 2, 3].map(|node| Resp::try_connect(&cluster.resp_of_cpu(node, 1)).expect("it listens"));
+    let (mut feed, long) = (cluster.connect(2), "9".repeat(200));
+    let writes: [(&[&str], Reply, usize); 6] = [
+        (&["SET", MATCH, "1"], Reply::bulk("1"), 10_000),
+        (&["INCR", MATCH], Reply::bulk("2"), 10_000),
+        (&["DEL", MATCH], Reply::Nil, 10_000),
+        (&["SET", MATCH, &long], Reply::bulk(&long), 100),
+        (&["MSET", MATCH, ""], Reply::bulk(""), 100),
+        (&["FLUSHALL"], Reply::Nil, 100),
+    ];
+    for (write, value, reads) in writes {
+        assert!(!matches!(feed.ask(write), Reply::Error(_)), "{write:?}");
+        (0..reads)
+            .for_each(|read| assert_eq!(readers[read % 3].ask(&["GET", MATCH]), value, "{read} behind {write:?}"));
+    }
+    let answered = [1, 2, 3].map(|node| count_of(&cluster, node, "coherence_line_reads:"));
+    assert!(answered.iter().all(|count| *count > 1_000), "from lines: {answered:?}");
+    for goal in 1..=300_usize {
+        let (reader, goals) = (&mut readers[goal % 3], goal.to_string());
+        let level = if goal % 2 == 0 { "COMMIT" } else { "ACCEPTED" };
+        reader.ask(&["GET", MATCH]);
+        let replies = reader.pipeline([vec!["SET", MATCH, &goals, "ACK", level], vec!["GET", MATCH]].into_iter());
+        assert_eq!(replies[1], Reply::bulk(&goals), "a line does not overtake the connection's own write");
+    }
 }
 
 #[test]

@@ -61,9 +61,100 @@ fn in_group_mode_every_write_is_in_the_database_when_it_is_acknowledged() {
 }
 
 #[test]
+fn each_keyspace_waits_for_the_database_as_its_own_mode_says() {
+    let Some(database) = Database::start() else { return };
+    let shape = beside(&database).set("sink", "keys", r#"["px:*"]"#).set("sink", "sync", r#"["trade:*"]"#);
+    let cluster = Cluster::start(&shape.set("sink", "group", r#"["match:*", "t*"]"#));
+    assert_eq!(status(&cluster, 1, "mode"), Reply::bulk("behind; sync for trade:*; group for match:* t*"));
+    let [mut client, mut scores, mut trades] = [1, 2, 3].map(|node| cluster.connect(node));
+    for key in ["match:1", "trade:1"] {
+        set(&mut client, key, "old");
+        assert_eq!(database.value(key).as_deref(), Some("old"));
+    }
+    assert_eq!(client.ask(&["SINK", "PAUSE"]), Reply::ok());
+    trades.send(&["SET", "trade:1", "new"]);
+    until("the trade is in the log", || matches!(status(&cluster, 1, "waiting"), Reply::Int(1..)).then_some(()));
+    scores.send(&["SET", "match:1", "new"]);
+    set(&mut client, "px:1", "new");
+    until("the score is seen", || (client.ask(&["GET", "match:1"]) == Reply::bulk("new")).then_some(()));
+    for waiting in [scores.receive(), trades.receive()] {
+        assert!(waiting.is_error("SINKUNAVAILABLE"), "{waiting:?}");
+    }
+    assert_eq!(client.ask(&["GET", "trade:1"]), Reply::bulk("old"));
+    for other in ["px:{1}", "match:{1}", "other:{1}"] {
+        let mixed = client.ask(&["MSET", "trade:{1}", "1", other, "1"]);
+        assert!(mixed.error().contains("two commands"), "{mixed:?}");
+    }
+    assert_eq!(client.ask(&["SINK", "RESUME"]), Reply::ok());
+    until("the trade is seen", || (client.ask(&["GET", "trade:1"]) == Reply::bulk("new")).then_some(()));
+    assert_same(&cluster, &database);
+}
+
+#[test]
+fn a_database_that_is_read_only_full_changed_or_late_is_told_of_and_gets_everything_afterwards() {
+    const RECONNECT: &str =
+        "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = 'quorate'";
+    let Some(database) = Database::start() else { return };
+    let cluster = Cluster::start(&beside(&database).set_text("limits", "request_timeout", "1 s"));
+    let mut client = cluster.connect(1);
+    set(&mut client, "match:1", "0");
+    assert_same(&cluster, &database);
+    let before_writes = |statement: &str| {
+        format!(
+            "CREATE FUNCTION fault() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {statement}; RETURN NULL; END $$;
+            CREATE TRIGGER fault BEFORE INSERT ON quorate.keys EXECUTE FUNCTION fault()"
+        )
+    };
+    let (late, full) = (before_writes("PERFORM pg_sleep(3)"), before_writes("RAISE disk_full"));
+    let faults: [(&[&str], &str, &str); 4] = [
+        (&[&late], "has not answered yet", "DROP FUNCTION fault CASCADE"),
+        (&[&full], "53100", "DROP FUNCTION fault CASCADE"),
+        (
+            &["ALTER TABLE quorate.keys RENAME bytes TO blob"],
+            "does not exist",
+            "ALTER TABLE quorate.keys RENAME blob TO bytes",
+        ),
+        (
+            &["ALTER ROLE prices SET default_transaction_read_only = on", RECONNECT],
+            "read-only",
+            "BEGIN READ WRITE; ALTER ROLE prices RESET ALL; COMMIT",
+        ),
+    ];
+    for (fault, told, repair) in faults {
+        fault.iter().for_each(|statement| drop(database.ask(statement)));
+        until(told, || {
+            let waited = client.ask(&["SET", "match:1", told, "ACK", "SINK"]);
+            assert!(waited.is_error("SINKUNAVAILABLE"), "{told}: {waited:?}");
+            waited.error().contains(told).then_some(())
+        });
+        set(&mut client, told, "meanwhile");
+        database.ask(repair);
+        assert_same(&cluster, &database);
+    }
+    assert_eq!(status(&cluster, 1, "refused"), Reply::Int(0), "no row was at fault");
+}
+
+#[test]
+fn rows_that_were_edited_by_hand_reach_no_reader_and_are_put_right_on_request() {
+    let Some(database) = Database::start() else { return };
+    let cluster = Cluster::start(&beside(&database).set_text("sink", "mode", "group"));
+    let mut client = cluster.connect(1);
+    ["match:1", "match:2", "match:3"].into_iter().for_each(|key| set(&mut client, key, "1-0"));
+    database.ask(
+        "UPDATE quorate.keys SET value = '9-9'; DELETE FROM quorate.keys WHERE key = 'match:3';
+        INSERT INTO quorate.keys (key, value, slot, history, loss_gen, at) VALUES ('match:4', '9-9', 0, 0, 0, 0)",
+    );
+    assert_eq!(client.ask(&["GET", "match:2"]), Reply::bulk("1-0"));
+    set(&mut client, "match:1", "2-0");
+    assert_eq!(database.value("match:1").as_deref(), Some("2-0"));
+    assert_eq!(client.ask(&["SINK", "OVERWRITE"]), Reply::Int(1));
+    assert_same(&cluster, &database);
+}
+
+#[test]
 fn wtc_6_a_key_that_changes_ten_thousand_times_is_written_a_few_times() {
     let Some(database) = Database::start() else { return };
-    let cluster = Cluster::start(&beside(&database));
+    let cluster = Cluster::start(&beside(&database).set_text("sink", "mode", "group"));
     let mut client = cluster.connect(1);
     assert_eq!(client.ask(&["SET", "match:1", "0", "ACK", "SINK"]), Reply::ok());
     let Reply::Int(before) = status(&cluster, 1, "transactions") else { panic!("a number") };

@@ -218,6 +218,11 @@ impl Client {
         self.under_way.as_ref().filter(|under_way| under_way.token == token).map(|under_way| under_way.group)
     }
 
+    /// Returns the key of the operation under way.
+    pub(super) fn key(&self) -> Option<&str> {
+        self.under_way.as_ref().map(|under_way| under_way.key.as_str())
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.under_way.is_none()
     }

@@ -21,6 +21,7 @@ use crate::message::Message;
 use crate::output::{Event as Notice, Outcome, Output, Outputs, Token};
 use crate::sink::Settled;
 use crate::slots::slot_of;
+use crate::sync::lines::leased::LeasedReader;
 use crate::time::Instant;
 
 pub(super) struct Node {
@@ -35,6 +36,8 @@ pub(super) struct Node {
     deciding: Deciding,
     /// Reads that caches have passed on, by their tokens.
     passed_on: BTreeMap<Token, Request>,
+    /// What its other threads read.
+    lines: BTreeMap<GroupId, LeasedReader>,
 }
 
 /// Who waits for the database, if clients' writes take effect only when that has agreed.
@@ -58,6 +61,7 @@ impl Node {
             heard: BTreeMap::new(),
             deciding: Deciding::default(),
             passed_on: BTreeMap::new(),
+            lines: BTreeMap::new(),
         }
     }
 }
@@ -178,13 +182,23 @@ impl Sim {
                     self.note(who);
                 }
                 let client = client_of(token);
-                if let (End::Done(_, _, loss_gen), Some(group)) = (&end, self.clients[client].group_of(token)) {
+                if let (End::Done(_, answer, loss_gen), Some(group)) = (&end, self.clients[client].group_of(token)) {
                     self.judge.answer(group, *loss_gen);
+                    self.check_agreed(client, answer);
                 }
                 let at = self.now + self.links.delay();
                 self.schedule(at, Event::Reply { client, token, end });
             }
         }
+    }
+
+    /// Has another thread of a node answer a read as it arrives, if it can: whatever waits for the next turn, and though the owner stands still.
+    pub(super) fn read_line(&self, id: NodeId, request: &Request) -> Option<Sent> {
+        let key = request.read_anywhere().filter(|_| request.via.is_none())?.key;
+        let (node, group, mut answer) = (&self.nodes[&id], self.placement.slots().group_of(slot_of(key)), Vec::new());
+        let entry = node.lines.get(&group)?.read(key, &mut answer, || self.clock(id))?;
+        let end = End::Done(entry, answer, node.heard.get(&group)?.active);
+        Some(Sent::Reply { token: request.token, end, read_by: Some("another thread answered a read") })
     }
 
     pub(super) fn arrive(&mut self, parcel: Parcel) {
@@ -225,8 +239,9 @@ impl Sim {
             Some(_) => GroupConfig::undecided(group, slots.slots_of(group)),
         });
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
-        let engine = Engine::new(settings, me, groups.collect());
-        self.nodes.insert(id, Node { incarnation: me.incarnation, engine: Some(engine), ..Node::down() });
+        let mut engine = Engine::new(settings, me, groups.collect());
+        let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
+        self.nodes.insert(id, Node { incarnation: me.incarnation, engine: Some(engine), lines, ..Node::down() });
         for other in self.other_nodes(id) {
             self.schedule_connect(id, other);
         }
@@ -318,6 +333,7 @@ impl Performer<'_> {
                 } else if let Some(command) = request.read_anywhere() {
                     let mut answer = Vec::new();
                     let read = engine.read(clock, group, (slot, &command, after), &mut AnswerSink::into(&mut answer));
+                    engine.offer(clock, group, command.key);
                     let is_cache = engine.caches(group);
                     if let Some(id) = read {
                         let end = End::Done(id, answer, self.heard(token).active);

@@ -31,6 +31,8 @@ pub(super) struct Plan {
     pub(super) keys: u32,
     /// Whether clients read at any node, and write so that they see the same everywhere.
     pub(super) reads_anywhere: bool,
+    /// How many lines each node has, if other threads answer such reads beside the one that has its turns.
+    pub(super) lines_len: Option<usize>,
     /// Whether a database is written to.
     pub(super) has_database: bool,
     /// Whether what clients write takes effect only when that has agreed.
@@ -113,6 +115,7 @@ impl Plan {
             // Few, so that clients get in each other's way; many, so that a snapshot takes long.
             keys: if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) },
             reads_anywhere: false,
+            lines_len: None,
             has_database: Rng::with_seed(seed ^ 0x51_4e).u8(..3) == 0,
             is_decided: false,
             config: config(&mut rng),
@@ -140,6 +143,7 @@ impl Plan {
         plan.is_decided = plan.has_database && Rng::with_seed(seed ^ 0xdec1_ded0).bool();
         plan.reads_anywhere = Rng::with_seed(seed ^ 0xc0_4e4e).u8(..3) == 0;
         plan.add_caches(&mut Rng::with_seed(seed ^ 0xcac4_e000));
+        plan.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
         plan
     }
 }
@@ -167,6 +171,11 @@ impl Plan {
         if self.reads_anywhere && rng.bool() {
             self.config.cache_bytes = 1 << rng.u8(10..16);
         }
+    }
+
+    /// Has other threads read lines, in half of the seeds whose clients read anywhere.
+    fn add_lines(&mut self, rng: &mut Rng) {
+        self.lines_len = (self.reads_anywhere && rng.bool()).then(|| 1 << rng.u8(2..9));
     }
 
     /// Returns the last node at which clients read that read anywhere: if there are caches, those that have joined are among them.

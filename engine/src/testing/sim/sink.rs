@@ -11,6 +11,7 @@ use super::node::Inbound;
 use super::plan::MS;
 use super::{Event, Sim};
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::machine::answer::Answer as Shown;
 use crate::sink::{Answer, Ask, Right, Settings, Sink, State};
 use crate::testing::database::Database;
 
@@ -124,6 +125,19 @@ impl Sim {
         if *writer == run {
             sink.hear(clock, engine, asked, (answer, &[]));
         }
+    }
+
+    /// Looks at an answer as it leaves for a client.
+    ///
+    /// # Panics
+    /// If writes wait for the database, and it shows a value which that has never had (I4).
+    pub(super) fn check_agreed(&mut self, client: usize, answer: &[u8]) {
+        let client = &self.clients[client];
+        let Some(outlet) = self.outlet.as_ref().filter(|_| self.plan.is_decided && !client.is_guest()) else { return };
+        let (Some(key), Some((Shown::Bulk(text), _))) = (client.key(), Shown::read(answer)) else { return };
+        let has_agreed = outlet.database.has_had(key.as_bytes(), text);
+        assert!(has_agreed, "I4: {key} shows {} before the database has it", text.escape_ascii());
+        self.note("a value was read that had waited for the database");
     }
 
     /// Whether the database has all that the groups have, as those think who lead them.

@@ -58,13 +58,14 @@ fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, 
         out.text(name);
         out.text(value);
     };
-    let mode = match settings.mode {
+    let name = |mode: SinkMode| match mode {
         SinkMode::Behind => "behind",
         SinkMode::Group => "group",
         SinkMode::Sync => "sync",
     };
     text(out, "database", &settings.database.to_string());
-    text(out, "mode", mode);
+    let stricter = settings.stricter.iter().map(|(mode, keys)| format!("; {} for {}", name(*mode), keys.join(" ")));
+    text(out, "mode", &format!("{}{}", name(settings.mode), stricter.collect::<String>()));
     text(out, "state", &state_of(&board, &groups));
     out.text("groups");
     out.count(groups.len() as u64);

@@ -1,0 +1,130 @@
+//! What a group holds, and how much of it may be told to those who follow its changes.
+
+use core::ops::ControlFlow;
+
+use crate::changes::{ChangeId, Proof};
+use crate::engine::LogReadError;
+use crate::entry::Entry;
+use crate::ids::{EntryId, LogIndex};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::kv::Damage;
+use crate::machine::state::State;
+use crate::replica::Replica;
+use crate::sync::lines::LineReader;
+use crate::sync::pool::Pool;
+use crate::time::LogTime;
+
+use super::{Group, Role, Shared};
+
+impl Group {
+    /// See [`Engine::may_have_changed`](crate::engine::Engine::may_have_changed).
+    pub(crate) fn may_have_changed(&self, index: LogIndex) -> bool {
+        index > self.replica.applied.index || self.replica.effects.may_have_changed(index)
+    }
+
+    /// Returns the first entry in the log of which is known whether it has changed a key, or the next one that comes.
+    pub(crate) fn changes_known_from(&self) -> LogIndex {
+        self.replica.log.first().max(self.replica.effects.unknown().next())
+    }
+
+    /// Whether all changes behind an id are known here: whoever has that can go on.
+    pub(crate) fn continues(&self, pool: &Pool, after: ChangeId) -> bool {
+        let (log, known) = (&self.replica.log, self.changes_known_from());
+        if after.proof() == Proof::None {
+            let first = if after.rest == u64::MAX { after.index.next() } else { after.index.max(LogIndex(1)) };
+            return first >= known;
+        }
+        let is_it = match log.entry(pool, after.index) {
+            Some(entry) => after.proof().fits(entry.id().epoch, Some(entry.header().crc32c)),
+            None => after.index == log.base().index && after.proof().fits(log.base().epoch, log.base_checksum()),
+        };
+        is_it && (after.index >= known || after.is_behind_entry() && after.index.next() == known)
+    }
+
+    /// See [`Engine::told`](crate::engine::Engine::told).
+    pub(crate) fn told(&self) -> LogIndex {
+        let applied = self.replica.applied.index;
+        let coherent = match &self.role {
+            _ if !self.tells_agreed => applied,
+            // Readers may still answer under leases of whoever led before.
+            Role::Leader(leader) if !leader.is_serving(self.replica.commit) => LogIndex(0),
+            Role::Leader(_) if self.readers.is_empty() => applied,
+            Role::Leader(leader) => leader.coherence.through(),
+            Role::Follower(follower) => follower.reading().coherent(),
+            Role::Candidate(_) => LogIndex(0),
+        };
+        coherent.min(applied)
+    }
+
+    /// See [`Engine::hears`](crate::engine::Engine::hears).
+    pub(crate) fn hears(&self, shared: &Shared) -> bool {
+        let is_learner = self.news.as_ref().is_some_and(|news| news.learners.contains(&shared.me));
+        let is_heard = match &self.role {
+            Role::Leader(leader) => leader.reachable(&shared.links) >= self.config.write_quorum,
+            // It finds out.
+            Role::Candidate(_) => true,
+            Role::Follower(follower) => follower.installing().is_none(),
+        };
+        is_heard && !is_learner && self.diverged.is_none()
+    }
+
+    /// Returns the id behind all that may be told; `None` if this replica does not know how far that goes.
+    pub(crate) fn last_change(&self, pool: &Pool) -> Option<ChangeId> {
+        let (applied, told) = (self.replica.applied, self.told());
+        let entry = self.replica.log.entry(pool, told);
+        entry
+            .map(|entry| ChangeId::behind(&entry))
+            .or((told == applied.index).then(|| ChangeId::behind_snapshot(applied)))
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.replica.state.key_count()
+    }
+
+    /// Has other threads read the keys from now on.
+    pub(crate) fn share(&mut self, lines_max: usize) -> LineReader {
+        self.replica.state.share(self.replica.applied, lines_max)
+    }
+
+    /// Returns the logged time of the last entry applied.
+    pub(crate) fn time(&self) -> LogTime {
+        self.replica.time
+    }
+
+    /// Returns the state here and the last entry applied to it, if it is whole and not known to be wrong.
+    pub(crate) fn whole_state(&self) -> Option<(&State, EntryId)> {
+        let Replica { state, applied, .. } = &self.replica;
+        let is_whole = self.diverged.is_none() && state.is_whole();
+        is_whole.then_some((state, *applied))
+    }
+
+    /// Reads from what this replica has applied, whatever that is worth; not from a state that is known to be wrong.
+    pub(crate) fn peek(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> EntryId {
+        if self.diverged.is_some() {
+            answer
+                .error("DIVERGED the state of this replica is wrong, and it copies another one; see `quorate status`");
+            return self.replica.applied;
+        }
+        self.replica.state.read(self.replica.time, command, answer);
+        self.replica.applied
+    }
+
+    pub(crate) fn read_log(
+        &self,
+        pool: &Pool,
+        from: LogIndex,
+        visit: impl FnMut(&Entry<'_>) -> ControlFlow<()>,
+    ) -> Result<LogIndex, LogReadError> {
+        let first = self.replica.log.base().index.next();
+        if from < first {
+            return Err(LogReadError::Gone { group: self.config.group, from, first });
+        }
+        self.replica.visit_committed(pool, from, visit);
+        Ok(self.replica.commit)
+    }
+
+    pub(crate) fn corrupt(&mut self, key: &[u8], damage: Damage) -> bool {
+        self.replica.state.corrupt(key, damage)
+    }
+}
