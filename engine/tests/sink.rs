@@ -413,8 +413,7 @@ fn a_message_that_waits_is_no_repetition_of_a_later_one_that_does_not() {
         assert_eq!(decide(&mut stage), expected);
     }
     // A key whose writes have come to wait since, or wait no more.
-    assert_eq!(bring(&mut stage, b"feed#3", b"{match}:passes", Level::Commit), "2");
-    assert_eq!(bring(&mut stage, b"feed#3", b"{match}:passes", Level::Decided), "QUEUED");
+    assert_eq!(bring(&mut stage, b"feed#2", b"{match}:passes", Level::Decided), "QUEUED");
     assert_eq!(decide(&mut stage), "DUPLICATE");
     assert_eq!(bring(&mut stage, b"feed#1", b"{match}:goals", Level::Commit), "DUPLICATE");
     stage.write(A);

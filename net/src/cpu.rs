@@ -55,6 +55,7 @@ mod subscribe;
 mod token;
 mod tracking;
 mod view;
+mod written;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -9,6 +9,8 @@
 //! # Bounds
 //! The memory that such writes will take counts as used from when they come; a slot has an end as all tables have one.
 
+use core::ops::Bound;
+
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Flags, Op};
 use super::growth::growth_max;
@@ -109,6 +111,11 @@ pub(crate) fn settled(command: &Command<'_>) -> EntryId {
 
 pub(super) fn get(proposed: &Table<Proposed>, slot: Slot, id: EntryId) -> Option<&Proposed> {
     proposed.get(slot, &name(id))
+}
+
+/// Returns the writes of a slot that are to be settled, the latest first.
+pub(super) fn of_slot(proposed: &Table<Proposed>, slot: Slot) -> impl Iterator<Item = Command<'_>> {
+    proposed.range(slot, (Bound::Unbounded, Bound::Unbounded)).rev().map(|(_, write)| write.command())
 }
 
 /// Returns all writes that are to be settled.

@@ -11,6 +11,8 @@
 //! One record for each source and each slot it has written to, until all keys are deleted: a feed has one name, and not a new one each time it is
 //! read. They are limited as answers are.
 
+use super::carried::Carried;
+use super::command::{Command, Op};
 use super::request::REQUEST_ID_BYTES_MAX;
 use super::table::{Record, Table, numbers};
 use crate::ids::Slot;
@@ -28,6 +30,12 @@ pub fn source_of(id: &[u8]) -> Option<(&[u8], u64)> {
     let is_name = source.first().is_some_and(u8::is_ascii_alphabetic) && id.len() <= REQUEST_ID_BYTES_MAX;
     let is_number = digits.iter().all(u8::is_ascii_digit);
     Some((source, core::str::from_utf8(digits).ok()?.parse().ok()?)).filter(|_| is_name && is_number)
+}
+
+/// Returns the source that has numbered a write, if one has.
+pub(crate) fn source_in<'a>(write: &Command<'a>) -> Option<&'a [u8]> {
+    let (carried, _) = Carried::read(write).filter(|_| write.op == Op::Carry)?;
+    Some(source_of(carried.request?)?.0)
 }
 
 /// What a slot was brought last by a source.
@@ -91,6 +99,22 @@ pub(super) fn note(brought: &mut Table<Brought>, slot: Slot, (source, number): (
             last.in_order = Some(number);
         }
     });
+}
+
+/// A write begins to wait, behind those of `waiting`. If none of them is of its source, all that this has brought came before it.
+pub(super) fn catch_up<'a>(
+    brought: &mut Table<Brought>,
+    slot: Slot,
+    write: &Command<'_>,
+    mut waiting: impl Iterator<Item = Command<'a>>,
+) {
+    let Some(source) = source_in(write) else { return };
+    let ahead = brought.get(slot, source).filter(|last| last.in_order != Some(last.number)).map(|last| last.number);
+    if let Some(number) = ahead
+        && !waiting.any(|other| source_in(&other) == Some(source))
+    {
+        note(brought, slot, (source, number), Turn::InOrder);
+    }
 }
 
 #[cfg(test)]

@@ -428,12 +428,18 @@ impl State {
             }
             Op::Hosted => self.hosted.apply(at, command, answer),
             Op::Tick => answer.ok(),
-            Op::Propose => proposed::propose(&mut self.proposed, at, command, answer),
+            Op::Propose => self.propose(at, command, answer),
             Op::Settle => self.settle(at, command, answer),
             // The time says when it ends, and the index tells it from others of the same millisecond.
             Op::SessionTime => answer.bulk(format!("{}-{}", time.0 / 1_000_000, id.index).as_bytes()),
             _ => self.kv.apply_in(slot, Moment { time }, command, answer),
         }
+    }
+
+    fn propose(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let write = Command::decode(command.value).expect("checked before it was proposed");
+        source::catch_up(&mut self.brought, at.slot, &write, proposed::of_slot(&self.proposed, at.slot));
+        proposed::propose(&mut self.proposed, at, command, answer);
     }
 
     /// Executes a write that was proposed, or forgets it.

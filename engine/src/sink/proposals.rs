@@ -18,10 +18,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{Refused, Row, Settings};
 use crate::engine::Engine;
 use crate::ids::{EntryId, GroupId, LogIndex, Slot};
-use crate::machine::carried::Carried;
 use crate::machine::command::Command;
 use crate::machine::proposed::{Effect, settling};
-use crate::machine::source::source_of;
+use crate::machine::source::source_in;
 use crate::machine::stored::Stored;
 use crate::slots::slot_of;
 use crate::time::Instant;
@@ -108,8 +107,7 @@ impl Proposals {
             self.bytes += key.len();
             self.lines.entry(key.clone()).or_default().push_back(id.index);
         }
-        let request = Carried::read(write).and_then(|(carried, _)| carried.request);
-        let source = request.and_then(source_of).map(|(source, _)| (slot, source.into()));
+        let source = source_in(write).map(|source| (slot, source.into()));
         if let Some(source) = &source {
             self.sources.entry(source.clone()).or_default().push_back(id.index);
         }

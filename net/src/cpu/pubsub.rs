@@ -5,7 +5,7 @@
 //!
 //! # Bounds
 //! A connection has at most [`SUBSCRIPTIONS_MAX`] subscriptions; one more is refused. A subscriber that does not read is
-//! disconnected when its output is full.
+//! disconnected when its output is full, and told so behind its last message.
 
 use std::collections::HashMap;
 

@@ -9,12 +9,12 @@
 //! has changed. One that lets `limits.output_max` pile up (subscribers can) is closed. A reply longer than that is refused,
 //! and answers of kilobytes are, while a connection or all together hold back much; see `front`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use quorate_engine::Level;
-use quorate_engine::ids::{Epoch, GroupId, LogIndex};
+use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
 
 use crate::clock;
@@ -36,6 +36,7 @@ use super::server::Finish;
 use super::sink::Outflow;
 use super::token::Seen;
 use super::view::View;
+use super::written::{Writes, Written};
 use super::{Cpu, Task, coherence};
 
 /// One connection.
@@ -69,22 +70,12 @@ pub(super) struct Resp {
     pub(super) subscriptions: Vec<(Kind, Vec<u8>)>,
     /// What its writes bring with them.
     pub(super) brings: Brings,
-    /// The group of its last write, and where that is in the group's log.
-    pub(super) last_write: Option<(GroupId, Written)>,
-    /// The same of groups that it has written to before.
-    other_writes: BTreeMap<GroupId, Written>,
+    /// Where its writes are in the logs.
+    pub(super) writes: Writes,
     /// Whether it was answered before something was committed.
     has_accepted: bool,
     /// What it has seen, if it wants to know.
     pub(super) seen: Option<Seen>,
-}
-
-/// Where a write is, as far as was said.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Written {
-    pub(super) index: LogIndex,
-    epoch: Epoch,
-    loss_gen: u64,
 }
 
 /// What to do with a request that was parsed.
@@ -129,8 +120,7 @@ impl Front {
             has_ended: false,
             subscriptions: Vec::new(),
             brings: Brings::default(),
-            last_write: None,
-            other_writes: BTreeMap::new(),
+            writes: Writes::default(),
             has_accepted: false,
             seen: None,
         };
@@ -155,8 +145,7 @@ impl Front {
         let (epoch, loss_gen) =
             (self.directory.active(group).map(|config| config.epoch), self.directory.loss_gen(group));
         let Some(resp) = self.conns.resp_mut(conn) else { return LogIndex(0) };
-        let last = resp.last_write.filter(|(of, _)| *of == group).map(|(_, written)| written);
-        let Some(written) = last.or_else(|| resp.other_writes.get(&group).copied()) else { return LogIndex(0) };
+        let Some(written) = resp.writes.of(group) else { return LogIndex(0) };
         // It may be lost, and the log may not come to that entry for long: the leader knows what has become of it.
         let may_be_lost = written.loss_gen < loss_gen || (resp.has_accepted && Some(written.epoch) < epoch);
         if may_be_lost { EVERYTHING } else { written.index }
@@ -196,11 +185,7 @@ impl Front {
             {
                 resp.has_accepted |= matches!(ending, Ending::Accepted { .. });
                 let written = Written { index: *index, epoch: about.epoch, loss_gen: *loss_gen };
-                if let Some((group, before)) = resp.last_write.replace((about.group, written))
-                    && group != about.group
-                {
-                    resp.other_writes.insert(group, before);
-                }
+                resp.writes.note(place, about.group, written);
                 if waiting.is_spared && resp.spares_own {
                     resp.own_writes.truncate(OWN_WRITES_MAX - 1);
                     resp.own_writes.push_front((about.group, *index));

@@ -17,7 +17,8 @@ use super::front::Front;
 use super::meta::Meta;
 use super::replies::{Parts, Waiting};
 use super::requests::{Effect, Origin};
-use super::resp::{Step, Written};
+use super::resp::Step;
+use super::written::Written;
 use super::{Cpu, Task, cluster, coherence, info, status, streams};
 
 /// How the answers of a request become its reply.
@@ -198,7 +199,7 @@ impl Cpu {
             // Which entry to wait for is known when its writes are answered.
             return Step::Stall;
         }
-        let Some((group, Written { index, .. })) = resp.last_write else {
+        let Some((group, Written { index, .. })) = resp.writes.last() else {
             let connected = self.front.peers.states().filter(|(_, _, is_up)| *is_up).count() as u64;
             self.front.reply_now(conn, |out| out.count(connected));
             return Step::Handled;

@@ -279,7 +279,7 @@ impl Cpu {
             return Ok(None);
         }
         let command = Command::decode(task.command).expect("checked where it entered");
-        if outflow.delays_writes() && stages(&command) {
+        if outflow.delays_writes() && stages(&command.executed()) {
             let text = "ERR with keys that are sync (sink.mode, sink.sync) there are no PREFIX leases: what is written under one would be seen before the database agrees";
             return Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text));
         }

@@ -3,7 +3,7 @@
 use crate::resp::session::Subscriptions as Tally;
 use crate::resp::table::CommandId;
 use crate::resp::{Args, Encoder};
-use crate::transport::{Close, ConnId};
+use crate::transport::{ConnId, Outbox, Refused};
 use crate::wire::{Audience, Publish};
 
 use super::Cpu;
@@ -153,8 +153,7 @@ impl Front {
                     out.bulk(publish.channel);
                     out.bulk(publish.payload);
                 }
-                // It has not read what it was sent for a long time.
-                Err(_) => outbox.close(conn, Close::Now),
+                Err(refused) => drop_listener(outbox, conn, &refused),
             }
         });
     }
@@ -177,6 +176,16 @@ impl Front {
             }
         });
     }
+}
+
+/// Ends the connection of somebody who has missed a message, and says why.
+#[cold]
+pub(super) fn drop_listener(outbox: &mut Outbox, conn: ConnId, refused: &Refused) {
+    let Refused::Full { queued, limit } = *refused else { return };
+    tracing::warn!(queued, limit, "a client that does not read its messages is dropped; see limits.output_max");
+    let why = b"-DROPPED messages were not read in time, and later ones are lost: connect again and read anew what you keep; XREAD misses \
+                nothing. Requests without an answer may have taken effect\r\n";
+    outbox.dismiss(conn, why);
 }
 
 /// What the channels begin with on which the engine tells of leases and state machines.

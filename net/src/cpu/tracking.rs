@@ -34,7 +34,7 @@ use quorate_engine::time::Instant;
 
 use crate::resp::session::{Tracked, Tracking};
 use crate::resp::{Encoder, Protocol};
-use crate::transport::{Close, ConnId};
+use crate::transport::ConnId;
 use crate::wire::{Audience, Publish};
 
 use super::Cpu;
@@ -42,6 +42,7 @@ use super::front::Front;
 use super::links::RecordKind;
 use super::meta::Meta;
 use super::replies::Read;
+use super::subscribe::drop_listener;
 
 /// Memory for the keys of which clients of one CPU keep copies.
 const BYTES_MAX: usize = 128 << 20;
@@ -435,7 +436,7 @@ impl Front {
                         write(notices, out);
                     }
                 }
-                Err(_) => self.outbox.close(conn, Close::Now),
+                Err(refused) => drop_listener(&mut self.outbox, conn, &refused),
             }
         }
     }

@@ -194,6 +194,16 @@ impl Outbox {
         }
     }
 
+    /// Ends a connection that takes no more, with a short message behind all that is queued, beyond its limit. While all connections together
+    /// are at theirs, it ends at once and without a word: others need the room. Does nothing for one that is closing or gone.
+    pub fn dismiss(&mut self, conn: ConnId, last_words: &[u8]) {
+        let how = if self.total < self.limits.all { Close::AfterFlush } else { Close::Now };
+        if let Some(entry) = self.named(conn).filter(|entry| entry.phase == Phase::Live) {
+            entry.output.extend_from_slice(last_words);
+            self.close(conn, how);
+        }
+    }
+
     /// Stops bringing bytes of `conn` until [`resume_reading`](Self::resume_reading). No `received` follows this call.
     /// The peer is held up by its own socket. While reading is paused, the peer's end goes unnoticed too.
     pub fn pause_reading(&mut self, conn: ConnId) {

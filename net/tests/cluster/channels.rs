@@ -111,3 +111,29 @@ fn no_message_comes_before_the_replies_to_earlier_requests() {
     assert!(listener.receive().is_error("LEASEHELD"));
     assert_eq!(listener.receive(), Reply::Array(vec![Reply::bulk("subscribe"), Reply::bulk("news"), Reply::Int(1)]));
 }
+
+#[test]
+fn a_subscriber_that_does_not_read_is_dropped_and_told_so_behind_its_last_message() {
+    for io in ["auto", "mio"] {
+        let cluster = Cluster::start(&Shape::one().io(&[io]).set_text("limits", "output_max", "4 MiB"));
+        let [mut slow, mut quick, mut publisher] = [1; 3].map(|node| cluster.connect(node));
+        subscribe(&mut slow, "SUBSCRIBE", "news");
+        subscribe(&mut quick, "SUBSCRIBE", "news");
+        let text = |number: u32| format!("{number:08}").repeat(32 << 10);
+        let news = |number| Reply::Array(message(&["message", "news", &text(number)]));
+        let mut publish = |number| {
+            publisher.ask(&["PUBLISH", "news", &text(number)]);
+            assert!(quick.receive() == news(number), "who reads gets message {number}");
+        };
+        let missed = (0..400).find(|number| {
+            publish(*number);
+            cluster.node(1).log().contains("does not read its messages")
+        });
+        let missed = missed.expect("it is dropped long before 100 MiB");
+        publish(missed + 1);
+        let mut replies = (0..=missed).map(|number| (number, slow.receive()));
+        let (_, last) = replies.find(|(number, reply)| *reply != news(*number)).expect("one is missing");
+        assert!(last.is_error("DROPPED"), "{io}");
+        assert!(slow.try_receive().is_err(), "nothing follows");
+    }
+}

@@ -2,7 +2,11 @@
 
 use std::time::Instant;
 
+use quorate::client::blocking::Client;
 use quorate::local_cluster::random_number;
+use quorate_engine::machine::carried::Carried;
+use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::lease::LeaseVerb;
 
 use super::coherence::leader_of;
 use super::daemons::{Cluster, Shape, until};
@@ -88,6 +92,39 @@ fn each_keyspace_waits_for_the_database_as_its_own_mode_says() {
     assert_eq!(client.ask(&["SINK", "RESUME"]), Reply::ok());
     until("the trade is seen", || (client.ask(&["GET", "trade:1"]) == Reply::bulk("new")).then_some(()));
     assert_same(&cluster, &database);
+}
+
+#[test]
+fn wait_is_about_the_last_write_though_an_earlier_one_is_answered_later() {
+    let shape = Shape::three().set_text("sink", "database", "redb").set("sink", "group", r#"["match:*"]"#);
+    let cluster = Cluster::start(&shape);
+    let [mut client, mut operator] = [1, 1].map(|node| cluster.connect(node));
+    let reaches =
+        |node, key| until(key, || (cluster.connect(node).ask(&["CACHE.PEEK", key]) != Reply::Nil).then_some(()));
+    set(&mut client, "match:0", "0-0");
+    assert_eq!(operator.ask(&["SINK", "PAUSE"]), Reply::ok());
+    client.send(&["SET", "match:1", "1-0"]);
+    reaches(3, "match:1");
+    cluster.node(3).pause();
+    client.send(&["SET", "px:1", "100"]);
+    reaches(2, "px:1");
+    assert_eq!(operator.ask(&["SINK", "RESUME"]), Reply::ok());
+    assert_eq!([client.receive(), client.receive()], [Reply::ok(), Reply::ok()]);
+    assert_eq!(client.ask(&["WAIT", "2", "100"]), Reply::Int(1));
+}
+
+#[test]
+fn no_writes_are_staged_beside_keys_that_are_sync_however_that_is_asked_for() {
+    let shape = Shape::one().set_text("sink", "database", "redb").set("sink", "sync", r#"["*trade*"]"#);
+    let cluster = Cluster::start(&shape);
+    let mut client = Client::connect(cluster.client(1)).expect("it listens");
+    let (flags, mut encoded) = (Flags(LeaseVerb::Stage as u8), Vec::new());
+    let stage = Command { flags, value: b"desk", number: 60_000_000_000, ..Command::new(Op::Lease, b"trade") };
+    stage.encode_into(&mut encoded);
+    for command in [stage, Carried::default().around(&encoded)] {
+        let why = client.execute(&command).expect_err("it is refused").to_string();
+        assert!(why.contains("no PREFIX leases"), "{why}");
+    }
 }
 
 #[test]
