@@ -3,7 +3,8 @@
 //! They exist in builds with `RUSTFLAGS='--cfg planted'` only, and there one at a time is switched on by its number. No other build
 //! has any of them.
 //!
-//! The layer that finds them is the simulator, but for a few. First seed from 1 on that does, and the time until then on one CPU:
+//! The layer that finds them is the simulator, but for a few. First seed from 1 on that did when each was planted, and the time until then on one
+//! CPU; `tests/planted.rs` has the seeds that do now:
 //!
 //! | number | bug | planted as | found by |
 //! |---|---|---|---|
@@ -71,7 +72,7 @@
 //! | 218 | `table_lost` | the same |
 //! | 219 | `ack_old` | 175, 30 s |
 //! | 220 | `end_late` | a story of a reader that stands still behind its copy, below 1 s; loom too |
-//! | 221 | `pending_old`, for other threads | SEED221 |
+//! | 221 | `pending_old`, for other threads | 9, below 1 s |
 //!
 //! The other rows of that section: `no_wait`, `short` and `sealed_grants` are [`rule::WAIT_FOR_LEASES`], [`rule::WHOLE_GRANT`] and
 //! [`rule::SEALED_IS_DEPOSED`], which the model finds, and `fill_nobase` is bug 41. Without `loose`, `live_cap_new` or `live_nocheck` nothing

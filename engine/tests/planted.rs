@@ -36,7 +36,7 @@ const FOUND: [(u32, u64); 28] = [
     (8, 4),
     (10, 2),
     (11, 23),
-    (13, 18),
+    (13, 21),
     (14, 211),
     (15, 4),
     (16, 2),
@@ -51,25 +51,25 @@ const FOUND: [(u32, u64); 28] = [
     (36, 53),
     (37, 15),
     (41, 2107),
-    (42, 11),
+    (42, 130),
     (43, 83),
-    (99, 9),
+    (99, 13),
 ];
 
 /// Rules of reads at followers, and the same for each of them.
 const COHERENCE: [(u32, u64); 12] = [
     (201, 9),
-    (202, 107),
+    (202, 110),
     (203, 105),
     (204, 888),
-    (205, 110),
+    (205, 136),
     (208, 11),
     (209, 136),
-    (210, 9),
+    (210, 11),
     (211, 136),
-    (213, 136),
+    (213, 796),
     (219, 175),
-    (221, 1),
+    (221, 9),
 ];
 
 /// Bugs that are found otherwise, and how. Each is a story that has to end well without the bug, and not with it.
