@@ -218,9 +218,9 @@ impl Client {
         self.under_way.as_ref().filter(|under_way| under_way.token == token).map(|under_way| under_way.group)
     }
 
-    /// Returns the key of the operation under way.
-    pub(super) fn key(&self) -> Option<&str> {
-        self.under_way.as_ref().map(|under_way| under_way.key.as_str())
+    /// Returns the key of the operation under way, and when it was called.
+    pub(super) fn call(&self) -> Option<(&str, u64)> {
+        self.under_way.as_ref().map(|under_way| (under_way.key.as_str(), under_way.called))
     }
 
     pub(super) fn is_idle(&self) -> bool {

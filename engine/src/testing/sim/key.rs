@@ -148,6 +148,8 @@ pub(super) struct KeyHistory {
     /// What may have been done in a generation up to this one, or never. What a leader has appended can be done in a later one only
     /// as part of what is found there.
     open: Vec<(LossGen, Open)>,
+    /// What was answered before a loss, and was found waiting for the database again in this generation.
+    revived: BTreeMap<LossGen, Vec<Open>>,
 }
 
 /// What may have been done.
@@ -178,12 +180,23 @@ impl KeyHistory {
         self.open.push((latest, Open { operation, index }));
     }
 
+    /// The database has decided in a generation on the write that was called then. If that was answered in an earlier one, the entry that settled
+    /// it is lost and the one that proposed it is not: it may take effect here too, once.
+    pub(super) fn revive(&mut self, loss_gen: LossGen, called: u64) {
+        let mut earlier = self.answered.range(..loss_gen).flat_map(|(_, answered)| answered);
+        if let Some((_, write)) = earlier.find(|(_, operation)| operation.called == called) {
+            let operation = Operation { op: KeyOp { seen: None, ..write.op.clone() }, called, returned: None };
+            self.revived.entry(loss_gen).or_default().push(Open { operation, index: None });
+        }
+    }
+
     pub(super) fn generations(&self) -> impl Iterator<Item = Generation> {
         self.answered.iter().map(|(loss_gen, answered)| {
             let end = answered.iter().filter_map(|(_, operation)| operation.returned).max();
             // What was called behind the last answer cannot be in any of them.
             let is_open = |(latest, open): &&(LossGen, Open)| latest >= loss_gen && Some(open.operation.called) < end;
-            let open = self.open.iter().filter(is_open).map(|(_, open)| open.clone()).collect();
+            let open = self.open.iter().filter(is_open).map(|(_, open)| open);
+            let open = open.chain(self.revived.get(loss_gen).into_iter().flatten()).cloned().collect();
             Generation { model: KeyModel { is_found: *loss_gen > 0 }, answered: answered.clone(), open }
         })
     }

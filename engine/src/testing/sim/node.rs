@@ -172,6 +172,7 @@ impl Sim {
                 }
             }
             Sent::Ask { from, group, ask } => self.ask(from, group, ask),
+            Sent::Proposed(client, entry) => self.note_proposed(client, entry),
             Sent::PassedOn(request) => self.pass_on(request),
             Sent::Answered(request, end) => {
                 let at = self.now + self.links.delay();
@@ -267,6 +268,8 @@ pub(super) enum Sent {
         end: End,
         read_by: Option<&'static str>,
     },
+    /// The write that a client waits for has been proposed by this entry.
+    Proposed(usize, (GroupId, EntryId)),
     /// A cache has nothing to answer this with.
     PassedOn(Request),
     /// That is what the leader says.
@@ -404,6 +407,7 @@ impl Performer<'_> {
             Outcome::Done { id, answer } if self.is_decided && proposed::is_queued(answer) => {
                 let group = self.clients[client_of(token)].group_of(token)?;
                 self.deciding.clients.insert((group, *id), token);
+                self.sent.push(Sent::Proposed(client_of(token), (group, *id)));
                 None
             }
             // It may take effect later than at that entry.

@@ -101,6 +101,7 @@ impl Sim {
         }
         self.check_database();
         self.check_watchers();
+        self.revive_writes();
         for client in &mut self.clients {
             client.lose(LossGen::MAX, None, &mut self.histories);
         }

@@ -3,16 +3,16 @@
 //! All of it draws numbers of its own and happens between the turns of the nodes, so that a cluster with a database does what it would do
 //! without one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 
 use super::node::Inbound;
 use super::plan::MS;
-use super::{Event, Sim};
-use crate::ids::{GroupId, NodeId, ReplicaId};
+use super::{Event, LossGen, Sim};
+use crate::ids::{EntryId, GroupId, NodeId, ReplicaId};
 use crate::machine::answer::Answer as Shown;
-use crate::sink::{Answer, Ask, Right, Settings, Sink, State};
+use crate::sink::{Answer, Ask, Right, Settings, Settled, Sink, State};
 use crate::testing::database::Database;
 
 /// See the module.
@@ -20,6 +20,10 @@ pub(super) struct Outlet {
     database: Database,
     /// Which run writes, and what it knows of the database.
     sinks: BTreeMap<NodeId, (ReplicaId, Sink)>,
+    /// By the entry that has proposed a write: its key, and when it was called.
+    proposed: BTreeMap<(GroupId, EntryId), (String, u64)>,
+    /// Those entries, with each loss generation in which the database has decided on them.
+    decided: BTreeSet<((GroupId, EntryId), LossGen)>,
     settings: Settings,
     rng: Rng,
 }
@@ -33,7 +37,14 @@ impl Outlet {
             batch_rows_max: 1 << rng.u8(..5),
             ..Settings::default()
         };
-        Self { database: Database::default(), sinks: BTreeMap::new(), settings, rng }
+        Self {
+            database: Database::default(),
+            sinks: BTreeMap::new(),
+            proposed: BTreeMap::new(),
+            decided: BTreeSet::new(),
+            settings,
+            rng,
+        }
     }
 }
 
@@ -58,10 +69,11 @@ impl Sim {
         let (mut asks, mut settled, mut is_foreign) = (Vec::new(), Vec::new(), false);
         if node.paused_until <= self.now {
             let groups = (0..self.placement.slots().group_count()).map(GroupId);
+            let loss_gen_of = |group, epoch| self.core.as_ref().map_or(0, |core| core.loss_gen(group, epoch));
             for group in groups {
                 match engine.serves(group) {
                     Some(epoch) => {
-                        let loss_gen = self.core.as_ref().map_or(0, |core| core.loss_gen(group, epoch));
+                        let loss_gen = loss_gen_of(group, epoch);
                         sink.take(clock, engine, group, Right { epoch, loss_gen, is_leader: true });
                         sink.look(clock, engine, group);
                     }
@@ -79,6 +91,9 @@ impl Sim {
                 asks.push((ask, is_cut, (there, back, late), outlet.rng.u8(..3)));
             }
             settled = sink.take_settled();
+            for &Settled { group, id, .. } in &settled {
+                outlet.decided.extend(engine.serves(group).map(|epoch| ((group, id), loss_gen_of(group, epoch))));
+            }
         }
         for settled in settled {
             self.note("a database has decided on a write");
@@ -127,6 +142,24 @@ impl Sim {
         }
     }
 
+    pub(super) fn note_proposed(&mut self, client: usize, entry: (GroupId, EntryId)) {
+        if let (Some(outlet), Some((key, called))) = (&mut self.outlet, self.clients[client].call()) {
+            outlet.proposed.insert(entry, (key.to_owned(), called));
+        }
+    }
+
+    /// Tells the histories of writes that a loss has made wait for the database again.
+    pub(super) fn revive_writes(&mut self) {
+        let Some(outlet) = &self.outlet else { return };
+        for (entry, loss_gen) in &outlet.decided {
+            if let Some((key, called)) = outlet.proposed.get(entry)
+                && let Some(history) = self.histories.get_mut(key)
+            {
+                history.revive(*loss_gen, *called);
+            }
+        }
+    }
+
     /// Looks at an answer as it leaves for a client.
     ///
     /// # Panics
@@ -134,7 +167,7 @@ impl Sim {
     pub(super) fn check_agreed(&mut self, client: usize, answer: &[u8]) {
         let client = &self.clients[client];
         let Some(outlet) = self.outlet.as_ref().filter(|_| self.plan.is_decided && !client.is_guest()) else { return };
-        let (Some(key), Some((Shown::Bulk(text), _))) = (client.key(), Shown::read(answer)) else { return };
+        let (Some((key, _)), Some((Shown::Bulk(text), _))) = (client.call(), Shown::read(answer)) else { return };
         let has_agreed = outlet.database.has_had(key.as_bytes(), text);
         assert!(has_agreed, "I4: {key} shows {} before the database has it", text.escape_ascii());
         self.note("a value was read that had waited for the database");
