@@ -64,6 +64,9 @@
 //! | 48a051d | 16,000,001 |  6,398 | stopped              | seed 16,006,399: a reader of changes missed those that a replica had applied while it was copying |
 //! | 6ce811a | 16,006,399 |  8,602 | `1d3a0320935ea4a4`   | nothing; 5 histories too hard to judge, as before |
 //! | 48a051d | 17,000,001 | 15,000 | `1c56f8efa0c1be8d`   | nothing; 5 histories too hard to judge, as before |
+//! | 4992175 | 20,000,001 |  7,539 | stopped              | seed 20,007,540: the judge did not know that a loss can make a write wait for the database again; 4 histories too hard to judge |
+//! | 4992175 | 20,007,541 |  7,461 | `47bab955f12f71f3`   | nothing, with lines that other threads read; 4 histories too hard to judge |
+//! | 4992175 | 20,015,001 | 15,000 | `0e7a0cb0e818c78b`   | nothing; one history too hard to judge |
 
 mod client;
 mod control;
