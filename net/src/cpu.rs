@@ -20,11 +20,13 @@
 //! Single owner. Other CPUs reach it through its links and its bell only, and read its [`lines`].
 
 mod agreed;
+mod backlog;
 mod brings;
 mod bus;
 mod census;
 mod cluster;
 mod coherence;
+mod conns;
 mod core_status;
 mod directory;
 mod ending;
@@ -80,9 +82,10 @@ use crate::resp::plan::Parts;
 use crate::transport::{Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings};
 use crate::wire::{self, About, Audience, Publish, RefusalCode, RequestHead};
 
+use conns::Conn;
 use directory::Route;
 use ending::{Ending, Failed};
-use front::{Conn, Front};
+use front::Front;
 use links::RecordKind;
 use peers::Change;
 use requests::{Effect, Executor, Origin, Underway};
@@ -179,7 +182,7 @@ impl Cpu {
     pub(crate) fn end_turn(&mut self) -> bool {
         self.front.count_turn();
         let mut has_worked = self.receive_records();
-        has_worked |= !self.front.resume.is_empty() && self.resume_clients();
+        has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         self.front.now = clock::now();
         let now = self.front.now;
         if self.front.is_stopping {
@@ -209,7 +212,7 @@ impl Cpu {
         }
         has_worked |= self.front.readers.has_due() && self.go_on_reading();
         // What was answered just now may let a connection go on.
-        has_worked |= !self.front.resume.is_empty() && self.resume_clients();
+        has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         has_worked |= !self.front.orphans.granted.is_empty() && self.release_orphans();
         if !self.front.newly_busy.is_empty() {
             self.note_busy(now);
@@ -233,6 +236,7 @@ impl Cpu {
         if has_mail
             || self.engine.has_work()
             || !self.front.outbox.is_idle()
+            || !self.front.backlog.is_empty()
             || self.front.has_records()
             || self.front.readers.has_due()
         {
@@ -716,7 +720,7 @@ impl Handler for Cpu {
         match self.front.conns.get_mut(conn) {
             Some(Conn::Resp(resp)) => {
                 resp.is_congested = false;
-                self.front.resume.push(conn);
+                self.front.backlog.push(conn);
             }
             Some(Conn::Native(native)) => {
                 native.is_congested = false;

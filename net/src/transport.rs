@@ -16,6 +16,8 @@
 //! T1. `closed` is said once for each connection that was named, and nothing is said of it afterwards.
 //! T2. Bytes leave a connection in the order in which they were queued, and come in as the peer sent them.
 //! T3. `fetched` is called after the receive that brought the bytes of the following `received`, never before it.
+//! T4. What waits on other connections does not hold up one that is [preferred](Outbox::prefer): a turn reads a bounded part of
+//! the others, and of it besides.
 //!
 //! # Time and units
 //! A transport reads the clock only to give up on a slow close and to compute how long to park.

@@ -21,7 +21,9 @@ use crate::node::members::Members;
 use crate::transport::{Close, CloseReason, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
 use crate::wire::{self, About, FrameReader, Publish, RefusalCode, RequestHead, Stage};
 
+use super::backlog::Backlog;
 use super::census::run_names;
+use super::conns::{Conn, Conns};
 use super::directory::{Directory, Route};
 use super::ending::{Ending, Failed};
 use super::events::Watcher;
@@ -34,72 +36,10 @@ use super::peers::{Change, Peers};
 use super::pubsub::Subscriptions;
 use super::questions::Questions;
 use super::requests::{Effect, Executor, Key, Origin, Requests, Underway};
-use super::resp::Resp;
 use super::sink::{Awaiting, Loading};
 use super::streams::Readers;
 use super::tracking::Trackers;
 use super::{EXECUTOR_GRACE, Task, bus};
-
-/// One connection.
-#[derive(Debug)]
-pub(super) enum Conn {
-    /// A client that speaks RESP.
-    Resp(Box<Resp>),
-    /// A client or node that speaks the native protocol.
-    Native(Box<Native>),
-}
-
-/// All connections, by the place of their name.
-#[derive(Debug, Default)]
-pub(super) struct Conns {
-    rows: Vec<Option<(ConnId, Conn)>>,
-}
-
-impl Conns {
-    pub(super) fn insert(&mut self, id: ConnId, conn: Conn) {
-        if self.rows.len() <= id.index() {
-            self.rows.resize_with(id.index() + 1, || None);
-        }
-        self.rows[id.index()] = Some((id, conn));
-    }
-
-    pub(super) fn get(&self, id: ConnId) -> Option<&Conn> {
-        match self.rows.get(id.index()) {
-            Some(Some((named, conn))) if *named == id => Some(conn),
-            Some(_) | None => None,
-        }
-    }
-
-    pub(super) fn get_mut(&mut self, id: ConnId) -> Option<&mut Conn> {
-        match self.rows.get_mut(id.index()) {
-            Some(Some((named, conn))) if *named == id => Some(conn),
-            Some(_) | None => None,
-        }
-    }
-
-    pub(super) fn resp_mut(&mut self, id: ConnId) -> Option<&mut Resp> {
-        match self.get_mut(id) {
-            Some(Conn::Resp(resp)) => Some(resp),
-            Some(Conn::Native(_)) | None => None,
-        }
-    }
-
-    pub(super) fn native_mut(&mut self, id: ConnId) -> Option<&mut Native> {
-        match self.get_mut(id) {
-            Some(Conn::Native(native)) => Some(native),
-            Some(Conn::Resp(_)) | None => None,
-        }
-    }
-
-    fn remove(&mut self, id: ConnId) -> Option<Conn> {
-        self.get(id)?;
-        self.rows[id.index()].take().map(|(_, conn)| conn)
-    }
-
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ConnId, &mut Conn)> {
-        self.rows.iter_mut().flatten().map(|(id, conn)| (*id, conn))
-    }
-}
 
 /// See the module.
 #[derive(Debug)]
@@ -135,7 +75,7 @@ pub(super) struct Front {
     /// The wall clock when the bytes in hand were taken up, in nanoseconds since the Unix epoch.
     pub(super) wall_now_ns: u64,
     /// RESP connections that may go on with what they have received.
-    pub(super) resume: Vec<ConnId>,
+    pub(super) backlog: Backlog<ConnId>,
     pub(super) is_stopping: bool,
     links: Vec<Link>,
     /// Peers that take no more bytes for now, of which the engine must be told.
@@ -203,7 +143,7 @@ impl Front {
             doors: Vec::new(),
             now: Instant(0),
             wall_now_ns: clock::wall_clock_ns(),
-            resume: Vec::new(),
+            backlog: Backlog::new(),
             is_stopping: false,
             links,
             newly_busy: Vec::new(),
@@ -706,6 +646,7 @@ impl Front {
     // ---- the end of a turn ----
 
     pub(super) fn end_turn(&mut self) {
+        self.backlog.end_turn();
         for link in &mut self.links {
             link.flush(self.id);
         }
@@ -759,8 +700,7 @@ impl Front {
     /// Lets the connections go on that a pause has held back, if it is over.
     pub(super) fn release_held_back(&mut self) {
         if !self.held_back.is_empty() && !self.shared.pause_holds(true, clock::wall_clock_ns() / 1000) {
-            let mut held_back = core::mem::take(&mut self.held_back);
-            self.resume.append(&mut held_back);
+            self.held_back.drain(..).for_each(|conn| self.backlog.push(conn));
         }
     }
 

@@ -246,7 +246,7 @@ impl Cpu {
     fn join_peer(&mut self, conn: ConnId, node: NodeId, incarnation: Incarnation, cpu: CpuId, cpu_count: u16) {
         let replica = ReplicaId { node, incarnation };
         self.set_party(conn, Party::Peer { replica });
-        self.front.outbox.exempt(conn);
+        self.front.outbox.prefer(conn);
         let facts = std::sync::Arc::clone(&self.front.facts);
         let greeted = Greeted { peer: replica, cpu, cpu_count, conn, at: self.front.now };
         let (change, replaced) = self.front.peers.on_greeted(&facts, self.front.id, greeted);

@@ -26,8 +26,9 @@ use crate::resp::{Args, Encoder, Parsed, Parser, Protocol, Trust};
 use crate::transport::{Close, ConnId, PeerAddr};
 
 use super::brings::{Brings, refuse_request};
+use super::conns::Conn;
 use super::ending::Ending;
-use super::front::{Conn, Front};
+use super::front::Front;
 use super::meta::Meta;
 use super::pubsub::Kind;
 use super::replies::{Parts as ReplyParts, Read, Replies, Waiting};
@@ -253,10 +254,10 @@ impl Front {
             if resp.has_ended {
                 self.outbox.close(conn, Close::AfterFlush);
             } else if resp.is_stalled {
-                self.resume.push(conn);
+                self.backlog.push(conn);
             }
         } else if resp.is_stalled {
-            self.resume.push(conn);
+            self.backlog.push(conn);
         }
     }
 }
@@ -306,7 +307,8 @@ impl Cpu {
     pub(super) fn resume_clients(&mut self) -> bool {
         let mut has_any = false;
         // What is resumed may stall and be resumed again; that comes in the next turn.
-        for conn in core::mem::take(&mut self.front.resume) {
+        for _ in 0..self.front.backlog.len() {
+            let Some(conn) = self.front.backlog.pop() else { break };
             let Some(resp) = self.front.conns.resp_mut(conn) else { continue };
             if resp.is_congested || !resp.is_stalled || resp.parser.is_none() {
                 if !resp.is_stalled {
@@ -333,7 +335,8 @@ impl Cpu {
                 return bytes.len();
             }
             let pipeline_max = self.front.facts.settings.limits().pipeline_len_max;
-            if resp.replies.len() >= pipeline_max || self.front.is_congested(conn) {
+            let is_full = resp.replies.len() >= pipeline_max || self.front.is_congested(conn);
+            if is_full || (start < bytes.len() && !self.front.backlog.admit(conn)) {
                 self.stall(conn);
                 return start;
             }

@@ -21,8 +21,9 @@
 //! Epoll waits whole milliseconds, rounded up: a park may end up to 1 ms late.
 //!
 //! # Bounds
-//! One read buffer for all connections; one read of each connection and at most [`ACCEPTS_PER_TURN`] new
-//! connections in a turn, so that nobody starves the others.
+//! One read buffer for all connections. A turn reads once of each connection until `TURN_BYTES` have come, and the next one goes
+//! on there; of each preferred one it reads up to `PREFERRED_BYTES`. It takes at most [`ACCEPTS_PER_TURN`] new connections. So
+//! nobody starves the others.
 //!
 //! # Threads
 //! Single owner.

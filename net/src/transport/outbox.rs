@@ -139,7 +139,7 @@ impl Outbox {
         if queued >= self.limits.each && !quorate_engine::planted::is(45) {
             return Err(Refused::Full { queued, limit: self.limits.each });
         }
-        if entry.counted > 0 && self.total >= self.limits.all && !entry.is_exempt {
+        if entry.counted > 0 && self.total >= self.limits.all && !entry.is_preferred {
             return Err(Refused::Full { queued: self.total, limit: self.limits.all });
         }
         if !entry.touched {
@@ -152,10 +152,11 @@ impl Outbox {
         Ok(&mut entry.output)
     }
 
-    /// Has only `send_bytes_max` hold for `conn` from now on: what others do not read does not hold it up.
-    pub fn exempt(&mut self, conn: ConnId) {
+    /// Has others not hold up `conn` from now on. It is read in every turn, however much they have sent (T4), and only `send_bytes_max`
+    /// holds for it, however little they read.
+    pub fn prefer(&mut self, conn: ConnId) {
         if let Some(entry) = self.named(conn) {
-            entry.is_exempt = true;
+            entry.is_preferred = true;
         }
     }
 
@@ -320,6 +321,11 @@ impl Outbox {
         }
     }
 
+    /// Whether the connection at `index` does not wait for others.
+    pub(super) fn is_preferred(&self, index: u32) -> bool {
+        self.entries[index as usize].is_preferred
+    }
+
     /// The address a new connection is to be opened to, once.
     pub(super) fn take_dial(&mut self, index: u32) -> Option<Address> {
         self.entries[index as usize].dial.take()
@@ -449,8 +455,8 @@ struct Entry {
     lent: usize,
     /// What this entry adds to the total (O3).
     counted: usize,
-    /// Whether the limit on all connections together is not for this one.
-    is_exempt: bool,
+    /// See [`Outbox::prefer`].
+    is_preferred: bool,
     dial: Option<Address>,
 }
 
@@ -465,7 +471,7 @@ impl Entry {
             output: SendBuffer::default(),
             lent: 0,
             counted: 0,
-            is_exempt: false,
+            is_preferred: false,
             dial: None,
         }
     }

@@ -17,6 +17,10 @@ pub(super) const POOLED_BUFFER_BYTES_MAX: usize = 4 << 20;
 /// bytes under way, a tenth more of them were acknowledged each second with 32 KiB than with 128 KiB.
 pub(super) const TURN_BYTES: u64 = 32 << 10;
 
+/// What a turn reads of preferred connections besides. Several times as much: a short request of a client becomes a longer one to its
+/// leader, appends, acknowledgements and a reply, and what is begun has to be finished faster than more is begun.
+pub(super) const PREFERRED_BYTES: u64 = 8 * TURN_BYTES;
+
 /// How long a connection that is being closed may take to flush and to hear the peer's end of stream.
 pub const CLOSE_GRACE: core::time::Duration = core::time::Duration::from_secs(2);
 

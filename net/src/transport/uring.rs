@@ -42,6 +42,7 @@ use crate::clock;
 
 mod deliver;
 mod flush;
+mod preferred;
 mod probe;
 mod receive;
 mod ring;
@@ -158,12 +159,12 @@ impl UringTransport {
     }
 
     /// Takes completions and delivers them, entering the kernel as long as it says that there are more, until
-    /// [`TURN_BYTES`] have come.
+    /// [`TURN_BYTES`] have come. Of what is left then, that of preferred connections does not wait.
     fn fetch<H: Handler>(&mut self, handler: &mut H) {
         for _ in 0..FETCHES_PER_TURN {
             let bytes_left = TURN_BYTES.saturating_sub(self.stats.bytes);
             if bytes_left == 0 {
-                return;
+                break;
             }
             if self.ring.needs_enter() {
                 self.enter();
@@ -180,6 +181,7 @@ impl UringTransport {
                 return;
             }
         }
+        self.overtake(handler);
     }
 
     fn can_park(&mut self, outbox: &Outbox) -> bool {

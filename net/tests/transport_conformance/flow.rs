@@ -11,6 +11,9 @@ use crate::party::{Manner, Pair, Party, Way, pattern, tiny};
 on_both_transports!(
     a_slow_reader_fills_its_buffer_and_drains_once,
     a_slow_reader_does_not_hold_up_others,
+    a_preferred_connection_overtakes_a_flood,
+    a_preferred_connection_is_read_when_a_flood_has_all_buffers,
+    a_preferred_connection_does_not_starve_others,
     a_paused_connection_brings_nothing_and_then_everything,
     pausing_at_every_delivery_keeps_the_order,
     resuming_among_fetched_bytes_keeps_the_order,
@@ -70,6 +73,53 @@ fn a_slow_reader_does_not_hold_up_others(way: Way) {
     pair.client.app.resume(slow);
     pair.run_until("the slow echo", |pair| pair.client.story(slow).received.len() >= 100_000);
     assert!(pair.client.story(slow).received == pattern(1, 100_000));
+    pair.finish();
+}
+
+fn a_preferred_connection_overtakes_a_flood(way: Way) {
+    overtake_a_flood(Pair::new(way, &TransportSettings::default(), Manner::Keep));
+}
+
+fn a_preferred_connection_is_read_when_a_flood_has_all_buffers(way: Way) {
+    let settings = TransportSettings { receive_buffers: 16, ..TransportSettings::default() };
+    overtake_a_flood(Pair::new(way, &settings, Manner::Keep));
+}
+
+/// Two megabytes wait on other connections: next to none of them comes before what is sent later on a preferred one.
+fn overtake_a_flood(mut pair: Pair) {
+    let others: Vec<_> = (0..50).map(|_| pair.connect()).collect();
+    let (preferred, at_preferred) = pair.connect();
+    pair.server.app.outbox.prefer(at_preferred);
+    pair.run_a_while();
+    let (flood, urgent) = (pattern(7, 40_000), pattern(8, 4 * 50_000));
+    others.iter().for_each(|(other, _)| pair.client.app.outbox.send(*other, &flood).unwrap());
+    pair.client.turn(Wait::No);
+    let flooded = |pair: &Pair| others.iter().map(|(_, at)| pair.server.story(*at).received.len()).sum::<usize>();
+    for (count, part) in (1..).zip(urgent.chunks(50_000)) {
+        let before = flooded(&pair);
+        pair.client.app.outbox.send(preferred, part).unwrap();
+        pair.run_until("the urgent part", |pair| pair.server.story(at_preferred).received.len() >= count * part.len());
+        let first = flooded(&pair) - before;
+        assert!(first <= 256 << 10, "{first} bytes came before part {count}");
+    }
+    assert!(pair.server.story(at_preferred).received == urgent);
+    pair.run_until("the flood", |pair| flooded(pair) >= others.len() * flood.len());
+    assert!(others.iter().all(|(_, at)| pair.server.story(*at).received == flood));
+    pair.finish();
+}
+
+fn a_preferred_connection_does_not_starve_others(way: Way) {
+    let mut pair = Pair::new(way, &TransportSettings::default(), Manner::Keep);
+    let ((preferred, at_preferred), (other, at_other)) = (pair.connect(), pair.connect());
+    pair.server.app.outbox.prefer(at_preferred);
+    let flood = pattern(9, 24 << 20);
+    pair.client.app.outbox.send(preferred, &flood).unwrap();
+    pair.alternate(20);
+    pair.client.app.outbox.send(other, b"me too").unwrap();
+    pair.run_until("the other's bytes", |pair| pair.server.story(at_other).received == b"me too");
+    assert!(pair.server.story(at_preferred).received.len() < flood.len());
+    pair.run_until("the flood", |pair| pair.server.story(at_preferred).received.len() >= flood.len());
+    assert!(pair.server.story(at_preferred).received == flood);
     pair.finish();
 }
 

@@ -8,7 +8,7 @@ use socket2::Socket;
 
 use super::super::address::{Address, ListenerId};
 use super::super::outbox::{Delivery, Outbox, Phase};
-use super::super::settings::ACCEPT_RETRY;
+use super::super::settings::{ACCEPT_RETRY, PREFERRED_BYTES, TURN_BYTES};
 use super::super::socket;
 use super::super::{CloseReason, Handler};
 use super::conn::Stage;
@@ -71,58 +71,75 @@ impl MioTransport {
     }
 
     pub(super) fn read_some<H: Handler>(&mut self, handler: &mut H, is_direct: bool) {
+        if is_direct {
+            for &index in &self.lists.open {
+                self.conns[index as usize].mark_ready(&mut self.lists.ready);
+            }
+        }
         let mut list = std::mem::take(&mut self.lists.scratch);
         std::mem::swap(&mut list, &mut self.lists.ready);
-        for &index in &list {
-            self.conns[index as usize].is_listed = false;
-        }
-        if is_direct {
-            list.clear();
-            list.extend_from_slice(&self.lists.open);
-        }
-        for &index in &list {
-            self.read_conn(index, handler);
-        }
-        list.clear();
-        self.lists.scratch = list;
+        let mut bytes = 0;
+        list.retain(|&index| {
+            if handler.outbox().is_preferred(index) {
+                self.read_conn(index, PREFERRED_BYTES, handler);
+            } else if bytes < TURN_BYTES {
+                bytes += self.read_conn(index, 1, handler);
+            } else {
+                return true;
+            }
+            false
+        });
+        // Who was not read comes before who has more.
+        list.append(&mut self.lists.ready);
+        self.lists.scratch = std::mem::replace(&mut self.lists.ready, list);
         self.tell_pending(handler);
     }
 
-    fn read_conn<H: Handler>(&mut self, index: u32, handler: &mut H) {
+    /// Reads a connection that was ready until it has no more, or `enough` bytes have come; returns how many were delivered.
+    fn read_conn<H: Handler>(&mut self, index: u32, enough: u64, handler: &mut H) -> u64 {
+        self.conns[index as usize].is_listed = false;
+        let (before, mut asked) = (self.stats.bytes, 0);
+        while self.read_once(index, handler) {
+            asked += self.buffer.len() as u64;
+            if asked >= enough {
+                // Others have their turn first (E1), and what came so far is answered.
+                self.conns[index as usize].mark_ready(&mut self.lists.ready);
+                break;
+            }
+        }
+        self.stats.bytes - before
+    }
+
+    /// Returns whether there may be more.
+    fn read_once<H: Handler>(&mut self, index: u32, handler: &mut H) -> bool {
         let conn = &mut self.conns[index as usize];
         if !matches!(conn.stage, Stage::Open | Stage::Lingering) || conn.is_read_to_end {
-            return;
+            return false;
         }
         let delivery = handler.outbox().reading(index);
         if delivery == Delivery::Hold {
             conn.is_held = true;
-            return;
+            return false;
         }
-        let Some(socket) = &conn.socket else { return };
+        let Some(socket) = &conn.socket else { return false };
         self.stats.syscalls += 1;
         let mut reader: &Socket = socket;
         match reader.read(&mut self.buffer) {
-            Ok(0) => return self.on_end(index, handler),
+            Ok(0) => self.on_end(index, handler),
             Ok(count) => {
-                let is_short = count < self.buffer.len() && !conn.has_ended;
-                let id = conn.id;
                 if delivery == Delivery::Deliver {
                     self.stats.events += 1;
                     self.stats.bytes += count as u64;
                     handler.fetched();
-                    handler.received(id, &self.buffer[..count]);
+                    handler.received(conn.id, &self.buffer[..count]);
                 }
-                if is_short {
-                    return;
-                }
+                return count == self.buffer.len() || conn.has_ended;
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return self.on_broken(index, errno(&error), handler.outbox()),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return true,
+            Err(error) => self.on_broken(index, errno(&error), handler.outbox()),
         }
-        // There may be more: others have their turn first (E1), and what came so far is answered.
-        let conn = &mut self.conns[index as usize];
-        conn.mark_ready(&mut self.lists.ready);
+        false
     }
 
     fn on_end<H: Handler>(&mut self, index: u32, handler: &mut H) {

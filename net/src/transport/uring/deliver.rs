@@ -111,6 +111,11 @@ impl UringTransport {
             (_, Stage::Draining) => return self.settle(index, handler.outbox()),
             (0, _) => return self.on_stream_end(index, handler),
             (1.., _) => {}
+            (error, Stage::Open) if -error == libc::ENOBUFS && handler.outbox().is_preferred(index) => {
+                if let Err(reason) = self.read_without_ring(index, handler) {
+                    return self.finish(index, reason);
+                }
+            }
             (error, _) if is_passing(error) => {}
             (error, Stage::Open) => return self.finish(index, CloseReason::Broken { errno: -error }),
             (_, Stage::Lingering) => return self.drain(index, handler.outbox()),

@@ -1,0 +1,81 @@
+//! How a preferred connection gets past what waits on others (T4).
+//!
+//! Two things are shared by all connections, and a few that send much fill both: the queue of completions, and the receive buffers.
+//! That is megabytes of requests, and takes longer to work through than nodes wait for each other. So completions of preferred
+//! connections are picked out of the queue, in their order, and one that finds no buffer is read by plain calls. Neither happens in
+//! a turn that gets through all there is.
+//!
+//! # Bounds
+//! [`PREFERRED_BYTES`] in a turn from the queue, and as many of each connection that has found no buffer. What is put aside is
+//! bounded as what the kernel keeps is: by the receive buffers, the submissions and the descriptors of the process.
+
+use std::mem::MaybeUninit;
+
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+
+use super::super::outbox::Delivery;
+use super::super::settings::PREFERRED_BYTES;
+use super::super::{CloseReason, Handler};
+use super::UringTransport;
+use super::slot::{Kind, Receive, Tag};
+
+/// Calls into the kernel to get at later completions, each of which works on some twenty.
+const ENTERS_MAX: u32 = 64;
+/// Bytes of one plain read.
+const READ_BYTES: usize = 32 << 10;
+
+impl UringTransport {
+    /// Delivers completions of preferred connections, whatever stands before them.
+    #[inline(never)]
+    pub(super) fn overtake<H: Handler>(&mut self, handler: &mut H) {
+        for _ in 0..ENTERS_MAX {
+            if !self.ring.needs_enter() {
+                break;
+            }
+            self.ring.put_aside();
+            self.enter();
+        }
+        let (mut completions, outbox) = (std::mem::take(&mut self.completions), &*handler.outbox());
+        self.ring.take_chosen(&mut completions, PREFERRED_BYTES, |completion| {
+            let Tag { kind, index } = Tag::from_bits(completion.user_data);
+            match kind {
+                Kind::Receive | Kind::Send | Kind::Connect | Kind::Cancel => outbox.is_preferred(index),
+                Kind::Accept | Kind::Wake | Kind::Forgotten => false,
+            }
+        });
+        if !completions.is_empty() {
+            self.deliver(&completions, handler);
+            completions.clear();
+        }
+        self.completions = completions;
+    }
+
+    /// Reads a connection whose receive has just ended for want of a buffer.
+    ///
+    /// # Errors
+    /// It is broken.
+    #[cold]
+    pub(super) fn read_without_ring<H: Handler>(&mut self, index: u32, handler: &mut H) -> Result<(), CloseReason> {
+        let slot = &self.slots[index as usize];
+        // T2: all that came before is delivered, and the kernel takes nothing meanwhile.
+        let (Some(socket), None, Receive::Idle) = (&slot.socket, &slot.held, slot.receive) else { return Ok(()) };
+        let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
+        let enough = self.stats.bytes + PREFERRED_BYTES;
+        while self.stats.bytes < enough && handler.outbox().reading(index) == Delivery::Deliver {
+            self.stats.syscalls += 1;
+            match recv(socket, &mut buffer, RecvFlags::DONTWAIT) {
+                // The next receive finds the end of the stream again.
+                Ok((_, 0)) | Err(Errno::AGAIN | Errno::INTR) => break,
+                Ok(((bytes, _), len)) => {
+                    self.stats.events += 1;
+                    self.stats.bytes += len as u64;
+                    handler.fetched();
+                    handler.received(slot.id, bytes);
+                }
+                Err(errno) => return Err(CloseReason::Broken { errno: errno.raw_os_error() }),
+            }
+        }
+        Ok(())
+    }
+}
