@@ -470,7 +470,8 @@ pub const KEYS: &[Key] = &[
         ("limits", "pipeline_max"),
         Kind::Count { min: 1, max: 65_536 },
         Fallback::Text("16384"),
-        "requests of one connection that may be unanswered; beyond it the node stops reading from that connection",
+        "requests of one connection that may be unanswered; beyond it the node stops reading from that connection, \
+         and sooner while thousands of requests are under way to other nodes",
     ),
     key(
         KeyId::WaitersMax,

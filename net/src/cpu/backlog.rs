@@ -4,12 +4,24 @@
 //! them all in one turn would hear no other node meanwhile, and be taken for lost.
 //!
 //! # Bounds
-//! Each connection stands in line once. A turn handles [`REQUESTS_PER_TURN`] requests.
+//! Each connection stands in line once. A turn handles [`REQUESTS_PER_TURN`] requests. All connections together have
+//! [`ELSEWHERE_MAX`] requests under way at other nodes and CPUs, and each [`CROWDED_PIPELINE_MAX`] more.
 
 use std::collections::{BTreeSet, VecDeque};
 
 /// A few milliseconds of work, and more than a turn of the transport brings of all but the shortest requests.
 const REQUESTS_PER_TURN: u32 = 2048;
+
+/// Requests that a CPU has passed on to others before its connections are held to [`CROWDED_PIPELINE_MAX`]. They share their way with
+/// appends and acknowledgements, and a leader whose followers answer later than a read lease lasts is succeeded.
+const ELSEWHERE_MAX: usize = 8192;
+/// So many replies a connection may always be owed: who asks for little does not wait for those who ask for much.
+const CROWDED_PIPELINE_MAX: usize = 16;
+
+/// Whether a connection that is `owed` so many replies has to wait for one, while others are to execute so many requests of its CPU.
+pub(super) fn is_crowded_out(owed: usize, elsewhere: usize) -> bool {
+    owed >= CROWDED_PIPELINE_MAX && elsewhere >= ELSEWHERE_MAX
+}
 
 /// See the module; `C` names a connection.
 #[derive(Debug)]

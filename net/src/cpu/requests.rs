@@ -82,6 +82,8 @@ pub(crate) struct Requests {
     limit: usize,
     /// Requests executed elsewhere.
     elsewhere: usize,
+    /// Those of them that wait longer than others, by themselves.
+    patient_len: usize,
     /// Bytes of commands that are kept.
     kept_bytes: usize,
 }
@@ -93,6 +95,7 @@ struct Row {
     /// What to send again if nobody has executed it; its memory stays for the next one.
     kept: Kept,
     is_kept: bool,
+    is_patient: bool,
 }
 
 /// A request passed on to another node, as it can be passed on again.
@@ -130,6 +133,7 @@ impl Requests {
             patient: BTreeSet::new(),
             limit,
             elsewhere: 0,
+            patient_len: 0,
             kept_bytes: 0,
         }
     }
@@ -139,7 +143,13 @@ impl Requests {
         let index = match self.vacant.pop() {
             Some(index) => index,
             None if self.rows.len() < self.limit => {
-                self.rows.push(Row { generation: 1, underway: None, kept: Kept::NOTHING, is_kept: false });
+                self.rows.push(Row {
+                    generation: 1,
+                    underway: None,
+                    kept: Kept::NOTHING,
+                    is_kept: false,
+                    is_patient: false,
+                });
                 u32::try_from(self.rows.len() - 1).expect("limits are far below 2^32")
             }
             None => return None,
@@ -163,6 +173,8 @@ impl Requests {
         let key = self.add(underway, deadline)?;
         if underway.executor != Executor::Here {
             self.deadlines.pop_back();
+            self.rows[index_of(key)].is_patient = true;
+            self.patient_len += 1;
             if self.patient.len() > 2 * self.rows.len() {
                 let Self { patient, rows, .. } = self;
                 patient.retain(|(_, key)| Self::is_live(rows, *key));
@@ -216,6 +228,7 @@ impl Requests {
         self.vacant.push(u32::try_from(index_of(key)).expect("masked"));
         if underway.executor != Executor::Here {
             self.elsewhere -= 1;
+            self.patient_len -= usize::from(std::mem::take(&mut row.is_patient));
         }
         Some(underway)
     }
@@ -273,6 +286,11 @@ impl Requests {
         rows.get(index_of(key)).is_some_and(|row| u64::from(row.generation) == key.0 >> 32 && row.underway.is_some())
     }
 
+    /// Returns how many other nodes and CPUs are to execute, without those that wait there by themselves: they are no work.
+    pub(super) fn elsewhere_len(&self) -> usize {
+        self.elsewhere - self.patient_len
+    }
+
     /// Returns how many are under way.
     pub(crate) fn len(&self) -> usize {
         self.rows.len() - self.vacant.len()
@@ -290,6 +308,19 @@ mod tests {
 
     fn underway(executor: Executor) -> Underway {
         Underway { origin: Origin::Cpu { cpu: CpuId(0), key: 7 }, executor, effect: Effect::Write, group: GroupId(0) }
+    }
+
+    #[test]
+    fn requests_that_wait_by_themselves_are_no_work_for_others() {
+        let (mut requests, there) = (Requests::new(3), underway(Executor::Cpu(CpuId(1))));
+        requests.add(underway(Executor::Here), Instant(0)).expect("room");
+        let patient = requests.add_patient(there, Instant(0)).expect("room");
+        assert_eq!(requests.elsewhere_len(), 0);
+        requests.take(patient);
+        let in_its_place = requests.add(there, Instant(0)).expect("room");
+        assert_eq!(requests.elsewhere_len(), 1);
+        requests.take(in_its_place);
+        assert_eq!(requests.elsewhere_len(), 0);
     }
 
     #[test]

@@ -7,7 +7,8 @@
 //! # Bounds
 //! A connection that owes `limits.pipeline_max` replies, or does not read what it is sent, is not read from until that
 //! has changed. One that lets `limits.output_max` pile up (subscribers can) is closed. A reply longer than that is refused,
-//! and answers of kilobytes are, while a connection or all together hold back much; see `front`.
+//! and answers of kilobytes are, while a connection or all together hold back much; see `front`. Connections with long pipelines take
+//! turns; see `backlog`.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -25,6 +26,7 @@ use crate::resp::table::{CommandSpec, Flags};
 use crate::resp::{Args, Encoder, Parsed, Parser, Protocol, Trust};
 use crate::transport::{Close, ConnId, PeerAddr};
 
+use super::backlog::is_crowded_out;
 use super::brings::{Brings, refuse_request};
 use super::conns::Conn;
 use super::ending::Ending;
@@ -45,8 +47,9 @@ use super::{Cpu, Task, coherence};
 pub(super) struct Resp {
     /// `None` while its requests are being handled.
     parser: Option<Parser>,
-    /// What was received and not yet handled.
+    /// What was received, and how many of its bytes are handled.
     input: Vec<u8>,
+    handled: usize,
     /// `None` while it handles a request.
     session: Option<Box<Session>>,
     /// What it speaks.
@@ -108,6 +111,7 @@ impl Front {
         let resp = Resp {
             parser: Some(Parser::new(limits)),
             input: Vec::new(),
+            handled: 0,
             session: Some(Box::new(session)),
             protocol: Protocol::V2,
             has_meta: false,
@@ -283,14 +287,17 @@ impl Cpu {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let Some(mut parser) = resp.parser.take() else { return };
         let had_ended = resp.has_ended;
-        let mut input = core::mem::take(&mut resp.input);
+        let (mut input, mut handled) = (core::mem::take(&mut resp.input), resp.handled);
         if input.is_empty() {
             let consumed = self.handle_requests(conn, &mut parser, bytes);
             input.extend_from_slice(&bytes[consumed..]);
         } else {
             input.extend_from_slice(bytes);
-            let consumed = self.handle_requests(conn, &mut parser, &input);
-            input.drain(..consumed);
+            handled += self.handle_requests(conn, &mut parser, &input[handled..]);
+            // Megabytes may be handled a few requests at a time: they are not moved for each of those.
+            if 2 * handled >= input.len() {
+                input.drain(..core::mem::take(&mut handled));
+            }
         }
         if let Some(resp) = self.front.conns.resp_mut(conn) {
             // Behind QUIT or what is no request nothing is read, though the connection stays until it has its replies.
@@ -298,7 +305,7 @@ impl Cpu {
             if input.len() <= INPUT_KEPT_MAX && input.capacity() > INPUT_KEPT_MAX {
                 input.shrink_to(INPUT_KEPT_MAX);
             }
-            resp.input = input;
+            (resp.input, resp.handled) = (input, handled);
         }
     }
 
@@ -335,7 +342,8 @@ impl Cpu {
                 return bytes.len();
             }
             let pipeline_max = self.front.facts.settings.limits().pipeline_len_max;
-            let is_full = resp.replies.len() >= pipeline_max || self.front.is_congested(conn);
+            let (owed, elsewhere) = (resp.replies.len(), self.front.requests.elsewhere_len());
+            let is_full = owed >= pipeline_max || is_crowded_out(owed, elsewhere) || self.front.is_congested(conn);
             if is_full || (start < bytes.len() && !self.front.backlog.admit(conn)) {
                 self.stall(conn);
                 return start;

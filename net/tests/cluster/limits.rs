@@ -1,5 +1,8 @@
 //! What is full or too large says so, with the number; and whoever tries again gets through once there is room.
 
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate::client::polling::Client;
@@ -39,6 +42,59 @@ fn a_full_waiting_list_says_overload_and_the_native_client_gets_through() {
         assert_eq!(resp.ask(&["EXISTS", &format!("r{number}")]), held, "what was refused did not happen");
     }
     cluster.assert_equal(&[1, 2, 3]);
+}
+
+/// Passed on as fast as they come, they would be more than either node has room for.
+#[test]
+fn long_pipelines_wait_at_their_door_for_a_leader_that_is_behind() {
+    const COUNT: usize = 8_000;
+    for io in ["auto", "mio"] {
+        let shape = Shape::three().io(&[io; 3]).set("limits", "waiters_max", 9_000);
+        let cluster = Cluster::start(&shape.set_text("limits", "request_timeout", "60 s"));
+        let (door, mut modest) = (&cluster.resp(2), cluster.connect(2));
+        assert_eq!(modest.ask(&["SET", "modest", "1"]), Reply::ok());
+        cluster.node(1).pause();
+        thread::scope(|scope| {
+            let count_up = |key| scope.spawn(move || send_at_once(door, &format!("INCR {key}\r\n").repeat(COUNT)));
+            let clients = ["a", "b", "c", "d", "e", "f"].map(count_up);
+            let mut under_way = || {
+                let Reply::Bulk(info) = modest.ask(&["INFO", "clients"]) else { panic!("INFO is a text") };
+                String::from_utf8_lossy(&info)
+                    .lines()
+                    .find_map(|line| line.strip_prefix("blocked_clients:")?.parse().ok())
+            };
+            until("thousands are passed on", || under_way().filter(|count: &usize| *count >= COUNT));
+            for _ in 0..100 {
+                assert!(under_way() < Some(9_000), "{io}: the others wait, and who asks for little is answered");
+            }
+            cluster.node(1).resume();
+            let counted: String = (1..=COUNT).map(|number| format!(":{number}\r\n")).collect();
+            for client in clients {
+                let replies = client.join().unwrap();
+                assert!(replies == counted, "{io}: {:?}", replies.lines().find(|reply| reply.starts_with('-')));
+            }
+        });
+    }
+}
+
+/// Nothing else wakes the connection: no reply is owed to it.
+#[test]
+fn more_requests_than_a_turn_handles_are_all_answered_though_the_client_has_ended() {
+    for io in ["auto", "mio"] {
+        let cluster = Cluster::start(&Shape::one().io(&[io]));
+        let replies = send_at_once(&cluster.resp(1), &"PING\r\n".repeat(30_000));
+        assert!(replies == "+PONG\r\n".repeat(30_000), "{io}: {} replies", replies.lines().count());
+    }
+}
+
+/// Sends requests and the end of the stream; returns all replies.
+fn send_at_once(door: &str, requests: &str) -> String {
+    let (mut socket, mut replies) = (TcpStream::connect(door).unwrap(), String::new());
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    socket.write_all(requests.as_bytes()).unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    socket.read_to_string(&mut replies).unwrap();
+    replies
 }
 
 #[test]
