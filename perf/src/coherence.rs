@@ -2,7 +2,7 @@
 //!
 //! A client of one node asks it in turn for an echo, for a key that another node leads, from the node's own memory, and for the same key from
 //! its leader. And a client of the leader writes that key, in turn acknowledged by a quorum and when all who read agree. So all of these
-//! are measured under the same load, and can be compared.
+//! are measured under the same load, and can be compared. Echoes and reads are measured once more while nobody writes.
 //!
 //! Then other keys are written all the time, and it is seen when what a client writes is held by all nodes, as each of them says. At last
 //! a node that answers reads stands still, again and again, for less time than it takes to be succeeded.
@@ -60,6 +60,10 @@ pub struct Outcome {
     pub read_here_to_leader: Ratios,
     /// Such reads by the native client, to the same echoes.
     pub native_read_to_echo: Ratios,
+    /// Reads from the node's own memory to echoes, while nobody writes.
+    pub quiet_read_to_echo: Ratios,
+    /// The same by the native client.
+    pub quiet_native_read_to_echo: Ratios,
     /// Writes that wait until all who read agree, to those that wait for a quorum.
     pub coherent_to_commit: Ratios,
     /// Under load: until all nodes hold a write, to until it is acknowledged.
@@ -72,10 +76,33 @@ pub struct Outcome {
 
 /// What is measured, in this order.
 const KINDS: [&str; 6] = ["echo", "read-here", "read-here-native", "read-at-leader", "write", "coherent-write"];
+/// The same, while nobody writes.
+const QUIET_KINDS: [&str; 3] = ["echo-quiet", "read-quiet", "read-quiet-native"];
 /// The same, while others write.
 const LOADED_KINDS: [&str; 2] = ["write-loaded", "everywhere-loaded"];
 /// The same, around a pause.
 const PAUSED_KINDS: [&str; 2] = ["write-healthy", "write-paused"];
+
+/// What a node answers by itself.
+#[derive(Clone, Copy)]
+enum Local {
+    Echo,
+    Resp,
+    Native,
+}
+
+/// Where processes share processors, how long a request takes depends on what came before it: so each has every place equally often.
+const ORDERS: [[Local; 3]; 6] = {
+    use Local::{Echo, Native, Resp};
+    [
+        [Echo, Resp, Native],
+        [Resp, Native, Echo],
+        [Native, Echo, Resp],
+        [Echo, Native, Resp],
+        [Native, Resp, Echo],
+        [Resp, Echo, Native],
+    ]
+};
 
 impl Trial {
     /// Starts the cluster, runs all rounds, reports lines and the outcome, and returns that.
@@ -89,6 +116,8 @@ impl Trial {
         let rounds = Rounds { kinds: KINDS, count: self.rounds, requests: self.requests };
         let [echo, here, native, leader, write, coherent] =
             rounds.run(report, || self.run_round(&mut clients, &key))?;
+        let rounds = Rounds { kinds: QUIET_KINDS, count: self.rounds, requests: self.requests };
+        let [quiet_echo, quiet_here, quiet_native] = rounds.run(report, || self.read_only(&mut clients, &key))?;
         let traffic = Traffic::start(nodes.resp(1))?;
         let rounds = Rounds { kinds: LOADED_KINDS, count: self.rounds, requests: self.requests / LOADED_LESS + 1 };
         let mut number = 0;
@@ -103,6 +132,8 @@ impl Trial {
             everywhere_to_acknowledged: Ratios::new(&everywhere, &acknowledged),
             read_here_to_echo: Ratios::new(&here, &echo),
             native_read_to_echo: Ratios::new(&native, &echo),
+            quiet_read_to_echo: Ratios::new(&quiet_here, &quiet_echo),
+            quiet_native_read_to_echo: Ratios::new(&quiet_native, &quiet_echo),
             paused_to_healthy: Ratios::new(&paused, &healthy),
             paused_coherent_ms: Ratio::of(&delays_ms),
             read_here_to_leader: Ratios::new(&here, &leader),
@@ -115,38 +146,33 @@ impl Trial {
     fn run_round(&self, clients: &mut Clients, key: &str) -> Result<[Figures; KINDS.len()]> {
         let (clock, value) = (OsClock::start(), str::from_utf8(VALUE)?);
         let mut figures: [Figures; KINDS.len()] = Default::default();
-        let [echo, here, native, leader, write, coherent] = &mut figures;
-        let timed = |figures: &mut Figures, client: &mut Eager, question: String, expected: &str| {
-            let sent_ns = clock.now_ns();
-            client.ask(question.as_bytes(), expected.as_bytes())?;
-            figures.note(clock.now_ns() - sent_ns);
-            Ok::<(), anyhow::Error>(())
-        };
-        let text = format!("${}\r\n{value}\r\n", value.len());
-        let Clients { reader, native_reader, other, asker, writer } = clients;
-        let get = Submission { level: Level::Coherent, ..Submission::new(Command::new(Op::Get, key.as_bytes())) };
+        let [local @ .., leader, write, coherent] = &mut figures;
+        let (get, text) = (format!("GET {key}\r\n"), format!("${}\r\n{value}\r\n", value.len()));
         let mut writes =
             [(coherent, format!("SET {key} {value} ACK COHERENT\r\n")), (write, format!("SET {key} {value}\r\n"))];
-        for _ in 0..self.requests {
+        // Each order twice, as there are two of the writes.
+        for (_, order) in (0..self.requests).zip(ORDERS.iter().flat_map(|order| [order; 2]).cycle()) {
             for (figures, question) in &mut writes {
-                timed(figures, writer, question.clone(), "+OK\r\n")?;
+                timed(&clock, figures, || clients.writer.ask(question.as_bytes(), b"+OK\r\n"))?;
             }
             // Whatever it is that the second one finds, each finds it as often.
             writes.reverse();
-            timed(leader, asker, format!("GET {key}\r\n"), &text)?;
-            timed(echo, asker, format!("ECHO {value}\r\n"), &text)?;
-            timed(here, reader, format!("GET {key}\r\n"), &text)?;
-            let sent_ns = clock.now_ns();
-            let read = native_reader.execute_with(&get)?.value;
-            native.note(clock.now_ns() - sent_ns);
-            ensure!(matches!(&read, Some(Value::Bulk(read)) if read == VALUE), "{key} was read as {read:?}");
-            other.ask(format!("GET {key}\r\n").as_bytes(), text.as_bytes())?;
+            timed(&clock, leader, || clients.asker.ask(get.as_bytes(), text.as_bytes()))?;
+            clients.ask_locally(&clock, key, *order, local)?;
+            clients.other.ask(get.as_bytes(), text.as_bytes())?;
         }
         Ok(figures)
     }
-}
 
-impl Trial {
+    /// Without writes an echo is fastest, and what a read takes beyond it weighs most.
+    fn read_only(&self, clients: &mut Clients, key: &str) -> Result<[Figures; QUIET_KINDS.len()]> {
+        let (clock, mut figures) = (OsClock::start(), Default::default());
+        for (_, order) in (0..self.requests).zip(ORDERS.iter().cycle()) {
+            clients.ask_locally(&clock, key, *order, &mut figures)?;
+        }
+        Ok(figures)
+    }
+
     /// Writes one value after the other, and looks at the other nodes until they have it.
     fn spread(
         &self,
@@ -179,6 +205,13 @@ impl Trial {
     }
 }
 
+fn timed<T>(clock: &OsClock, figures: &mut Figures, ask: impl FnOnce() -> Result<T>) -> Result<T> {
+    let sent_ns = clock.now_ns();
+    let answer = ask()?;
+    figures.note(clock.now_ns() - sent_ns);
+    Ok(answer)
+}
+
 /// Writes before and after the third node is stopped, just after it has read. Adds how long that has held up a coherent write.
 fn pause_reader(
     nodes: &Nodes,
@@ -192,9 +225,7 @@ fn pause_reader(
     let write = |writer: &mut Eager| -> Result<Figures> {
         let mut figures = Figures::default();
         for _ in 0..PAUSED_WRITES {
-            let sent_ns = clock.now_ns();
-            writer.ask(plain.as_bytes(), b"+OK\r\n")?;
-            figures.note(clock.now_ns() - sent_ns);
+            timed(&clock, &mut figures, || writer.ask(plain.as_bytes(), b"+OK\r\n"))?;
         }
         Ok(figures)
     };
@@ -261,6 +292,8 @@ const LOADED_LESS: u32 = 10;
 
 /// Who asks.
 struct Clients {
+    /// Asks the second node for echoes. A connection that was used just before would be faster than those of the readers.
+    echoer: Eager,
     /// Reads at the second node, from its own memory.
     reader: Eager,
     native_reader: Client,
@@ -275,6 +308,7 @@ struct Clients {
 impl Clients {
     fn of(nodes: &Nodes) -> Result<Self> {
         let mut clients = Self {
+            echoer: Eager::connect(&nodes.resp(2))?,
             reader: Eager::connect(&nodes.resp(2))?,
             native_reader: Client::connect(nodes.native(2))?,
             other: Eager::connect(&nodes.resp(3))?,
@@ -285,6 +319,29 @@ impl Clients {
             reader.ask(b"READONLY\r\n", b"+OK\r\n")?;
         }
         Ok(clients)
+    }
+
+    /// Asks the second node once for each thing that it answers by itself.
+    fn ask_locally(
+        &mut self,
+        clock: &OsClock,
+        key: &str,
+        order: [Local; 3],
+        [echo, resp, native]: &mut [Figures; 3],
+    ) -> Result<()> {
+        let value = str::from_utf8(VALUE)?;
+        let [say, get, text] =
+            [format!("ECHO {value}\r\n"), format!("GET {key}\r\n"), format!("${}\r\n{value}\r\n", value.len())];
+        let read = Submission { level: Level::Coherent, ..Submission::new(Command::new(Op::Get, key.as_bytes())) };
+        order.into_iter().try_for_each(|local| match local {
+            Local::Echo => timed(clock, echo, || self.echoer.ask(say.as_bytes(), text.as_bytes())),
+            Local::Resp => timed(clock, resp, || self.reader.ask(get.as_bytes(), text.as_bytes())),
+            Local::Native => {
+                let found = timed(clock, native, || Ok(self.native_reader.execute_with(&read)?.value))?;
+                ensure!(matches!(&found, Some(Value::Bulk(found)) if found == VALUE), "{key} was read as {found:?}");
+                Ok(())
+            }
+        })
     }
 }
 
@@ -308,6 +365,8 @@ impl fmt::Display for Outcome {
             ("read from the node's own memory, to an echo", &self.read_here_to_echo),
             ("the same, to a read from the leader", &self.read_here_to_leader),
             ("such a read by the native client, to an echo", &self.native_read_to_echo),
+            ("while nobody writes: such a read, to an echo", &self.quiet_read_to_echo),
+            ("the same by the native client", &self.quiet_native_read_to_echo),
             ("write that all who read agree on, to one that a quorum holds", &self.coherent_to_commit),
             (
                 "until all nodes hold a write, to until it is acknowledged (50,000 others a second)",
