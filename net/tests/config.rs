@@ -267,6 +267,14 @@ fn a_quorum_is_at_most_all_replicas_and_may_be_less_than_a_majority() {
 }
 
 #[test]
+fn keys_that_wait_for_a_database_need_one() {
+    for mode in ["group", "sync"] {
+        let error = refused_alone(&format!("[sink]\n{mode} = [\"order:*\"]\n"));
+        assert!(error.contains("need a database to wait for: write its address as sink.database"), "{error}");
+    }
+}
+
+#[test]
 fn every_replica_needs_a_node() {
     assert_eq!(
         refused_with("replicas = 3", "replicas = 5"),

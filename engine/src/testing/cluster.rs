@@ -7,6 +7,8 @@
 //! in the daemon, a process has one connection to each node: when another run of a node connects, the one before is
 //! closed, which that run learns when it has read what was sent to it before.
 
+mod words;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::config::{Config, GroupConfig, Member, Placement};
@@ -25,6 +27,7 @@ use crate::slots::{SlotMap, slot_of};
 use crate::time::Instant;
 
 use super::parcel::OwnedMessage;
+use words::in_words;
 
 /// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -746,27 +749,6 @@ struct Stage {
     events: Vec<(NodeId, Event)>,
     /// Channels and messages.
     published: Vec<(String, String)>,
-}
-
-/// Writes the answer at the front of `bytes` for people, and takes it off.
-fn in_words(bytes: &mut &[u8]) -> String {
-    let (answer, rest) = Answer::read(bytes).expect("the engine writes whole answers");
-    *bytes = rest;
-    let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
-    match answer {
-        Answer::Ok => "OK".to_owned(),
-        Answer::Nil => "nil".to_owned(),
-        Answer::Int(number) => number.to_string(),
-        Answer::Bulk(bytes) | Answer::Word(bytes) | Answer::Error(bytes) => text(bytes),
-        Answer::Array { count, .. } => {
-            let items: Vec<String> = (0..count).map(|_| in_words(bytes)).collect();
-            format!("[{}]", items.join(", "))
-        }
-        Answer::Map { count, .. } => {
-            let pairs = (0..count).map(|_| format!("{}: {}", in_words(bytes), in_words(bytes)));
-            format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
-        }
-    }
 }
 
 impl Stage {

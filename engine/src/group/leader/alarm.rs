@@ -1,0 +1,69 @@
+//! What a leader does when its alarm rings: it ends what has waited too long, and asks again who has not answered.
+//!
+//! # Time and units
+//! The leader's monotonic clock.
+
+use crate::group::{Leading, Shared};
+use crate::ids::{EntryId, LogIndex};
+use crate::log::LogFull;
+use crate::output::{Ended, Refusal};
+use crate::planted;
+use crate::time::Instant;
+
+impl Leading<'_> {
+    /// Does what time asks for.
+    ///
+    /// # Errors
+    /// The log has no room for the group's first entry or the end of a key: the caller makes room and calls again, or leaves
+    /// it for a moment.
+    pub(in crate::group) fn on_alarm(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        if self.leader.found_at.take_if(|at| *at <= now).is_some() {
+            self.try_found(shared, now)?;
+        }
+        self.end_late(shared, now);
+        self.end_late_renewals(shared, now);
+        self.listen(shared, now);
+        if self.leader.ask_at.take_if(|at| *at <= now).is_some() {
+            self.ask_core(shared, now);
+        }
+        if self.leader.notice_due.is_some_and(|due| due <= now) {
+            // The end of the turn sends the notice.
+            self.leader.notice_due = None;
+            self.leader.wants_lease = true;
+        }
+        let last = self.replica.log.last();
+        for peer in &mut self.leader.peers {
+            if peer.answers_by(shared.settings.probe_after).is_some_and(|due| due <= now) {
+                // An answered prefix stays answered; a snapshot under way is given up and begun again if need be.
+                let next = if peer.matched > LogIndex(0) { peer.matched.next() } else { last.next() };
+                peer.begin_probe(next, now);
+            }
+        }
+        let called = self.call_again(shared, now);
+        self.end_due(shared, now)?;
+        called
+    }
+
+    /// Ends what has waited too long. A write that was appended may still commit: its outcome is unknown.
+    fn end_late(&mut self, shared: &mut Shared, now: Instant) {
+        while let Some((index, token)) = self.leader.waiting.take_late_write(now) {
+            shared.waiter_count -= 1;
+            let id = EntryId { epoch: self.replica.log.epoch_at(&shared.pool, index).unwrap_or(self.epoch()), index };
+            let (group, have, need) = (self.config.group, 0, self.config.write_quorum);
+            let refused = Ended::Refused(Refusal::NoQuorum { group, have, need });
+            shared.outputs.reply(token, if planted::is(32) { refused } else { Ended::Unknown { id } });
+        }
+        self.refuse_reads(shared, now);
+    }
+
+    /// Refuses the reads whose deadline is not behind `deadline`.
+    pub(in crate::group) fn refuse_reads(&mut self, shared: &mut Shared, deadline: Instant) {
+        while let Some(read) = self.leader.waiting.take_late_read(deadline) {
+            shared.waiter_count -= 1;
+            let (have, need) = (self.leader.reachable(&shared.links), self.config.write_quorum);
+            let refusal = Refusal::NoLease { group: self.config.group, have, need };
+            shared.outputs.reply(read.token, Ended::Refused(refusal));
+            self.leader.waiting.recycle(read);
+        }
+    }
+}
