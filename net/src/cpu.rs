@@ -181,6 +181,7 @@ impl Cpu {
     /// connections to peers, requests that took too long. Returns whether there was anything to do.
     pub(crate) fn end_turn(&mut self) -> bool {
         self.front.count_turn();
+        self.front.backlog.end_receiving();
         let mut has_worked = self.receive_records();
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         self.front.now = clock::now();

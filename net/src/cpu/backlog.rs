@@ -1,45 +1,49 @@
 //! Whose turn it is among RESP connections that have received more than they could handle, and how much a turn handles.
 //!
 //! Replies leave in order, so one answer can make room for thousands of requests, on every connection at once. A CPU that handled
-//! them all in one turn would hear no other node meanwhile, and be taken for lost.
+//! them all in one turn would hear no other node meanwhile, and be taken for lost. And what it passes on shares its way with appends and
+//! acknowledgements: a leader whose followers answer later than a read lease lasts is succeeded.
 //!
 //! # Bounds
-//! Each connection stands in line once. A turn handles [`REQUESTS_PER_TURN`] requests. All connections together have
-//! [`ELSEWHERE_MAX`] requests under way at other nodes and CPUs, and each [`CROWDED_PIPELINE_MAX`] more.
+//! Each connection stands in line once. A turn handles [`REQUESTS_PER_TURN`] requests, or half as many again if some stand in line. While
+//! [`ELSEWHERE_MAX`] are under way at other nodes and CPUs, a connection begins none beyond [`CROWDED_PIPELINE_MAX`]. A request counts
+//! as one here, for however many groups it is. Native clients are bounded by their windows only.
 
 use std::collections::{BTreeSet, VecDeque};
 
 /// A few milliseconds of work, and more than a turn of the transport brings of all but the shortest requests.
 const REQUESTS_PER_TURN: u32 = 2048;
-
-/// Requests that a CPU has passed on to others before its connections are held to [`CROWDED_PIPELINE_MAX`]. They share their way with
-/// appends and acknowledgements, and a leader whose followers answer later than a read lease lasts is succeeded.
+/// With so many requests passed on, a CPU is crowded. Half as many were no faster, sixteen times as many changed leaders.
 const ELSEWHERE_MAX: usize = 8192;
 /// So many replies a connection may always be owed: who asks for little does not wait for those who ask for much.
 const CROWDED_PIPELINE_MAX: usize = 16;
-
-/// Whether a connection that is `owed` so many replies has to wait for one, while others are to execute so many requests of its CPU.
-pub(super) fn is_crowded_out(owed: usize, elsewhere: usize) -> bool {
-    owed >= CROWDED_PIPELINE_MAX && elsewhere >= ELSEWHERE_MAX
-}
 
 /// See the module; `C` names a connection.
 #[derive(Debug)]
 pub(super) struct Backlog<C> {
     line: VecDeque<C>,
     in_line: BTreeSet<C>,
+    /// Who waits for the crowd to clear. A reply of its own lets it go on too, but that may be one that never comes.
+    crowded_out: BTreeSet<C>,
     requests_left: u32,
 }
 
 impl<C: Copy + Ord> Backlog<C> {
     pub(super) fn new() -> Self {
-        Self { line: VecDeque::new(), in_line: BTreeSet::new(), requests_left: REQUESTS_PER_TURN }
+        Self {
+            line: VecDeque::new(),
+            in_line: BTreeSet::new(),
+            crowded_out: BTreeSet::new(),
+            requests_left: REQUESTS_PER_TURN,
+        }
     }
 
+    /// Whether nobody stands in line.
     pub(super) fn is_empty(&self) -> bool {
         self.line.is_empty()
     }
 
+    /// Returns how many stand in line.
     pub(super) fn len(&self) -> usize {
         self.line.len()
     }
@@ -58,9 +62,14 @@ impl<C: Copy + Ord> Backlog<C> {
         Some(conn)
     }
 
-    /// Whether this turn handles one more request; if not, its connection stands in line.
+    /// Whether one more request is handled now of a connection that is `owed` so many replies, with so many requests of the CPU under
+    /// way `elsewhere`. If not, [`Backlog::pop`] returns the connection when it is worth another try.
     #[inline]
-    pub(super) fn admit(&mut self, conn: C) -> bool {
+    pub(super) fn admit(&mut self, conn: C, owed: usize, elsewhere: usize) -> bool {
+        if owed >= CROWDED_PIPELINE_MAX && elsewhere >= ELSEWHERE_MAX {
+            self.crowded_out.insert(conn);
+            return false;
+        }
         if self.requests_left == 0 {
             self.push(conn);
             return false;
@@ -69,8 +78,22 @@ impl<C: Copy + Ord> Backlog<C> {
         true
     }
 
-    pub(super) fn end_turn(&mut self) {
+    /// The connection is closed.
+    pub(super) fn forget(&mut self, conn: C) {
+        self.crowded_out.remove(&conn);
+    }
+
+    /// The transport has had its part of the turn: however much that was, the line gets some.
+    pub(super) fn end_receiving(&mut self) {
+        self.requests_left = self.requests_left.max(REQUESTS_PER_TURN / 2);
+    }
+
+    /// The turn is over, with so many requests under way `elsewhere`.
+    pub(super) fn end_turn(&mut self, elsewhere: usize) {
         self.requests_left = REQUESTS_PER_TURN;
+        if !self.crowded_out.is_empty() && elsewhere < ELSEWHERE_MAX {
+            core::mem::take(&mut self.crowded_out).into_iter().for_each(|conn| self.push(conn));
+        }
     }
 }
 
@@ -84,10 +107,32 @@ mod tests {
         "aaabac".chars().for_each(|conn| backlog.push(conn));
         for expected in "abcabc".chars() {
             assert_eq!(backlog.pop(), Some(expected));
-            assert!((0..REQUESTS_PER_TURN).all(|_| backlog.admit(expected)));
-            assert!(!backlog.admit(expected));
+            assert!((0..REQUESTS_PER_TURN).all(|_| backlog.admit(expected, 0, 0)));
+            assert!(!backlog.admit(expected, 0, 0));
             assert_eq!((backlog.pop(), backlog.len()), (None, 3));
-            backlog.end_turn();
+            backlog.end_turn(0);
         }
+    }
+
+    #[test]
+    fn the_line_moves_though_new_requests_take_just_all_of_a_turn() {
+        let mut backlog = Backlog::new();
+        backlog.push('a');
+        assert!((0..REQUESTS_PER_TURN).all(|_| backlog.admit('b', 0, 0)));
+        backlog.end_receiving();
+        assert_eq!(backlog.pop(), Some('a'));
+        assert!(backlog.admit('a', 0, 0));
+    }
+
+    #[test]
+    fn who_was_crowded_out_goes_on_without_a_reply_when_the_crowd_has_cleared() {
+        let mut backlog = Backlog::new();
+        assert!(backlog.admit('a', CROWDED_PIPELINE_MAX - 1, ELSEWHERE_MAX));
+        assert!(!"ab".chars().any(|conn| backlog.admit(conn, CROWDED_PIPELINE_MAX, ELSEWHERE_MAX)));
+        backlog.forget('b');
+        backlog.end_turn(ELSEWHERE_MAX);
+        assert!(backlog.is_empty(), "the CPU may sleep");
+        backlog.end_turn(ELSEWHERE_MAX - 1);
+        assert_eq!([backlog.pop(), backlog.pop()], [Some('a'), None]);
     }
 }

@@ -646,7 +646,7 @@ impl Front {
     // ---- the end of a turn ----
 
     pub(super) fn end_turn(&mut self) {
-        self.backlog.end_turn();
+        self.backlog.end_turn(self.requests.elsewhere_len());
         for link in &mut self.links {
             link.flush(self.id);
         }

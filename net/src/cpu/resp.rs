@@ -26,7 +26,6 @@ use crate::resp::table::{CommandSpec, Flags};
 use crate::resp::{Args, Encoder, Parsed, Parser, Protocol, Trust};
 use crate::transport::{Close, ConnId, PeerAddr};
 
-use super::backlog::is_crowded_out;
 use super::brings::{Brings, refuse_request};
 use super::conns::Conn;
 use super::ending::Ending;
@@ -133,6 +132,7 @@ impl Front {
     }
 
     pub(super) fn forget_client(&mut self, conn: ConnId, resp: &mut Resp) {
+        self.backlog.forget(conn);
         self.forget_readers(conn);
         for (place, resource) in resp.replies.take_leases() {
             self.orphans.add(conn, place, resource);
@@ -343,8 +343,8 @@ impl Cpu {
             }
             let pipeline_max = self.front.facts.settings.limits().pipeline_len_max;
             let (owed, elsewhere) = (resp.replies.len(), self.front.requests.elsewhere_len());
-            let is_full = owed >= pipeline_max || is_crowded_out(owed, elsewhere) || self.front.is_congested(conn);
-            if is_full || (start < bytes.len() && !self.front.backlog.admit(conn)) {
+            let is_full = owed >= pipeline_max || self.front.is_congested(conn);
+            if is_full || (start < bytes.len() && !self.front.backlog.admit(conn, owed, elsewhere)) {
                 self.stall(conn);
                 return start;
             }

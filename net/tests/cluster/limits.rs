@@ -64,9 +64,9 @@ fn long_pipelines_wait_at_their_door_for_a_leader_that_is_behind() {
                     .find_map(|line| line.strip_prefix("blocked_clients:")?.parse().ok())
             };
             until("thousands are passed on", || under_way().filter(|count: &usize| *count >= COUNT));
-            for _ in 0..100 {
-                assert!(under_way() < Some(9_000), "{io}: the others wait, and who asks for little is answered");
-            }
+            // The count is brought up to date now and then only.
+            thread::sleep(Duration::from_millis(100));
+            assert!(under_way().unwrap() < 9_000, "{io}: the others wait, and who asks for little is answered");
             cluster.node(1).resume();
             let counted: String = (1..=COUNT).map(|number| format!(":{number}\r\n")).collect();
             for client in clients {
@@ -89,11 +89,11 @@ fn more_requests_than_a_turn_handles_are_all_answered_though_the_client_has_ende
 
 /// Sends requests and the end of the stream; returns all replies.
 fn send_at_once(door: &str, requests: &str) -> String {
-    let (mut socket, mut replies) = (TcpStream::connect(door).unwrap(), String::new());
-    socket.set_read_timeout(Some(DEADLINE)).unwrap();
-    socket.write_all(requests.as_bytes()).unwrap();
-    socket.shutdown(Shutdown::Write).unwrap();
-    socket.read_to_string(&mut replies).unwrap();
+    let (mut socket, mut replies) = (TcpStream::connect(door).expect("the node is up"), String::new());
+    socket.set_read_timeout(Some(DEADLINE)).expect("it is not zero");
+    socket.write_all(requests.as_bytes()).expect("the node reads");
+    socket.shutdown(Shutdown::Write).expect("it is connected");
+    socket.read_to_string(&mut replies).expect("the node answers and closes");
     replies
 }
 
