@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use quorate_engine::config::Config;
 use quorate_engine::embed::{Cluster, Driver, Ended, Handle, Pipeline, PollPolicy, RequestError, SubmitError, Ticket};
-use quorate_engine::ids::NodeId;
+use quorate_engine::ids::{EntryId, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::output::Refusal;
-use quorate_engine::sync::lines::Read;
+use quorate_engine::sync::lines::{LineWriter, Read};
 
 /// Far enough that only a lost wake-up reaches it.
 fn late() -> Instant {
@@ -560,6 +560,39 @@ fn wtc_8_another_thread_reads_whole_values_that_are_never_older_than_it_knows() 
 #[ignore = "takes a minute"]
 fn wtc_8_a_thousand_million_reads() {
     read_lines(1_000_000_000);
+}
+
+/// The writer of those stories waits for a quorum each time. This one writes the line itself, once a microsecond, and catches up
+/// when it was held up.
+#[test]
+#[ignore = "takes a minute"]
+#[expect(clippy::print_stdout, reason = "the rate is told and not asserted: it is the machine's")]
+fn wtc_8_no_read_is_torn_by_a_million_writes_a_second() {
+    let mut lines = LineWriter::new(100);
+    let (mut reader, mut written, began) = (lines.reader(), 0_u64, Instant::now());
+    let mut write =
+        |number: u64| lines.put(EntryId::START, b"score", Ok(Some([number.to_le_bytes(); 8].as_flattened())));
+    write(0);
+    let reading = thread::spawn(move || {
+        let (mut value, mut last, mut changes, mut reads) = (Vec::new(), 0, 0_u64, 0);
+        while reads < 1_000_000_000 {
+            let Read::Value(_) = reader.read(b"score", &mut value) else { continue };
+            let (words, _) = value.as_chunks::<8>();
+            let number = u64::from_le_bytes(words[0]);
+            assert!(words == [words[0]; 8] && number >= last, "{value:?} behind {last}");
+            (last, changes, reads) = (number, changes + u64::from(number > last), reads + 1);
+        }
+        changes
+    });
+    while !reading.is_finished() {
+        if began.elapsed() > Duration::from_micros(written) {
+            written += 1;
+            write(written);
+        }
+    }
+    let changes = reading.join().unwrap();
+    println!("{written} writes in {:?}, of which the reader saw {changes}", began.elapsed());
+    assert!(changes > 0);
 }
 
 fn read_lines(reads: u64) {
