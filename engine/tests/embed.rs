@@ -574,13 +574,13 @@ fn wtc_8_no_read_is_torn_by_a_million_writes_a_second() {
         |number: u64| lines.put(EntryId::START, b"score", Ok(Some([number.to_le_bytes(); 8].as_flattened())));
     write(0);
     let reading = thread::spawn(move || {
-        let (mut value, mut last, mut changes, mut reads) = (Vec::new(), 0, 0_u64, 0);
-        while reads < 1_000_000_000 {
-            let Read::Value(_) = reader.read(b"score", &mut value) else { continue };
+        let (mut value, mut last, mut changes) = (Vec::new(), 0, 0_u64);
+        for _ in 0..1_000_000_000 {
+            assert_eq!(reader.read(b"score", &mut value), Read::Value(EntryId::START));
             let (words, _) = value.as_chunks::<8>();
             let number = u64::from_le_bytes(words[0]);
             assert!(words == [words[0]; 8] && number >= last, "{value:?} behind {last}");
-            (last, changes, reads) = (number, changes + u64::from(number > last), reads + 1);
+            (last, changes) = (number, changes + u64::from(number > last));
         }
         changes
     });
