@@ -164,7 +164,7 @@ impl Trial {
         Ok(figures)
     }
 
-    /// Without writes an echo is fastest, and what a read takes beyond it weighs most.
+    /// Echoes and reads from the node's own memory, with nothing in between.
     fn read_only(&self, clients: &mut Clients, key: &str) -> Result<[Figures; QUIET_KINDS.len()]> {
         let (clock, mut figures) = (OsClock::start(), Default::default());
         for (_, order) in (0..self.requests).zip(ORDERS.iter().cycle()) {
