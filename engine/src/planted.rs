@@ -43,7 +43,7 @@
 //! | 99 | a wrong state is never noticed | what the scrub and the comparison find is ignored | 9, 2 s |
 //!
 //! Not planted, as there is nothing to plant them in: 22 (a lock is granted that ran out while its owner waited: a lease runs from the
-//! entry that grants it, `tests/leases.rs`), 27 (clocks that jump: no wall clock decides anything, `net/tests/cluster/clocks.rs`).
+//! entry that grants it, `tests/scenarios/leases.rs`), 27 (clocks that jump: no wall clock decides anything, `net/tests/cluster/clocks.rs`).
 //!
 //! Rules of the replication protocol can be taken away in the same way ([`rule`]); those are for the model, whose findings stand
 //! in `tests/model/main.rs`.
@@ -219,7 +219,7 @@ pub mod coherence {
 }
 
 /// Orderings of [`lines`](crate::sync::lines) that can be weakened by one step: all that are stronger than relaxed. Loom finds each
-/// (`tests/loom_lines.rs`).
+/// (`tests/loom/lines.rs`).
 pub mod ordering {
     /// The fence between an odd sequence and the words.
     pub const WRITER_FENCE: u32 = 301;

@@ -2,7 +2,7 @@
 //!
 //! [`run`] applies operations to two real logs in one tiny pool and to their oracles, and compares after each. Pools are so
 //! small that within a few dozen operations each segment is used again, runs are cut out of what is free, and the pool is
-//! full. The same code runs under proptest (`tests/log.rs`) and under the fuzzer (`log_ops`), which hands in bytes: four of
+//! full. The same code runs under proptest (`tests/scenarios/log.rs`) and under the fuzzer (`log_ops`), which hands in bytes: four of
 //! them are one [`Op`], and any four are a legal one.
 //!
 //! Checked: everything that a log answers against the oracle; that a refused append changes nothing; that all memory comes

@@ -1,7 +1,7 @@
 //! A model of the timer wheel: operations as plain data, and an oracle that keeps all timers sorted.
 //!
 //! [`run_bytes`] does the same with a [`Wheel`] and with the oracle and compares after each step. The same code runs under proptest
-//! (`tests/timer_wheel.rs`) and under the fuzzer (`timer_wheel`).
+//! (`tests/scenarios/timer_wheel.rs`) and under the fuzzer (`timer_wheel`).
 //!
 //! Checked: never early; at the first poll at or after the deadline's tick; in the order of ticks and, within one, of arming; each once,
 //! or cancelled once; what the wheel says of when to poll next; its invariants.

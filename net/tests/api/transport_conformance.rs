@@ -21,7 +21,7 @@ macro_rules! on_both_transports {
             $(
                 #[test]
                 fn $story() {
-                    super::$story(crate::party::Way::MioDirect);
+                    super::$story(crate::transport_conformance::party::Way::MioDirect);
                 }
             )*
         }
@@ -29,7 +29,7 @@ macro_rules! on_both_transports {
             $(
                 #[test]
                 fn $story() {
-                    super::$story(crate::party::Way::MioPolled);
+                    super::$story(crate::transport_conformance::party::Way::MioPolled);
                 }
             )*
         }
@@ -37,8 +37,8 @@ macro_rules! on_both_transports {
             $(
                 #[test]
                 fn $story() {
-                    if crate::uring_is_here() {
-                        super::$story(crate::party::Way::Uring);
+                    if crate::transport_conformance::uring_is_here() {
+                        super::$story(crate::transport_conformance::party::Way::Uring);
                     }
                 }
             )*

@@ -1,7 +1,6 @@
 //! The sleeper under all interleavings: nobody sleeps over something that was published.
 //!
-//! Run with `RUSTFLAGS="--cfg loom" cargo test -p quorate-engine --test loom_sleeper --release`.
-#![cfg(loom)]
+//! Run with `RUSTFLAGS="--cfg loom" cargo test -p quorate-engine --test loom --release`.
 
 use std::sync::Arc;
 

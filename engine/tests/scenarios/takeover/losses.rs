@@ -9,7 +9,7 @@ use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::{Cluster, End};
 
-use crate::{A, B, C, G, assert_leads, config, get, three, write};
+use super::{A, B, C, G, assert_leads, config, get, three, write};
 
 #[test]
 fn who_is_left_goes_on_with_what_it_holds_once_the_loss_is_accepted() {

@@ -3,7 +3,6 @@
 //! Run with `RUSTFLAGS="--cfg loom" cargo test -p quorate-engine --test loom --release`. Two threads each; the number of
 //! preemptions is bounded where the full space is too large. Memory is as small as it gets, so that every segment and
 //! every word of a ring is used again within a few steps.
-#![cfg(loom)]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};

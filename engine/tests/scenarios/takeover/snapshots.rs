@@ -10,7 +10,7 @@ use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::time::{Instant, LogTime};
 
-use crate::{A, B, C, G, assert_leads, config, replica, three, write};
+use super::{A, B, C, G, assert_leads, config, replica, three, write};
 
 /// A deletion of many keys is one entry.
 fn delete(cluster: &mut Cluster, keys: &[Vec<u8>]) -> quorate_engine::output::Token {

@@ -1,8 +1,8 @@
 //! Lines under all interleavings of two and three threads and all values that weak memory allows, with two preemptions at most.
 //!
-//! Run with `RUSTFLAGS="--cfg loom --cfg planted" cargo test -p quorate-engine --test loom_lines --release`. Stories say whether they have ended
+//! Run with `RUSTFLAGS="--cfg loom --cfg planted" cargo test -p quorate-engine --test loom --release`. Stories say whether they have ended
 //! well and do not panic: they are told again with each ordering weakened, and one of them must not end well then.
-#![cfg(all(loom, planted))]
+#![cfg(planted)]
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

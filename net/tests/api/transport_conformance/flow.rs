@@ -5,8 +5,8 @@ use quorate::clock;
 use quorate::transport::{Refused, TransportSettings, Wait};
 use quorate_engine::time::Instant;
 
-use crate::on_both_transports;
-use crate::party::{Manner, Pair, Party, Way, pattern, tiny};
+use super::on_both_transports;
+use super::party::{Manner, Pair, Party, Way, pattern, tiny};
 
 on_both_transports!(
     a_slow_reader_fills_its_buffer_and_drains_once,

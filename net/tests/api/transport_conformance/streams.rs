@@ -2,8 +2,8 @@
 
 use quorate::transport::{Address, TransportSettings};
 
-use crate::on_both_transports;
-use crate::party::{Manner, Pair, Party, Way, below, pattern, tiny};
+use super::on_both_transports;
+use super::party::{Manner, Pair, Party, Way, below, pattern, tiny};
 
 on_both_transports!(
     what_is_sent_comes_back,

@@ -1,14 +1,13 @@
 //! Sessions without sockets: every answer that needs no data, in the words that clients know.
 #![cfg(test)]
 
-mod resp_support;
-#[path = "handshakes/transcript.rs"]
+#[path = "../handshakes/transcript.rs"]
 mod transcript;
 
+use crate::support::allocations::{Counting, allocations_of};
+use crate::support::{Connection, FakeServer};
 use quorate::resp::session::{ClientRecord, Pause};
 use quorate::resp::{CommandId, Encoder, Limits, Outcome, Parsed, Parser, Protocol, Session, Trust};
-use resp_support::allocations::{Counting, allocations_of};
-use resp_support::{Connection, FakeServer};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;

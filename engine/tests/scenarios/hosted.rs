@@ -1,6 +1,6 @@
 //! Stories of a state machine that the host has brought: it is the same everywhere, whatever happens to the replicas.
 
-#[path = "../examples/ledger/accounts.rs"]
+#[path = "../../examples/ledger/accounts.rs"]
 mod accounts;
 
 use std::sync::atomic::{AtomicU64, Ordering};

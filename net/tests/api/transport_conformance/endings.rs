@@ -7,8 +7,8 @@ use std::net::{Shutdown, TcpStream};
 use quorate::transport::{Address, Close, CloseReason, ConnId, TransportSettings, Wait};
 use socket2::{Domain, SockRef, Socket, Type};
 
-use crate::on_both_transports;
-use crate::party::{AtEnd, Manner, Pair, Party, Way, pattern, tiny};
+use super::on_both_transports;
+use super::party::{AtEnd, Manner, Pair, Party, Way, pattern, tiny};
 
 on_both_transports!(
     closing_now_at_any_step_is_heard_once_by_both,

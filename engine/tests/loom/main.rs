@@ -1,0 +1,7 @@
+//! Every thread interleaving of the lock-free structures. Run with `bash .ci/run interleavings`.
+
+#![cfg(loom)]
+
+mod lines;
+mod rings;
+mod sleeper;

@@ -1,0 +1,25 @@
+//! Tests of the engine through its public API, one subject a module. They share a binary to keep the build short.
+
+mod automata;
+mod caches;
+mod changes;
+mod coherent_reads;
+mod core;
+mod divergence;
+#[cfg(feature = "embed")]
+mod embed;
+mod exactly_once;
+mod founding;
+mod hosted;
+mod leases;
+mod left_writes;
+mod limits;
+mod linearizability;
+mod log;
+mod replication;
+mod silence;
+mod sim;
+mod sink;
+mod takeover;
+mod timer_wheel;
+mod waiting_list;

@@ -1,0 +1,9 @@
+//! Tests of the library and the command line, one subject a module. They share a binary to keep the build short.
+
+mod cli;
+mod config;
+mod feed;
+mod native_client;
+mod transport_conformance;
+mod verbs;
+mod wire_golden;
