@@ -23,7 +23,7 @@
 //! `cache_bytes` for all groups of the CPU: see [`copies`].
 //!
 //! # Source
-//! The replication protocol, section 4: caches that are no members. Answers take the place of its `FILLED`.
+//! `docs/replication.md`, "Coherent reads".
 
 pub mod copies;
 pub mod touched;

@@ -77,7 +77,7 @@ impl LogIndex {
 /// Names one entry for ever: the epoch it was born in and its position.
 ///
 /// The order is (epoch, index), which is the order in which a takeover compares the tails of logs
-/// (`tail` of the protocol: a later birth epoch wins, then the longer log).
+/// (a later birth epoch wins, then the longer log).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct EntryId {
     /// The epoch the entry was born in, never changed.

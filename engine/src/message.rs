@@ -5,7 +5,7 @@
 //! sends nothing that is meant for one run of a node to another one, and says which run a message comes from.
 //!
 //! # Source
-//! The messages of the replication protocol, sections 1.3 to 1.6. `Chunk` and `ChunkAck` carry a snapshot in the same
+//! `docs/replication.md`, "Messages". `Chunk` and `ChunkAck` carry a snapshot in the same
 //! ordered stream: a [`StreamId`] other than [`StreamId::LIVE`] marks appends that belong to a snapshot under way, so
 //! that they are never taken for the log that counts.
 

@@ -3,78 +3,79 @@
 //! They exist in builds with `RUSTFLAGS='--cfg planted'` only, and there one at a time is switched on by its number. No other build
 //! has any of them.
 //!
-//! The layer that finds them is the simulator, but for a few. First seed from 1 on that did when each was planted, and the time until then on one
-//! CPU; `tests/planted.rs` has the seeds that do now:
+//! The simulator finds most of them; `tests/planted.rs` records a seed for each:
 //!
 //! | number | bug | planted as | found by |
 //! |---|---|---|---|
-//! | 1 | a deposed leader answers reads | reads need no lease | 17, 1 s |
-//! | 2 | late replies renew a lease | the lease counts from when an acknowledgement is received, not from what it echoes | 2632, 173 s |
-//! | 3 | a new leader reads too early | reads are answered before the first entry of the epoch is committed | 17, 1 s |
-//! | 4 | uncommitted writes are read | a read finds a write that is only appended | 58, 4 s |
-//! | 5 | two votes in one epoch | a replica promises a lower epoch after a higher one | 104, 12 s |
-//! | 6 | an amnesiac counts as whole | a restart without memory keeps its incarnation | 5, below 1 s |
-//! | 7 | an epoch is used twice | a change that supersedes another one gets its epoch | 3, below 1 s |
-//! | 8 | a leader without a quorum keeps its seat | nodes do not say which groups they lead in name only | 4, below 1 s |
-//! | 10 | committed past the quorum | W − 1 replicas are enough | 4, below 1 s |
-//! | 11 | another entry at the same index confirms a write | who waits for a position goes on waiting after it was cut | 23, 2 s |
-//! | 13 | two majorities in a change of members | a change is activated before W of the new members hold the log | 18, 3 s |
-//! | 14 | a learner votes | acknowledgements of replicas outside the configuration count | 211, 28 s |
-//! | 15 | a gap between snapshot and log | the log behind a snapshot starts one entry late | 4, below 1 s |
-//! | 16 | half a snapshot is taken for the state | a seal puts an unfinished snapshot in the place of the log | 2, below 1 s |
-//! | 17 | two snapshots get mixed | chunks of one continue another | 15, 2 s |
-//! | 20 | both leaders accept during a move | a replica goes on acknowledging a leader after it has promised a later epoch | 7, 2 s |
-//! | 23 | a holder whose lease has passed on writes | any token that was ever granted will do | 75, 5 s |
-//! | 24 | an old leader ends a lease that was renewed | what ends a lease does not say which one | 47, 7 s |
-//! | 25 | changes of the leader renew a lease for ever | whoever takes over takes every holder for heard of a day later | a story of ten takeovers, below 1 s |
-//! | 26 | a change of the leader alone ends leases | the clock of the group jumps when somebody takes over | 14, below 1 s |
-//! | 28 | each replica ends leases by itself | the leader executes by its own clock | 5, below 1 s |
-//! | 29 | a long delay ends a round of the wheel early | all timers of a list are due together | the model of the wheel, below 1 s |
-//! | 31 | a repeated request has its effect twice | answers are kept and not looked at | 681, 60 s |
-//! | 32 | what "failed" has happened | a write that was not confirmed in time is said to be refused | 3, below 1 s |
-//! | 36 | the database says it is further than it is | the mark moves with the first batch of a round | 53, 4 s |
-//! | 37 | the database is written to out of order | after a batch that failed the group is not claimed anew | 15, 1 s |
-//! | 41 | an answer overtaken by news is kept | a cache keeps whatever the leader has answered | 634, 105 s |
-//! | 42 | a cache that misses news is stale for ever | a cache needs no lease | 11, 1 s |
-//! | 43 | a gap over a reconnection | a reader of changes goes on from any id | 83, 9 s |
-//! | 44 | a mark ahead of what was told | a reader whose page ends within an entry goes on behind that | a story of two pages, below 1 s |
+//! | 1 | a deposed leader answers reads | reads need no lease | simulator |
+//! | 2 | late replies renew a lease | the lease counts from when an acknowledgement is received, not from what it echoes | simulator |
+//! | 3 | a new leader reads too early | reads are answered before the first entry of the epoch is committed | simulator |
+//! | 4 | uncommitted writes are read | a read finds a write that is only appended | simulator |
+//! | 5 | two votes in one epoch | a replica promises a lower epoch after a higher one | simulator |
+//! | 6 | an amnesiac counts as whole | a restart without memory keeps its incarnation | simulator |
+//! | 7 | an epoch is used twice | a change that supersedes another one gets its epoch | simulator |
+//! | 8 | a leader without a quorum keeps its seat | nodes do not say which groups they lead in name only | simulator |
+//! | 10 | committed past the quorum | W − 1 replicas are enough | simulator |
+//! | 11 | another entry at the same index confirms a write | who waits for a position goes on waiting after it was cut | simulator |
+//! | 13 | two majorities in a change of members | a change is activated before W of the new members hold the log | simulator |
+//! | 14 | a learner votes | acknowledgements of replicas outside the configuration count | simulator |
+//! | 15 | a gap between snapshot and log | the log behind a snapshot starts one entry late | simulator |
+//! | 16 | half a snapshot is taken for the state | a seal puts an unfinished snapshot in the place of the log | simulator |
+//! | 17 | two snapshots get mixed | chunks of one continue another | simulator |
+//! | 20 | both leaders accept during a move | a replica goes on acknowledging a leader after it has promised a later epoch | simulator |
+//! | 23 | a holder whose lease has passed on writes | any token that was ever granted will do | simulator |
+//! | 24 | an old leader ends a lease that was renewed | what ends a lease does not say which one | simulator |
+//! | 25 | changes of the leader renew a lease for ever | whoever takes over takes every holder for heard of a day later | a story of ten takeovers |
+//! | 26 | a change of the leader alone ends leases | the clock of the group jumps when somebody takes over | simulator |
+//! | 28 | each replica ends leases by itself | the leader executes by its own clock | simulator |
+//! | 29 | a long delay ends a round of the wheel early | all timers of a list are due together | the model of the wheel |
+//! | 31 | a repeated request has its effect twice | answers are kept and not looked at | simulator |
+//! | 32 | what "failed" has happened | a write that was not confirmed in time is said to be refused | simulator |
+//! | 36 | the database says it is further than it is | the mark moves with the first batch of a round | simulator |
+//! | 37 | the database is written to out of order | after a batch that failed the group is not claimed anew | simulator |
+//! | 41 | an answer overtaken by news is kept | a cache keeps whatever the leader has answered | simulator |
+//! | 42 | a cache that misses news is stale for ever | a cache needs no lease | simulator |
+//! | 43 | a gap over a reconnection | a reader of changes goes on from any id | simulator |
+//! | 44 | a mark ahead of what was told | a reader whose page ends within an entry goes on behind that | a story of two pages |
 //! | 45 | who never reads takes all memory | what is queued for a connection has no limit | a test of the transport (`quorate::transport`) |
-//! | 46 | half of one value and half of another | a reader of a line does not look at its sequence again | a story of a writer without a pause, below 1 s |
-//! | 99 | a wrong state is never noticed | what the scrub and the comparison find is ignored | 9, 2 s |
+//! | 46 | half of one value and half of another | a reader of a line does not look at its sequence again | a story of a writer without a pause |
+//! | 99 | a wrong state is never noticed | what the scrub and the comparison find is ignored | simulator |
 //!
-//! Not planted, as there is nothing to plant them in: 22 (a lock is granted that ran out while its owner waited: a lease runs from the
-//! entry that grants it, `tests/scenarios/leases.rs`), 27 (clocks that jump: no wall clock decides anything, `net/tests/cluster/clocks.rs`).
+//! Two common bugs have no place here: granting a lease that expired while its owner waited (a lease runs from the entry
+//! that grants it), and trusting a clock that jumps (no wall clock decides anything).
 //!
 //! Rules of the replication protocol can be taken away in the same way ([`rule`]); those are for the model, whose findings stand
 //! in `tests/model/main.rs`.
 //!
-//! So can rules of reads at followers ([`coherence`]), named as in section 4 of the protocol. The simulator finds them, or a story:
+//! So can rules of reads at followers ([`coherence`]). The simulator finds them, or a story:
 //!
 //! | number | rule | found by |
 //! |---|---|---|
-//! | 201 | `ack_commit` | 9, below 1 s |
-//! | 202 | `leader_commit` | 107, 8 s |
-//! | 203 | `pending_old` | 105, 15 s |
-//! | 204 | `from_receipt` | 888, 110 s |
-//! | 205 | `no_upto` | 110, 14 s |
-//! | 206 | `no_cap` | a story of a leader that hears nobody, below 1 s |
-//! | 207 | `no_report` | a story of a takeover beside one, below 1 s |
-//! | 208 | `forget` | 11, below 1 s |
-//! | 209 | `valid_commit` | 136, 20 s |
-//! | 210 | `early_until` | 9, 1 s |
-//! | 211 | `upto_fresh` | 136, 20 s |
-//! | 212 | `dl_upto_low` | a story of a reader whose connection is full, below 1 s |
-//! | 213 | `dl_skip` | 136, 20 s |
+//! | 201 | `ack_commit` | simulator |
+//! | 202 | `leader_commit` | simulator |
+//! | 203 | `pending_old` | simulator |
+//! | 204 | `from_receipt` | simulator |
+//! | 205 | `no_upto` | simulator |
+//! | 206 | `no_cap` | a story of a leader that hears nobody |
+//! | 207 | `no_report` | a story of a takeover beside one |
+//! | 208 | `forget` | simulator |
+//! | 209 | `valid_commit` | simulator |
+//! | 210 | `early_until` | simulator |
+//! | 211 | `upto_fresh` | simulator |
+//! | 212 | `dl_upto_low` | a story of a reader whose connection is full |
+//! | 213 | `dl_skip` | simulator |
 //! | 214 | `solo_nowait` | the story of `no_report` |
-//! | 215 | `grant_early` | a story of a takeover under a lease, below 1 s |
-//! | 216 | `live_cap_old` | a story of new members who are cut off, below 1 s |
-//! | 217 | `live_coh_view` | a story of a reader that is a member no more, below 1 s |
+//! | 215 | `grant_early` | a story of a takeover under a lease |
+//! | 216 | `live_cap_old` | a story of new members who are cut off |
+//! | 217 | `live_coh_view` | a story of a reader that is a member no more |
 //! | 218 | `table_lost` | the same |
-//! | 219 | `ack_old` | 175, 30 s |
-//! | 220 | `end_late` | a story of a reader that stands still behind its copy, below 1 s; loom too |
-//! | 221 | `pending_old`, for other threads | 9, below 1 s |
+//! | 219 | `ack_old` | simulator |
+//! | 220 | `end_late` | a story of a reader that stands still behind its copy; loom too |
+//! | 221 | `pending_old`, for other threads | simulator |
 //!
-//! The other rows of that section: `no_wait`, `short` and `sealed_grants` are [`rule::WAIT_FOR_LEASES`], [`rule::WHOLE_GRANT`] and
+//! Coherent reads also depend on [`rule::WAIT_FOR_LEASES`], [`rule::WHOLE_GRANT`] and [`rule::SEALED_IS_DEPOSED`], which
+//! the model covers. Removing the other guards on reader leases across epochs has no visible effect: a reader answers only
+//! in an epoch it knows to be active, and new members grant the leader its lease later than any reader got one.
 //! [`rule::SEALED_IS_DEPOSED`], which the model finds, and `fill_nobase` is bug 41. Without `loose`, `live_cap_new` or `live_nocheck` nothing
 //! goes wrong here: a reader answers only in an epoch that it knows to be active, and new members have granted the leader its lease later
 //! than any reader has got one. `coh_low` shows nothing old, as who asks waits;
@@ -92,7 +93,7 @@ pub const ALL: [u32; 33] = [
     46, 99,
 ];
 
-/// Rules of the replication protocol that can be taken away, as numbers above those of the bugs. Section 2 of the protocol tells what
+/// Rules of the replication protocol that can be taken away, as numbers above those of the bugs. `docs/replication.md` says what
 /// happens then; the model finds it (`tests/model/main.rs`).
 pub mod rule {
     /// Entries keep the epoch they were born in when another leader inherits them.
@@ -146,8 +147,8 @@ pub mod rule {
     ];
 }
 
-/// Rules of reads at followers that can be taken away. Section 4 of the protocol names them, as told here, and says what happens then; the
-/// simulator finds it (`tests/planted.rs`).
+/// Rules of reads at followers that can be taken away. The simulator or a scenario detects each
+/// removal (`tests/planted.rs`).
 pub mod coherence {
     /// Whoever writes is answered when all readers hold it (`ack_commit`).
     pub const WRITERS_WAIT: u32 = 201;

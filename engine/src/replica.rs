@@ -8,7 +8,7 @@
 //! I2. `commit` never falls. An entry at or below it is never cut.
 //!
 //! # Source
-//! The rules for appends are section 1.4 of the replication protocol: entries are cut only where another stamp stands
+//! The rules for appends are in `docs/replication.md`, "Followers": entries are cut only where another stamp stands
 //! at the same index.
 
 mod effects;

@@ -1,6 +1,6 @@
 //! Replication of one group in steady state: what a replica does with an append, what a leader does with an answer.
 //!
-//! The rules are those of the replication protocol, sections 1.4 and 1.5. [`quorum`] decides what is committed and how
+//! The rules are described in `docs/replication.md`. [`quorum`] decides what is committed and how
 //! long a lease lasts, `progress` what a peer is sent next, `pace` how fast it is sent what others have
 //! long held, `founding` whether a leader may begin at all, and [`comparison`] whose state is wrong if two of them differ.
 

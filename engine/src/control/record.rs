@@ -20,7 +20,8 @@
 //! [`JUMP`] with a salvage, and by nothing else.
 //!
 //! # Source
-//! The replication protocol, sections 1.1 and 1.8 (Vertical Paxos II, Lamport, Malkhi and Zhou 2009, section 4, with activation).
+//! `docs/replication.md`, "Configurations" and "Accepted loss". Vertical Paxos II (Lamport, Malkhi and Zhou 2009,
+//! section 4), with activation.
 
 use serde::{Deserialize, Serialize};
 

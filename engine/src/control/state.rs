@@ -20,7 +20,7 @@
 //! A core that is restored goes on from what one of its nodes knows: see `restored`.
 //!
 //! # Source
-//! The design, section 5; the replication protocol, section 1.1.
+//! `docs/replication.md`, "Configurations".
 
 mod birth;
 mod groups;

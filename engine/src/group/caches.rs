@@ -7,7 +7,7 @@
 //! [`TOLD_AT_ONCE_MAX`] entries and [`TOLD_BYTES_MAX`] bytes in one message.
 //!
 //! # Source
-//! The replication protocol, section 4. What entries may change takes the place of the entries.
+//! `docs/replication.md`, "Coherent reads". A cache receives invalidations instead of entries.
 
 use crate::cache::touched::{self, Scope};
 use crate::ids::{Epoch, LogIndex, ReplicaId};

@@ -21,7 +21,7 @@
 //! that has promised itself; after a loss, a whole one from when the candidate heard of it.
 //!
 //! # Source
-//! The replication protocol, sections 1.6 and 1.8.
+//! `docs/replication.md`, "Takeover" and "Accepted loss".
 //!
 //! [`Config::ask_again`]: crate::config::Config::ask_again
 

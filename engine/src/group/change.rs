@@ -12,7 +12,7 @@
 //! The leader's monotonic clock. What the core has not answered is asked again after [`Config::ask_again`].
 //!
 //! # Source
-//! The replication protocol, sections 1.5 to 1.7.
+//! `docs/replication.md`, "Membership changes".
 //!
 //! [`Config::ask_again`]: crate::config::Config::ask_again
 

@@ -14,7 +14,8 @@
 //! operator may accept another loss instead.
 //!
 //! # Source
-//! The replication protocol, sections 1.4 and 1.8; which incarnation of a leader is accepted: `replication::founding`.
+//! `docs/replication.md`, "Followers" and "Accepted loss". `replication::founding` decides which incarnation of a
+//! leader is accepted.
 
 use crate::control::record::News;
 use crate::entry::StoredEntries;

@@ -10,7 +10,7 @@
 //! over, whichever is later.
 //!
 //! # Source
-//! The replication protocol, sections 1.5 and 1.9.
+//! `docs/replication.md`, "Leaders".
 
 mod alarm;
 

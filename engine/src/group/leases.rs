@@ -4,7 +4,7 @@
 //! The leader's monotonic clock. A lease ends at the W-th newest echoed send time + L(1 − ρ); its own clock counts as its own echo.
 //!
 //! # Source
-//! The replication protocol, sections 1.5 and 4.
+//! `docs/replication.md`, "Leaders" and "Coherent reads".
 
 use crate::config::{GroupConfig, Settings};
 use crate::planted::{self, coherence, rule};

@@ -15,7 +15,7 @@
 //! See [`leased`](crate::sync::lines::leased). Lines whose lease has been over for [`KEPT_FOR`] are withdrawn, so that writes pay for them no longer.
 //!
 //! # Source
-//! The replication protocol, section 4: the owner marks lines, publishes the end, and acknowledges.
+//! `docs/replication.md`, "Coherent reads": the owner marks lines, publishes the lease end, then acknowledges.
 
 use core::time::Duration;
 

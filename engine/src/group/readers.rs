@@ -24,7 +24,7 @@
 //! Reads whose answers wait count as waiters, and take no more memory than the group's uncommitted entries may; one more is refused.
 //!
 //! # Source
-//! The replication protocol, section 4.
+//! `docs/replication.md`, "Coherent reads".
 
 use core::time::Duration;
 use std::collections::VecDeque;

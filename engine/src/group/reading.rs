@@ -6,8 +6,8 @@
 //! drift of clocks.
 //!
 //! # Source
-//! The replication protocol, section 4: what a holder does. The state of a line is read off the log: an entry behind the last coherent
-//! one is what makes its slot pending.
+//! `docs/replication.md`, "Coherent reads". A slot is pending while the log holds an entry for it above the coherent
+//! index.
 
 use crate::config::Settings;
 use crate::ids::{EntryId, Epoch, LogIndex, ReplicaId, Slot};

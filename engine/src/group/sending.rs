@@ -2,7 +2,7 @@
 //! state as it is.
 //!
 //! # Source
-//! The replication protocol, section 1.5; snapshots: the design, section 4.
+//! `docs/replication.md`, "Leaders" and "Snapshots".
 
 use crate::ids::{EntryId, GroupId, LogIndex, ReplicaId};
 use crate::machine::snapshot::Damaged;

@@ -16,7 +16,7 @@
 //! due. The others know the same, and for a moment what is forgotten already.
 //!
 //! # Source
-//! The replication protocol, section 1.6: `renewals` in the answer to a seal.
+//! `docs/replication.md`, "Takeover".
 
 use std::collections::BTreeMap;
 

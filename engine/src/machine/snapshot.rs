@@ -14,7 +14,7 @@
 //! A chunk ends behind the key that takes it over the wanted size, so it is at most that plus one item and the records of one slot.
 //!
 //! # Source
-//! The replication protocol, design section "Snapshots".
+//! `docs/replication.md`, "Snapshots".
 
 use core::ops::Bound;
 

@@ -21,7 +21,7 @@
 //! With W = 1 nothing but the leader's own memory holds a write; there is no one to ask, and a restart loses it.
 //!
 //! # Source
-//! The takeover rule of the replication protocol, section 1.6, applied to the step from no epoch to epoch 1.
+//! The takeover rule of `docs/replication.md`, applied to the step from no epoch to epoch 1.
 
 use crate::ids::{Incarnation, NodeId, ReplicaId};
 

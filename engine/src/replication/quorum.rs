@@ -1,7 +1,7 @@
 //! What a write quorum holds: pure functions over one number for each voter.
 //!
 //! # Source
-//! `nth` of the replication protocol, section 1: the k-th largest value over exactly the given set. In steady state the
+//! `nth(k, set)` is the k-th largest value over exactly the given set. In steady state the
 //! commit index is `nth(W, acks)` and the read lease ends at `nth(W, echoed send times) + L(1 - ρ)`.
 
 use crate::config::MEMBERS_MAX;

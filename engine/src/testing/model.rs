@@ -37,7 +37,7 @@
 //! [`Engine::fingerprint`]: crate::engine::Engine
 //!
 //! # Source
-//! The replication protocol, sections 1 and 2.
+//! `docs/replication.md`.
 
 mod bounds;
 mod core;

@@ -14,59 +14,14 @@
 //! must come to the same state, and what was acknowledged must be there; behind a loss that an operator has accepted, what
 //! was acknowledged since.
 //!
-//! Same seed, same run: [`Report::trace`] is a digest of every event of it.
+//! Same seed, same run: [`Report::trace`] is a digest of every event of it. It changes with the engine, the planner, the
+//! detector and the simulator, and with nothing else.
 //!
 //! # Time and units
 //! True time in nanoseconds, from 0. A node's clock shows `start + elapsed × (1 + rate)`.
 //!
 //! # Bounds
 //! A run ends 20 s after its chaos at the latest.
-//!
-//! # Ledger
-//! Long runs with `--strict`, in two halves side by side. A hash over the traces of a half says that it was the same run: it
-//! changes with the engine, the planner, the detector and the simulator, and with nothing else.
-//!
-//! | commit  | first seed | seeds  | hash over the traces | found |
-//! |---------|-----------:|-------:|----------------------|-------|
-//! | d3aa659 |    400,001 | 15,000 | `52ef5f33dc055fff`   | nothing; 27 histories too hard to judge in both halves, which the order of the log judges since |
-//! | d3aa659 |    415,001 | 15,000 | `4ae9bd99129d659f`   | nothing |
-//! | 7c156a5 |    500,001 | 30,000 | stopped              | seeds 514,182 and 516,994: a leader that had not heard of a repair never counted that replica again |
-//! | 97f4d60 |    600,001 | 15,000 | `b00598df73810a95`   | nothing, none too hard to judge |
-//! | 97f4d60 |    615,001 | 15,000 | `89d5c93e81784435`   | nothing, none too hard to judge |
-//! | b741258 |    700,001 |  1,750 | stopped              | seed 701,751: a damaged replica could not take the state of a leader that knew less to be committed |
-//! | b741258 |    715,001 | 15,000 | `b79eaa06836f24db`   | nothing; one history too hard to judge |
-//! | f9f1df8 |    800,001 | 15,000 | `119643b2f1f2e80f`   | nothing, none too hard to judge |
-//! | f9f1df8 |    815,001 | 15,000 | `a31b09eb67bc4375`   | nothing; one history too hard to judge |
-//! | 26ab716 |  1,100,001 | 15,000 | `559ee9de8be9a0b0`   | nothing, none too hard to judge |
-//! | 26ab716 |  1,115,001 | 15,000 | `e83f0b9d9f665258`   | nothing, none too hard to judge |
-//! | 4d7c136 |  1,200,001 | 15,000 | `b50f08e6411bf8ba`   | nothing, none too hard to judge |
-//! | 4d7c136 |  1,215,001 | 15,000 | `24ed71ea4084b957`   | nothing; one history too hard to judge |
-//! | 2476220 |  3,015,001 | 10,811 | stopped              | seed 3,025,812: the simulator itself lost two of three nodes before there was a cluster, and nobody to accept that |
-//! | 32d47ae |  3,000,001 | 15,000 | `49bde922814846a6`   | nothing; one history too hard to judge |
-//! | 32d47ae |  3,015,001 | 15,000 | `8e6dc9ad3f6e72e0`   | nothing, none too hard to judge |
-//! | 59aea65 |  4,000,001 | 15,000 | `297e600f01ed33f2`   | nothing; one history too hard to judge |
-//! | 59aea65 |  4,015,001 | 15,000 | `7f64ed41ede671f4`   | nothing, none too hard to judge |
-//! | 0402fc9 |  5,000,001 | 15,000 | `cfd6bf803905d165`   | nothing, none too hard to judge |
-//! | 0402fc9 |  5,015,001 |  9,629 | stopped              | seed 5,024,630: a holder that asked for its lease again twice at once stopped the node |
-//! | 0f58091 |  5,015,001 |  7,500 | `c0a9c70ef1f0700a`   | nothing, none too hard to judge |
-//! | 0f58091 |  5,022,501 |  7,500 | `fa1506527a31b567`   | nothing, none too hard to judge |
-//! | 6d591de |  6,000,001 | 15,000 | `4b56f166c00a44f9`   | nothing; one history too hard to judge |
-//! | 6d591de |  6,015,001 | 15,000 | `d9429c23c169297b`   | nothing, none too hard to judge |
-//! | 55dcc06 |  8,000,001 | 15,000 | `ab291b9cddb09c37`   | nothing; 6 histories too hard to judge: where clients read anywhere, the log gives them no order |
-//! | 55dcc06 |  8,015,001 | 15,000 | `8adfa8cfc3ddd8cd`   | nothing; 12 histories too hard to judge, as before |
-//! | 515f406 |  9,100,001 |  3,000 | `423de3a76533f353`   | nothing; one history too hard to judge, as before |
-//! | 515f406 |  9,103,001 |  3,000 | `dc0160c849a64637`   | nothing; 4 histories too hard to judge, as before |
-//! | 2632eed | 10,018,761 |      1 | stopped              | rows that the database had agreed to were deleted with the old ones of their slot |
-//! | 5c506a3 | 12,000,001 |  3,000 | `4d18e587a4185c55`   | nothing, none too hard to judge |
-//! | f853530 | 13,000,001 | 15,000 | `d19c2d11f679310b`   | nothing; 5 histories too hard to judge, as before |
-//! | f853530 | 13,015,001 | 15,000 | `f8afe0b45415d3ca`   | nothing; 6 histories too hard to judge, as before |
-//! | 2431782 | 14,000,001 |  4,000 | `8670b0538b61ffe0`   | nothing, the first with caches; one history too hard to judge |
-//! | 48a051d | 16,000,001 |  6,398 | stopped              | seed 16,006,399: a reader of changes missed those that a replica had applied while it was copying |
-//! | 6ce811a | 16,006,399 |  8,602 | `1d3a0320935ea4a4`   | nothing; 5 histories too hard to judge, as before |
-//! | 48a051d | 17,000,001 | 15,000 | `1c56f8efa0c1be8d`   | nothing; 5 histories too hard to judge, as before |
-//! | 4992175 | 20,000,001 |  7,539 | stopped              | seed 20,007,540: the judge did not know that a loss can make a write wait for the database again; 4 histories too hard to judge |
-//! | 4992175 | 20,007,541 |  7,461 | `47bab955f12f71f3`   | nothing, with lines that other threads read; 4 histories too hard to judge |
-//! | 4992175 | 20,015,001 | 15,000 | `0e7a0cb0e818c78b`   | nothing; one history too hard to judge |
 
 mod client;
 mod control;

@@ -7,7 +7,7 @@ use quorate_engine::testing::model::{Bounds, Fault};
 
 use super::{checked, live, takeover};
 
-/// A rule of section 2 of the replication protocol, by the name of its row.
+/// A rule of the replication protocol, by its name in `docs/replication.md`.
 struct Row {
     name: &'static str,
     /// What takes it away: a rule, or a bug that is the same.

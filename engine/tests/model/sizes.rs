@@ -85,7 +85,7 @@ fn what_is_acknowledged_behind_a_loss_stays() {
     explore_long("a loss that a learner has not suffered", learner);
 }
 
-/// Row `loss-alive` of the protocol: A and B are declared dead, and run.
+/// Case `loss-alive`: A and B are declared dead, and run.
 #[test]
 fn an_operator_who_lies_is_found_out() {
     let lie = Bounds { nodes: 4, writes: 2, has_liar: true, changes: vec![loss(3, &[3, 4])], ..Bounds::default() };
@@ -104,7 +104,7 @@ fn messages_are_overtaken_and_repeated() {
 fn nobody_reads_what_is_old() {
     let one = Bounds { changes: by_b(), ticks: 1, ..Bounds::default() };
     explore("a lease, a write", Bounds { writes: 1, leased: true, ..one.clone() });
-    // Row `lease-sticky` of the protocol: who was deposed and is to lead again has no lease left. That it leads, and what it
+    // Case `lease-sticky`: who was deposed and is to lead again has no lease left. That it leads, and what it
     // was granted, are one value, which ends when it is deposed; so there is no rule that could be taken away.
     let deposed_and_back = vec![takeover(2, &[1, 2, 3]), takeover(1, &[1, 2, 3])];
     explore(

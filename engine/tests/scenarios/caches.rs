@@ -92,7 +92,6 @@ fn what_is_written_elsewhere_leaves_the_copies_alone() {
     }
 }
 
-/// WTC-1.
 #[test]
 fn a_cache_that_stands_still_delays_coherent_writes_by_its_lease_and_others_not_at_all() {
     let mut cluster = three_and_a_cache();

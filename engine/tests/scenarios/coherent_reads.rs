@@ -129,7 +129,6 @@ fn nor_does_a_successor_tell_what_somebody_still_answers_otherwise() {
     assert_eq!(told(&cluster, B), Some(2));
 }
 
-/// WTC-1.
 #[test]
 fn a_reader_that_stands_still_delays_coherent_writes_by_its_lease_and_others_not_at_all() {
     let mut cluster = three_who_read();

@@ -141,7 +141,7 @@ fn learners_that_are_ready_within_one_round_are_counted_with_one_change() {
     assert!(logged <= 3, "that it is back, the change and its end, and not {logged} entries");
 }
 
-/// SMR-8: what happened is told in the order of cause and effect, without gaps, the same at every core node.
+/// What happened is told in the order of cause and effect, without gaps, the same at every core node.
 #[test]
 fn what_happens_is_recorded_in_the_order_of_cause_and_effect() {
     let mut stage = settled(3, 3);

@@ -124,7 +124,7 @@ fn a_follower_that_did_something_else_is_found_with_the_next_acknowledgement() {
     cluster.check();
 }
 
-/// Seed 201786 of the simulator, whose messages overtake each other.
+/// Messages overtake each other.
 #[test]
 fn what_was_said_of_a_state_that_is_replaced_is_not_said_of_the_one_in_its_place() {
     for (from, to) in [(A, B), (B, A)] {
@@ -155,7 +155,6 @@ fn what_was_said_of_a_state_that_is_replaced_is_not_said_of_the_one_in_its_place
     }
 }
 
-/// Seeds 514182 and 516994 of the simulator.
 #[test]
 fn a_leader_that_has_not_heard_of_a_repair_goes_on_until_it_can_compare_again() {
     let mut cluster = with_keys(3, config());

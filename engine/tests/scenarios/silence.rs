@@ -39,7 +39,7 @@ fn resume_three(cluster: &mut Cluster) {
     [B, C, NodeId(4)].into_iter().for_each(|node| cluster.resume(node));
 }
 
-/// QRW-1. What was appended before it was noticed is unknown; what comes then certainly never happens.
+/// What was appended before it was noticed is unknown; what comes then certainly never happens.
 #[test]
 fn a_leader_that_hears_no_write_quorum_refuses_what_comes_and_heals_by_itself() {
     let mut cluster = five();

@@ -246,7 +246,7 @@ fn a_follower_without_its_memory_is_counted_again_when_it_has_the_log() {
     cluster.check();
 }
 
-/// SMR-6 (i): all followers may go, one after the other or at once, as long as the leader lives.
+/// All followers may go, one after the other or at once, as long as the leader lives.
 #[test]
 fn both_followers_lose_their_memory_and_nothing_is_lost() {
     let mut cluster = three();
@@ -271,7 +271,7 @@ fn both_followers_lose_their_memory_and_nothing_is_lost() {
     cluster.check();
 }
 
-/// SMR-6 (iii): a follower forgets what it has acknowledged, and must not help to elect somebody who never saw it.
+/// A follower forgets what it has acknowledged, and must not help to elect somebody who never saw it.
 #[test]
 fn who_has_lost_its_memory_does_not_seal() {
     let mut cluster = three();

@@ -8,7 +8,7 @@ use quorate::config::print::{Origins, to_json, to_toml};
 use quorate::config::{Config, CpuPlan, Door, Flag, FlagTarget, Io, Poll, Settings, Sources};
 use quorate_engine::ids::{CpuId, NodeId};
 
-/// The file of the README and the interface description, whole.
+/// A complete configuration file.
 const EXAMPLE: &str = r#"
 [cluster]
 id = "prices"            # the same on every node

@@ -126,7 +126,7 @@ fn watch(address: &str, seen: &AtomicU64, is_over: &AtomicBool) {
     }
 }
 
-/// WTC-2. That is so of writes too that wait for a quorum only, and while their leader is lost.
+/// That is so of writes too that wait for a quorum only, and while their leader is lost.
 /// How soon is measured by `quorate-perf coherence`: nothing is timed here.
 #[test]
 fn wtc_3_what_is_acknowledged_reaches_all_nodes_while_others_write() {

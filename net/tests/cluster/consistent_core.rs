@@ -6,7 +6,7 @@ use super::daemons::{Cluster, Shape, quorate, until};
 use super::load::Load;
 use super::resp::{Reply, Resp};
 
-/// COR-1, with a core of three of which two hold no data.
+/// With a core of three of which two hold no data.
 #[test]
 fn cor_1_data_goes_on_without_the_core_and_a_takeover_waits_for_it() {
     let five = Shape::three().cpus(&[1; 5]).io(&["auto"; 5]).set("cluster", "replicas", 3).core(&[3, 4, 5]);
@@ -38,7 +38,7 @@ fn cor_1_data_goes_on_without_the_core_and_a_takeover_waits_for_it() {
     cluster.assert_equal(&[2, 3]);
 }
 
-/// COR-5: it is started as if it were to create the cluster.
+/// It is started as if it were to create the cluster.
 #[test]
 fn cor_5_a_node_of_the_core_that_lost_its_disk_does_not_create_another_one() {
     let mut cluster = Cluster::start(&Shape::three());
@@ -62,7 +62,7 @@ fn cor_5_a_node_of_the_core_that_lost_its_disk_does_not_create_another_one() {
     assert_eq!(cluster.connect(2).ask(&["CACHE.PEEK", "k"]), Reply::bulk("2"));
 }
 
-/// COR-5: it works like any other node, but its vote is missing.
+/// It works like any other node, but its vote is missing.
 #[test]
 fn cor_5_a_node_of_the_core_that_lost_its_disk_does_not_vote() {
     let mut cluster = Cluster::start(&Shape::three());
@@ -86,7 +86,7 @@ fn cor_5_a_node_of_the_core_that_lost_its_disk_does_not_vote() {
     until("another node leads", || (resp.ask(&["SET", "k", "2"]) == Reply::ok()).then_some(()));
 }
 
-/// COR-5: and when it has been taken back, it does.
+/// And when it has been taken back, it does.
 #[test]
 fn cor_5_a_node_of_the_core_that_lost_its_disk_is_taken_back() {
     let mut cluster = Cluster::start(&Shape::three().suspicion("1 s"));
@@ -202,7 +202,7 @@ pub(super) fn core_verb(cluster: &Cluster, arguments: &[&str], node: u16) -> (i3
     (ended.status.code().expect("it ends by itself"), said)
 }
 
-/// COR-5: those who lost their disks are a majority, and make no new cluster, whatever they are told.
+/// Those who lost their disks are a majority, and make no new cluster, whatever they are told.
 #[test]
 fn cor_5_a_majority_of_lost_disks_makes_no_new_core() {
     let mut cluster = Cluster::start(&Shape::three());
@@ -231,7 +231,7 @@ fn cor_5_a_majority_of_lost_disks_makes_no_new_core() {
     });
 }
 
-/// COR-5: all have lost their disks. Without `--create` nothing begins; with it, that is another cluster.
+/// All have lost their disks. Without `--create` nothing begins; with it, that is another cluster.
 #[test]
 fn cor_5_nodes_that_all_lost_their_disks_agree_on_nothing() {
     let mut cluster = Cluster::start(&Shape::three());

@@ -50,7 +50,6 @@ fn assert_silent(cluster: &Cluster, nodes: &[u16], name: &str) {
     }
 }
 
-/// SMR-5.
 #[test]
 fn smr_5_a_byte_that_nobody_writes_is_found_on_a_follower_and_repaired() {
     let cluster = Cluster::start(&fragile());
@@ -67,7 +66,6 @@ fn smr_5_a_byte_that_nobody_writes_is_found_on_a_follower_and_repaired() {
     assert_silent(&cluster, &[1, 2, 3], "manual_intervention_required");
 }
 
-/// SMR-5.
 #[test]
 fn smr_5_a_leader_whose_memory_fails_is_succeeded_and_nothing_acknowledged_is_lost() {
     let cluster = Cluster::start(&suspicious());
@@ -93,7 +91,6 @@ fn smr_5_a_leader_whose_memory_fails_is_succeeded_and_nothing_acknowledged_is_lo
     cluster.assert_equal(&[1, 2, 3]);
 }
 
-/// SMR-5.
 #[test]
 fn smr_5_a_replica_that_did_something_else_is_found_when_the_next_write_is_acknowledged() {
     let cluster = Cluster::start(&fragile());
@@ -108,7 +105,6 @@ fn smr_5_a_replica_that_did_something_else_is_found_when_the_next_write_is_ackno
     assert_silent(&cluster, &[1, 2], "replica_diverged");
 }
 
-/// SMR-5.
 #[test]
 fn smr_5_without_repair_a_node_does_not_serve_the_group_until_it_is_restarted() {
     for is_led in [true, false] {

@@ -185,7 +185,7 @@ fn lse_2_an_unrenewed_lease_passes_to_whoever_waits_and_never_before_its_time() 
     let old = granted(&a.ask(&["LEASE.GRANT", "job", "A", "PX", "1500"]));
     let new = granted(&b.ask(&["LEASE.GRANT", "job", "B", "PX", "60000", "WAIT", "30000"]));
     assert!(asked.elapsed() >= Duration::from_millis(1_500), "{:?}", asked.elapsed());
-    // The holder has stood still, and goes on: LSE-3.
+    // The holder has stood still, and goes on.
     assert!(a.ask(&["SET", "job", "late", "FENCE", &old]).error().ends_with(&format!("{new} was granted since")));
     assert_eq!(b.ask(&["GET", "job"]), Reply::Nil);
     assert!(
@@ -236,7 +236,7 @@ fn smr_7_what_is_asked_again_while_leaders_are_killed_is_done_once() {
         panic!("no status")
     };
     assert_eq!(text(&status[0]), "COMMITTED");
-    // QRW-6: what is given up never happens.
+    // What is given up never happens.
     let late = format!("{session}-late");
     assert_eq!(text(&resp.ask(&["REQUEST.STATUS", "balance", &late])), "UNKNOWN");
     assert_eq!(text(&resp.ask(&["REQUEST.CLOSE", "balance", &late])), "NEVER");
@@ -301,7 +301,6 @@ fn rwl_1_a_trade_waits_for_its_confirmations_and_outlives_the_leader() {
     assert_eq!(text(&field(&confirm(&mut desk, "1", "clearing", "100"), "state")), "APPROVED");
     assert_eq!(text(&field(&end.join().expect("it does not fail"), "state")), "APPROVED");
 
-    // RWL-5.
     cluster.node_mut(1).kill();
     until("somebody else leads", || {
         let reply = confirm(&mut desk, "2", "engine", "100");

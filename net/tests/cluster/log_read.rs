@@ -211,7 +211,6 @@ fn all_of(resp: &mut Resp) -> BTreeMap<String, Value> {
     keys.into_iter().zip(values.iter().map(value)).collect()
 }
 
-/// SMR-1.
 #[test]
 fn smr_1_whoever_replays_the_log_comes_to_the_state_of_every_replica() {
     let cluster = Cluster::start(&Shape::three().set_text("node", "log_memory", "256 MiB"));

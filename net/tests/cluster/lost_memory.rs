@@ -47,7 +47,7 @@ fn a_follower_without_memory_copies_everything_and_counts_again() {
     assert_eq!(cluster.connect(2).ask(&["GET", "k1"]), Reply::bulk("without node 3"));
 }
 
-/// SMR-6 (i): both followers lose their memory; the leader lives, so nothing is lost and no operator is needed.
+/// Both followers lose their memory; the leader lives, so nothing is lost and no operator is needed.
 #[test]
 fn smr_6_both_followers_lose_their_memory_and_nothing_is_lost() {
     let mut cluster = Cluster::start(&Shape::three());
@@ -71,7 +71,7 @@ fn smr_6_both_followers_lose_their_memory_and_nothing_is_lost() {
     cluster.assert_equal(&[1, 2, 3]);
 }
 
-/// SMR-6 (ii): the leader and a follower lose their memory: what only they may have held is not made up for.
+/// The leader and a follower lose their memory: what only they may have held is not made up for.
 #[test]
 fn smr_6_a_leader_and_a_follower_lose_their_memory_and_nothing_is_served_in_its_place() {
     let mut cluster = Cluster::start(&impatient());

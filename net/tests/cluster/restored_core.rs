@@ -44,7 +44,7 @@ fn wait_for_restoration(cluster: &Cluster) {
     }
 }
 
-/// COR-5: what is restored goes on from what is known, and gives nothing out twice.
+/// What is restored goes on from what is known, and gives nothing out twice.
 #[test]
 fn cor_5_a_core_whose_majority_is_lost_is_restored_from_the_node_that_is_left() {
     let mut cluster = Cluster::start(&five());
@@ -103,7 +103,7 @@ fn cor_5_a_core_whose_majority_is_lost_is_restored_from_the_node_that_is_left() 
     assert!(log.contains("another store has taken the place of this one"), "{log}");
 }
 
-/// COR-5: it was registered by those who lost their disks, so the one that is left knows nothing of it.
+/// It was registered by those who lost their disks, so the one that is left knows nothing of it.
 #[test]
 fn cor_5_a_process_that_a_restored_core_knows_nothing_of_ends() {
     let mut cluster = Cluster::start(&five());

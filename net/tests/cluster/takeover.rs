@@ -35,7 +35,6 @@ fn load(cluster: &Cluster, through: u16) -> Load {
     Load::start(ClientOptions { addresses: vec![cluster.native(through)], ..cluster.client(through) }, 0)
 }
 
-/// SMR-3.
 #[test]
 fn smr_3_a_leader_that_is_killed_under_load_is_succeeded_and_comes_back_as_a_member() {
     let mut cluster = Cluster::start(&suspicious());

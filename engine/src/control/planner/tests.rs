@@ -386,7 +386,7 @@ fn where_the_only_other_one_does_not_take_over_the_leader_does_again() {
     assert_eq!((pending.kind, pending.config.leader), (ChangeKind::Takeover, NodeId(1)));
 }
 
-/// Seed 202974 of the simulator: the copies of all the others are wrong, and they took turns for ever.
+/// The copies of all the others are wrong; they must not take turns for ever.
 #[test]
 fn a_leader_that_was_deposed_leads_again_where_all_others_say_that_they_cannot() {
     let mut stage = Stage::new();

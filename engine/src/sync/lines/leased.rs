@@ -18,7 +18,7 @@
 //! One writer, any number of readers.
 //!
 //! # Source
-//! The replication protocol, section 4: what a reader thread does.
+//! `docs/replication.md`, "Coherent reads".
 
 use std::fmt;
 use std::sync::Arc;
