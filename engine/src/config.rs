@@ -150,7 +150,7 @@ pub enum ConfigError {
         max: u64,
     },
     /// A size is no power of two.
-    #[error("{name} is {value}, which is no power of two")]
+    #[error("{name} is {value}; it must be a power of two")]
     NoPowerOfTwo {
         /// Which field.
         name: &'static str,
@@ -358,7 +358,7 @@ impl TryFrom<GroupParts> for GroupConfig {
         let is_ascending = members.is_sorted_by(|one, two| one.node < two.node);
         let is_led = members.iter().any(|member| member.node == leader);
         if !is_ascending || !is_led || !(1..=members.len().min(MEMBERS_MAX)).contains(&write_quorum) {
-            return Err("members, leader and write quorum make no configuration");
+            return Err("invalid combination of members, leader and write quorum");
         }
         Ok(Self { group, slots, epoch, loss_gen, leader, members, write_quorum })
     }

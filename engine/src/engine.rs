@@ -81,7 +81,7 @@ pub enum LogReadError {
         group: GroupId,
     },
     /// They have left the log, or came here with a snapshot.
-    #[error("entry {from} of group {group} is not kept here any more: the first one is {first}")]
+    #[error("entry {from} of group {group} is no longer retained; the oldest is {first}")]
     Gone {
         /// The group.
         group: GroupId,

@@ -349,7 +349,7 @@ impl core::iter::FusedIterator for StoredEntries<'_> {}
 #[non_exhaustive]
 pub enum EntryError {
     /// The bytes end before the entry does.
-    #[error("entry needs {needed} bytes, {have} are there")]
+    #[error("truncated entry: need {needed} bytes, have {have}")]
     Truncated {
         /// Bytes of the entry, or of its header.
         needed: usize,

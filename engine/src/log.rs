@@ -548,7 +548,7 @@ impl Hash for Log {
 
 /// The pool has no room for the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
-#[error("{segments_needed} neighbouring segments needed for the entry, {segments_free} segments free")]
+#[error("the entry needs {segments_needed} contiguous log segments; {segments_free} segments are free")]
 pub struct LogFull {
     /// How many neighbouring segments the entry needs.
     pub segments_needed: u32,

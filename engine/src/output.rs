@@ -98,7 +98,8 @@ pub enum Refusal {
         need: usize,
     },
     /// The leader has lost its memory: others hold what an earlier run of it wrote.
-    #[error("UNAVAILABLE missing {}.{}: node {} restarted without its memory and {witnesses} replicas of group {group} still follow its earlier run; it does not serve an empty store", missing.node, missing.incarnation, missing.node)]
+    #[error("UNAVAILABLE missing {}.{}: node {} restarted empty while {witnesses} replicas of group {group} still \
+         follow its previous incarnation; see `quorate status`", missing.node, missing.incarnation, missing.node)]
     Unavailable {
         /// The group.
         group: GroupId,
@@ -116,13 +117,13 @@ pub enum Refusal {
         leader: NodeId,
     },
     /// The group does not live on this CPU.
-    #[error("NOTLEADER group {group} does not live here")]
+    #[error("NOTLEADER group {group} has no replica on this node")]
     NotHere {
         /// The group.
         group: GroupId,
     },
     /// A queue, the log or a window is full.
-    #[error("OVERLOAD {} retry after so many microseconds: {what} is full", retry_after.as_micros())]
+    #[error("OVERLOAD {micros} {what} is full; retry in {micros} us", micros = retry_after.as_micros())]
     Overload {
         /// What is full.
         what: Bottleneck,
@@ -157,7 +158,8 @@ pub enum Refusal {
     },
     /// A command, such as one that sets many keys at once, is larger than an entry can be.
     #[error(
-        "ERR command of {len} bytes is larger than the limit of {max} for one entry: four of the longest keys and values, at most 16 MiB; divide it or raise limits.value_max"
+        "ERR command of {len} bytes is larger than the limit of {max} for one log entry (four maximum-size keys and \
+         values, at most 16 MiB); split it or raise limits.value_max"
     )]
     CommandTooLarge {
         /// Its length.
@@ -191,17 +193,17 @@ pub enum Refusal {
 pub enum Stuck {
     /// Repair is switched off.
     #[error(
-        "the state of this replica differs from what was written, and replication.repair is false; restart this node, which then copies the group from the others"
+        "this replica is corrupt and replication.repair is false; restart this node to copy the group from the \
+         other replicas"
     )]
     RepairIsOff,
     /// Nobody else can lead, as there is no consistent core.
-    #[error(
-        "the state of this replica, the only one that can lead, differs from what was written; export what you need from another replica and create the cluster anew"
-    )]
+    #[error("the only replica that can lead is corrupt; export the data from another replica and recreate the cluster")]
     NobodyElse,
     /// Members differ, and too few agree on what is right.
     #[error(
-        "its replicas differ, and no state is that of more than half of them; compare them, and restart the node that is wrong, which then copies the group from the other"
+        "its replicas differ and no majority agrees; compare them, then restart the corrupt node to copy the group \
+         from the others"
     )]
     Undecided,
 }

@@ -145,7 +145,7 @@ impl TryFrom<(Slot, Slot)> for SlotRange {
 
     fn try_from((first, last): (Slot, Slot)) -> Result<Self, Self::Error> {
         let is_valid = first <= last && last.0 < SLOT_COUNT;
-        is_valid.then_some(Self { first, last }).ok_or("no range of slots")
+        is_valid.then_some(Self { first, last }).ok_or("invalid slot range")
     }
 }
 
@@ -221,7 +221,7 @@ impl TryFrom<u32> for SlotMap {
     type Error = &'static str;
 
     fn try_from(partition_count: u32) -> Result<Self, Self::Error> {
-        Self::new(partition_count).ok_or("no number of partitions")
+        Self::new(partition_count).ok_or("invalid partition count")
     }
 }
 

@@ -33,7 +33,7 @@ use thiserror::Error;
 use crate::config::ConfigErrors;
 use terminal::{Paint, Stream, Tone};
 
-/// An in-memory engine for state that must be agreed on before anyone acts on it.
+/// A replicated in-memory store that acknowledges a write once a quorum of nodes holds it.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, propagate_version = false, max_term_width = 100)]
 struct Cli {
@@ -45,25 +45,25 @@ struct Cli {
 enum Verb {
     /// Run a node until SIGTERM or SIGINT
     Start(start::Arguments),
-    /// Run a cluster of three nodes on this machine, to try things out
+    /// Run a temporary three-node cluster on this machine
     Dev(dev::Arguments),
-    /// Run a story on a cluster on this machine, and check it at the end
+    /// Run a self-checking demo on a temporary local cluster
     Demo(demo::Arguments),
-    /// Show the state of a cluster: nodes, groups, what is replicated where
+    /// Show cluster status: nodes, groups and replicas
     Status(status::Arguments),
-    /// Show what has happened in the cluster: nodes, takeovers, members, losses
+    /// Show cluster events: node failures, failovers, membership changes and data loss
     Events(events::Arguments),
-    /// Have a node give up all groups, the ones that it leads first
+    /// Move all leaderships and replicas off a node
     Drain(drain::Arguments),
-    /// Have the consistent core do something: accept a loss, take a node out, keep a value
+    /// Administer the consistent core: recover groups, replace or remove nodes, store metadata
     Core(core::Arguments),
-    /// Send the rows of a recorded file to a cluster, paced as recorded or faster
+    /// Load a CSV, NDJSON or ITCH file into a cluster, at its recorded pace or faster
     Replay(replay::Arguments),
-    /// Bring the messages of NATS JetStream, an MQTT broker or standard input into a cluster, each of them once
+    /// Write messages from NATS JetStream, MQTT or standard input to a cluster, skipping duplicates
     Ingest(ingest::Arguments),
     /// Check, print or describe the configuration
     Config(config::Arguments),
-    /// Print the version and what this build contains
+    /// Print version and build information
     Version(version::Arguments),
 }
 

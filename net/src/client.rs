@@ -106,7 +106,7 @@ impl ClientOptions {
             return Err(ConnectError::NoAddress);
         }
         if self.cluster.len() > CLUSTER_BYTES_MAX {
-            return too_long("the cluster's name", self.cluster.len(), CLUSTER_BYTES_MAX);
+            return too_long("the cluster id", self.cluster.len(), CLUSTER_BYTES_MAX);
         }
         if self.password.len() > PASSWORD_BYTES_MAX {
             return too_long("the password", self.password.len(), PASSWORD_BYTES_MAX);
@@ -250,10 +250,10 @@ pub enum UnknownCause {
     #[error("the connection was lost")]
     ConnectionLost,
     /// No answer came in time.
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Deadline,
     /// The node says so.
-    #[error("the node does not know either: {0:?}")]
+    #[error("the node reported an unknown outcome: {0:?}")]
     Node(RefusalCode),
 }
 
@@ -262,7 +262,7 @@ pub enum UnknownCause {
 #[non_exhaustive]
 pub enum SubmitError {
     /// As many commands are outstanding as may be: poll, and submit it again.
-    #[error("{window} commands are outstanding, which is the window")]
+    #[error("the window is full ({window} commands in flight); poll for completions and retry")]
     Full {
         /// How many may be.
         window: usize,
@@ -278,7 +278,7 @@ pub enum SubmitError {
         limit: usize,
     },
     /// It cannot carry an id.
-    #[error("{op:?} cannot be executed once: that is for writes to keys of one slot, and not for leases")]
+    #[error("{op:?} cannot be made idempotent; only single-slot writes other than lease commands can")]
     NotOnce {
         /// What it does.
         op: Op,
@@ -303,7 +303,7 @@ pub enum ConnectError {
         limit: usize,
     },
     /// The window is not 1 to [`WINDOW_MAX`].
-    #[error("a window of {window} is not within 1..={WINDOW_MAX}")]
+    #[error("window is {window}; allowed is 1 to {WINDOW_MAX}")]
     Window {
         /// The window.
         window: usize,

@@ -89,15 +89,13 @@ impl Default for LocalOptions {
 #[non_exhaustive]
 pub enum LocalError {
     /// The path of this binary is not known.
-    #[error(
-        "cannot find out which binary this is, to run it once for each node: {error}; start the nodes by hand with `quorate start`"
-    )]
+    #[error("cannot locate this executable: {error}; start each node with `quorate start`")]
     Binary {
         /// What the system said.
         error: io::Error,
     },
     /// The temporary folder cannot be written.
-    #[error("cannot write {}: {error}; set TMPDIR to a folder that this user may write to", path.display())]
+    #[error("cannot write {}: {error}; set TMPDIR to a writable directory", path.display())]
     Folder {
         /// The folder or a file in it.
         path: PathBuf,
@@ -114,8 +112,8 @@ pub enum LocalError {
     },
     /// The ports asked for do not lie between 1 and 65535.
     #[error(
-        "--port-base {base} does not do: node {node} would need port {port} for {key}, and ports go from 1 to 65535; choose \
-         another, like {BASE_DEFAULT}"
+        "--port-base {base} is out of range: node {node} would need port {port} for {key}, outside 1 to 65535; \
+         choose another, like {BASE_DEFAULT}"
     )]
     PortRange {
         /// The first port.
@@ -148,7 +146,7 @@ pub enum LocalError {
         attempts: u32,
     },
     /// A node ended instead of starting.
-    #[error("node {node} ended at once ({ended}); its log ends with:\n{log}")]
+    #[error("node {node} exited during startup ({ended}); its log ends with:\n{log}")]
     Ended {
         /// Which node.
         node: u16,
@@ -423,12 +421,12 @@ impl LocalCluster {
                 Err(error) => return Some(format!("node {}: {error}", node.id)),
             };
             if report.cluster != self.name {
-                return Some(format!("node {}: cluster {} answers at its port", node.id, report.cluster));
+                return Some(format!("node {}: its port is in use by cluster {}", node.id, report.cluster));
             }
             if !report.is_settled() {
                 let group = report.groups.iter().find(|group| !matches!(group.state.as_str(), "serving" | "following"));
                 let group = group.map_or(String::new(), |group| format!(", group {} is {}", group.group, group.state));
-                return Some(format!("node {} has not met all others{group}", node.id));
+                return Some(format!("node {} has not connected to all peers{group}", node.id));
             }
             self.io = format!("{} ({})", report.io_driver.unwrap_or_default(), report.io_reason.unwrap_or_default());
         }

@@ -32,7 +32,7 @@ use crate::sink;
 use crate::sweep::{self, Sweep};
 use crate::system::{Setup, System, Transport};
 
-/// Measures quorate and its peers end to end: real processes, real sockets, every reply checked
+/// Benchmark Quorate and other systems end to end, with real processes and sockets, checking every reply
 #[derive(Debug, Parser)]
 #[command(name = "quorate-perf", version, subcommand_required = true, arg_required_else_help = true)]
 pub struct Cli {
@@ -48,50 +48,47 @@ struct OutputArgs {
     /// Print one JSON object per result instead of a table
     #[arg(long, global = true)]
     json: bool,
-    /// Keep every histogram as .hgrm and .json in this folder
+    /// Save every histogram as .hgrm and .json in this directory
     #[arg(long, global = true, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Seed of random arrivals
+    /// Random seed for arrival times and fault schedules
     #[arg(long, global = true, default_value_t = 24_301)]
     seed: u64,
 }
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// The price of the kernel: the same processes and sockets, forwarding only
+    /// Measure the kernel baseline: the same processes and sockets, forwarding only
     Floor(FloorArgs),
-    /// Quorate: real daemons, writes acknowledged by a quorum
+    /// Measure quorum writes against real daemons
     Quorum(QuorumArgs),
-    /// Quorate embedded: three replicas in one process, append to commit without a network
+    /// Measure append-to-commit latency of three replicas embedded in one process
     Embed(EmbedArgs),
-    /// Quorate, the floor and every installed peer in interleaved rounds, with ratios
+    /// Compare Quorate, the baseline and each installed system in interleaved rounds
     Peers(PeersArgs),
-    /// One system at rising rates up to its knee, then its latency at 50, 70 and 90 % of it
+    /// Find a system's saturation rate, then measure latency at 50, 70 and 90 % of it
     Sweep(SweepArgs),
-    /// Faults against real processes on machines of their own: clients are told nothing that is not true (needs root)
+    /// Inject faults into daemons in network namespaces and check linearizability (requires root)
     Faults(FaultsArgs),
-    /// The consistent core: what a commit takes with 3 nodes, and with many
+    /// Compare commit latency of the consistent core in a 3-node cluster and a larger one
     ///
-    /// Starts two clusters of daemons side by side, one of the three nodes of a core and one with further nodes that hold data, and
-    /// sends CORE.SET to the node that leads the core of each in turn, one after the other: what is measured goes from the request to
-    /// its acknowledgement, so to the agreement of two nodes of the core. What the core writes lies in memory (/dev/shm), no disk is
-    /// measured. Beside the times it is told how many entries and messages a commit takes, which no machine changes.
+    /// Starts both clusters, each with three core nodes, and alternates between them, sending one CORE.SET at a time to
+    /// the core leader. Latency runs from request to acknowledgement. The core stores are in /dev/shm, so disk latency
+    /// is excluded. Also reports entries and messages per commit, which do not depend on the hardware.
     ///
-    /// On a machine with fewer CPUs than nodes, processes wait for each other. All of them run all the time and idle ones sleep, so
-    /// that lengthens both alike: read the ratio, which says what a commit costs the core more when there are more nodes, and take
-    /// many rounds, since whoever waits for a CPU waits longer than a commit takes.
+    /// With fewer CPUs than nodes, scheduling delay inflates both results. Use many rounds and read the ratio.
     Core(CoreArgs),
-    /// A node that comes back without its memory: how long until it counts again, and what clients feel meanwhile
+    /// Measure a restarted node's catch-up time and its effect on write latency
     Rejoin(RejoinArgs),
-    /// What a lease costs those who write, and how soon others know who has it
+    /// Measure the latency of fenced writes, lease grants and lease notifications
     Leases(LeasesArgs),
-    /// What it costs to read at any node, and to write so that none answers with anything older
+    /// Measure local reads and coherent writes
     Coherence(CoherenceArgs),
-    /// What a database beside the cluster costs those who write, and how fast it gets what they write
+    /// Measure database sink throughput and its effect on write latency
     Sink(SinkArgs),
-    /// How many messages are pushed to many subscribers in a second, beside Redis
+    /// Measure pub/sub fan-out throughput, compared with Redis
     Fanout(FanoutArgs),
-    /// Draw percentile curves of kept histograms as SVG
+    /// Plot saved histograms as SVG percentile curves
     Plot(PlotArgs),
     #[command(hide = true)]
     ExecChild {
@@ -114,7 +111,7 @@ struct FloorArgs {
 
 #[derive(Debug, Args)]
 struct QuorumArgs {
-    /// What the client speaks
+    /// Client protocol
     #[arg(long, value_enum, default_value_t = Protocol::Native)]
     protocol: Protocol,
     #[command(flatten)]
@@ -130,7 +127,7 @@ struct EmbedArgs {
     /// Requests in flight
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     window: u32,
-    /// Bytes of each value
+    /// Value size in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 64)]
     value: usize,
     /// Pin the leader's thread and the followers' to these processors
@@ -148,7 +145,7 @@ struct PeersArgs {
     /// Interleaved rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// Bytes of each value
+    /// Value size in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 64)]
     value: usize,
     /// Only these systems
@@ -162,7 +159,7 @@ struct PeersArgs {
 
 #[derive(Debug, Args)]
 struct SweepArgs {
-    /// The system
+    /// System to measure
     #[arg(long, value_enum, default_value_t = System::Floor)]
     system: System,
     /// Requests per second to start with
@@ -185,25 +182,25 @@ struct FaultsArgs {
     /// Nodes: 3 or 5
     #[arg(long, default_value_t = 3)]
     nodes: u16,
-    /// Begin no round after so many minutes
+    /// Stop starting new rounds after this many minutes
     #[arg(long, group = "limit", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     minutes: Option<u64>,
-    /// End after so many rounds
+    /// Stop after this many rounds
     #[arg(long, group = "limit", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rounds: Option<u32>,
-    /// Only these faults; with kill-leader the time without an acknowledgement is told
+    /// Inject only these faults; kill-leader also reports write downtime
     #[arg(long, value_enum, default_value_t = Selection::All)]
     only: Selection,
     /// Clients, each with one request at a time
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=64))]
     clients: u16,
-    /// Partitions [default: as many as the daemon makes by itself]
+    /// Partitions [default: the daemon's default]
     #[arg(long, value_parser = clap::value_parser!(u32).range(4..=16_384))]
     partitions: Option<u32>,
     /// The daemon's binary [default: quorate beside this program]
     #[arg(long, value_name = "PATH")]
     quorate: Option<PathBuf>,
-    /// Where to keep the history and the logs if something is wrong
+    /// Directory for the history and logs of a failed run
     #[arg(long, value_name = "DIR", default_value = "faults-found")]
     keep: PathBuf,
 }
@@ -226,13 +223,13 @@ struct CoreArgs {
 
 #[derive(Debug, Args)]
 struct RejoinArgs {
-    /// Keys that the node has lost
+    /// Keys that the restarted node must copy
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
     /// Writes per second
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: u64,
-    /// How often the node is killed
+    /// Number of times to kill the node
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
     /// The daemon's binary [default: quorate beside this program]
@@ -242,10 +239,10 @@ struct RejoinArgs {
 
 #[derive(Debug, Args)]
 struct LeasesArgs {
-    /// Leases that are taken in a round, one after the other
+    /// Sequential lease grants per round
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     leases: u32,
-    /// Leases that 100 holders have all the time, and renew while writes are measured
+    /// Background leases that 100 holders renew while writes are measured
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     held: u32,
     /// Rounds
@@ -258,7 +255,7 @@ struct LeasesArgs {
 
 #[derive(Debug, Args)]
 struct CoherenceArgs {
-    /// Requests of each kind in a round, one after the other
+    /// Sequential requests of each kind per round
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     requests: u32,
     /// Rounds
@@ -271,13 +268,13 @@ struct CoherenceArgs {
 
 #[derive(Debug, Args)]
 struct SinkArgs {
-    /// The database, like postgresql://USER:PASSWORD@HOST/NAME; best an empty one
+    /// Database URL, like postgresql://USER:PASSWORD@HOST/NAME; use an empty database
     #[arg(long, value_name = "URL", default_value = "redb")]
     database: String,
-    /// Keys that it gets in a round
+    /// Rows written per round
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rows: u32,
-    /// Writes of each kind in a round, one after the other
+    /// Sequential writes of each kind per round
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     requests: u32,
     /// Rounds
@@ -290,10 +287,10 @@ struct SinkArgs {
 
 #[derive(Debug, Args)]
 struct FanoutArgs {
-    /// Connections that listen
+    /// Subscriber connections
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     subscribers: u32,
-    /// Messages in a round, each of which all of them get
+    /// Messages published per round
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     messages: u32,
     /// Rounds
@@ -306,7 +303,7 @@ struct FanoutArgs {
 
 #[derive(Debug, Args)]
 struct PlotArgs {
-    /// Kept .json or .hgrm files, or a folder of them
+    /// Saved .json or .hgrm files, or a directory of them
     #[arg(required = true)]
     paths: Vec<PathBuf>,
     /// The file to write
@@ -320,7 +317,7 @@ struct PlotArgs {
 /// Size and sockets of the system.
 #[derive(Clone, Debug, Args)]
 struct ShapeArgs {
-    /// Bytes of each value
+    /// Value size in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 64)]
     value: usize,
     /// Nodes: 3 or 5

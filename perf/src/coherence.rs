@@ -355,27 +355,24 @@ pub(crate) fn led_by_first(nodes: &Nodes) -> Result<String> {
         slots.iter().any(|[first, last]| (*first..=*last).contains(&slot))
     };
     let key = (0..KEYS_TRIED).map(|number| format!("match:{number}")).find(is_led);
-    key.context("the first node leads nothing")
+    key.context("the first node leads no group")
 }
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "coherence, {} rounds: median (min-max)", self.rounds)?;
         let rows = [
-            ("read from the node's own memory, to an echo", &self.read_here_to_echo),
-            ("the same, to a read from the leader", &self.read_here_to_leader),
-            ("such a read by the native client, to an echo", &self.native_read_to_echo),
-            ("while nobody writes: such a read, to an echo", &self.quiet_read_to_echo),
-            ("the same by the native client", &self.quiet_native_read_to_echo),
-            ("write that all who read agree on, to one that a quorum holds", &self.coherent_to_commit),
-            (
-                "until all nodes hold a write, to until it is acknowledged (50,000 others a second)",
-                &self.everywhere_to_acknowledged,
-            ),
-            ("write that a quorum holds while a reader stands still, to one before", &self.paused_to_healthy),
+            ("local RESP read / echo", &self.read_here_to_echo),
+            ("local RESP read / leader read", &self.read_here_to_leader),
+            ("local native read / echo", &self.native_read_to_echo),
+            ("local RESP read / echo, no writes", &self.quiet_read_to_echo),
+            ("local native read / echo, no writes", &self.quiet_native_read_to_echo),
+            ("coherent write / quorum write", &self.coherent_to_commit),
+            ("time to reach all nodes / time to acknowledge (at 50,000 writes/s)", &self.everywhere_to_acknowledged),
+            ("quorum write with a paused reader / without", &self.paused_to_healthy),
         ];
         rows.iter().try_for_each(|(what, Ratios { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))?;
-        write!(f, "\n  ms for which that reader holds up coherent writes: {}", self.paused_coherent_ms)
+        write!(f, "\n  coherent write stall caused by the paused reader, ms: {}", self.paused_coherent_ms)
     }
 }
 

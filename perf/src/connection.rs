@@ -124,7 +124,7 @@ impl Connection {
             self.start = 0;
         }
         if self.end == self.inbox.len() {
-            return Err(DriverError::Malformed { protocol: "stream", what: "message longer than the inbox" });
+            return Err(DriverError::Malformed { protocol: "stream", what: "message larger than the receive buffer" });
         }
         let read = self.stream.try_read(&mut self.inbox[self.end..])?;
         self.end += read;

@@ -169,7 +169,8 @@ impl Contender {
             self.repeated += 1;
         }
         bail!(
-            "in each of {ATTEMPTS_MAX} attempts at round {round} the core of {} nodes was led anew: this machine has too much else to do",
+            "the core leader of the {}-node cluster changed in all {ATTEMPTS_MAX} attempts at round {round}; rerun \
+             on a less busy machine",
             self.total.nodes
         )
     }
@@ -258,8 +259,8 @@ impl fmt::Display for Side {
         let [entries, log, news, events] = each.map(|sum| sum as f64 / *count as f64);
         write!(
             f,
-            "{nodes:>4} nodes: {count} commits, p50 {p50_us:.1} us, p99 {p99_us:.1}, max {max_us:.1}; for each commit {entries:.3} \
-             entries, messages about the log {log:.3}, news {news:.3}, events {events:.3}"
+            "{nodes:>4} nodes: {count} commits, p50 {p50_us:.1} us, p99 {p99_us:.1}, max {max_us:.1}; per commit: \
+             {entries:.3} entries, {log:.3} log messages, {news:.3} configuration updates, {events:.3} event messages"
         )
     }
 }
@@ -269,12 +270,9 @@ impl fmt::Display for Comparison {
         let Self { rounds, small, large, large_to_small: Ratios { p50, p99, .. }, repeated } = self;
         let all = large.p99_us / small.p99_us;
         writeln!(f, "the consistent core, {rounds} rounds\n{small}\n{large}")?;
-        write!(
-            f,
-            "  large to small, median (min-max) of rounds: p50 {p50}, p99 {p99}; p99 of all rounds together {all:.2}"
-        )?;
+        write!(f, "  large / small, median (min-max) of rounds: p50 {p50}, p99 {p99}; p99 over all rounds {all:.2}")?;
         if *repeated > 0 {
-            write!(f, "\n  measured again because the core was led anew meanwhile: {repeated} rounds")?;
+            write!(f, "\n  rounds repeated after a core leader change: {repeated}")?;
         }
         Ok(())
     }

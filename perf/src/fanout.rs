@@ -91,7 +91,7 @@ struct Audience {
 
 impl Audience {
     fn gather(address: &str, count: u32) -> Result<Self> {
-        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("cannot make an epoll")?;
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("cannot create an epoll instance")?;
         let mut subscribers = Vec::new();
         for number in 0..count {
             let mut stream = TcpStream::connect(address).with_context(|| format!("cannot connect to {address}"))?;
@@ -139,7 +139,7 @@ impl Audience {
             for event in &events[..count] {
                 match (&self.subscribers[usize::try_from(event.data())?]).read(&mut bytes) {
                     Ok(0) => bail!("a subscriber was disconnected"),
-                    Ok(read) => left = left.checked_sub(read).context("more was pushed than published")?,
+                    Ok(read) => left = left.checked_sub(read).context("received more messages than were published")?,
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -152,10 +152,10 @@ impl Audience {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "fan-out to {} subscribers, {} rounds: median (min-max)", self.subscribers, self.rounds)?;
-        write!(f, "  messages pushed in a second: {}", self.pushes_per_second)?;
+        write!(f, "  messages delivered per second: {}", self.pushes_per_second)?;
         match &self.to_redis {
-            Some(ratio) => write!(f, "\n  to those of a Redis server: {ratio}"),
-            None => write!(f, "\n  no redis-server is installed to compare it with"),
+            Some(ratio) => write!(f, "\n  relative to Redis: {ratio}"),
+            None => write!(f, "\n  comparison skipped: redis-server is not installed"),
         }
     }
 }

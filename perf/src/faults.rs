@@ -194,7 +194,7 @@ impl Run {
         let lines: String = calls.iter().map(|call| format!("{call:?}\n")).collect();
         fs::write(folder.join("calls"), lines)?;
         nodes.keep_logs(&folder)?;
-        eprintln!("kept in {}: plan, history (for quorate-sim check), calls, logs of all nodes", folder.display());
+        eprintln!("saved in {}: plan, history (for quorate-sim check), calls, logs of all nodes", folder.display());
         Ok(())
     }
 }
@@ -213,8 +213,8 @@ impl Outcome {
     #[must_use]
     pub fn told(&self) -> String {
         let Self { round, requests: Tally { done, refused, unknown }, samples, settled_ms, violations, .. } = self;
-        let gap = self.gap_ms.map_or_else(String::new, |gap| format!(", {gap:.1} ms without an acknowledgement"));
-        let verdict = if violations.is_empty() { "all is well".to_owned() } else { violations.join("\n  ") };
+        let gap = self.gap_ms.map_or_else(String::new, |gap| format!(", write downtime {gap:.1} ms"));
+        let verdict = if violations.is_empty() { "passed".to_owned() } else { violations.join("\n  ") };
         format!(
             "round {round}: {done} done, {refused} refused, {unknown} unknown, {samples} samples, settled in {settled_ms} ms{gap}: \
              {verdict}"
@@ -228,7 +228,7 @@ impl Summary {
     pub fn told(&self) -> String {
         let Self { seed, nodes, rounds, faults, requests: Tally { done, refused, unknown }, violations, .. } = self;
         let gaps = self.gap_ms_median.zip(self.gap_ms_max).map_or_else(String::new, |(median, max)| {
-            format!(", without an acknowledgement {median:.1} ms in the median and {max:.1} ms at most")
+            format!(", write downtime median {median:.1} ms, max {max:.1} ms")
         });
         format!(
             "seed {seed}, {nodes} nodes, {rounds} rounds, {faults} faults: {done} done, {refused} refused, {unknown} unknown{gaps}; \

@@ -177,7 +177,7 @@ fn timed(clock: &OsClock, asker: &mut Asker, figures: &mut Figures, question: &[
 fn wait_for(follower: &mut Asker, word: &[u8]) -> Result<()> {
     let message = follower.receive()?;
     let is_it = matches!(&message, Reply::Array(parts) if matches!(parts.last(), Some(Reply::Bulk(text)) if text.starts_with(word)));
-    ensure!(is_it, "expected news of a lease that begin with {:?}, came {message:?}", String::from_utf8_lossy(word));
+    ensure!(is_it, "expected a lease notification starting with {:?}, got {message:?}", String::from_utf8_lossy(word));
     Ok(())
 }
 
@@ -193,13 +193,13 @@ fn token_in(granted: &Reply) -> Option<&[u8]> {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "leases, {} rounds: each to a write without one, median (min-max)", self.rounds)?;
+        write!(f, "leases, {} rounds: latency relative to a plain write, median (min-max)", self.rounds)?;
         let rows = [
-            ("write by right of a lease", &self.fenced_to_write),
+            ("fenced write", &self.fenced_to_write),
             ("renewal", &self.renewal_to_write),
-            ("grant, until its holder knows", &self.grant_to_write),
-            ("grant, until another node's client knows", &self.news_to_write),
-            ("write while others renew their leases, to one while nobody does", &self.beside_renewals),
+            ("grant, until the holder's reply", &self.grant_to_write),
+            ("grant, until notification on another node", &self.news_to_write),
+            ("write during bulk renewals / without", &self.beside_renewals),
         ];
         rows.iter().try_for_each(|(what, Ratios { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))
     }

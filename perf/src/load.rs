@@ -291,10 +291,10 @@ impl fmt::Display for Invalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost { sent, received } => write!(f, "sent {sent} but received {received}"),
-            Self::Unexpected { count } => write!(f, "{count} replies to no request"),
+            Self::Unexpected { count } => write!(f, "{count} unsolicited replies"),
             Self::Slow { share } => write!(f, "achieved {:.1} % of the rate", share * 100.0),
             Self::Failed { reason } => write!(f, "{reason}"),
-            Self::Nothing => write!(f, "no request was done"),
+            Self::Nothing => write!(f, "no request completed"),
         }
     }
 }

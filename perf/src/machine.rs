@@ -96,10 +96,7 @@ impl fmt::Display for Fingerprint {
         let Hiccup { p50_us, p99_us, p999_us, max_us } = self.hiccup;
         write!(f, "hiccup   p50 {p50_us:.2} p99 {p99_us:.2} p99.9 {p999_us:.2} max {max_us:.0} us, loop without I/O")?;
         if self.is_busy() {
-            write!(
-                f,
-                "\nbusy     others use this machine: processes that yield wait for them, and figures mean little"
-            )?;
+            write!(f, "\nbusy     other processes are loading this machine, so results are unreliable")?;
         }
         Ok(())
     }

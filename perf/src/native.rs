@@ -53,7 +53,7 @@ impl Driver for NativeDriver {
                 Ok(Admission::Accepted)
             }
             Err(SubmitError::Full { .. }) => Ok(Admission::Full),
-            Err(_) => Err(DriverError::Malformed { protocol: "native", what: "request, which the client never takes" }),
+            Err(_) => Err(DriverError::Malformed { protocol: "native", what: "request rejected by the client" }),
         }
     }
 
@@ -73,7 +73,11 @@ impl Driver for NativeDriver {
             let outcome = if is_done { Outcome::Done } else { Outcome::Refused };
             completions.push(Completion { request, outcome });
         });
-        if is_known { Ok(()) } else { Err(DriverError::Malformed { protocol: "native", what: "end of no request" }) }
+        if is_known {
+            Ok(())
+        } else {
+            Err(DriverError::Malformed { protocol: "native", what: "completion of an unknown request" })
+        }
     }
 
     fn first_refusal(&self) -> Option<&str> {
@@ -86,7 +90,7 @@ fn describe(ending: &Ending<'_>) -> String {
         Ending::Refused(by) => format!("{:?}: {}", by.code, by.text),
         Ending::Unknown(cause) => cause.to_string(),
         Ending::Done { answer, .. } => format!("answer {answer:?}"),
-        Ending::Accepted { .. } => "accepted, which is less than was asked for".to_owned(),
-        Ending::Status { .. } => "a status, which nobody asked for".to_owned(),
+        Ending::Accepted { .. } => "accepted but not committed".to_owned(),
+        Ending::Status { .. } => "unsolicited status reply".to_owned(),
     }
 }

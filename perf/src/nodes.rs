@@ -148,12 +148,12 @@ impl Nodes {
             let heard = group.members.iter().filter(|member| !group.lost.contains(member));
             group.is_serving() && heard.count() <= running
         };
-        await_ready("what the killed node led", &mut self.processes, || {
+        await_ready("failover of the killed node's groups", &mut self.processes, || {
             let ask = |door: &String| Ok(ask_node(&mut Asker::connect(door, None, ANSWER_WITHIN)?)?);
             let reports = doors.iter().map(ask).collect::<Result<Vec<_>>>()?;
             let count = reports[0].groups.len();
             let taken_over = reports.iter().flat_map(|report| &report.groups).filter(is_taken_over).count();
-            ensure!(taken_over == count, "the others lead {taken_over} of {count} groups without it");
+            ensure!(taken_over == count, "{taken_over} of {count} groups have failed over");
             Ok(count)
         })
     }

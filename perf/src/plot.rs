@@ -63,7 +63,7 @@ impl Chart {
         let mut curves: Vec<Curve> = loaded.iter().map(|file| file.curve(common.is_some())).collect();
         curves.retain(|curve| !curve.points.is_empty());
         if curves.is_empty() {
-            bail!("nothing to draw: keep histograms with --out DIR first");
+            bail!("nothing to plot; save histograms with --out DIR first");
         }
         let footer = loaded.iter().find_map(|file| file.machine.clone()).unwrap_or_default();
         let merged = lines.iter().any(|line| line.note.starts_with("median of"));
@@ -114,7 +114,7 @@ impl Loaded {
             return Ok(Self { stem, line: None, points: shown(parse_hgrm(&text), None), machine: None });
         }
         let kept: KeptCurve = serde_json::from_str(&text)
-            .with_context(|| format!("{} is not a kept histogram (.json or .hgrm)", path.display()))?;
+            .with_context(|| format!("{} is not a saved histogram (.json or .hgrm)", path.display()))?;
         let machine = serde_json::from_str(&text).ok().map(|WithMachine { machine }| {
             let Machine { cpu, cpus, kernel, commit } = machine;
             format!("{cpus} x {cpu}, Linux {kernel}, harness {commit}")

@@ -92,7 +92,7 @@ impl Process {
         let output = process.child.stdout.take().expect("the output was asked for as a pipe");
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line)?;
-        ensure!(!line.is_empty(), "{name} ended before it listened: {}", process.log_tail());
+        ensure!(!line.is_empty(), "{name} exited before listening: {}", process.log_tail());
         Ok((process, line.trim_end().to_owned()))
     }
 
@@ -122,7 +122,7 @@ impl Process {
     /// It has ended.
     pub fn ensure_running(&mut self) -> Result<()> {
         if let Some(status) = self.child.try_wait()? {
-            bail!("{} ended ({status}): {}", self.name, self.log_tail());
+            bail!("{} exited ({status}): {}", self.name, self.log_tail());
         }
         Ok(())
     }
@@ -132,7 +132,7 @@ impl Process {
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         let tail = &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..];
-        if tail.is_empty() { "it said nothing".to_owned() } else { tail.join(" | ") }
+        if tail.is_empty() { "no output".to_owned() } else { tail.join(" | ") }
     }
 }
 
@@ -151,7 +151,7 @@ impl Drop for Process {
 pub fn exec_child(parent: u32, program: &Path, arguments: &[OsString]) -> Result<()> {
     set_pdeathsig(Signal::SIGKILL).context("cannot tie the child to its parent")?;
     // A parent that ended before the line above sends no signal any more.
-    ensure!(parent_id() == parent, "the parent has ended");
+    ensure!(parent_id() == parent, "the parent process has exited");
     Err(Command::new(program).args(arguments).exec()).with_context(|| format!("cannot run {}", program.display()))
 }
 
@@ -269,7 +269,7 @@ pub fn free_ports(count: u16, step: u16, span: u16) -> Result<Vec<u16>> {
             return Ok(ports);
         }
     }
-    bail!("no {count} rows of {span} free loopback ports between {PORT_FIRST} and {PORT_LAST}")
+    bail!("cannot find {count} ranges of {span} free loopback ports between {PORT_FIRST} and {PORT_LAST}")
 }
 
 /// Where this process begins to look, so that harnesses that run at the same time seldom meet.

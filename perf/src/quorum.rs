@@ -43,7 +43,7 @@ pub enum Io {
 /// An idle policy of the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Poll {
-    /// Never gives its CPU away
+    /// Busy-polls
     Spin,
     /// Spins, yields, then parks
     Adaptive,
@@ -54,9 +54,9 @@ pub enum Poll {
 /// What the client speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Protocol {
-    /// Quorate's own, through its client library
+    /// The native protocol, through the client library
     Native,
-    /// Redis' protocol
+    /// The Redis protocol
     Resp,
 }
 

@@ -65,7 +65,7 @@ impl Trial {
     /// The cluster does not start, the node does not come back in time, or the output is closed.
     pub fn run(&self, report: &mut Report) -> Result<Outcome> {
         let mut nodes = Nodes::start_ready(&self.harness, &self.daemon, None)?;
-        let door = Address::Tcp(nodes.resp(ASKED).parse().context("the door of a node on loopback")?);
+        let door = Address::Tcp(nodes.resp(ASKED).parse().context("invalid loopback listener address")?);
         let driver = RespDriver::connect(&door, CONNECTIONS, VALUE, Promise::Reply)?.with_keys(self.keys);
         let mut generator = Generator::new(Box::new(driver), SleepingClock(OsClock::start()));
         let filled = generator.run(&Plan { count_max: self.keys, ..plan(Arrival::Window(FILL_WINDOW), FILL_MAX) });
@@ -140,7 +140,7 @@ fn wait_rejoined(asker: &mut Asker, mut next: u64, groups: usize) -> Result<()> 
     let deadline = Instant::now() + REJOIN_MAX;
     let mut rejoined = 0;
     while rejoined < groups {
-        ensure!(Instant::now() < deadline, "not in {REJOIN_MAX:?}: the node is a member of all groups");
+        ensure!(Instant::now() < deadline, "the node did not rejoin all groups within {REJOIN_MAX:?}");
         thread::sleep(LOOK_INTERVAL);
         for event in events::page(asker, next)? {
             next = event["index"].as_u64().context("an event has an index")? + 1;
@@ -153,9 +153,9 @@ fn wait_rejoined(asker: &mut Asker, mut next: u64, groups: usize) -> Result<()> 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { rounds, keys, seconds: [least, middle, most], meanwhile_to_before: Ratios { p50, p99, .. } } = self;
-        writeln!(f, "a node that has lost {keys} keys, {rounds} times, median (min-max)")?;
-        writeln!(f, "  counts again after {middle:.2} s ({least:.2}-{most:.2})")?;
-        write!(f, "  writes meanwhile to those before: p50 {p50}, p99 {p99}")
+        writeln!(f, "rejoin with {keys} keys, {rounds} rounds, median (min-max)")?;
+        writeln!(f, "  caught up after {middle:.2} s ({least:.2}-{most:.2})")?;
+        write!(f, "  write latency during catch-up / before: p50 {p50}, p99 {p99}")
     }
 }
 

@@ -286,9 +286,9 @@ impl Report {
         if let Some(folder) = &self.folder {
             for kept in &self.kept {
                 write_kept(folder, kept, &self.fingerprint)
-                    .with_context(|| format!("cannot keep {} in {}", kept.stem, folder.display()))?;
+                    .with_context(|| format!("cannot save {} in {}", kept.stem, folder.display()))?;
             }
-            self.remark(&format!("kept     {} histograms in {}", self.kept.len(), folder.display()))?;
+            self.remark(&format!("saved    {} histograms in {}", self.kept.len(), folder.display()))?;
         }
         Ok(self.all_valid)
     }

@@ -170,7 +170,7 @@ impl Door {
                 continue;
             }
             let Some(request) = self.sent.pop_front() else {
-                return Err(DriverError::Malformed { protocol: PROTOCOL, what: "reply to no command" });
+                return Err(DriverError::Malformed { protocol: PROTOCOL, what: "unsolicited reply" });
             };
             let outcome = if reply == Reply::Simple(b"OK") { Outcome::Done } else { Outcome::Refused };
             let completion = Completion { request, outcome };
@@ -202,7 +202,7 @@ struct Readiness {
 
 impl Readiness {
     fn new(connections: &[Door]) -> Result<Self> {
-        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("cannot make an epoll")?;
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("cannot create an epoll instance")?;
         for (index, door) in connections.iter().enumerate() {
             let event = EpollEvent::new(EpollFlags::EPOLLIN, index as u64);
             epoll.add(&door.connection, event).context("cannot watch a connection")?;

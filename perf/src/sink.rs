@@ -183,7 +183,7 @@ fn wait_written(askers: &mut [Asker]) -> Result<()> {
         thread::sleep(LOOK_EVERY);
     }
     let states = askers.iter_mut().map(|asker| status(asker, "state")).collect::<Result<Vec<Reply>>>()?;
-    bail!("the database has not got everything within {} s; the nodes say: {states:?}", FILLED_WITHIN.as_secs())
+    bail!("the database did not catch up within {} s; sink states: {states:?}", FILLED_WITHIN.as_secs())
 }
 
 fn askers(nodes: &Nodes) -> Result<Vec<Asker>> {
@@ -194,7 +194,7 @@ fn askers(nodes: &Nodes) -> Result<Vec<Asker>> {
 fn counts(askers: &mut [Asker], name: &str) -> Result<Vec<i64>> {
     let count = |asker: &mut Asker| match status(asker, name)? {
         Reply::Int(count) => Ok(count),
-        other => bail!("SINK STATUS says {other:?} of {name}"),
+        other => bail!("SINK STATUS returned {other:?} for {name}"),
     };
     askers.iter_mut().map(count).collect()
 }
@@ -203,16 +203,16 @@ fn counts(askers: &mut [Asker], name: &str) -> Result<Vec<i64>> {
 fn status(asker: &mut Asker, name: &str) -> Result<Reply> {
     let Reply::Array(lines) = asker.ask(&[b"SINK", b"STATUS"])? else { bail!("the node has no database") };
     let at = lines.iter().position(|line| *line == Reply::Bulk(name.as_bytes().to_vec()));
-    at.and_then(|at| lines.into_iter().nth(at + 1)).with_context(|| format!("SINK STATUS says nothing of {name}"))
+    at.and_then(|at| lines.into_iter().nth(at + 1)).with_context(|| format!("SINK STATUS has no field {name}"))
 }
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ratios { p50, p99, .. } = &self.followed_to_alone;
         writeln!(f, "sink, {} rounds: median (min-max)", self.rounds)?;
-        writeln!(f, "  write where a database follows, to one where there is none: p50 {p50}, p99 {p99}")?;
-        writeln!(f, "  rows that the database gets in a second, behind: {}", self.rows_per_second)?;
-        writeln!(f, "  the same, group: {}", self.group_rows_per_second)?;
+        writeln!(f, "  write latency with a sink / without: p50 {p50}, p99 {p99}")?;
+        writeln!(f, "  rows per second, mode behind: {}", self.rows_per_second)?;
+        writeln!(f, "  rows per second, mode group: {}", self.group_rows_per_second)?;
         write!(f, "  transactions for 10,000 writes to one key in 100 ms, group: {}", self.hot_key_writes)
     }
 }

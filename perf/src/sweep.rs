@@ -47,7 +47,11 @@ pub struct Knee {
 
 impl fmt::Display for Knee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "knee     {} holds {}/s and fails at {}/s", self.system, self.knee_per_second, self.failed_per_second)
+        write!(
+            f,
+            "knee     {} sustains {}/s and fails at {}/s",
+            self.system, self.knee_per_second, self.failed_per_second
+        )
     }
 }
 
@@ -111,8 +115,8 @@ fn find_knee(first: u64, mut holds: impl FnMut(u64) -> Result<bool>) -> Result<I
     }
     match (low, high) {
         (Some(holds), Some(fails)) => Ok(Interval { holds, fails }),
-        (Some(low), None) => bail!("{low} requests per second hold, which is all this harness offers"),
-        _ => bail!("no rate down to {rate} requests per second holds"),
+        (Some(low), None) => bail!("sustained {low} requests per second, the harness's maximum"),
+        _ => bail!("no rate down to {rate} requests per second was sustained"),
     }
 }
 

@@ -18,7 +18,7 @@ pub enum System {
     Floor,
     /// Quorate through its native client.
     QuorateNative,
-    /// Quorate through its RESP door.
+    /// Quorate through RESP.
     QuorateResp,
     /// One Redis server.
     RedisSet,

@@ -15,11 +15,11 @@ impl Accounts {
     /// Executes `deposit NAME AMOUNT` or `transfer FROM TO AMOUNT`; returns what there is then, or why nothing has happened.
     fn execute(accounts: &mut BTreeMap<String, u64>, input: &str) -> Result<String, String> {
         let words: Vec<&str> = input.split(' ').collect();
-        let amount = |text: &str| text.parse::<u64>().map_err(|_| format!("{text} is no amount"));
+        let amount = |text: &str| text.parse::<u64>().map_err(|_| format!("{text} is not a valid amount"));
         match *words {
             ["deposit", name, text] => {
                 let balance = accounts.get(name).copied().unwrap_or(0).checked_add(amount(text)?);
-                let balance = balance.ok_or("nobody has that much")?;
+                let balance = balance.ok_or("balance overflow")?;
                 accounts.insert(name.to_owned(), balance);
                 Ok(format!("{name} {balance}"))
             }
@@ -27,7 +27,7 @@ impl Accounts {
                 let amount = amount(text)?;
                 let has = accounts.get(from).copied().unwrap_or(0);
                 let left = has.checked_sub(amount).ok_or_else(|| format!("{from} has {has}"))?;
-                let gets = accounts.get(to).copied().unwrap_or(0).checked_add(amount).ok_or("nobody has that much")?;
+                let gets = accounts.get(to).copied().unwrap_or(0).checked_add(amount).ok_or("balance overflow")?;
                 if from != to {
                     accounts.insert(from.to_owned(), left);
                     accounts.insert(to.to_owned(), gets);
@@ -44,7 +44,7 @@ impl StateMachine for Accounts {
         let accounts = self.books.entry(at.slot).or_default();
         let told = match core::str::from_utf8(input) {
             Ok(input) => Self::execute(accounts, input).unwrap_or_else(|why| format!("refused: {why}")),
-            Err(_) => String::from("refused: no text"),
+            Err(_) => String::from("refused: not UTF-8"),
         };
         reply.extend(told.into_bytes());
     }

@@ -22,7 +22,7 @@ const NAMES: [&str; 4] = ["ann", "ben", "cleo", "dan"];
 /// Sends an input or a question, and returns the reply.
 fn ask(handle: &mut Handle, op: Op, words: &str) -> Result<String, Box<dyn Error>> {
     let command = Command { value: words.as_bytes(), ..Command::new(op, BOOK) };
-    let reply = handle.submit(command)?.wait(Instant::now() + Duration::from_secs(5)).ok_or("no answer in time")??;
+    let reply = handle.submit(command)?.wait(Instant::now() + Duration::from_secs(5)).ok_or("timed out")??;
     match reply.answer() {
         Answer::Bulk(text) => Ok(String::from_utf8_lossy(text).into_owned()),
         other => Err(format!("{other:?}").into()),
@@ -56,6 +56,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let sum = ask(&mut desk, Op::HostedInfo, "")?;
     let are_equal = cluster.stop().digests_agree();
-    println!("  all {sum:>5}, as was paid in: {}; three equal replicas: {are_equal}", sum == "4000");
+    println!("  all {sum:>5}, equals deposits: {}; three equal replicas: {are_equal}", sum == "4000");
     if sum == "4000" && are_equal { Ok(()) } else { Err("the books do not add up".into()) }
 }

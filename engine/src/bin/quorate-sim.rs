@@ -18,46 +18,46 @@ const STEPS_MAX: u64 = 1_000_000_000;
 /// Of so many seeds one may have a history that is too hard to judge: many appends without an answer between two reads.
 const SEEDS_PER_UNDECIDED: u64 = 500;
 
-/// Simulates clusters of the real engine, one for each seed, with faults that the seed decides.
+/// Run the engine in a deterministic simulation: one cluster and one fault schedule per seed.
 ///
-/// Exit code: 0 all is well, 1 a seed failed (with --strict also if something was missed; or a history is not linearizable), 2 wrong usage or an unreadable file,
-/// 3 no verdict.
+/// Exit codes: 0 success; 1 a seed failed, a --strict check failed or a history is not linearizable; 2 usage error or
+/// unreadable file; 3 inconclusive.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-sim", version, args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
     verb: Option<Verb>,
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first seed; `--first N --seeds 1` runs seed N again, in the same way
+    /// First seed; `--first N --seeds 1` reproduces seed N
     #[arg(long, value_name = "SEED", default_value_t = 1)]
     first: u64,
-    /// Without a consistent core: leaders are fixed, as in a cluster that is embedded
+    /// Use fixed leaders and no consistent core, as an embedded cluster does
     #[arg(long)]
     fixed_leaders: bool,
-    /// Switch on one of the planted bugs, to see that a seed finds it (needs a build with RUSTFLAGS='--cfg planted')
+    /// Enable a planted bug, to check that a seed detects it (requires RUSTFLAGS='--cfg planted')
     #[arg(long, value_name = "BUG")]
     planted: Option<u32>,
-    /// Begin no more seeds after so many seconds
+    /// Stop starting new seeds after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
-    /// Fail as well if something that should happen sometimes never did, or more than one history in 500 seeds was too hard to judge
+    /// Also fail if a coverage point is never reached, or more than one history per 500 seeds is inconclusive
     #[arg(long)]
     strict: bool,
-    /// Print one JSON object in the end
+    /// Print the summary as one JSON object
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Says whether a recorded history is linearizable
+    /// Check whether a recorded history is linearizable
     ///
-    /// Reads Jepsen's log of a register, or a file with one map a line: `{:process 0, :type :invoke, :f :append, :key "7",
+    /// Reads a Jepsen register log, or a file with one map per line: `{:process 0, :type :invoke, :f :append, :key "7",
     /// :value "x"}`.
     Check {
-        /// The history
+        /// History file
         file: PathBuf,
     },
 }
@@ -81,7 +81,7 @@ fn main() -> ExitCode {
 fn plant(bug: u32) -> Result<(), String> {
     use quorate_engine::planted::{ALL, choose, coherence};
     if !ALL.contains(&bug) && !coherence::ALL.contains(&bug) {
-        return Err(format!("no bug {bug} is planted; there are {ALL:?} and {:?}", coherence::ALL));
+        return Err(format!("unknown planted bug {bug}; choose from {ALL:?} and {:?}", coherence::ALL));
     }
     choose(bug);
     Ok(())
@@ -90,7 +90,7 @@ fn plant(bug: u32) -> Result<(), String> {
 #[cfg(not(planted))]
 fn plant(bug: u32) -> Result<(), String> {
     Err(format!(
-        "bug {bug} is not in this build: build it with RUSTFLAGS='--cfg planted', in a target folder of its own"
+        "bug {bug} is not in this build; rebuild with RUSTFLAGS='--cfg planted' in a separate target directory"
     ))
 }
 
@@ -177,14 +177,14 @@ impl Tally {
             self.seeds, self.first
         )?;
         if *undecided > 0 {
-            writeln!(out, "{undecided} keys had histories too hard to judge")?;
+            writeln!(out, "the linearizability check was inconclusive for {undecided} keys")?;
         }
         for what in self.missed() {
             writeln!(out, "never reached: {what}")?;
         }
         if let Some(seed) = failing {
             let mode = if self.mode == Mode::Static { " --fixed-leaders" } else { "" };
-            writeln!(out, "seed {seed} failed; see above. Again: quorate-sim --first {seed} --seeds 1{mode}")?;
+            writeln!(out, "seed {seed} failed; reproduce with: quorate-sim --first {seed} --seeds 1{mode}")?;
         }
         Ok(())
     }

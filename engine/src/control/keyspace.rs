@@ -39,7 +39,7 @@ pub struct Stored {
 #[non_exhaustive]
 pub enum KeyspaceError {
     /// It has another version.
-    #[error("CONFLICT the key has version {found}, not {expected}; read it again and decide anew")]
+    #[error("CONFLICT the key has version {found}, not {expected}; read it again and retry")]
     Version {
         /// What was expected.
         expected: u64,
@@ -47,7 +47,7 @@ pub enum KeyspaceError {
         found: u64,
     },
     /// The key is empty or too long.
-    #[error("ERR a key of the consistent core has 1 to {max} bytes, this one {len}")]
+    #[error("ERR core key is {len} bytes long; allowed is 1 to {max}")]
     Key {
         /// Its length.
         len: usize,
@@ -55,9 +55,7 @@ pub enum KeyspaceError {
         max: usize,
     },
     /// The value is too long.
-    #[error(
-        "ERR a value of the consistent core has at most {max} bytes, this one {len}; keep large values in the data keyspace"
-    )]
+    #[error("ERR core value of {len} bytes exceeds the limit of {max}; store large values with SET")]
     Value {
         /// Its length.
         len: usize,
@@ -65,7 +63,7 @@ pub enum KeyspaceError {
         max: usize,
     },
     /// There are too many keys.
-    #[error("OOM the consistent core keeps at most {max} keys; keep others in the data keyspace")]
+    #[error("OOM the consistent core is at its limit of {max} keys; delete some with CORE.DEL")]
     Full {
         /// The limit.
         max: usize,

@@ -190,10 +190,10 @@ pub enum Refusal {
     #[error(transparent)]
     NotLost(#[from] NotLost),
     /// No group of the cluster is lost.
-    #[error("ERR no group is lost: each has a leader that is well, or enough members; nothing was changed")]
+    #[error("ERR no group is lost: each has a healthy leader or enough replicas to fail over; nothing was changed")]
     NothingLost,
     /// The records have changed meanwhile.
-    #[error("CONFLICT the groups have changed while this was decided; look at `quorate status` and try again")]
+    #[error("CONFLICT the groups changed concurrently; check `quorate status` and retry")]
     Overtaken,
     /// The key cannot be stored so.
     #[error(transparent)]

@@ -116,7 +116,7 @@ pub enum Ask {
 #[non_exhaustive]
 pub enum ChangeError {
     /// Another configuration is active by now.
-    #[error("epoch {asked} is not active: {active} is")]
+    #[error("epoch {asked} is not active; the active epoch is {active}")]
     NotActive {
         /// What the change was to start from.
         asked: Epoch,
@@ -130,14 +130,14 @@ pub enum ChangeError {
         caller: ReplicaId,
     },
     /// The core was restored: what is active is uncertain, and only an operator can say what is not lost.
-    #[error("the core was restored, and what is active is uncertain: only a loss can be accepted")]
+    #[error("the active configuration is unknown after a core restore; run `quorate core accept-loss`")]
     Uncertain,
     /// The core knows what is active.
-    #[error("what is active is certain: there is nothing to salvage")]
+    #[error("the active configuration is known, so there is nothing to salvage")]
     Certain,
     /// The new leader is none of the new members, there are more than [`MEMBERS_MAX`], or the write quorum does not fit their
     /// number.
-    #[error("{members} members, a write quorum of {write_quorum} and leader {leader} make no configuration")]
+    #[error("invalid configuration: {members} members, write quorum {write_quorum}, leader {leader}")]
     Invalid {
         /// How many members.
         members: usize,
@@ -434,7 +434,7 @@ mod tests {
     fn what_is_no_configuration_is_refused() {
         let mut record = record();
         let error = record.take_over(NodeId(4), vec![member(1), member(2)], 2).expect_err("4 is no member");
-        assert_eq!(error.to_string(), "2 members, a write quorum of 2 and leader 4 make no configuration");
+        assert_eq!(error.to_string(), "invalid configuration: 2 members, write quorum 2, leader 4");
         assert!(record.take_over(NodeId(1), vec![member(1), member(1)], 1).is_err());
         assert!(record.take_over(NodeId(1), vec![member(1), member(2)], 3).is_err());
         let crowd = |count| (1..=count).map(member).collect::<Vec<_>>();

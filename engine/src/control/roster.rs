@@ -57,19 +57,20 @@ pub struct Roster {
 pub enum Unwelcome {
     /// It was taken out of the cluster.
     #[error(
-        "this node was taken out of the cluster, and its number is not given again: start it with another node.id and an empty \
-         node.data_dir"
+        "this node was removed from the cluster and its id cannot be reused; start it with another node.id and an \
+         empty node.data_dir"
     )]
     Removed,
     /// It is to be a cache, and holds groups, or is to.
     #[error(
-        "this node is one of those that hold the groups of the cluster, and node.cache is for nodes that hold none: give the cache a \
-         node.id of its own, or have this node hold nothing first (`quorate drain`)"
+        "node.cache is set but this node holds replicas; give the cache a new node.id, or run `quorate drain` on \
+         this node first"
     )]
     Holds,
     /// There are as many as there can be.
     #[error(
-        "the cluster has {NODES_MAX} nodes already: take one out first (`quorate drain`, then `quorate core remove`)"
+        "the cluster is at its limit of {NODES_MAX} nodes; remove one first (`quorate drain`, then `quorate core \
+         remove`)"
     )]
     Full,
 }
@@ -86,8 +87,8 @@ pub enum RosterError {
     },
     /// Without it nothing could be written.
     #[error(
-        "NOQUORUM {have}/{need} group {group} would be left with too few nodes that are up to hold a write: have another node join \
-         first; nothing was changed"
+        "NOQUORUM {have}/{need} group {group} would have too few live nodes for a write quorum; add a node first; \
+         nothing was changed"
     )]
     TooFew {
         /// A group.
@@ -98,7 +99,7 @@ pub enum RosterError {
         need: usize,
     },
     /// It is to hold something.
-    #[error("ERR node {node} holds {held} groups: `quorate drain {node} --wait` first; nothing was changed")]
+    #[error("ERR node {node} holds {held} groups; run `quorate drain {node} --wait` first; nothing was changed")]
     Holds {
         /// Which one.
         node: NodeId,
@@ -106,18 +107,15 @@ pub enum RosterError {
         held: usize,
     },
     /// The cluster begins with it.
-    #[error(
-        "ERR the groups are formed when all nodes are there with which the cluster was created, and node {node} is one of them: start it; \
-         nothing was changed"
-    )]
+    #[error("ERR the cluster needs node {node} to finish bootstrapping; start it first; nothing was changed")]
     Awaited {
         /// Which one.
         node: NodeId,
     },
     /// It belongs to the consistent core.
     #[error(
-        "ERR node {node} belongs to the consistent core, whose nodes stay the same: another machine can take its place with the \
-         same number and `quorate core replace {node}`; nothing was changed"
+        "ERR node {node} belongs to the consistent core and cannot be removed; to replace its machine, start \
+         another with the same node.id and run `quorate core replace {node}`; nothing was changed"
     )]
     CoreNode {
         /// Which one.

@@ -43,7 +43,7 @@ pub struct Handle {
 
 /// One request under way. Dropping it does not take the request back.
 #[derive(Debug)]
-#[must_use = "without its ticket nobody knows how a request ended"]
+#[must_use = "the ticket is the only way to get the request's result"]
 pub struct Ticket {
     shared: Arc<DeskShared>,
     place: u32,

@@ -109,16 +109,16 @@ impl<'a> Answered<'a> {
 #[non_exhaustive]
 pub enum SubmitError {
     /// The ring is full, or as many requests are under way as may be: take completions, then try again.
-    #[error("busy: the ring or the window of requests is full")]
+    #[error("busy: the request queue or window is full; collect completions and retry")]
     Busy,
     /// The command is not one that can be executed.
     #[error(transparent)]
     Malformed(CommandError),
     /// Its keys lie in different slots, or it ends what only the engine ends.
-    #[error("keys of one command need a common {{tag}}, and what is due is ended by the engine alone")]
+    #[error("the command spans slots or is internal to the engine; give the keys of a command a common {{tag}}")]
     NotTogether,
     /// Something is carried to the command, and it has an absolute expiry: give it a time to live.
-    #[error("a command that is carried has a time to live, and no absolute expiry")]
+    #[error("a command in an envelope cannot have an absolute expiry; use a time to live")]
     Absolute,
     /// The cluster has stopped.
     #[error("the cluster has stopped")]
@@ -153,13 +153,13 @@ pub enum RequestError {
     #[error(transparent)]
     Refused(Refusal),
     /// It may or may not have happened, or happen later.
-    #[error("outcome of entry {id} is not known")]
+    #[error("outcome of entry {id} is unknown")]
     Unknown {
         /// The entry of the write.
         id: EntryId,
     },
     /// The cluster stopped before it took the request: it did not happen.
-    #[error("the cluster stopped before it took the request")]
+    #[error("the cluster stopped before it accepted the request")]
     Stopped,
 }
 

@@ -58,7 +58,7 @@ impl Leading<'_> {
             return;
         }
         if through > self.replica.log.last() {
-            let what = "a cache has heard of entries that there are not";
+            let what = "a cache acknowledged entries beyond the end of the log";
             return shared.outputs.notify(Event::Malformed { group: self.config.group, from, what });
         }
         let known = self.readers.caches_mut().find(|(run, cached)| *run == from && cached.epoch == epoch);

@@ -322,7 +322,7 @@ impl Group {
                 self.handle_unfetchable(shared, from);
                 return Ok(());
             }
-            Extended::Mismatch(_) => "entries that do not follow what is committed",
+            Extended::Mismatch(_) => "entries that do not extend the committed log",
             Extended::Malformed(what) => what,
         };
         shared.outputs.notify(Event::Malformed { group: self.config.group, from, what });

@@ -102,8 +102,7 @@ impl Group {
     /// Reads from what this replica has applied, whatever that is worth; not from a state that is known to be wrong.
     pub(crate) fn peek(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> EntryId {
         if self.diverged.is_some() {
-            answer
-                .error("DIVERGED the state of this replica is wrong, and it copies another one; see `quorate status`");
+            answer.error("DIVERGED this replica is corrupt and is being repaired from another; see `quorate status`");
             return self.replica.applied;
         }
         self.replica.state.read(self.replica.time, command, answer);

@@ -15,16 +15,16 @@
 //!
 //! # Why it stays a member, and keeps its log
 //! What is wrong is the state. The log is not: entries carry checksums from where they entered the cluster. A replica that
-//! dropped its log, even as a learner, would be the restart without memory that keeps its name; all that protocol 1.10 rests on
+//! dropped its log, even as a learner, would be the restart without memory that keeps its name; all that safety rests on
 //! is that whoever has acknowledged an entry holds it when it is sealed. So it promises and is sealed as ever, says what its log
 //! ends with, and gives a candidate the entries that it has: every set of S answers still meets every W that acknowledged. Only
 //! what has left its log cannot be had from it any more, as its state was the only other place. A candidate that asks for that
 //! is told so ([`Message::Diverged`](crate::message::Message::Diverged), not `Unfetchable`: the holder cannot lead either) and
-//! looks for another set of S answers without this one, exactly as if its holder had died (1.6, step 2: never the second best
+//! looks for another set of S answers without this one, exactly as if its holder had died (never the second best
 //! of the same set). The members need not change for any of this, so that a group whose third member is down is repaired as
 //! well, and nothing depends on the core but who leads.
 //!
-//! The snapshot is installed by rule 1.4 (c). If the log has more than the snapshot it stays, and only the state is replaced:
+//! The snapshot is installed atomically. If the log has more than the snapshot it stays, and only the state is replaced:
 //! what follows may be acknowledged and needed.
 //!
 //! # When nobody can repair it

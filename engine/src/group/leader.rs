@@ -456,7 +456,7 @@ impl Leading<'_> {
         let peer = &mut self.leader.peers[position];
         if ack.matched > last || ack.sent > now {
             let from = peer.replica().expect("found by it");
-            let what = "an acknowledgement of what was never sent";
+            let what = "an acknowledgement of entries that were never sent";
             return shared.outputs.notify(Event::Malformed { group: self.config.group, from, what });
         }
         if ack.stream != StreamId::LIVE {

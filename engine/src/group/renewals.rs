@@ -148,7 +148,7 @@ impl Leading<'_> {
         let peer = &mut self.leader.peers[position];
         if through > self.replica.state.renewals().last() {
             let from = peer.replica().expect("found by it");
-            let what = "an acknowledgement of renewals that never were";
+            let what = "an acknowledgement of renewals that were never sent";
             return shared.outputs.notify(Event::Malformed { group: self.config.group, from, what });
         }
         if through == 0 {

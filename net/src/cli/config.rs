@@ -21,26 +21,26 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Check a file, together with the environment, as `start` would
+    /// Validate a configuration file and the environment, as `start` would
     Check {
-        /// The file
+        /// Configuration file
         file: PathBuf,
         /// Print one JSON object
         #[arg(long)]
         json: bool,
     },
-    /// Print what a node would run with: defaults, file, environment, flags
+    /// Print the effective configuration, merged from defaults, file, environment and flags
     Print {
         #[command(flatten)]
         start: StartFlags,
-        /// Say behind each value where it comes from
+        /// Show the source of each value
         #[arg(long)]
         origin: bool,
         /// Print one JSON object; sizes in bytes, durations in nanoseconds
         #[arg(long)]
         json: bool,
     },
-    /// Describe every key: what it does, what it takes, its default
+    /// Describe every key, with its allowed values and default
     Schema {
         /// Print a JSON Schema, for editors
         #[arg(long)]

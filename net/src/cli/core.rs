@@ -19,38 +19,38 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Declare dead the runs that a lost group misses, and have it go on with what is left
+    /// Recover a group from its surviving replicas (may lose acknowledged writes)
     ///
-    /// A group is lost when its leader is gone, and too many members with it to know all that was acknowledged; whatever asks
-    /// for it is answered UNAVAILABLE with the runs that are missing. A process that hangs or is cut off comes back with its
-    /// memory: wait for it if you can. After this, writes that only those runs held are gone for good, the loss generation of
-    /// the group grows by one, and the runs end by themselves if they should still live.
+    /// A group is lost when its leader and so many other replicas are gone that the survivors may lack acknowledged
+    /// writes. Requests then fail with UNAVAILABLE and the missing incarnations. A paused or partitioned process still
+    /// has its data, so wait for it if you can. This command permanently discards writes that only the missing
+    /// incarnations held, increments the group's loss generation, and makes those incarnations exit if they are still
+    /// running.
     AcceptLoss(AcceptLoss),
-    /// Take a node of the consistent core back that has lost its disk and runs again
+    /// Restore the vote of a core node that lost its disk
     ///
-    /// Such a node is started with an empty node.data_dir and without --create. It works, but does not vote, until the others agree
-    /// that its new store takes the place of the lost one. From then on the lost one counts for nothing: should it be found again,
-    /// a node started with it ends by itself.
+    /// First start the node with an empty node.data_dir and without --create. It serves data, but does not vote until
+    /// this command registers its new core store. The old store becomes invalid: a node started with it exits.
     Replace(Replace),
-    /// Take a node that holds nothing out of the cluster, for good
+    /// Permanently remove a drained node from the cluster
     ///
-    /// Drain it first. If its process still runs, it ends. The number of the node is not given again: a machine that is to take its
-    /// place gets another node.id. A node of the consistent core cannot be taken out.
+    /// The node exits if it is still running. Its id cannot be reused, so give its replacement a new node.id. Core
+    /// nodes cannot be removed.
     Remove(Remove),
-    /// Print what a node knows of the consistent core and of the nodes of the cluster
+    /// Show one node's view of the consistent core and cluster membership
     Status(Status),
-    /// Print a value that the consistent core keeps on disk, and its version
+    /// Print a metadata value and its version
     Get(Get),
-    /// Have the consistent core keep a value on disk; prints its version
+    /// Store a metadata value durably in the consistent core and print its version
     Set(Set),
 }
 
 #[derive(Debug, Args)]
 struct AcceptLoss {
-    /// The group
+    /// Group number
     #[arg(value_name = "GROUP", required_unless_present = "all", conflicts_with = "all")]
     group: Option<u32>,
-    /// All groups that are lost
+    /// Recover every lost group
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -59,7 +59,7 @@ struct AcceptLoss {
 
 #[derive(Debug, Args)]
 struct Replace {
-    /// The node
+    /// Node id
     #[arg(value_name = "NODE")]
     node: u16,
     #[command(flatten)]
@@ -68,7 +68,7 @@ struct Replace {
 
 #[derive(Debug, Args)]
 struct Remove {
-    /// The node
+    /// Node id
     #[arg(value_name = "NODE")]
     node: u16,
     #[command(flatten)]
@@ -86,7 +86,7 @@ struct Status {
 
 #[derive(Debug, Args)]
 struct Get {
-    /// The key
+    /// Metadata key
     key: String,
     #[command(flatten)]
     door: Door,
@@ -94,11 +94,11 @@ struct Get {
 
 #[derive(Debug, Args)]
 struct Set {
-    /// The key
+    /// Metadata key
     key: String,
-    /// The value
+    /// Value to store
     value: String,
-    /// Only if the key has this version; 0: only if there is no such key
+    /// Write only if the key has this version; 0 means that the key must not exist
     #[arg(long = "if", value_name = "VERSION")]
     version: Option<u64>,
     #[command(flatten)]
@@ -123,7 +123,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         }
         Verb::Remove(Remove { node, door }) => {
             ask(door, &[b"CORE", b"REMOVE", node.to_string().as_bytes()])?;
-            format!("node {node} does not belong to the cluster any more")
+            format!("node {node} was removed from the cluster")
         }
         Verb::Status(Status { json, door }) => status::page(&ask(door, &[b"CORE", b"STATUS", b"JSON"])?, *json),
         Verb::Get(Get { key, door }) => match ask(door, &[b"CORE.GET", key.as_bytes()])? {
@@ -177,7 +177,7 @@ fn losses(reply: &Reply) -> String {
             other => text_of(&other),
         };
         let (group, loss_gen) = (text_of(&field(loss, "group")), text_of(&field(loss, "loss_gen")));
-        format!("group {group} goes on without {missing}; its loss generation is {loss_gen} from now on")
+        format!("group {group} continues without incarnations {missing}; its loss generation is now {loss_gen}")
     };
     losses.iter().map(line).collect::<Vec<_>>().join("\n")
 }

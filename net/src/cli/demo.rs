@@ -22,17 +22,17 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Story {
-    /// A machine that is shut down when it gets too hot, on every node at the same reading
+    /// A replicated state machine shuts down an overheating machine
     Factory(factory::Arguments),
-    /// Leaders are killed, one after another, while somebody writes: who takes over, how fast, and that nothing is lost
+    /// Kill leaders under write load, time each failover and check that no acknowledged write is lost
     Failover(failover::Arguments),
-    /// The premiums of many policies, which change together or not at all
+    /// Update thousands of insurance premiums atomically under a lease
     Insurer(insurer::Arguments),
-    /// Live scores that every node answers from its own memory, and none answers old
+    /// Serve live scores from every node's local memory without stale reads
     Scores(scores::Arguments),
-    /// Trades that wait until clearing and one of two others have confirmed them
+    /// Hold trades until clearing and one other party have confirmed them
     Settlement(settlement::Arguments),
-    /// Market data: every tick held by a quorum before it counts, and checked on every node at the end
+    /// Replicate market data by quorum, then verify it on every node
     Trading(trading::Arguments),
 }
 

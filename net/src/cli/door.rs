@@ -10,10 +10,10 @@ use super::status::ask::{AskError, Asker};
 /// Which node to ask.
 #[derive(Debug, Args)]
 pub struct Door {
-    /// The RESP door of any node of the cluster
+    /// RESP address of any node in the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7400")]
     connect: String,
-    /// The password, if the nodes have one
+    /// Password, if the nodes require one
     #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
     password: Option<String>,
 }

@@ -56,33 +56,35 @@ impl Happenings {
         match event["event"].as_str()? {
             "node_down" => {
                 let run = text("run");
-                let line = Line::Trouble(format!("node {} is not heard any more (run {run})", node_of(&run)));
+                let line = Line::Trouble(format!("node {} is down (incarnation {run})", node_of(&run)));
                 self.lost.entry(run).or_insert_with(|| Lost::at(at_ms));
                 Some(line)
             }
             "node_back" => {
                 let run = text("run");
                 self.lost.remove(&run);
-                Some(Line::Whole(format!("node {} is heard again, with its memory (run {run})", node_of(&run))))
+                Some(Line::Whole(format!("node {} is reachable again, data intact (incarnation {run})", node_of(&run))))
             }
             "clock_off" => {
                 let (node, percent) = (node_of(event["run"].as_str()?), event["ppm"].as_f64()? / 1e4);
                 Some(Line::Trouble(format!(
-                    "the clock of node {node} goes {percent:+.1} % beside the others: it leads nothing"
+                    "node {node} cannot lead: its clock rate differs from the others by {percent:+.1} %; check its \
+                     time source"
                 )))
             }
-            "clock_right" => {
-                Some(Line::Whole(format!("the clock of node {} goes right again", node_of(event["run"].as_str()?))))
-            }
+            "clock_right" => Some(Line::Whole(format!(
+                "the clock rate of node {} is back within tolerance",
+                node_of(event["run"].as_str()?)
+            ))),
             "node_up" => {
                 let run = text("run");
-                Some(Line::Whole(format!("node {} has started, with an empty memory (run {run})", node_of(&run))))
+                Some(Line::Whole(format!("node {} started empty (incarnation {run})", node_of(&run))))
             }
             "node_joined" => Some(Line::Whole(format!("node {} has joined the cluster", number("node")))),
-            "drain_began" => Some(Line::Trouble(format!("an operator has node {} give up all groups", number("node")))),
-            "drained" => Some(Line::Whole(format!("node {} holds nothing: it can be stopped", number("node")))),
-            "drain_ended" => Some(Line::Whole(format!("node {} holds groups again like any other", number("node")))),
-            "node_removed" => Some(Line::Trouble(format!("node {} was taken out of the cluster", number("node")))),
+            "drain_began" => Some(Line::Trouble(format!("node {} is draining", number("node")))),
+            "drained" => Some(Line::Whole(format!("node {} is drained and can be stopped", number("node")))),
+            "drain_ended" => Some(Line::Whole(format!("node {} is no longer draining", number("node")))),
+            "node_removed" => Some(Line::Trouble(format!("node {} was removed from the cluster", number("node")))),
             "takeover_began" => {
                 let lost = self.lost.entry(text("from")).or_insert_with(|| Lost::at(at_ms));
                 lost.begun.insert(group, number("epoch"));
@@ -96,11 +98,12 @@ impl Happenings {
             }
             "resync_done" => self.finish_copying(&text("replica"), group, at_ms),
             "unavailable" => Some(Line::Trouble(format!(
-                "group {group} is lost: {} are gone with their memory; `quorate core accept-loss {group}` has it go on without",
+                "group {group} is unavailable: incarnations {} are missing; wait for them, or run `quorate core \
+                 accept-loss {group}` (may lose acknowledged writes)",
                 runs(&event["missing"])
             ))),
             "loss_accepted" => Some(Line::Trouble(format!(
-                "an operator has accepted that group {group} goes on without {}; loss generation {}",
+                "loss accepted: group {group} continues without incarnations {}; loss generation {}",
                 runs(&event["missing"]),
                 number("loss_gen")
             ))),
@@ -121,8 +124,8 @@ impl Happenings {
         let (run, Lost { at_ms: since, led, steps_ms: [adopted, held, activated], .. }) = (run.clone(), &*lost);
         let all_ms = at_ms.saturating_sub(*since);
         let text = format!(
-            "{led} groups of node {} are led by others {all_ms} ms later; the slowest: {adopted:.1} ms until its log was adopted, \
-             {held:.1} ms until a quorum held it and no lease ran, {activated:.1} ms until the core had agreed",
+            "{led} groups of node {} failed over in {all_ms} ms; slowest steps: log recovery {adopted:.1} ms, \
+             replication and lease expiry {held:.1} ms, activation {activated:.1} ms",
             node_of(&run)
         );
         self.lost.remove(&run);
@@ -137,7 +140,7 @@ impl Happenings {
         }
         let Copying { since_ms, count, .. } = self.copying.remove(run)?;
         let ms = at_ms.saturating_sub(since_ms);
-        Some(Line::Whole(format!("node {} holds all its {count} groups again, {ms} ms later", node_of(run))))
+        Some(Line::Whole(format!("node {} caught up on {count} groups in {ms} ms", node_of(run))))
     }
 }
 
@@ -174,7 +177,7 @@ mod tests {
         let mut happenings = Happenings::default();
         let mut take = |event: Value| happenings.take(&event);
         let down = take(json!({"event": "node_down", "at_ms": 1_000, "run": "2.5"}));
-        assert_eq!(down, Some(Line::Trouble("node 2 is not heard any more (run 2.5)".into())));
+        assert_eq!(down, Some(Line::Trouble("node 2 is down (incarnation 2.5)".into())));
         for group in [1, 4] {
             let began = json!({"event": "takeover_began", "at_ms": 1_001, "group": group, "epoch": 3, "from": "2.5", "to": "1.4"});
             assert_eq!(take(began), None);
@@ -188,8 +191,8 @@ mod tests {
         let Some(Line::TakenOver { text, all_ms: 90 }) = take(took(4, 1_090, 50_000)) else { panic!("no line") };
         assert_eq!(
             text,
-            "2 groups of node 2 are led by others 90 ms later; the slowest: 1.0 ms until its log was adopted, 70.0 ms until a \
-             quorum held it and no lease ran, 2.5 ms until the core had agreed"
+            "2 groups of node 2 failed over in 90 ms; slowest steps: log recovery 1.0 ms, replication and lease \
+             expiry 70.0 ms, activation 2.5 ms"
         );
     }
 
@@ -202,7 +205,7 @@ mod tests {
         assert_eq!(take("resync_started", 0, 5), None);
         assert_eq!(take("resync_started", 1, 6), None);
         assert_eq!(take("resync_done", 1, 20), None);
-        let whole = Line::Whole("node 3 holds all its 2 groups again, 40 ms later".into());
+        let whole = Line::Whole("node 3 caught up on 2 groups in 40 ms".into());
         assert_eq!(take("resync_done", 0, 45), Some(whole));
     }
 }

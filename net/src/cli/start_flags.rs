@@ -78,7 +78,7 @@ impl Args for StartFlags {
             .value_name("FILE")
             .env("QUORATE_CONFIG")
             .value_parser(value_parser!(PathBuf))
-            .help("the configuration file; see `quorate config schema` for what it may say");
+            .help("configuration file; `quorate config schema` lists the keys");
         let flags = FLAGS.iter().map(|(name, id)| {
             let key = Key::of(*id);
             let arg = Arg::new(*name).long(*name).help(format!("{} [{}]", key.help, key.full_name()));
@@ -93,12 +93,12 @@ impl Args for StartFlags {
             .long(PEER)
             .value_name("ID@HOST:PORT")
             .action(ArgAction::Append)
-            .help("another node and its peer door; may be repeated, replaces the [[peers]] of the file");
+            .help("another node's id and peer address; repeatable, replaces [[peers]] in the file");
         let set = Arg::new(SET)
             .long(SET)
             .value_name("SECTION.KEY=VALUE")
             .action(ArgAction::Append)
-            .help("any other setting of the file, like limits.value_max=\"4 MiB\"; may be repeated");
+            .help("set any configuration key, like limits.value_max=\"4 MiB\"; repeatable");
         command.arg(file).args(flags).arg(peer).arg(set)
     }
 

@@ -90,7 +90,7 @@ pub enum RequestError {
         text: String,
     },
     /// It may or may not have happened.
-    #[error("outcome not known: {0}")]
+    #[error("outcome unknown: {0}")]
     Unknown(UnknownCause),
     /// It was executed and changed nothing: a wrong type, an overflow.
     #[error("{text}")]
@@ -105,7 +105,7 @@ pub enum RequestError {
         text: String,
     },
     /// The answer has another form than this command's answers have.
-    #[error("the answer has another form than answers to this command have")]
+    #[error("unexpected reply type for this command")]
     Unexpected,
 }
 

@@ -118,7 +118,8 @@ impl Client {
                     Err(RequestError::Unknown(_)) if now() < deadline => {}
                     Err(RequestError::Unknown(_)) => {
                         let text =
-                            "TIMEOUT the group has opened no session in time; the command was not sent".to_owned();
+                            "TIMEOUT opening a request session timed out; the command was not sent and can be retried"
+                                .to_owned();
                         return Err(RequestError::Refused { code: RefusalCode::Timeout, details: [0, 0], text });
                     }
                     Err(error) => return Err(error),

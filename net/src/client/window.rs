@@ -264,7 +264,7 @@ impl Window {
             let outcome = if phase == Phase::Sent && is_write {
                 Outcome::Unknown(UnknownCause::Deadline)
             } else {
-                let text = "TIMEOUT not done before its deadline";
+                let text = "TIMEOUT the deadline passed; the command had no effect and can be retried";
                 Outcome::Refused(RefusedBy { code: RefusalCode::Timeout, details: [0, 0], text })
             };
             completions(Completion { ticket: Ticket(number), outcome });

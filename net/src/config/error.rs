@@ -74,16 +74,16 @@ impl std::error::Error for ConfigError {}
 #[non_exhaustive]
 pub enum Problem {
     /// The operating system would not give us the file.
-    #[error("cannot be read: {error}; check the path and who may read it")]
+    #[error("cannot be read: {error}; check the path and its permissions")]
     Unreadable {
         /// What it said.
         error: Arc<io::Error>,
     },
     /// The file is no configuration file.
-    #[error("is longer than {}; a configuration file is a few KiB", format_size(FILE_BYTES_MAX))]
+    #[error("is larger than {}; check that this is the configuration file", format_size(FILE_BYTES_MAX))]
     TooLong,
     /// The file is not text.
-    #[error("is not UTF-8 text from here on")]
+    #[error("contains invalid UTF-8 at this position")]
     NotUtf8,
     /// The file is not TOML.
     #[error("syntax: {message}")]
@@ -100,7 +100,7 @@ pub enum Problem {
         nearest: Option<&'static str>,
     },
     /// A key without a section that would be known inside one.
-    #[error("`{found}` stands outside of every section{}", hint_for_outside(*.section))]
+    #[error("`{found}` is outside any section{}", hint_for_outside(*.section))]
     OutsideSection {
         /// What was written, escaped and cut.
         found: String,
@@ -118,7 +118,7 @@ pub enum Problem {
         hint: KeyHint,
     },
     /// An environment variable or `--set` that names no key.
-    #[error("names no setting{}", did_you_mean(.nearest.as_deref()))]
+    #[error("is not a known setting{}", did_you_mean(.nearest.as_deref()))]
     UnknownName {
         /// The one that was probably meant.
         nearest: Option<String>,
@@ -191,9 +191,9 @@ pub enum Conflict {
     },
     /// More copies asked for than there are nodes.
     #[error(
-        "`cluster.replicas` is {replicas}, but this node and its {peers} peers are {}; add [[peers]] until there are \
-         {replicas} nodes, or set replicas to {}",
-        .peers + 1, .peers + 1
+        "`cluster.replicas` is {replicas} but only {nodes} {noun} configured; add [[peers]] or set replicas = {nodes}",
+        nodes = .peers + 1,
+        noun = if *.peers == 0 { "node is" } else { "nodes are" }
     )]
     PeersMissing {
         /// N.
@@ -203,24 +203,23 @@ pub enum Conflict {
     },
     /// A core of a size that no core has.
     #[error(
-        "{count} nodes are marked as the consistent core (node.core, core under [[peers]]); mark 1, 3 or 5 of them, on every \
-         node the same"
+        "{count} nodes are marked as the consistent core (node.core, core under [[peers]]); mark the same 1, 3 or 5 \
+         nodes in every node's configuration"
     )]
     CoreSize {
         /// How many are marked.
         count: usize,
     },
     /// Tables of the user's own, and nothing that has them.
-    #[error("`sink.tables` needs a PostgreSQL server: write its address as sink.database, or leave the tables out")]
+    #[error("`sink.tables` requires PostgreSQL; set sink.database to a PostgreSQL URL, or remove sink.tables")]
     TablesWithoutServer,
     /// Writes that are to wait for a database, and would not.
-    #[error(
-        "`sink.group` and `sink.sync` need a database to wait for: write its address as sink.database, or leave them out"
-    )]
+    #[error("`sink.group` and `sink.sync` require a database; set sink.database, or remove them")]
     ModeWithoutDatabase,
     /// A cache that votes.
     #[error(
-        "`node.cache` is for nodes outside of the consistent core: mark its nodes with core = true under [[peers]], and write core = false under [node]"
+        "`node.cache` is not allowed on a core node; set core = false under [node], and core = true for the core \
+         nodes under [[peers]]"
     )]
     CacheInCore,
     /// A node that is its own peer.
@@ -230,7 +229,7 @@ pub enum Conflict {
         id: u64,
     },
     /// Two peers with one id.
-    #[error("peer {id} is already listed at {first}; give every node an id of its own")]
+    #[error("peer {id} is already listed at {first}; give every node a unique id")]
     PeerTwice {
         /// The id.
         id: u64,
@@ -238,7 +237,7 @@ pub enum Conflict {
         first: Origin,
     },
     /// Two peers with one address.
-    #[error("peer {id} has the address {address} of peer {other}; give every node an address of its own")]
+    #[error("peer {id} has the address {address} of peer {other}; give every node a unique address")]
     PeerAddressTwice {
         /// The second peer.
         id: u64,
@@ -249,8 +248,8 @@ pub enum Conflict {
     },
     /// A peer on a port of this node.
     #[error(
-        "peer {id} is at {address}, but ports {first} to {last} there are this node's own {} door; keep the nodes of \
-         one machine {PORT_DISTANCE} ports apart",
+        "peer {id} is at {address}, but this node's {} listener uses ports {first} to {last}; keep nodes on one \
+         machine {PORT_DISTANCE} ports apart",
         .door.name()
     )]
     PeerOnOwnPort {
@@ -267,8 +266,8 @@ pub enum Conflict {
     },
     /// A door of a peer that cannot lie where it would follow from this node's doors.
     #[error(
-        "peer {id} is at {address}, and no port lies as far from it as `listen.{0}` from `listen.peer`; write its {0} \
-         address under [[peers]]",
+        "cannot derive the {0} port of peer {id} at {address}: the offset from `listen.peer` to `listen.{0}` gives \
+         an invalid port; set its {0} address under [[peers]]",
         .door.name()
     )]
     PeerDoorUnknown {
@@ -281,8 +280,8 @@ pub enum Conflict {
     },
     /// Two doors that want one port.
     #[error(
-        "`listen.{}` takes ports {} to {} and `listen.{}` ports {} to {}; with cpus = {cpus} keep base ports at least {} \
-         apart (base + 1 + CPU is that CPU's own door)",
+        "`listen.{}` uses ports {} to {}, which overlap `listen.{}` ports {} to {}; with cpus = {cpus} keep base \
+         ports at least {} apart (each CPU also listens on base + 1 + its index)",
         .second.0.name(), .second.1, .second.2, .first.0.name(), .first.1, .first.2, .cpus + 1
     )]
     DoorsOverlap {
@@ -295,7 +294,8 @@ pub enum Conflict {
     },
     /// No room above the base port for the doors of the CPUs.
     #[error(
-        "`listen.{}` has port {port}; with cpus = {cpus} allowed is 1 to {} (base + 1 + CPU is that CPU's own door)",
+        "`listen.{}` has port {port}; with cpus = {cpus} allowed is 1 to {} (each CPU also listens on base + 1 + \
+         its index)",
         .door.name(), u16::MAX - .cpus
     )]
     PortTooHigh {
@@ -308,8 +308,8 @@ pub enum Conflict {
     },
     /// Open to the network without a password.
     #[error(
-        "`listen.{}` = {address} can be reached from other machines; set security.requirepass, listen on 127.0.0.1, or \
-         say --insecure if the network is trusted",
+        "`listen.{}` = {address} can be reached from other machines; set security.requirepass, listen on 127.0.0.1, \
+         or pass --insecure if the network is trusted",
         .door.name()
     )]
     Unprotected {
@@ -320,8 +320,8 @@ pub enum Conflict {
     },
     /// HTTP is open to the network, where nobody is asked for a password.
     #[error(
-        "`listen.admin` = {address} can be reached from other machines, and whoever reaches it needs no password; listen \
-         on 127.0.0.1, or say --insecure if the network is trusted"
+        "`listen.admin` = {address} can be reached from other machines and has no authentication; listen on \
+         127.0.0.1, or pass --insecure if the network is trusted"
     )]
     AdminUnprotected {
         /// Its address.
@@ -345,7 +345,7 @@ pub enum Conflict {
     },
     /// Partitions would wait for each other's memory.
     #[error(
-        "{partitions} partitions need more log than {}; raise node.log_memory to {}", format_size(*.log_memory),
+        "{partitions} partitions need more than {} of log memory; raise node.log_memory to {}", format_size(*.log_memory),
         format_size(*.log_memory_min)
     )]
     LogBelowPartitions {
@@ -472,7 +472,7 @@ fn hint_for_section(nearest: Option<&str>) -> String {
 
 fn hint_for_outside(section: Option<&str>) -> String {
     match section {
-        Some(section) => format!("; write it below [{section}]"),
+        Some(section) => format!("; move it under [{section}]"),
         None => format!("; sections are {} and [[peers]]", section_names()),
     }
 }

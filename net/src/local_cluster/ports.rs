@@ -205,9 +205,9 @@ mod tests {
     #[test]
     fn bases_that_cannot_work_say_why() {
         let error = |base, nodes, cpus| PortPlan::at(base, nodes, cpus).expect_err("it cannot work").to_string();
-        assert!(error(65_400, 3, 1).contains("node 1 would need port 65600 for listen.peer, and ports go from 1"));
-        assert!(error(65_300, 1, 1).contains("node 1 would need port 65600 for listen.admin, and ports go from 1"));
-        assert!(error(0, 1, 1).starts_with("--port-base 0 does not do"));
+        assert!(error(65_400, 3, 1).contains("node 1 would need port 65600 for listen.peer, outside 1"));
+        assert!(error(65_300, 1, 1).contains("node 1 would need port 65600 for listen.admin, outside 1"));
+        assert!(error(0, 1, 1).starts_with("--port-base 0 is out of range"));
     }
 
     #[test]

@@ -58,7 +58,8 @@ pub struct NodeAddresses {
 pub enum FactsError {
     /// The numbers of the cluster do not fit together.
     #[error(
-        "replicas {replicas} and write_quorum {write_quorum} do not fit {nodes} nodes: list every other node under [[peers]]"
+        "replicas {replicas} and write_quorum {write_quorum} are invalid for {nodes} nodes; list every other node \
+         under [[peers]]"
     )]
     Placement {
         /// Nodes known.

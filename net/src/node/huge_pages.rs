@@ -49,7 +49,7 @@ impl HugePages {
         let _turning = self.switch.lock();
         #[cfg(target_os = "linux")]
         if let Err(error) = nix::sys::prctl::set_thp_disable(self.off_until.load(Ordering::Relaxed) != 0) {
-            tracing::debug!(%error, "the kernel does not let this process choose the size of its pages");
+            tracing::debug!(%error, "cannot configure transparent huge pages for this process");
         }
     }
 }

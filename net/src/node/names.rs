@@ -42,12 +42,12 @@ pub(super) fn follow(facts: &Arc<Facts>, shared: &Arc<Shared>) -> io::Result<()>
                     Ok(address) => {
                         unknown.remove(&peer.id);
                         if facts.note_peer(peer.id, address) {
-                            tracing::info!(node = peer.id.0, name = %peer.peer, %address, "a node is reached there");
+                            tracing::info!(node = peer.id.0, name = %peer.peer, %address, "resolved peer address");
                         }
                     }
                     // Where it was last is as good as any other guess.
                     Err(error) if unknown.insert(peer.id) => {
-                        tracing::warn!(node = peer.id.0, name = %peer.peer, %error, "nobody knows this name under [[peers]]; asking again");
+                        tracing::warn!(node = peer.id.0, name = %peer.peer, %error, "cannot resolve a host name under [[peers]]; retrying");
                     }
                     Err(_) => {}
                 }

@@ -254,7 +254,7 @@ impl<'a> Raw<'a> {
     /// Checks who a node says it is.
     fn check_end(self, cluster: &str, node: NodeId, (cpu, cpu_count): (CpuId, u16)) -> Result<(), DecodeError> {
         if cluster.is_empty() {
-            return Err(self.field("the length of the cluster's name", 0));
+            return Err(self.field("the length of the cluster id", 0));
         }
         if node.0 == 0 {
             return Err(self.field("the node", 0));
@@ -278,10 +278,10 @@ impl<'a> Raw<'a> {
 
     fn name(self, padded: &'a [u8; CLUSTER_BYTES_MAX], len: u8) -> Result<&'a str, DecodeError> {
         let Some((name, padding)) = padded.split_at_checked(usize::from(len)) else {
-            return Err(self.field("the length of the cluster's name", u64::from(len)));
+            return Err(self.field("the length of the cluster id", u64::from(len)));
         };
         self.zero(padding)?;
-        self.text("the cluster's name", name)
+        self.text("the cluster id", name)
     }
 }
 
@@ -399,7 +399,7 @@ impl<'a> Raw<'a> {
         let grant_left = Duration::from_nanos(head.grant_left_ns.to_native());
         if grant_left > READ_LEASE_MAX {
             // A candidate waits for it: this one would have it wait for longer than any lease lasts.
-            return Err(self.field("what is left of a lease", head.grant_left_ns.to_native()));
+            return Err(self.field("the remaining lease time", head.grant_left_ns.to_native()));
         }
         Ok(Sealed { tail, commit, grant_left, renewals })
     }
@@ -436,7 +436,7 @@ impl<'a> Raw<'a> {
         let (head, told) = self.split::<ArchivedTouchedHead>()?;
         let (after, through) = (self.index(head.after.to_native())?, self.index(head.through.to_native())?);
         if !touched::is_valid(after, through, told) {
-            return Err(self.field("what entries may change", told.len() as u64));
+            return Err(self.field("the invalidation list", told.len() as u64));
         }
         Ok(Touched { after, through, told })
     }

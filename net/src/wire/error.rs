@@ -13,13 +13,13 @@ use super::{Kind, Stage};
 #[non_exhaustive]
 pub enum DecodeError {
     /// Whoever sends this speaks something else.
-    #[error("not the native protocol: a frame begins with {MAGIC:#010x}, this with {found:#010x}")]
+    #[error("not the native protocol: expected magic {MAGIC:#010x}, found {found:#010x}; check the port")]
     Magic {
         /// The first four bytes, as far as they have come.
         found: u32,
     },
     /// A node or client of another release.
-    #[error("the other end speaks wire version {theirs}, this end {ours}: run the same release on both")]
+    #[error("the peer uses wire version {theirs} but this build uses {ours}; run compatible releases")]
     Version {
         /// What the other end speaks.
         theirs: u16,
@@ -33,7 +33,7 @@ pub enum DecodeError {
         number: u16,
     },
     /// The kind exists, but not here and now.
-    #[error("a {kind:?} frame cannot come at stage {stage:?}")]
+    #[error("unexpected {kind:?} frame at connection stage {stage:?}")]
     Unexpected {
         /// The kind.
         kind: Kind,
@@ -61,7 +61,7 @@ pub enum DecodeError {
         length: usize,
     },
     /// The bytes given end before the frame does.
-    #[error("the frame needs {needed} bytes, {have} are there")]
+    #[error("truncated frame: need {needed} bytes, have {have}")]
     Truncated {
         /// Bytes of the frame, or of its header.
         needed: usize,
@@ -69,7 +69,7 @@ pub enum DecodeError {
         have: usize,
     },
     /// The frame is not what was sent.
-    #[error("a {kind:?} frame with checksum {stored:#010x} has {computed:#010x}")]
+    #[error("checksum mismatch in a {kind:?} frame: stored {stored:#010x}, computed {computed:#010x}")]
     Checksum {
         /// The kind it says it is.
         kind: Kind,
@@ -79,7 +79,7 @@ pub enum DecodeError {
         computed: u32,
     },
     /// The head holds a value that its type does not have.
-    #[error("the head of a {kind:?} frame is malformed")]
+    #[error("the header of a {kind:?} frame is malformed")]
     Head {
         /// The kind.
         kind: Kind,
@@ -125,7 +125,7 @@ pub enum DecodeError {
     #[error(transparent)]
     Command(#[from] CommandError),
     /// A command that leaders append themselves and nobody may send.
-    #[error("nobody may request {op:?}")]
+    #[error("{op:?} is an internal operation and cannot be requested")]
     Internal {
         /// Its operation.
         op: Op,

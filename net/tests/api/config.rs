@@ -117,8 +117,8 @@ fn a_core_has_one_three_or_five_nodes() {
     assert_eq!(core_of(&unmarked.replace("id = 2\n", "id = 2\ncore = false\n")), [1], "3 of 2 are none");
     assert_eq!(
         refused_with("id = 3\npeer = \"127.0.0.1:7640\"\ncore = true", "id = 3\npeer = \"127.0.0.1:7640\""),
-        "node.toml:10:8: 2 nodes are marked as the consistent core (node.core, core under [[peers]]); mark 1, 3 or 5 of \
-         them, on every node the same"
+        "node.toml:10:8: 2 nodes are marked as the consistent core (node.core, core under [[peers]]); mark the same \
+         1, 3 or 5 nodes in every node's configuration"
     );
 }
 
@@ -157,13 +157,8 @@ fn an_unknown_section_names_the_nearest_one() {
         refused_alone("[limit]\nkey_max = '1 KiB'\n"),
         "node.toml:5:2: unknown section [limit]; did you mean [limits]?"
     );
-    assert!(
-        refused("colour = 1\n")[0].starts_with("node.toml:1:1: `colour` stands outside of every section; sections")
-    );
-    assert_eq!(
-        refused("cpus = 1\n")[0],
-        "node.toml:1:1: `cpus` stands outside of every section; write it below [node]"
-    );
+    assert!(refused("colour = 1\n")[0].starts_with("node.toml:1:1: `colour` is outside any section; sections"));
+    assert_eq!(refused("cpus = 1\n")[0], "node.toml:1:1: `cpus` is outside any section; move it under [node]");
     assert_eq!(
         refused_alone("[peers]\nid = 2\n"),
         "node.toml:5:1: `peers` is a table; expected one [[peers]] for each other node, in double brackets"
@@ -270,7 +265,7 @@ fn a_quorum_is_at_most_all_replicas_and_may_be_less_than_a_majority() {
 fn keys_that_wait_for_a_database_need_one() {
     for mode in ["group", "sync"] {
         let error = refused_alone(&format!("[sink]\n{mode} = [\"order:*\"]\n"));
-        assert!(error.contains("need a database to wait for: write its address as sink.database"), "{error}");
+        assert!(error.contains("require a database; set sink.database"), "{error}");
     }
 }
 
@@ -278,8 +273,7 @@ fn keys_that_wait_for_a_database_need_one() {
 fn every_replica_needs_a_node() {
     assert_eq!(
         refused_with("replicas = 3", "replicas = 5"),
-        "node.toml:5:12: `cluster.replicas` is 5, but this node and its 2 peers are 3; add [[peers]] until there are 5 \
-         nodes, or set replicas to 3"
+        "node.toml:5:12: `cluster.replicas` is 5 but only 3 nodes are configured; add [[peers]] or set replicas = 3"
     );
     // Two replicas and W = 1 on three nodes are fewer copies than nodes, which is fine.
     accepted(&EXAMPLE.replace("replicas = 3", "replicas = 2").replace("write_quorum = 2", "write_quorum = 1"));
@@ -293,21 +287,21 @@ fn peers_are_other_nodes_and_each_is_listed_once() {
     );
     assert_eq!(
         refused_with("id = 3\npeer", "id = 2\npeer"),
-        "node.toml:31:6: peer 2 is already listed at node.toml:26:6; give every node an id of its own"
+        "node.toml:31:6: peer 2 is already listed at node.toml:26:6; give every node a unique id"
     );
     assert_eq!(
         refused_with("127.0.0.1:7640", "127.0.0.1:7620"),
-        "node.toml:32:8: peer 3 has the address 127.0.0.1:7620 of peer 2; give every node an address of its own"
+        "node.toml:32:8: peer 3 has the address 127.0.0.1:7620 of peer 2; give every node a unique address"
     );
     assert_eq!(
         refused_with("127.0.0.1:7640", "127.0.0.1:7601"),
-        "node.toml:32:8: peer 3 is at 127.0.0.1:7601, but ports 7600 to 7601 there are this node's own peer door; keep \
-         the nodes of one machine 20 ports apart"
+        "node.toml:32:8: peer 3 is at 127.0.0.1:7601, but this node's peer listener uses ports 7600 to 7601; keep \
+         nodes on one machine 20 ports apart"
     );
     assert_eq!(
         refused_with("\"127.0.0.1:7640\"", "\"127.0.0.1:100\"\nnative = \"127.0.0.1:99\""),
-        "node.toml:32:8: peer 3 is at 127.0.0.1:100, and no port lies as far from it as `listen.resp` from \
-         `listen.peer`; write its resp address under [[peers]]"
+        "node.toml:32:8: cannot derive the resp port of peer 3 at 127.0.0.1:100: the offset from `listen.peer` to \
+         `listen.resp` gives an invalid port; set its resp address under [[peers]]"
     );
 }
 
@@ -315,13 +309,14 @@ fn peers_are_other_nodes_and_each_is_listed_once() {
 fn doors_need_ports_of_their_own() {
     assert_eq!(
         refused_with("127.0.0.1:7500", "127.0.0.1:7401"),
-        "node.toml:21:10: `listen.native` takes ports 7401 to 7402 and `listen.resp` ports 7400 to 7401; with cpus = 1 \
-         keep base ports at least 2 apart (base + 1 + CPU is that CPU's own door)"
+        "node.toml:21:10: `listen.native` uses ports 7401 to 7402, which overlap `listen.resp` ports 7400 to 7401; with cpus = 1 \
+         keep base ports at least 2 apart (each CPU also listens on \
+         base + 1 + its index)"
     );
     assert_eq!(
         refused_alone("[listen]\nresp = '127.0.0.1:65535'\n"),
-        "node.toml:6:8: `listen.resp` has port 65535; with cpus = 1 allowed is 1 to 65534 (base + 1 + CPU is that CPU's \
-         own door)"
+        "node.toml:6:8: `listen.resp` has port 65535; with cpus = 1 allowed is 1 to 65534 (each CPU also listens on \
+         base + 1 + its index)"
     );
     assert_eq!(
         refused_with("127.0.0.1:7400", "127.0.0.1:0"),
@@ -336,7 +331,7 @@ fn listening_beyond_loopback_needs_a_password_or_insecure() {
     assert_eq!(
         refused_with("resp = \"127.0.0.1", "resp = \"0.0.0.0"),
         "node.toml:20:8: `listen.resp` = 0.0.0.0:7400 can be reached from other machines; set security.requirepass, \
-         listen on 127.0.0.1, or say --insecure if the network is trusted"
+         listen on 127.0.0.1, or pass --insecure if the network is trusted"
     );
     let open = EXAMPLE.replace("resp = \"127.0.0.1", "resp = \"0.0.0.0");
     assert!(accepted(&format!("{open}[security]\nrequirepass = 'swordfish'\n")).security().requirepass.is_some());
@@ -389,7 +384,7 @@ fn an_unreadable_file_says_which_and_why() {
     };
     assert_eq!(
         read(Path::new("/nonexistent/node.toml")),
-        "/nonexistent/node.toml: cannot be read: No such file or directory (os error 2); check the path and who may read it"
+        "/nonexistent/node.toml: cannot be read: No such file or directory (os error 2); check the path and its permissions"
     );
     assert!(read(Path::new("/")).starts_with("/: cannot be read: Is a directory"));
 
@@ -397,9 +392,12 @@ fn an_unreadable_file_says_which_and_why() {
     std::fs::create_dir_all(&dir).expect("a temporary folder");
     let path = dir.join("node.toml");
     std::fs::write(&path, b"[node]\nid = \xff\n").expect("a temporary file");
-    assert_eq!(read(&path), format!("{}:2:6: is not UTF-8 text from here on", path.display()));
+    assert_eq!(read(&path), format!("{}:2:6: contains invalid UTF-8 at this position", path.display()));
     std::fs::write(&path, vec![b'\n'; (1 << 20) + 1]).expect("a temporary file");
-    assert_eq!(read(&path), format!("{}: is longer than 1 MiB; a configuration file is a few KiB", path.display()));
+    assert_eq!(
+        read(&path),
+        format!("{}: is larger than 1 MiB; check that this is the configuration file", path.display())
+    );
     std::fs::remove_dir_all(&dir).expect("our own folder");
 }
 
@@ -493,7 +491,7 @@ fn the_environment_is_checked_like_the_file() {
             ("QUORATE_NODE__ID", "1"),
             ("QUORATE_CLUSTER__REPLICAS", "1")
         ]),
-        ["QUORATE_NODE__LOG_MEMRY: names no setting; did you mean `QUORATE_NODE__LOG_MEMORY`?"]
+        ["QUORATE_NODE__LOG_MEMRY: is not a known setting; did you mean `QUORATE_NODE__LOG_MEMORY`?"]
     );
     assert_eq!(
         from_environment(&[("QUORATE_NODE__ID", "one"), ("QUORATE_CLUSTER__REPLICAS", "1")]),
@@ -537,7 +535,7 @@ fn a_wrong_flag_is_a_wrong_call() {
             "--poll: `node.poll` is \"sleep\"; allowed is \"spin\", \"adaptive\" or \"park\"",
         ),
         (named("key_max"), "--set: is \"key_max\"; expected SECTION.KEY=VALUE, like node.cpus=2"),
-        (named("limits.keymax=1"), "--set: names no setting; did you mean `limits.key_max`?"),
+        (named("limits.keymax=1"), "--set: is not a known setting; did you mean `limits.key_max`?"),
     ] {
         let errors = load(vec![flag]).expect_err("a wrong flag");
         assert_eq!(errors.to_string(), text);

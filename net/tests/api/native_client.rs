@@ -376,7 +376,7 @@ fn a_node_of_another_wire_version_is_named_with_both_numbers() {
     let address = options.addresses[0].clone();
     let error = Client::connect(options).unwrap_err();
     assert!(error.is_permanent());
-    let expected = format!("{address}: the other end speaks wire version 9, this end 1: run the same release on both");
+    let expected = format!("{address}: the peer uses wire version 9 but this build uses 1; run compatible releases");
     assert_eq!(error.to_string(), expected);
     server.join().unwrap();
 }

@@ -351,11 +351,11 @@ fn the_trading_demo_passes_its_own_check() {
         assert_eq!((ended.code, ended.errors.as_str()), (Some(0), ""), "{}", ended.output);
         assert!(ended.output.contains("ok     5,000 of 5,000 rows acknowledged by a quorum"), "{}", ended.output);
         for node in 1..=3 {
-            let line = format!("ok     node {node}: 5,009 of 5,009 keys hold the value acknowledged last");
+            let line = format!("ok     node {node}: 5,009 of 5,009 keys hold the last acknowledged value");
             assert!(ended.output.contains(&line), "{}", ended.output);
         }
         assert!(ended.output.contains("digests of 64 of 64 groups equal on all nodes"), "{}", ended.output);
-        let refused = "ok     engine-a goes on as if nothing had happened: FENCED ";
+        let refused = "ok     engine-a resumes and writes with its stale token: FENCED ";
         assert!(ended.output.contains(refused), "{}", ended.output);
         assert!(ended.output.contains("PASSED: every one of 5,000 rows"), "{}", ended.output);
         assert!(!ended.output.contains('\x1b'), "control codes outside of a terminal: {:?}", ended.output);

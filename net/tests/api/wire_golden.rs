@@ -476,7 +476,7 @@ fn another_wire_version_is_refused_with_both_numbers() {
     bytes[8] = 9;
     let error = decode(&bytes[..10], Stage::Greeting, &BodyLimits::DEFAULT).unwrap_err();
     assert_eq!(error, DecodeError::Version { theirs: 9, ours: 1 });
-    assert_eq!(error.to_string(), "the other end speaks wire version 9, this end 1: run the same release on both");
+    assert_eq!(error.to_string(), "the peer uses wire version 9 but this build uses 1; run compatible releases");
 }
 
 #[test]

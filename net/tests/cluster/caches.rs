@@ -148,7 +148,7 @@ fn a_cache_holds_no_group_whoever_leaves() {
     cluster.node_mut(2).start_with(&[]);
     assert!(!cluster.node_mut(2).end().success());
     let said = cluster.node(2).log();
-    assert!(said.contains("`node.cache` is for nodes outside of the consistent core"), "{said}");
+    assert!(said.contains("`node.cache` is not allowed on a core node"), "{said}");
 }
 
 /// Bug 42: what a client keeps is used for a bounded time without news.

@@ -25,7 +25,7 @@ fn cor_1_data_goes_on_without_the_core_and_a_takeover_waits_for_it() {
     let mut resp = cluster.connect(2);
     assert_eq!(resp.ask(&["GET", "load:1"]), cluster.connect(3).ask(&["GET", "load:1"]));
 
-    let is_old = |cluster: &Cluster| core_verb(cluster, &["status"], 3).1.contains("nothing can be decided");
+    let is_old = |cluster: &Cluster| core_verb(cluster, &["status"], 3).1.contains("failover is suspended");
     until("node 3 says that what it knows may be old", || is_old(&cluster).then_some(()));
 
     cluster.node_mut(1).kill();
@@ -93,7 +93,7 @@ fn cor_5_a_node_of_the_core_that_lost_its_disk_is_taken_back() {
     cluster.node_mut(2).kill();
     cluster.node(2).lose_disk();
     let refused = cluster.connect(1).ask(&["CORE", "REPLACE", "2"]);
-    assert!(refused.error().starts_with("ERR node 2 has shown no new store"), "{refused:?}");
+    assert!(refused.error().starts_with("ERR node 2 has no new core store"), "{refused:?}");
     cluster.node_mut(2).start_with(&[]);
     cluster.wait_for_member(1, 2);
     assert!(core_info(&cluster, 2).contains("core_part:joining"));

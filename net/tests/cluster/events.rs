@@ -82,7 +82,7 @@ fn the_core_keeps_keys_for_who_compares_versions() {
     assert_eq!(one.ask(&["CORE.SET", "owner/7", "a", "IF", "0"]), Reply::Int(1));
     assert_eq!(
         two.ask(&["CORE.SET", "owner/7", "b", "IF", "0"]).error(),
-        "CONFLICT the key has version 1, not 0; read it again and decide anew"
+        "CONFLICT the key has version 1, not 0; read it again and retry"
     );
     assert_eq!(two.ask(&["CORE.SET", "other", "x"]), Reply::Int(2));
     assert_eq!(two.ask(&["CORE.SET", "owner/7", "b", "IF", "1"]), Reply::Int(3));

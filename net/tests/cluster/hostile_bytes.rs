@@ -314,22 +314,22 @@ fn send_frames_to_the_native_door(io: &'static str) {
     let many = u32::MAX.to_le_bytes();
     // What is sent, and what is said to it.
     let cases: [(&[&[u8]], &str); 14] = [
-        (&[b"GET / HTTP/1.1\r\n\r\n"], "not the native protocol: a frame begins with 0x545251a7"),
+        (&[b"GET / HTTP/1.1\r\n\r\n"], "not the native protocol: expected magic 0x545251a7"),
         (&[b"*1\r\n$4\r\nPING\r\n"], "not the native protocol"),
-        (&[&with(hello.clone(), VERSION_AT, &[9, 0])], "the other end speaks wire version 9, this end 1"),
-        (&[&with(hello.clone(), CRC_AT, b"abcd")], "a Hello frame with checksum"),
-        (&[&with(hello.clone(), last, b"?")], "a Hello frame with checksum"),
+        (&[&with(hello.clone(), VERSION_AT, &[9, 0])], "the peer uses wire version 9 but this build uses 1"),
+        (&[&with(hello.clone(), CRC_AT, b"abcd")], "checksum mismatch in a Hello frame"),
+        (&[&with(hello.clone(), last, b"?")], "checksum mismatch in a Hello frame"),
         (&[&with(hello.clone(), KIND_AT, &[200, 0])], "unknown kind of frame: 200"),
         (&[&with(hello.clone(), LENGTH_AT, &many)], "a Hello frame of 4294967295 bytes is longer than 1024"),
-        (&[&set], "a Request frame cannot come at stage Greeting"),
-        (&[&hello, &hello], "a Hello frame cannot come at stage Client"),
-        (&[&hello, &damaged_set], "a Request frame with checksum"),
+        (&[&set], "unexpected Request frame at connection stage Greeting"),
+        (&[&hello, &hello], "unexpected Hello frame at connection stage Client"),
+        (&[&hello, &damaged_set], "checksum mismatch in a Request frame"),
         (
             &[&hello, &with(set.clone(), LENGTH_AT, &many)],
             "a Request frame of 4294967295 bytes is longer than 16842752",
         ),
         (&[&hello, &with(status.clone(), LENGTH_AT, &[65])], "a Status frame of 65 bytes is longer than 64"),
-        (&[&hello, &encoded(|out| push_append(out, 1))], "a Append frame cannot come at stage Client"),
+        (&[&hello, &encoded(|out| push_append(out, 1))], "unexpected Append frame at connection stage Client"),
         (&[&hello, b"\r\n\r\n"], "not the native protocol"),
     ];
     beside_a_bystander(&cluster, 32 << 20, || {
@@ -425,7 +425,7 @@ fn a_command_that_fits_a_frame_and_no_entry_is_refused() {
         Body::Reply(_) => Some("done".to_owned()),
         _ => None,
     });
-    let expected = format!("ERR command of {len} bytes is larger than the limit of {limit} for one entry");
+    let expected = format!("ERR command of {len} bytes is larger than the limit of {limit} for one log entry");
     assert!(text.starts_with(&expected), "{text}");
     assert_eq!(cluster.connect(1).ask(&["EXISTS", "{t}0"]), Reply::Int(0));
 }
@@ -456,14 +456,14 @@ fn send_frames_to_the_peer_door(io: &'static str) {
         (&[&greet(1, right)], "this is node 1 itself: two nodes have the same node.id"),
         (&[&greet(77, right)], "node 77 does not belong to the cluster, as far as node 1 knows"),
         (&[&greet(4, right ^ 1)], "cluster.partitions, replicas, write_quorum, which nodes are the core"),
-        (&[&hello, &hello], "a Hello frame cannot come at stage Peer"),
-        (&[&hello, &with(append.clone(), CRC_AT, b"abcd")], "a Append frame with checksum"),
+        (&[&hello, &hello], "unexpected Hello frame at connection stage Peer"),
+        (&[&hello, &with(append.clone(), CRC_AT, b"abcd")], "checksum mismatch in a Append frame"),
         (
             &[&hello, &with(append.clone(), LENGTH_AT, &long)],
             "a Append frame of 1073741825 bytes is longer than 1073741824",
         ),
         (&[&hello, &with(append.clone(), VERSION_AT, &[2])], "wire version 2"),
-        (&[&hello, &with(set.clone(), set.len() - 1, b"?")], "a Request frame with checksum"),
+        (&[&hello, &with(set.clone(), set.len() - 1, b"?")], "checksum mismatch in a Request frame"),
     ];
     beside_a_bystander(&cluster, 32 << 20, || {
         for (pieces, expected) in cases {
@@ -505,12 +505,12 @@ fn what_the_consistent_core_cannot_mean_is_refused_at_its_door() {
         (&[&peer], "CPUs of nodes connect to port "),
         (&[&greet(1, right)], "this is node 1 itself: two nodes have the same node.id"),
         (&[&greet(4, right ^ 1)], "which nodes are the core"),
-        (&[&hello, &hello], "a Hello frame cannot come at stage Core"),
+        (&[&hello, &hello], "unexpected Hello frame at connection stage Core"),
         (&[&hello, &control("")], misunderstood),
         (&[&hello, &control(&deep)], misunderstood),
         (&[&hello, &control(r#"{"Register":{"nonce":-1}}"#)], misunderstood),
         (&[&hello, &control(r#"{"Era":{"number":2,"stores":{},"start":null,"restored_from":[]}}"#)], misunderstood),
-        (&[&hello, &with(control("{}"), CRC_AT, b"abcd")], "a Control frame with checksum"),
+        (&[&hello, &with(control("{}"), CRC_AT, b"abcd")], "checksum mismatch in a Control frame"),
     ];
     beside_a_bystander(&cluster, 32 << 20, || {
         for (pieces, expected) in cases {

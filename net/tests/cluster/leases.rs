@@ -272,7 +272,7 @@ fn smr_7_the_native_client_repeats_what_nobody_knows_of_and_it_is_done_once() {
         assert_eq!(paid.value, Some(Value::Int(5 * number)));
     }
     let read = client.execute_once(&Command::new(Op::Get, b"balance")).expect_err("a read needs no id");
-    assert!(read.to_string().starts_with("Get cannot be executed once"), "{read}");
+    assert!(read.to_string().starts_with("Get cannot be made idempotent"), "{read}");
 }
 
 #[test]

@@ -32,8 +32,7 @@ fn a_full_waiting_list_says_overload_and_the_native_client_gets_through() {
     fill_and_get_through(&cluster, b"1");
     let replies: Vec<Reply> = (0..100).map(|_| resp.receive()).collect();
     for (number, reply) in replies.iter().enumerate() {
-        let expected =
-            if number < 64 { "" } else { "OVERLOAD 500 retry after so many microseconds: the waiting list is full" };
+        let expected = if number < 64 { "" } else { "OVERLOAD 500 the waiting list is full; retry in 500 us" };
         match reply {
             Reply::Error(text) => assert_eq!(text, expected, "write {number}"),
             reply => assert!(number < 64 && *reply == Reply::ok(), "write {number}: {reply:?}"),

@@ -268,7 +268,7 @@ fn entries_that_are_not_kept_any_more_are_refused_with_the_first_one_that_is() {
     let replies = resp.pipeline((0..2_000).map(|_| vec!["SET", "k", &value]));
     assert!(replies.iter().all(|reply| *reply == Reply::ok()), "20 MB go through 4 MiB");
     let refused = page(&mut resp, 0, 1, 1).expect_err("it is gone");
-    let words = "ERR entry 1 of group 0 is not kept here any more: the first one is ";
+    let words = "ERR entry 1 of group 0 is no longer retained; the oldest is ";
     let first: i64 = refused.strip_prefix(words).unwrap_or_else(|| panic!("{refused}")).parse().expect("an index");
     assert!(page(&mut resp, 0, first - 1, 1).is_err());
     let (entries, commit) = page(&mut resp, 0, first, 4096).expect("it is kept");

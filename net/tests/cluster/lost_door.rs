@@ -36,7 +36,7 @@ fn writes_on_their_way_to_a_leader_that_is_killed_are_unknown_or_never_happened(
         let is_honest = problem == "Unknown(Node(LeaderLost))"
             || problem == "Unknown(Deadline)"
             || problem.contains("UNAVAILABLE missing 1")
-            || problem.contains("TIMEOUT not done before its deadline");
+            || problem.contains("TIMEOUT the deadline passed; the command had no effect");
         assert!(is_honest, "{problem}");
     }
     // A write quorum is two: the leader and one of these had each that was acknowledged.

@@ -14,7 +14,10 @@ fn impatient() -> Shape {
 fn accept_loss(resp: &mut Resp, what: &str) {
     until("the loss is accepted", || match resp.ask(&["CORE", "ACCEPTLOSS", what]) {
         Reply::Array(_) => Some(()),
-        error if error.error().contains(" is lost: each has a leader") || error.error().contains(" is not lost") => {
+        error
+            if error.error().contains(" is lost: each has a healthy leader")
+                || error.error().contains(" is not lost") =>
+        {
             Some(())
         }
         error => {

@@ -58,7 +58,7 @@ fn a_node_that_has_joined_takes_the_place_of_one_that_drains() {
     cluster.assert_equal(&[1, 2, 4]);
     let (code, text) = verb(&cluster, &["core", "remove", "3"], 1);
     assert_eq!(code, 1, "{text}");
-    assert!(text.contains("node 3 belongs to the consistent core, whose nodes stay the same"), "{text}");
+    assert!(text.contains("node 3 belongs to the consistent core and cannot be removed"), "{text}");
     // Started anew, it is a node like any other, and every group has its three replicas without it.
     cluster.node_mut(3).start();
     until("it is up", || cluster.try_status(3).filter(|report| report.nodes.len() == 4));
@@ -74,17 +74,17 @@ fn a_node_that_is_taken_out_ends_and_its_number_is_not_given_again() {
     wait_for_groups(&cluster, 4, 6);
     let (code, text) = verb(&cluster, &["core", "remove", "4"], 1);
     assert_eq!(code, 1, "{text}");
-    assert!(text.contains("node 4 holds 6 groups: `quorate drain 4 --wait` first"), "{text}");
+    assert!(text.contains("node 4 holds 6 groups; run `quorate drain 4 --wait` first"), "{text}");
     let (code, text) = verb(&cluster, &["drain", "4", "--wait"], 1);
     assert_eq!(code, 0, "two are enough to hold a write: {text}");
     let (code, text) = verb(&cluster, &["drain", "2"], 1);
     assert_eq!(code, 4, "{text}");
-    assert!(text.contains("would be left with too few nodes"), "{text}");
+    assert!(text.contains("would have too few live nodes"), "{text}");
     let (code, text) = verb(&cluster, &["core", "remove", "4"], 1);
-    assert_eq!((code, &*text), (0, "node 4 does not belong to the cluster any more\n"));
+    assert_eq!((code, &*text), (0, "node 4 was removed from the cluster\n"));
     assert_eq!(cluster.node_mut(4).end().code(), Some(1));
     let said = cluster.node(4).log();
-    assert!(said.contains("this node was taken out of the cluster, and its number is not given again"), "{said}");
+    assert!(said.contains("this node was removed from the cluster and its id cannot be reused"), "{said}");
     until("it is forgotten", || cluster.status(1).nodes.iter().all(|node| node.id != 4).then_some(()));
     cluster.node_mut(4).start_with(&[]);
     assert_eq!(cluster.node_mut(4).end().code(), Some(1), "its number is gone");

@@ -56,7 +56,11 @@ fn cor_5_a_core_whose_majority_is_lost_is_restored_from_the_node_that_is_left() 
     cluster.node_mut(1).kill();
     cluster.node_mut(1).start_with(&["--restore"]);
     assert_eq!(cluster.node_mut(1).end().code(), Some(1), "the others are a majority");
-    assert!(cluster.node(1).log().contains("nothing to restore: most nodes"), "{}", cluster.node(1).log());
+    assert!(
+        cluster.node(1).log().contains("nothing to restore: a majority of core nodes"),
+        "{}",
+        cluster.node(1).log()
+    );
     cluster.node_mut(1).start_with(&[]);
     wait_for_registration(&cluster, 1, 2);
     until("another node leads", || (cluster.status(4).groups[0].leader != 1).then_some(()));
@@ -78,7 +82,7 @@ fn cor_5_a_core_whose_majority_is_lost_is_restored_from_the_node_that_is_left() 
     });
 
     let (code, said) = core_verb(&cluster, &["accept-loss", "--all"], 4);
-    assert!(code == 0 && said.contains("its loss generation is 1000000000000"), "{code}: {said}");
+    assert!(code == 0 && said.contains("its loss generation is now 1000000000000"), "{code}: {said}");
     until("it is led again", || (cluster.connect(4).ask(&["GET", "k"]) == Reply::bulk("1")).then_some(()));
     until("node 1 has heard of that, and nodes 4 and 5 still held it", || {
         (cluster.connect(1).ask(&["GET", "k"]) == Reply::bulk("1")).then_some(())

@@ -47,7 +47,7 @@ fn names_of_other_nodes_are_looked_up_while_they_run() {
     assert_eq!(cluster.connect(1).ask(&["SET", "a", "1"]), Reply::ok());
     // Whoever gives it may not know of a node that is about to start.
     let early = Cluster::launch(&Shape::three().peers_at("nobody.invalid"), &[true, false, false]);
-    until("it says so", || early.node(1).log().contains("nobody knows this name").then_some(()));
+    until("it says so", || early.node(1).log().contains("cannot resolve a host name").then_some(()));
     assert!(Resp::try_connect(&early.resp(1)).is_some(), "it goes on");
 }
 
@@ -95,7 +95,7 @@ fn a_port_that_is_taken_is_named_with_its_key() {
 fn a_file_that_cannot_be_read_is_named() {
     let said = refused_with(&["--config", "/nonexistent/node.toml"]);
     assert!(said.contains("/nonexistent/node.toml: cannot be read: No such file"), "{said}");
-    assert!(said.contains("check the path and who may read it"), "{said}");
+    assert!(said.contains("check the path and its permissions"), "{said}");
     let said = refused_with(&["--config", "/"]);
     assert!(said.contains("/: cannot be read: "), "{said}");
 }
@@ -105,7 +105,7 @@ fn a_door_open_to_the_network_needs_a_password() {
     for door in ["resp", "native", "peer"] {
         let said = refused(&format!("{ALONE}[listen]\n{door} = \"0.0.0.0:9100\"\n"));
         assert!(said.contains("node.toml:6:"), "{said}");
-        let advice = "set security.requirepass, listen on 127.0.0.1, or say --insecure if the network is trusted";
+        let advice = "set security.requirepass, listen on 127.0.0.1, or pass --insecure if the network is trusted";
         assert!(said.contains(advice), "{said}");
     }
 }
@@ -116,7 +116,7 @@ fn a_door_for_http_open_to_the_network_is_not_guarded_by_a_password() {
     for password in ["", "[security]\nrequirepass = \"secret\"\n"] {
         let said = refused(&format!("{open}{password}"));
         assert!(said.contains("node.toml:6:"), "{said}");
-        let advice = "whoever reaches it needs no password; listen on 127.0.0.1, or say --insecure";
+        let advice = "has no authentication; listen on 127.0.0.1, or pass --insecure";
         assert!(said.contains(advice), "{said}");
     }
 }

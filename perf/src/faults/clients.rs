@@ -106,7 +106,7 @@ impl Clients {
                     break;
                 }
                 attempts += 1;
-                ensure!(attempts < LAST_ATTEMPTS, "{key} cannot be read after all has healed: {ending:?}");
+                ensure!(attempts < LAST_ATTEMPTS, "{key} cannot be read after recovery: {ending:?}");
                 thread::sleep(PAUSE_LOST);
             }
         }

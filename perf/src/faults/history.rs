@@ -143,7 +143,7 @@ pub fn violations(calls: &[Call]) -> Vec<String> {
     match parse(&text_of(&judged)).map(|history| history.check(STEPS_MAX)) {
         Ok(Ok(true)) => {}
         Ok(Ok(false)) => found.push("the reads and writes are not linearizable".to_owned()),
-        Ok(Err(undecided)) => found.push(format!("no verdict on the reads and writes: {undecided}")),
+        Ok(Err(undecided)) => found.push(format!("the linearizability check was inconclusive: {undecided}")),
         Err(error) => found.push(format!("the history cannot be read: {error}")),
     }
     found
@@ -157,7 +157,7 @@ fn places(calls: &[Call]) -> Vec<String> {
         let (Ending::Written(Some(token)) | Ending::Sum(_, Some(token))) = &call.ending else { continue };
         let place = (token.group.0, token.loss_gen, token.index.0);
         if let Some((epoch, other)) = places.insert(place, (token.epoch.0, call)) {
-            found.push(format!("two writes at one place {place:?}: {call:?}, and at epoch {epoch} {other:?}"));
+            found.push(format!("two writes at log position {place:?}: {call:?}, and at epoch {epoch} {other:?}"));
         }
     }
     let mut before: Option<((u32, u64, u64), u64)> = None;
@@ -196,7 +196,9 @@ fn counters(calls: &[Call]) -> Vec<String> {
         let acknowledged = i64::try_from(sums.len()).expect("a run is short");
         let is_counted = last.is_some_and(|last| (acknowledged..=acknowledged + unknown).contains(&last));
         if !is_counted {
-            found.push(format!("{key}: {acknowledged} acknowledged, {unknown} unknown, and it is {last:?}"));
+            found.push(format!(
+                "{key}: {acknowledged} acknowledged, {unknown} unknown, but the final value is {last:?}"
+            ));
         }
         found.extend(falling(key, &sums));
     }

@@ -55,7 +55,7 @@ impl Network {
     /// # Errors
     /// Not root, or a program is missing.
     pub fn ensure_possible() -> Result<()> {
-        ensure!(nix::unistd::geteuid().is_root(), "only root may make network namespaces: run this as root");
+        ensure!(nix::unistd::geteuid().is_root(), "creating network namespaces requires root; run this as root");
         for (program, package) in [("ip", "iproute2"), ("nft", "nftables")] {
             ensure!(find_program(program).is_some(), "{program} is missing: install the package {package}");
         }
@@ -73,7 +73,7 @@ impl Network {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let network = Self { prefix: format!("{PREFIX}{}-{number}", std::process::id()), nodes, cuts: BTreeSet::new() };
         // From here on it is removed whatever happens.
-        network.make().context("cannot make a network of namespaces")?;
+        network.make().context("cannot create the network namespaces")?;
         let hub = File::open(Path::new(NAMESPACES).join(network.hub())).context("the namespace was just made")?;
         setns(hub, CloneFlags::CLONE_NEWNET).context("cannot enter the namespace of the clients")?;
         Ok(network)

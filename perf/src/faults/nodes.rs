@@ -220,7 +220,7 @@ impl Nodes {
     fn wait_decided(&self) -> Result<()> {
         let deadline = Instant::now() + SETTLED_WITHIN;
         while !Self::is_decided().unwrap_or(false) {
-            ensure!(Instant::now() < deadline, "not in {SETTLED_WITHIN:?}: the core has nothing left to change");
+            ensure!(Instant::now() < deadline, "the core still has pending changes after {SETTLED_WITHIN:?}");
             thread::sleep(LOOK_INTERVAL);
         }
         Ok(())
@@ -276,11 +276,11 @@ impl Nodes {
                 }
                 ensure!(
                     Instant::now() < deadline,
-                    "not in {SETTLED_WITHIN:?}: {what}; {:?}",
+                    "timed out after {SETTLED_WITHIN:?} waiting until {what}; {:?}",
                     told(&reports.into_iter().map(Ok).collect::<Vec<_>>())
                 );
             } else if Instant::now() >= deadline {
-                bail!("not in {SETTLED_WITHIN:?}: {what}; {:?}", told(&reports));
+                bail!("timed out after {SETTLED_WITHIN:?} waiting until {what}; {:?}", told(&reports));
             }
             thread::sleep(LOOK_INTERVAL);
         }
@@ -321,7 +321,7 @@ impl Nodes {
     }
 
     fn pid(&self, id: u16) -> Result<i32> {
-        let process = self.nodes[usize::from(id - 1)].process.as_ref().context("the node does not run")?;
+        let process = self.nodes[usize::from(id - 1)].process.as_ref().context("the node is not running")?;
         Ok(i32::try_from(process.pid()).expect("the system numbers processes in 31 bits"))
     }
 

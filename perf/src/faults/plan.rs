@@ -64,13 +64,13 @@ pub enum Kind {
 /// Which faults there are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Selection {
-    /// Kills, pauses, cuts, loss
+    /// Kills, pauses, network partitions and packet loss
     All,
     /// Kills only, one in each round, of a leader under load
     KillLeader,
     /// Pauses only
     Pause,
-    /// Cuts and loss only
+    /// Network partitions and packet loss only
     Network,
 }
 
@@ -147,11 +147,11 @@ impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Kill => f.write_str("is killed"),
-            Self::Pause => f.write_str("stands still"),
-            Self::Isolate => f.write_str("is cut off"),
-            Self::Deafen => f.write_str("hears nobody"),
-            Self::Mute => f.write_str("is heard by nobody"),
-            Self::Part(other) => write!(f, "and node {other} do not hear each other"),
+            Self::Pause => f.write_str("is paused"),
+            Self::Isolate => f.write_str("is isolated"),
+            Self::Deafen => f.write_str("loses inbound peer traffic"),
+            Self::Mute => f.write_str("loses outbound peer traffic"),
+            Self::Part(other) => write!(f, "is partitioned from node {other}"),
             Self::Lose(percent) => write!(f, "loses {percent} % of the packets"),
         }
     }

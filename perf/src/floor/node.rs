@@ -137,7 +137,7 @@ impl Leader {
 
 fn accept_one(listen: &Address) -> Result<Connection> {
     let listener = Listener::bind(listen).with_context(|| format!("cannot listen on {listen}"))?;
-    writeln!(stdout(), "{}", listener.address()?).context("cannot say where this node listens")?;
+    writeln!(stdout(), "{}", listener.address()?).context("cannot report the listen address")?;
     listener.accept().context("cannot accept")
 }
 

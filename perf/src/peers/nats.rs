@@ -56,7 +56,7 @@ fn ensure_stream(address: &Address, replicas: u16) -> Result<usize> {
     let cluster = &info["cluster"];
     let followers = cluster["replicas"].as_array().context("no replicas yet")?;
     let current = followers.iter().filter(|replica| replica["current"] == true).count();
-    ensure!(current + 1 == usize::from(replicas), "{current} followers are in step");
+    ensure!(current + 1 == usize::from(replicas), "{current} followers are caught up");
     let leader = cluster["leader"].as_str().and_then(|name| name.strip_prefix('n')).context("no leader yet")?;
     leader.parse().context("the leader is not one of our servers")
 }

@@ -160,7 +160,11 @@ fn round(value: f64) -> f64 {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ratios, median (min-max) of rounds: {}; latencies: less is better, per second: more", self.rounds)?;
+        write!(
+            f,
+            "ratios, median (min-max) of rounds: {}; lower latency and higher throughput are better",
+            self.rounds
+        )?;
         if self.ratios.is_empty() {
             write!(f, "\n  none: a ratio needs the floor or quorate, and a second system")?;
         }
@@ -173,7 +177,7 @@ impl fmt::Display for Comparison {
         }
         if self.floor_below_redis_set == Some(false) {
             let why = "on a busy machine processes that sleep look fast and spinning ones slow";
-            write!(f, "\n  the floor is not below one unreplicated Redis SET, so this run is no yardstick: {why}")?;
+            write!(f, "\n  unreliable run: the floor is no faster than an unreplicated Redis SET; {why}")?;
         }
         Ok(())
     }
@@ -235,8 +239,8 @@ mod tests {
         };
         assert_eq!(rows(25.0).floor_below_redis_set, Some(true));
         assert_eq!(rows(35.0).floor_below_redis_set, Some(false));
-        assert!(rows(35.0).to_string().contains("no yardstick"));
-        assert!(!rows(25.0).to_string().contains("no yardstick"));
+        assert!(rows(35.0).to_string().contains("unreliable run"));
+        assert!(!rows(25.0).to_string().contains("unreliable run"));
     }
 
     #[test]

@@ -84,7 +84,7 @@ pub trait EraStore: Storage<Entry> + Clone {
 #[non_exhaustive]
 pub enum ReplaceError {
     /// It is a node of another kind, or none.
-    #[error("ERR node {node} is no node of the consistent core; those are {nodes:?}")]
+    #[error("ERR node {node} is not a core node; the core nodes are {nodes:?}")]
     NoCoreNode {
         /// Which one was said to be.
         node: NodeId,
@@ -93,8 +93,8 @@ pub enum ReplaceError {
     },
     /// It has its store, or has shown no other one.
     #[error(
-        "ERR node {node} has shown no new store to the core, so there is nothing to replace; if it has lost its disk, start it with \
-         an empty node.data_dir and without --create, and try again"
+        "ERR node {node} has no new core store, so there is nothing to replace; if it lost its disk, start it with \
+         an empty node.data_dir and without --create, then retry"
     )]
     NothingToReplace {
         /// Which one.
@@ -174,7 +174,7 @@ impl TryFrom<EraParts> for Era {
         if is_begun {
             Ok(Self { number, stores, start, restored_from })
         } else {
-            Err("an era does not begin with what it should")
+            Err("a core configuration has an invalid first entry")
         }
     }
 }

@@ -107,13 +107,14 @@ pub enum Prospect {
 pub enum NotRestored {
     /// A majority of the stores is there.
     #[error(
-        "nothing to restore: most nodes of the consistent core have the stores it knows; start this node without --restore, and \
-         `quorate core replace NODE` takes back those that lost theirs"
+        "nothing to restore: a majority of core nodes still have their stores; start this node without --restore, \
+         then run `quorate core replace NODE` for each node that lost its store"
     )]
     Present,
     /// A node is in a later era, or in one that was restored from another store.
     #[error(
-        "node {node} knows more than this one: it is in era {their} of the consistent core, this node in era {own}; restore there, if at all"
+        "node {node} has newer state (core configuration {their}; this node has {own}); use --restore on that node \
+         instead"
     )]
     KnowsMore {
         /// Which node.
@@ -125,22 +126,23 @@ pub enum NotRestored {
     },
     /// A node has a store that was replaced before.
     #[error(
-        "node {node} has an old disk, which another one has replaced: empty its node.data_dir, start it without --create, and try again"
+        "node {node} has a core store that was already replaced; empty its node.data_dir, start it without \
+         --create, then retry"
     )]
     OldStore {
         /// Which node.
         node: NodeId,
     },
     /// Another node restores too.
-    #[error("node {node} is restoring the consistent core too: start one of the two without --restore")]
+    #[error("node {node} is also restoring the consistent core; restart one of the two without --restore")]
     Another {
         /// Which node.
         node: NodeId,
     },
     /// A blank store waits for a restoration from another one.
     #[error(
-        "node {node} waits for the consistent core to be restored by another node, as that was begun before; restore it there, or, if \
-         that node is lost, empty the node.data_dir of node {node}, start it without --create, and try again"
+        "node {node} is waiting for a restore that another node started; finish it there or, if that node is lost, \
+         empty the node.data_dir of node {node}, start it without --create, then retry"
     )]
     PledgedElsewhere {
         /// Which node.

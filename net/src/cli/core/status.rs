@@ -16,8 +16,8 @@ pub(super) fn page(reply: &Reply, is_json: bool) -> String {
 fn for_people(status: &Value) -> String {
     let part = match status["part"].as_str() {
         Some("voting") => "votes in the consistent core",
-        Some("joining") => "belongs to the consistent core and does not vote: it has lost its disk",
-        Some("meeting") => "waits for the other nodes of the consistent core: the cluster is new",
+        Some("joining") => "is a core node but cannot vote because it lost its disk; run `quorate core replace NODE`",
+        Some("meeting") => "is waiting for the other core nodes to bootstrap the cluster",
         _ => "does not belong to the consistent core",
     };
     let core: Vec<String> = status["core_nodes"].as_array().into_iter().flatten().map(Value::to_string).collect();
@@ -26,11 +26,11 @@ fn for_people(status: &Value) -> String {
         format!("node {} {part}", status["node"]),
         format!("core     nodes {}, leader {leader}{}", core.join(" "), era(&status["era"])),
         format!("groups   {}{}, largest loss generation {}", status["groups"], changing(status), status["loss_gen"]),
-        format!("events   {} to {} are kept here", status["first_event"], status["last_event"]),
+        format!("events   {} to {} retained", status["first_event"], status["last_event"]),
     ];
     if status["hears_majority"] == false {
         let line =
-            "fewer than a majority of the core are heard: nothing can be decided, and what follows was so before";
+            "a majority of the core is unreachable: failover is suspended and the node states below may be stale";
         lines.push(line.to_owned());
     }
     for node in status["nodes"].as_array().into_iter().flatten() {
@@ -47,7 +47,7 @@ fn changing(status: &Value) -> String {
 }
 
 fn era(era: &Value) -> String {
-    era.as_u64().map_or(String::new(), |era| format!(", era {era}"))
+    era.as_u64().map_or(String::new(), |era| format!(", configuration {era}"))
 }
 
 #[cfg(test)]
@@ -60,8 +60,8 @@ mod tests {
             let status = r#"{"node":1,"part":"voting","era":1,"leader":2,"core_nodes":[1,2,3],"nodes":[],"hears_majority":WORD}"#;
             page(&Reply::Bulk(status.replace("WORD", word).into_bytes()), false)
         };
-        assert!(page("false").contains("nothing can be decided"), "{}", page("false"));
-        assert!(["true", "null"].into_iter().all(|word| !page(word).contains("nothing can be decided")));
+        assert!(page("false").contains("failover is suspended"), "{}", page("false"));
+        assert!(["true", "null"].into_iter().all(|word| !page(word).contains("failover is suspended")));
     }
 
     #[test]
@@ -77,7 +77,7 @@ mod tests {
                 "node 4 does not belong to the consistent core",
                 "core     nodes 1 2 3, leader unknown here",
                 "groups   8, 2 of them changing, largest loss generation 1",
-                "events   1 to 12 are kept here",
+                "events   1 to 12 retained",
                 "node 1.7  down",
                 "node 4  unknown",
             ]

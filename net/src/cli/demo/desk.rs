@@ -123,7 +123,7 @@ pub(super) fn are_equal(cluster: &LocalCluster) -> Result<bool, Failure> {
         }
         std::thread::sleep(RETRY_AFTER);
     }
-    Err(Failure::new(Exit::Failed, anyhow::anyhow!("the nodes have not executed the same within {PATIENCE:?}")))
+    Err(Failure::new(Exit::Failed, anyhow::anyhow!("the replicas did not converge within {PATIENCE:?}")))
 }
 
 const PATIENCE: Duration = Duration::from_secs(60);

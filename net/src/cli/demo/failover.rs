@@ -28,7 +28,7 @@ use crate::local_cluster::{LocalCluster, LocalOptions};
 /// Arguments of `quorate demo failover`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// How many times a node is killed and started again
+    /// Number of times to kill and restart a node
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     kills: u32,
     #[command(flatten)]
@@ -46,7 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let options = LocalOptions { is_interrupted: Arc::clone(&is_interrupted), ..arguments.local.options() };
     if arguments.local.node_count() < 3 {
-        let error = anyhow::anyhow!("--nodes: with fewer than three nodes there is nobody to take over; use 3 or more");
+        let error = anyhow::anyhow!("failover needs at least three nodes; set --nodes to 3 or more");
         return Err(Failure::new(Exit::Usage, error));
     }
     on_nodes(&options, |cluster| play(arguments, cluster, &options, &is_interrupted))
@@ -67,7 +67,7 @@ fn play(
     let stage = Stage { paint: Paint::of(Stream::Output), is_json: arguments.json, acknowledged };
     let played = stage.play(arguments.kills, cluster, options, is_interrupted);
     is_over.store(true, Ordering::Relaxed);
-    let written = writer.join().unwrap_or_else(|_| Written::failed("the writer has panicked; this is a defect"));
+    let written = writer.join().unwrap_or_else(|_| Written::failed("the writer thread panicked; this is a bug"));
     played.and_then(|gaps| stage.judge(cluster, &gaps, &written))
 }
 
@@ -161,7 +161,7 @@ impl Stage {
             next = events::skip(&mut ask_another(cluster, victim)?, next).map_err(crate::cli::status::failure)?;
             let killed_at = Instant::now();
             cluster.kill(victim);
-            self.say(Tone::Bad, &format!("kill {kill} of {kills}: node {victim} is gone, with all it held"))?;
+            self.say(Tone::Bad, &format!("kill {kill} of {kills}: killed node {victim}"))?;
             let all_ms =
                 self.watch(cluster, (victim, &mut next), &mut happenings, is_interrupted, |line| match line {
                     Line::TakenOver { all_ms, .. } => Some(*all_ms),
@@ -176,7 +176,7 @@ impl Stage {
                 write_output(&line.to_string())?;
             }
             cluster.start_again(victim, options).map_err(dev::failure)?;
-            let is_whole = |line: &Line| matches!(line, Line::Whole(text) if text.contains("holds all")).then_some(());
+            let is_whole = |line: &Line| matches!(line, Line::Whole(text) if text.contains("caught up")).then_some(());
             self.watch(cluster, (victim, &mut next), &mut happenings, is_interrupted, is_whole)?;
         }
         Ok(gaps)
@@ -215,7 +215,7 @@ impl Stage {
             times.push(loop {
                 match self.acknowledged.recv_timeout(LOOK_EVERY) {
                     Ok(at) => break at,
-                    Err(_) => check(cluster, is_interrupted, deadline, "writes to go on")?,
+                    Err(_) => check(cluster, is_interrupted, deadline, "writes to resume")?,
                 }
             });
         }
@@ -245,7 +245,7 @@ impl Stage {
                     return Ok(found);
                 }
             }
-            check(cluster, is_interrupted, deadline, "the cluster to be whole again")?;
+            check(cluster, is_interrupted, deadline, "the cluster to recover")?;
             thread::sleep(LOOK_EVERY);
         }
     }
@@ -260,7 +260,7 @@ impl Stage {
             let text = value.and_then(|value| String::from_utf8(value).ok());
             let found: u64 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
             if found < *acknowledged || found > *sent {
-                lost.push(format!("{}: {acknowledged} was acknowledged, {found} is there", name_of(*key)));
+                lost.push(format!("{}: acknowledged {acknowledged}, found {found}", name_of(*key)));
             }
         }
         let longest = gaps.iter().max().copied().unwrap_or_default();
@@ -282,7 +282,7 @@ impl Stage {
                 out.push_str(&format!("  {}\n", self.paint.text(Tone::Bad, problem)));
             }
             let verdict = if is_passed {
-                self.paint.text(Tone::Good, "PASSED: nothing that was acknowledged is lost")
+                self.paint.text(Tone::Good, "PASSED: no acknowledged write was lost")
             } else {
                 self.paint.text(Tone::Bad, "FAILED")
             };
@@ -317,14 +317,14 @@ fn check(
         let tail = cluster.log_tails();
         return Err(Failure::new(
             Exit::Failed,
-            anyhow::anyhow!("node {id} has ended ({ended}); the logs end with:\n{tail}"),
+            anyhow::anyhow!("node {id} exited ({ended}); the logs end with:\n{tail}"),
         ));
     }
     if is_interrupted.load(Ordering::Relaxed) {
         return Err(Failure::new(Exit::Failed, anyhow::anyhow!("interrupted while waiting for {what}")));
     }
     if Instant::now() > deadline {
-        return Err(Failure::new(Exit::Failed, anyhow::anyhow!("waited {PATIENCE:?} for {what}, in vain")));
+        return Err(Failure::new(Exit::Failed, anyhow::anyhow!("timed out after {PATIENCE:?} waiting for {what}")));
     }
     Ok(())
 }

@@ -23,10 +23,10 @@ use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
 /// Arguments of `quorate demo insurer`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// How many policies
+    /// Number of policies
     #[arg(long, value_name = "NUMBER", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..=40_000))]
     policies: u32,
-    /// The seed of the premiums [default: drawn and printed]
+    /// Random seed for the premiums [default: random, printed at start]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
     #[command(flatten)]
@@ -58,8 +58,8 @@ fn play(policies: &[Policy], seed: u64, cluster: &mut LocalCluster, options: &Lo
     let say = |tone: Tone, text: &str| write_output(&format!("  {}\n", paint.text(tone, text)));
     let count = policies.len();
     write_output(&format!(
-        "Quorate demo: insurer\n\n{}\x20 input      {count} policies; the same again with --seed {seed}\n\x20 rule       each premium \
-         rises by 7 percent, all of them at one time\n\n",
+        "Quorate demo: insurer\n\n{}\x20 input      {count} policies; reproduce with --seed {seed}\n\x20 rule       \
+         raise every premium by 7 percent, atomically\n\n",
         dev::node_lines(cluster)
     ))?;
     let mut desk = Desk::of(cluster);
@@ -71,21 +71,21 @@ fn play(policies: &[Policy], seed: u64, cluster: &mut LocalCluster, options: &Lo
 
     let token = lease(&mut desk, "office north", "0")?;
     rewrite(&mut desk, &token, &policies[..count / 2])?;
-    say(Tone::Bad, &format!("office north has rewritten {} policies, and is gone", count / 2))?;
+    say(Tone::Bad, &format!("office north staged {} updates, then stopped without releasing its lease", count / 2))?;
     let refused = desk.ask(&["SET", &policies[0].key, "1"])?;
-    say(Tone::Faint, &format!("somebody else writes one: {}", text(&refused)))?;
+    say(Tone::Faint, &format!("another client tries to write a policy: {}", text(&refused)))?;
     let token = lease(&mut desk, "office south", "60000")?;
-    say(Tone::Good, "office south has waited in line for the lease, and begins anew: nothing of north's is left")?;
+    say(Tone::Good, "office south acquired the lease and starts over; north's staged updates were discarded")?;
     let (first, second) = policies.split_at(count / 2);
     rewrite(&mut desk, &token, first)?;
     let victim = (cluster.nodes().len() >= 3).then(|| cluster.nodes()[0].id());
     if let Some(victim) = victim {
         cluster.kill(victim);
-        say(Tone::Bad, &format!("node {victim} is killed, with all it held; office south goes on"))?;
+        say(Tone::Bad, &format!("killed node {victim}; office south continues"))?;
     }
     rewrite(&mut desk, &token, second)?;
     let released = desk.ask(&["LEASE.RELEASE", ALL, "FENCE", &token])?;
-    say(Tone::Good, &format!("office south releases the lease: {} writes take effect together", text(&released)))?;
+    say(Tone::Good, &format!("office south releases the lease: {} writes commit atomically", text(&released)))?;
 
     let seen = reader.stop()?;
     if let Some(victim) = victim {
@@ -98,13 +98,12 @@ fn play(policies: &[Policy], seed: u64, cluster: &mut LocalCluster, options: &Lo
     let are_equal = are_equal(cluster)?;
     let is_passed = wrong == 0 && are_equal && seen.mixed == 0 && seen.old > 0 && seen.new > 0;
     let (tone, verdict) = match is_passed {
-        true => {
-            (Tone::Good, "PASSED: every premium has risen once, and nobody has seen some of them risen and others not")
-        }
+        true => (Tone::Good, "PASSED: every premium rose exactly once and no reader saw a partial update"),
         false => (Tone::Bad, "FAILED"),
     };
     write_output(&format!(
-        "\n{count} policies, {wrong} wrong; read {} times before, {} times after and {} times in between; all nodes equal: {are_equal}\n{}\n",
+        "\n{count} policies, {wrong} wrong; reads: {} all old, {} all new, {} partial; all nodes equal: \
+         {are_equal}\n{}\n",
         seen.old,
         seen.new,
         seen.mixed,

@@ -19,10 +19,10 @@ use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
 /// Arguments of `quorate demo settlement`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// How many trades
+    /// Number of trades
     #[arg(long, value_name = "NUMBER", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     trades: u32,
-    /// The seed of the trades and of what is said of them [default: drawn and printed]
+    /// Random seed for trades and confirmations [default: random, printed at start]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
     #[command(flatten)]
@@ -59,8 +59,8 @@ fn play(trades: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptio
     let paint = Paint::of(Stream::Output);
     let say = |tone: Tone, text: &str| write_output(&format!("  {}\n", paint.text(tone, text)));
     write_output(&format!(
-        "Quorate demo: settlement\n\n{}\x20 input      {trades} trades; the same again with --seed {seed}\n\x20 terms      two of \
-         engine, clearing, settlement; clearing in any case; price and volume alike\n\n",
+        "Quorate demo: settlement\n\n{}\x20 input      {trades} trades; reproduce with --seed {seed}\n\x20 \
+         terms      two of engine, clearing, settlement; clearing is required; price and volume must match\n\n",
         dev::node_lines(cluster)
     ))?;
     let words = words(trades, seed);
@@ -88,7 +88,7 @@ fn play(trades: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptio
             return Err(Failure::new(Exit::Failed, anyhow::anyhow!("trade {trade}: {text}")));
         }
     }
-    say(Tone::Faint, &format!("{trades} trades wait"))?;
+    say(Tone::Faint, &format!("{trades} trades pending"))?;
     let mut killed = None;
     for (number, Word { trade, by, says }) in words.iter().copied().enumerate() {
         if number == words.len() / 2 {
@@ -97,7 +97,7 @@ fn play(trades: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptio
                 let victim = cluster.nodes()[0].id();
                 cluster.kill(victim);
                 killed = Some(victim);
-                say(Tone::Bad, &format!("node {victim} is killed, with all it held; confirmations go on"))?;
+                say(Tone::Bad, &format!("killed node {victim}; confirmations continue"))?;
             }
         }
         let key = key(trade);
@@ -119,7 +119,7 @@ fn play(trades: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptio
 fn show_why(desk: &mut Desk, trade: u32, say: &impl Fn(Tone, &str) -> std::io::Result<()>) -> Result<(), Failure> {
     let why = desk.ask(&["WAITLIST.WHY", &key(trade), "trade"])?;
     let Reply::Array(lines) = &why else { return Ok(()) };
-    say(Tone::Note, &format!("trade {trade} is {}, and why:", lines.first().map(text).unwrap_or_default()))?;
+    say(Tone::Note, &format!("trade {trade} is {}:", lines.first().map(text).unwrap_or_default()))?;
     for line in lines.iter().skip(1) {
         say(Tone::Faint, &format!("  {}", text(line)))?;
     }
@@ -138,7 +138,7 @@ fn judge(trades: u32, words: &[Word], desk: &mut Desk, cluster: &LocalCluster, p
         };
         let expected = expected(words.iter().filter(|word| word.trade == trade));
         if state != expected {
-            wrong.push(format!("trade {trade} is {state}, and should be {expected}"));
+            wrong.push(format!("trade {trade} is {state}, expected {expected}"));
         }
         *tally.entry(state).or_insert(0) += 1;
     }
@@ -148,7 +148,7 @@ fn judge(trades: u32, words: &[Word], desk: &mut Desk, cluster: &LocalCluster, p
     let mut out = format!("\n{trades} trades: {}; all nodes equal: {are_equal}\n", tally.join(", "));
     wrong.iter().take(10).for_each(|line| out.push_str(&format!("  {}\n", paint.text(Tone::Bad, line))));
     let (tone, verdict) = match is_passed {
-        true => (Tone::Good, "PASSED: each trade ended once, as what was said of it asks for"),
+        true => (Tone::Good, "PASSED: every trade completed exactly once, with the expected outcome"),
         false => (Tone::Bad, "FAILED"),
     };
     out.push_str(&format!("{}\n", paint.text(tone, verdict)));

@@ -45,18 +45,18 @@ pub struct Arguments {
     file: Option<PathBuf>,
     #[command(flatten)]
     options: ReplayOptions,
-    /// How long, in seconds [default: 10 for generated ticks, the whole file with --file]
+    /// Duration in seconds [default: 10 for generated ticks, the whole file with --file]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
-    /// The seed of the generated ticks: the same seed and --seconds give the same ticks [default: drawn and printed]
+    /// Random seed; the same seed and --seconds generate the same ticks [default: random, printed at start]
     #[arg(long, value_name = "NUMBER", conflicts_with = "file")]
     seed: Option<u64>,
-    /// Most writes that may be under way at a time
+    /// Maximum writes in flight
     #[arg(long, value_name = "WRITES", default_value_t = WINDOW_DEFAULT, value_parser = window)]
     window: usize,
     #[command(flatten)]
     local: LocalArguments,
-    /// A self-test of the check: damage one value on one node before it, which must make it fail
+    /// Corrupt one value on one node, to show that the final check detects it
     #[arg(long)]
     corrupt: bool,
     /// Print one JSON object for each second, one for the summary and one for the verdict
@@ -101,8 +101,7 @@ impl Story {
     fn open(arguments: &Arguments) -> Result<Self, Failure> {
         let Some(path) = &arguments.file else {
             if arguments.options.is_about_a_file() {
-                let error =
-                    anyhow::anyhow!("--key, --value, --time and --format are about a file; name it with --file");
+                let error = anyhow::anyhow!("--key, --value, --time and --format require --file");
                 return Err(Failure::new(Exit::Usage, error));
             }
             return Ok(Self::generate(arguments));
@@ -130,8 +129,8 @@ impl Story {
             ..GeneratedOptions::default()
         });
         let title = format!(
-            "generated ticks, speed {speed}; the same again with --seed {seed}\n             \
-             tick:<number> and px:<symbol> = bid,quantity,ask,quantity"
+            "generated ticks, speed {speed}; reproduce with --seed {seed}\n             tick:<number> and \
+             px:<symbol> = bid,quantity,ask,quantity"
         );
         let time_max = rows.is_none().then(|| Duration::from_secs(seconds));
         Self { feed: Box::new(feed), speed, title, seed: Some(seed), rows, time_max }
@@ -209,20 +208,21 @@ fn judge(
         verdict.add_problem(problem);
     }
     if let Finished::Unreachable(error) = finished {
-        verdict.add_problem(format!("the cluster could not be reached any more: {error}"));
+        verdict.add_problem(format!("lost the connection to the cluster: {error}"));
         eprint!("{}", cluster.log_tails());
     }
     Ok(verdict)
 }
 
 fn damage(cluster: &LocalCluster, model: &Model, slots: SlotMap, is_json: bool) -> Result<(), Failure> {
-    let nothing = || Failure::new(Exit::Failed, anyhow::anyhow!("--corrupt: there is no key to damage"));
+    let nothing =
+        || Failure::new(Exit::Failed, anyhow::anyhow!("--corrupt: no key was written, so none can be corrupted"));
     let (key, _) = *model.sorted().first().ok_or_else(nothing)?;
     let node = cluster.nodes().last().ok_or_else(nothing)?;
     let group = slots.group_of(slot_of(key));
     check::corrupt(&node.resp_address_of(group.0), key).map_err(|error| Failure::new(Exit::Failed, error))?;
     if !is_json {
-        let text = format!("damaged one byte of {} on node {}, group {group}", shown(key), node.id());
+        let text = format!("corrupted one byte of {} on node {}, group {group}", shown(key), node.id());
         write_output(&format!("  {}\n", Paint::of(Stream::Output).text(Tone::Note, &text)))?;
     }
     Ok(())
@@ -302,7 +302,9 @@ fn start_json(cluster: &LocalCluster, story: &Story) -> Value {
 /// Says why no more rows were read, if there is something to say.
 fn endings(finished: &Finished, model: &Model) -> &'static str {
     match finished {
-        Finished::Stopped if model.is_full() => "stopped early: the model of what was sent has grown to 1 GiB\n",
+        Finished::Stopped if model.is_full() => {
+            "stopped early: the record of expected values reached its 1 GiB limit\n"
+        }
         Finished::AllRows | Finished::Stopped | Finished::Unreachable(_) => "",
     }
 }

@@ -62,7 +62,7 @@ pub(super) fn settle(witnesses: &[Witness]) -> Result<(), String> {
         let digests = ask_digests(witnesses)?;
         let Some(lagging) = find_lagging(&digests) else { return Ok(()) };
         if clock::now() >= deadline {
-            return Err(format!("{lagging}, still after {SETTLE_TIME_MAX:?}"));
+            return Err(format!("{lagging} after {SETTLE_TIME_MAX:?}"));
         }
         thread::sleep(SETTLE_INTERVAL);
     }
@@ -134,7 +134,7 @@ fn peek_all(
             if verdict.problems.len() < PROBLEMS_MAX {
                 let found = match &reply {
                     Reply::Bulk(found) => format!("holds {:?}", shown(found)),
-                    Reply::Nil => "does not have it".to_owned(),
+                    Reply::Nil => "missing".to_owned(),
                     Reply::Error(text) => format!("answers {text:?}"),
                     other => format!("answers {other:?}"),
                 };
@@ -163,12 +163,9 @@ fn ask_digests(witnesses: &[Witness]) -> Result<Vec<(u16, Digests)>, String> {
             Asker::connect(&witness.address, None, TIMEOUT).and_then(|mut asker| asker.ask(&[b"LOG", b"DIGEST"]));
         let reply = asked.map_err(|error| format!("node {}: {error}", witness.node))?;
         let digests = read_digests(&reply);
-        digests.map(|digests| (witness.node, digests)).ok_or_else(|| {
-            format!(
-                "node {}: {}: the reply to LOG DIGEST has another form than expected",
-                witness.node, witness.address
-            )
-        })
+        digests
+            .map(|digests| (witness.node, digests))
+            .ok_or_else(|| format!("node {}: {}: unexpected reply to LOG DIGEST", witness.node, witness.address))
     };
     witnesses.iter().map(ask).collect()
 }
@@ -262,7 +259,7 @@ impl Verdict {
         );
         for node in &self.nodes {
             out.push_str(&format!(
-                "  {}  node {}: {} of {} keys hold the value acknowledged last\n",
+                "  {}  node {}: {} of {} keys hold the last acknowledged value\n",
                 mark(node.keys_right == self.keys && node.problems.is_empty()),
                 node.node,
                 grouped(node.keys_right as u64),

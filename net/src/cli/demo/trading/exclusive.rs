@@ -81,10 +81,9 @@ impl Act {
         };
         let ([early, later], [_, _, late]) = (&self.tokens, &self.answers);
         format!(
-            "one price, {PRICE}, and two engines; one at a time may quote it:\n\
-             \x20        engine-a has the lease (token {early}), quotes 100.00, and stands still\n\
-             \x20        engine-b has waited for {} ms, has it now (token {later}), and quotes 95.00\n\
-             \x20 {mark}  engine-a goes on as if nothing had happened: {late}\n",
+            "two engines compete for the lease on {PRICE}:\n\x20        engine-a acquires it (token {early}), \
+             quotes 100.00, then stalls\n\x20        engine-b acquires it after {} ms (token {later}) and quotes \
+             95.00\n\x20 {mark}  engine-a resumes and writes with its stale token: {late}\n",
             self.waited.as_millis()
         )
     }
