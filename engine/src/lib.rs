@@ -36,7 +36,7 @@ pub mod wheel;
 
 pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing};
 
-/// The example in the project's README is compiled and run with the others.
+/// The example in `docs/embedding.md` is compiled and run with the others.
 #[cfg(all(doctest, feature = "embed"))]
-#[doc = include_str!("../../README.md")]
-mod readme {}
+#[doc = include_str!("../../docs/embedding.md")]
+mod embedding_page {}
