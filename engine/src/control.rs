@@ -13,3 +13,4 @@ pub mod rates;
 pub mod record;
 pub mod roster;
 pub mod state;
+pub mod upgrade;

@@ -14,6 +14,7 @@ pub mod control;
 pub mod embed;
 pub mod engine;
 pub mod entry;
+pub mod feature;
 mod group;
 pub mod ids;
 mod links;

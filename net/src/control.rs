@@ -40,6 +40,7 @@ mod standing;
 pub mod store;
 mod tally;
 mod telling;
+pub(crate) mod upgrade;
 mod visitors;
 mod wishes;
 mod words;
@@ -47,6 +48,7 @@ mod words;
 use std::sync::Arc;
 
 use quorate_engine::control::core::{Core, CoreInput};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 use serde::Serialize;
@@ -66,6 +68,7 @@ use self::links::{Link, LinkState};
 use self::probes::Probe;
 use self::run::REGISTER_EVERY;
 pub(crate) use self::standing::Part;
+use self::upgrade::Upgrade;
 use self::visitors::{VISITORS_MAX, Visitor};
 use self::wishes::Wish;
 use self::words::{FromCore, ToCore, encode};
@@ -102,6 +105,7 @@ pub(crate) struct Control {
     /// When visitors were told of events last.
     told_events_at: Instant,
     said: Said,
+    upgrade: Upgrade,
 }
 
 /// What becomes of a connection after a frame.
@@ -132,12 +136,13 @@ impl Control {
             members: Arc::new(Members::configured(&facts)),
             links: others.map(link).collect(),
             versions: vec![0; facts.placement.slots().group_count() as usize],
+            upgrade: Upgrade::new(&part),
             facts,
             shared,
             part,
             outbox: Outbox::new(transport),
             now: clock::now(),
-            nonce,
+            nonce: FeatureVersion::LATEST.nonce(nonce),
             run: None,
             visitors: Vec::new(),
             probes: Vec::new(),
@@ -179,6 +184,7 @@ impl Control {
             .chain(dial_at)
             .chain(register_at)
             .chain(core_at)
+            .chain(self.probe_deadline())
             .chain(self.events_due())
             .min()
             .expect("there is one")
@@ -210,8 +216,8 @@ impl Control {
             self.beat_at = now.saturating_add(self.facts.settings.replication().suspicion / 4);
             self.beat();
             self.close_silent_visitors();
-            self.close_old_probes();
         }
+        self.expire_probes();
         self.pass_on_asks();
         self.pass_on_wishes();
         if let Part::Core(core, _) = &mut self.part

@@ -19,6 +19,7 @@ use dashmap::DashMap;
 use parking_lot::{Mutex, RwLock};
 use quorate_engine::control::core;
 use quorate_engine::control::state::Birth as Began;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::sync::lines::leased::LeasedReader;
 use thiserror::Error;
@@ -28,6 +29,7 @@ use crate::clock;
 use crate::config::{Door, Io, Settings};
 use crate::control::exchange::Exchange;
 use crate::control::store::{Identity, Store, StoreError, Use, draw};
+use crate::control::upgrade::UpgradeView;
 use crate::control::{Control, Part};
 use crate::cpu::{Bell, Channels, Cpu, Link};
 use crate::driver::Driver;
@@ -71,6 +73,8 @@ pub(crate) struct Shared {
     pub io: std::sync::OnceLock<Choice>,
     /// Where CPUs and the control thread meet.
     pub exchange: Exchange,
+    /// The cluster's feature version and upgrade progress.
+    pub upgrade: UpgradeView,
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
     /// Where what the database is to get is left, if there is one.
@@ -79,6 +83,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.
+    pub(crate) fn feature_version(&self) -> FeatureVersion {
+        self.upgrade.version()
+    }
+
     /// Returns the counters of one CPU.
     #[must_use]
     pub(crate) fn counters(&self, cpu: CpuId) -> &Counters {
@@ -266,6 +275,7 @@ impl Node {
             is_pause_for_writes: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             io: std::sync::OnceLock::new(),
+            upgrade: UpgradeView::new(),
             exchange: Exchange::new(&bells),
             huge_pages: HugePages::default(),
             outlet,

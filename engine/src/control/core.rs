@@ -59,7 +59,9 @@ use self::leading::Leadership;
 pub use self::restoration::{NotRestored, Place, Prospect, Restoration, Standing, known};
 pub use self::words::{CoreInput, CoreOutput};
 use crate::control::detector::Detector;
+use crate::control::operation::Operation;
 use crate::control::state::{Birth, Command, State};
+use crate::feature::FeatureVersion;
 use crate::ids::NodeId;
 use crate::time::{Instant, nanos};
 
@@ -76,6 +78,8 @@ const SHORT_ROUNDS_PER_ROUND: u32 = 8;
 pub struct Core<S: EraStore> {
     settings: CoreSettings,
     store: S,
+    /// The version last passed to [`EraStore::require`].
+    store_version: FeatureVersion,
     era: Era,
     /// Stores that core nodes have shown last and that the era does not name.
     strangers: BTreeMap<NodeId, u64>,
@@ -171,6 +175,7 @@ impl<S: EraStore> Core<S> {
         let mut core = Self {
             consensus: Consensus::new(*me, nodes, store.clone()),
             store,
+            store_version: FeatureVersion::V1,
             era: settings.era.clone(),
             strangers: BTreeMap::new(),
             detector: Detector::new(*suspicion, others),
@@ -295,6 +300,13 @@ impl<S: EraStore> Core<S> {
     #[must_use]
     pub fn state(&self) -> Option<&State> {
         self.state.as_ref()
+    }
+
+    /// Returns the operation that this node must submit to advance a finalization, if any.
+    #[must_use]
+    pub fn upgrade_step(&self) -> Option<Operation> {
+        let state = self.state.as_ref().filter(|state| state.required_version() <= self.store_version)?;
+        state.upgrade_step(self.settings.me, &self.era.stores)
     }
 
     /// Returns the era in which its store is.

@@ -26,6 +26,7 @@ mod birth;
 mod groups;
 mod nodes;
 mod restored;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,9 +36,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::config::Member;
 use crate::control::journal::{Event, Journal};
 use crate::control::keyspace::Keyspace;
-use crate::control::operation::{Decision, Left, Outcome};
+use crate::control::operation::{Decision, Left, Outcome, Refusal};
 use crate::control::record::{ChangeKind, News, Record};
 use crate::control::roster::{NODES_MAX, Roster, Unwelcome};
+use crate::control::upgrade::VERSION_KEY;
+use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::replication::quorum::seal_quorum;
 
@@ -66,6 +69,9 @@ pub struct State {
     roster: Roster,
     /// What has ended the log: the core node whose store is replaced, and the number of the new one.
     replaced: Option<(NodeId, u64)>,
+    /// Omitted at version 1, so that old and new builds write the same snapshots.
+    #[serde(default, skip_serializing_if = "FeatureVersion::is_v1")]
+    feature_version: FeatureVersion,
 }
 
 /// How the last operation of a run ended.
@@ -241,6 +247,7 @@ impl State {
             journal: Journal::default(),
             roster: Roster::default(),
             replaced: None,
+            feature_version: FeatureVersion::V1,
         }
     }
 
@@ -266,6 +273,7 @@ impl State {
         let (mut registered, mut outcome) = (None, None);
         let (known_before, roster_before) = (self.last_incarnation, self.roster.version());
         match command {
+            Command::Register { nonce, .. } if FeatureVersion::of_nonce(*nonce) < self.feature_version => {}
             Command::Register { node, nonce, is_cache } => {
                 registered = self.register((*node, *nonce), *is_cache, happened).ok();
             }
@@ -483,6 +491,9 @@ impl State {
         }
         let outcome = match decision {
             Decision::AcceptLoss(losses) => self.accept_losses(losses, happened),
+            Decision::Set { key, value, .. } if key == VERSION_KEY && !self.try_finalize(value) => {
+                Outcome::Refused(Refusal::Overtaken)
+            }
             Decision::Set { key, value, version } => match self.keyspace.set(key, value, *version) {
                 Ok(version) => {
                     happened.push(Event::Stored { key: key.clone(), version });

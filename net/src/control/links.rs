@@ -86,7 +86,7 @@ impl Control {
             Body::Welcome(welcome) if greeting::is_expected(&self.facts, &welcome, node) => {
                 self.links[index].is_refusal_said = false;
                 if let Some(standing) = self.standing() {
-                    self.send(conn, &ToCore::Store(standing));
+                    self.send(conn, &ToCore::Store(standing.into()));
                 }
                 let next = self.shared.exchange.journal().next();
                 self.send(conn, &ToCore::Events { next });
@@ -128,7 +128,11 @@ impl Control {
 
     fn handle_from_core(&mut self, from: NodeId, words: FromCore) {
         match words {
-            FromCore::Store(standing) => self.hear_standing(from, standing),
+            FromCore::Store(store) => {
+                if self.upgrade.admit(from, store.supported) {
+                    self.hear_standing(from, store.standing);
+                }
+            }
             FromCore::Era(era) => self.hear_era(from, era),
             FromCore::Occupied => self.hear_occupied(from),
             FromCore::Registered { run, nonce } => self.hear_registered(run, nonce),
@@ -138,7 +142,12 @@ impl Control {
             }
             FromCore::Operated { to, number, outcome } => self.hear_outcome(to, number, outcome),
             FromCore::Unwelcome(why) => self.hear_unwelcome(why),
-            FromCore::Roster { version, doors, removed } => self.hear_roster(version, &doors, &removed),
+            FromCore::Roster { version, doors, removed, upgrade } => {
+                if let Some((index, status)) = upgrade {
+                    self.shared.upgrade.record(index, status);
+                }
+                self.hear_roster(version, &doors, &removed);
+            }
             FromCore::News { group, news, missing } => self.hear_news(group, *news, missing),
         }
     }

@@ -4,12 +4,14 @@
 //! dies, or a network that is cut, says nothing; those are found by their silence. What stands between two machines may refuse
 //! connections too, so this is one node's word, and counts as its silence would: most core nodes have to agree.
 //!
-//! A process that is dying may have lost the one connection, and still listen. What it accepts then ends with it, and its machine
-//! is asked again.
+//! A process that is dying may have lost the one connection, and still listen. A probe that races with the closing
+//! listener is reset, before or after `connect` completes, or is dropped without a reset. So only a refusal is an answer:
+//! after any other result the probe is repeated.
 //!
 //! # Time and units
-//! The node's monotonic clock. After the suspicion time, counted from when the run's own connection ended, nothing is asked any more:
-//! its silence has decided.
+//! The node's monotonic clock. A probe that stays open is closed after `TIMEOUT_FIRST`, which doubles with each attempt.
+
+use std::time::Duration;
 
 use quorate_engine::control::core::CoreInput;
 use quorate_engine::ids::ReplicaId;
@@ -20,13 +22,15 @@ use crate::transport::{Close, CloseReason, ConnId};
 
 /// So often a machine is asked for one process: some accept connections and end them at once.
 const ATTEMPTS_MAX: u8 = 8;
+const TIMEOUT_FIRST: Duration = Duration::from_millis(25);
 
 /// A connection that is to be refused, or to end with whoever has accepted it.
 #[derive(Debug)]
 pub(super) struct Probe {
     conn: ConnId,
     run: ReplicaId,
-    began_at: Instant,
+    /// `None` once it is being closed.
+    deadline: Option<Instant>,
     attempt: u8,
 }
 
@@ -34,17 +38,18 @@ impl Control {
     /// Asks the machine of a run whose connection has ended for `reason` whether its process is there.
     pub(super) fn probe(&mut self, run: Option<ReplicaId>, reason: CloseReason) {
         if let Some(run) = run.filter(|_| is_lost(reason)) {
-            self.ask_whether_over(run, self.now, 1);
+            self.ask_whether_over(run, 1);
         }
     }
 
-    fn ask_whether_over(&mut self, run: ReplicaId, began_at: Instant, attempt: u8) {
+    fn ask_whether_over(&mut self, run: ReplicaId, attempt: u8) {
         if !matches!(self.part, Part::Core(..)) {
             return;
         }
         let Some(address) = self.members.peer_door(&self.facts, run.node, None) else { return };
         if let Ok(conn) = self.outbox.connect(address) {
-            self.probes.push(Probe { conn, run, began_at, attempt });
+            let deadline = Some(self.now.saturating_add(TIMEOUT_FIRST * (1 << (attempt - 1))));
+            self.probes.push(Probe { conn, run, deadline, attempt });
         }
     }
 
@@ -55,21 +60,28 @@ impl Control {
     /// Hears how a probe has ended, if `conn` is one.
     pub(super) fn end_probe(&mut self, conn: ConnId, reason: CloseReason) {
         let Some(index) = self.probes.iter().position(|probe| probe.conn == conn) else { return };
-        let Probe { run, began_at, attempt, .. } = self.probes.swap_remove(index);
+        let Probe { run, attempt, .. } = self.probes.swap_remove(index);
         if reason == (CloseReason::Unreachable { errno: libc::ECONNREFUSED }) {
             tracing::debug!(node = run.node.0, incarnation = run.incarnation.0, "the process of a node is over");
             self.input(CoreInput::Gone(run));
-        } else if is_lost(reason) && attempt < ATTEMPTS_MAX {
-            self.ask_whether_over(run, began_at, attempt + 1);
+        } else if attempt < ATTEMPTS_MAX && !self.visitors.iter().any(|visitor| visitor.node == Some(run.node)) {
+            tracing::debug!(node = run.node.0, attempt, %reason, "liveness probe was inconclusive; retrying");
+            self.ask_whether_over(run, attempt + 1);
         }
     }
 
-    /// Closes what was accepted by a process that lives.
-    pub(super) fn close_old_probes(&mut self) {
-        let suspicion = self.facts.settings.replication().suspicion;
-        let old = self.probes.iter().filter(|probe| self.now.since(probe.began_at) > suspicion);
-        let old: Vec<ConnId> = old.map(|probe| probe.conn).collect();
-        old.into_iter().for_each(|conn| self.outbox.close(conn, Close::Now));
+    /// Returns when the next probe times out.
+    pub(super) fn probe_deadline(&self) -> Option<Instant> {
+        self.probes.iter().filter_map(|probe| probe.deadline).min()
+    }
+
+    /// Closes the probes that have timed out, which repeats them.
+    pub(super) fn expire_probes(&mut self) {
+        for probe in &mut self.probes {
+            if probe.deadline.take_if(|deadline| *deadline <= self.now).is_some() {
+                self.outbox.close(probe.conn, Close::Now);
+            }
+        }
     }
 }
 

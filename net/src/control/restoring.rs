@@ -32,6 +32,11 @@ impl Restoring {
         Some(Self { store, known: Box::new(known), restoration, waiting_said: Vec::new() })
     }
 
+    /// Returns the state that the core is restored from.
+    pub(super) fn known(&self) -> &State {
+        &self.known
+    }
+
     pub(super) fn standing(&self) -> Standing {
         self.restoration.standing()
     }
@@ -86,7 +91,7 @@ impl Control {
         store.set_pledge(pledge);
         tracing::info!(node = self.facts.node.0, "waits for the consistent core to be restored");
         if let Some(standing) = self.standing() {
-            self.say_to_core(&ToCore::Store(standing));
+            self.say_to_core(&ToCore::Store(standing.into()));
         }
     }
 

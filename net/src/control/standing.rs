@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::control::core::{Core, CoreInput, CoreSettings, Era, EraStore as _, Place, Standing};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 
 use super::Control;
@@ -142,7 +143,7 @@ impl Control {
         // Before it is answered: what it hears last is what counts.
         self.pledge(standing);
         if let Some(own) = self.standing() {
-            self.send(conn, &FromCore::Store(own));
+            self.send(conn, &FromCore::Store(own.into()));
         }
         // It may not be the process that is found at the address of its node, so it is shown here what it is to know.
         if let Some(era) = self.core().map(Core::era).filter(|era| standing.place.era().number < era.number).cloned() {
@@ -206,6 +207,8 @@ impl Control {
                 std::process::exit(1);
             }
             Met::Agreed(era) => {
+                // A new cluster may start at the latest version, without a round of confirmations.
+                store.require(FeatureVersion::LATEST);
                 tracing::info!(node = self.facts.node.0, "all nodes of the consistent core have met");
                 self.take_part(store, &era);
             }
@@ -219,7 +222,7 @@ impl Control {
         self.part = Part::core(&self.facts, store, era.clone());
         // What was said before is lost, and both ends go by that.
         if let Some(standing) = self.standing() {
-            self.say_to_core(&ToCore::Store(standing));
+            self.say_to_core(&ToCore::Store(standing.into()));
         }
         let others: Vec<NodeId> = self.links.iter().map(|link| link.node).collect();
         others.into_iter().for_each(|node| self.input(CoreInput::Connected(node)));

@@ -11,7 +11,8 @@
 //! it has promised could break what others were told.
 //!
 //! # Format
-//! All values are JSON; 3 is the version of this format.
+//! All values are JSON. A store has format 3 until its cluster is created at, or finalizes, feature version 2. Format 4 has
+//! the same tables, adds `feature_version` to the state, and keeps older builds from opening the file.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 use quorate_engine::control::core::{Entry, Era, EraStore, Image, Pledge};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTableMetadata as _, StorageError, Table, TableDefinition,
@@ -119,7 +121,9 @@ pub enum StoreError {
         expected: NodeId,
     },
     /// It was written by another version of this program.
-    #[error("{path} has format {found}, and this version knows {FORMAT} only: start the version that wrote it")]
+    #[error(
+        "{path} has format {found} but this build reads formats {FORMAT} to {FORMAT_V2}; start the version that wrote it"
+    )]
     OtherFormat {
         /// The file.
         path: PathBuf,
@@ -221,7 +225,7 @@ impl Store {
         let mut store = Self { database: Arc::new(database), path: path.into(), number: 0 };
         let damaged = |source| StoreError::Damaged { path: path.to_owned(), source };
         let format: u32 = store.about("format").map_err(damaged)?;
-        if format != FORMAT {
+        if !(FORMAT..=FORMAT_V2).contains(&format) {
             return Err(StoreError::OtherFormat { path: path.to_owned(), found: format });
         }
         let (path, expected) = (path.to_owned(), identity.clone());
@@ -381,6 +385,12 @@ impl Store {
 }
 
 impl EraStore for Store {
+    fn require(&mut self, version: FeatureVersion) {
+        if version >= FeatureVersion::V2 && self.must(self.about::<u32>("format")) < FORMAT_V2 {
+            self.set_about("format", &FORMAT_V2);
+        }
+    }
+
     fn begin_era(&mut self, era: &Era) {
         let ops = era.start.as_ref().map_or(Vec::new(), |start| {
             vec![
@@ -602,8 +612,10 @@ const DECIDED: &str = "decided";
 const COMPACTED: &str = "compacted";
 const IMAGE: &str = "image";
 const STOP: &str = "stop";
-/// The version of what is written.
+/// The format at feature version 1, and of a new store.
 const FORMAT: u32 = 3;
+/// The format from feature version 2 on.
+const FORMAT_V2: u32 = 4;
 /// What is kept in memory of the file: the log is short, and read when the process starts.
 const CACHE_BYTES: usize = 1 << 20;
 

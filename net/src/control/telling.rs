@@ -5,7 +5,7 @@ use std::time::Duration;
 use omnipaxos::messages::Message;
 use quorate_engine::control::core::{Core, CoreOutput};
 use quorate_engine::control::journal::{Journal, Recorded};
-use quorate_engine::control::roster::{Roster, Unwelcome};
+use quorate_engine::control::roster::Unwelcome;
 use quorate_engine::control::state::{Hope, State};
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
@@ -27,6 +27,8 @@ const OTHERS_TELL_EVERY: Duration = Duration::from_millis(200);
 impl Control {
     /// Performs what the core here wants done.
     pub(super) fn perform(&mut self) {
+        // First, so that a node knows the version of a new cluster before it serves any group.
+        self.advance_upgrade();
         let Part::Core(core, _) = &mut self.part else { return };
         let outputs: Vec<CoreOutput> = core.drain_outputs().collect();
         for output in outputs {
@@ -60,8 +62,9 @@ impl Control {
                     }
                 }
                 CoreOutput::Roster => {
-                    let Some(roster) = self.core().and_then(Core::state).map(State::roster).cloned() else { continue };
-                    self.say_to_all(&roster_words(&roster));
+                    let Some(state) = self.core().and_then(Core::state) else { continue };
+                    let roster = state.roster().clone();
+                    self.say_to_all(&roster_words(state));
                     let removed: Vec<NodeId> = roster.removed().iter().copied().collect();
                     self.hear_roster(roster.version(), roster.doors(), &removed);
                 }
@@ -76,7 +79,7 @@ impl Control {
     }
 
     /// Says something to all nodes that are connected to this one.
-    fn say_to_all(&mut self, words: &FromCore) {
+    pub(super) fn say_to_all(&mut self, words: &FromCore) {
         let known = self.visitors.iter().filter(|visitor| visitor.node.is_some());
         let conns: Vec<ConnId> = known.map(|visitor| visitor.conn).collect();
         self.said.news += conns.len() as u64;
@@ -138,7 +141,7 @@ impl Control {
         let roster = state.roster();
         let unwelcome = roster.removed().contains(&node).then_some(FromCore::Unwelcome(Unwelcome::Removed));
         let current = state.latest(node).map(|run| FromCore::Current { run });
-        let roster = (roster.version() > 0).then(|| roster_words(roster));
+        let roster = [roster_words(state)];
         let news = self.facts.groups().filter_map(|group| state.news(group).map(|news| (group, news)));
         let news = news.map(|(group, news)| {
             let missing = missing(state, group);
@@ -151,9 +154,10 @@ impl Control {
 }
 
 /// Returns what nodes are told of the roster.
-fn roster_words(roster: &Roster) -> FromCore {
+pub(super) fn roster_words(state: &State) -> FromCore {
+    let (roster, upgrade) = (state.roster(), Some((state.journal().next(), state.upgrade_status())));
     let removed = roster.removed().iter().copied().collect();
-    FromCore::Roster { version: roster.version(), doors: roster.doors().clone(), removed }
+    FromCore::Roster { version: roster.version(), doors: roster.doors().clone(), removed, upgrade }
 }
 
 /// Returns the members of a group that are gone, if it cannot be led again without them.

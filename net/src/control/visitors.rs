@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::control::core::{CoreInput, Standing};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
@@ -88,6 +89,7 @@ impl Control {
             (Body::Hello(hello), None) => {
                 if let Some((code, [theirs, ours], text)) =
                     greeting::objection(&self.facts, &self.members, &hello, DoorKind::Control)
+                        .or_else(|| self.upgrade.take_objection(hello.node))
                 {
                     self.reject(conn, &Reject { code, theirs, ours, text: &text });
                     return Next::Close;
@@ -109,6 +111,10 @@ impl Control {
                 Next::Enter
             }
             (Body::Control(control), Some(node)) => match serde_json::from_str(control.json) {
+                Ok(ToCore::Register { nonce, .. }) if !self.upgrade.admit(node, FeatureVersion::of_nonce(nonce)) => {
+                    Next::Close
+                }
+                Ok(ToCore::Store(store)) if !self.upgrade.admit(node, store.supported) => Next::Close,
                 Ok(words) => {
                     self.handle_to_core(index, node, words);
                     Next::Stay
@@ -150,7 +156,7 @@ impl Control {
             ToCore::Operate { from: run, number, operation } if run.node == from => {
                 self.input(CoreInput::Operate { from: run, number, operation });
             }
-            ToCore::Store(standing) => self.hear_visitor(index, from, standing),
+            ToCore::Store(store) => self.hear_visitor(index, from, store.standing),
             ToCore::Era(era) => self.hear_era(from, era),
             ToCore::Consensus { era, message } => self.input(CoreInput::Message { from, era, message }),
             ToCore::Heartbeat(_) | ToCore::Ask { .. } | ToCore::Operate { .. } => {

@@ -32,8 +32,11 @@ impl Control {
         let Some(from) = self.run else { return };
         self.wish.take_if(|wish| wish.wanted.until <= self.now);
         if self.wish.is_none() {
-            let wanted =
-                self.announcement().or_else(|| self.shared.exchange.take_wanted(self.now)).or_else(|| self.reports());
+            let wanted = self
+                .announcement()
+                .or_else(|| self.upgrade.take_step().map(own))
+                .or_else(|| self.shared.exchange.take_wanted(self.now))
+                .or_else(|| self.reports());
             let Some(wanted) = wanted else { return };
             self.wish_count += 1;
             self.wish = Some(Wish { wanted, number: self.wish_count, say_at: self.now });

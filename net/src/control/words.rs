@@ -13,6 +13,8 @@ use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::roster::{Doors, Unwelcome};
+use quorate_engine::control::upgrade::UpgradeStatus;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +57,7 @@ pub(super) enum ToCore {
         operation: Operation,
     },
     /// From one node of the core to another, first of all: which store it has.
-    Store(Standing),
+    Store(StoreInfo),
     /// From one node of the core to another: in which era it is.
     Era(Box<Era>),
     /// From one node of the core to another.
@@ -71,7 +73,7 @@ pub(super) enum ToCore {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromCore {
     /// To one that has shown its own: which store the node that answers has.
-    Store(Standing),
+    Store(StoreInfo),
     /// To one that has shown that it is in an earlier era, or in none: in which one the node that answers is.
     Era(Box<Era>),
     /// To one whose store the core does not know: another process of its node is heard. The connection ends.
@@ -109,6 +111,9 @@ pub(super) enum FromCore {
         doors: BTreeMap<NodeId, Doors>,
         /// Nodes that were taken out.
         removed: Vec<NodeId>,
+        /// The upgrade status, with the index of the core's next event. Version 1 neither sends nor reads it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        upgrade: Option<(u64, UpgradeStatus)>,
     },
     /// What is known about a group.
     News {
@@ -119,6 +124,21 @@ pub(super) enum FromCore {
         /// Members that are gone, if the group cannot be led again without them.
         missing: Vec<ReplicaId>,
     },
+}
+
+/// A core node's store, and the newest feature version that its build supports.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct StoreInfo {
+    #[serde(flatten)]
+    pub(super) standing: Standing,
+    #[serde(default)]
+    pub(super) supported: FeatureVersion,
+}
+
+impl From<Standing> for StoreInfo {
+    fn from(standing: Standing) -> Self {
+        Self { standing, supported: FeatureVersion::LATEST }
+    }
 }
 
 /// Appends a frame to `out`.

@@ -142,6 +142,7 @@ fn io(text: &mut String, front: &Front, _: &Engine) {
 fn core(text: &mut String, front: &Front, _: &Engine) {
     let nodes: Vec<String> = front.facts.settings.core_nodes().iter().map(ToString::to_string).collect();
     line(text, format_args!("core_nodes:{}", nodes.join(",")));
+    line(text, format_args!("core_feature_version:{}", front.shared.feature_version()));
     let part = front.shared.exchange.core().part;
     line(text, format_args!("core_part:{}", part.word()));
     if let CorePart::Voting(era) = part {

@@ -19,6 +19,11 @@ impl<S: EraStore> Core<S> {
         if matches!(self.role, Role::Replaced) {
             return;
         }
+        let required = self.state.as_ref().map(State::required_version).unwrap_or_default();
+        if required > self.store_version {
+            self.store.require(required);
+            self.store_version = required;
+        }
         self.consensus.compact();
         let mut messages = Vec::new();
         self.consensus.take_messages(&mut messages);

@@ -38,6 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
 use crate::control::state::State;
+use crate::feature::FeatureVersion;
 use crate::ids::NodeId;
 
 /// See the module.
@@ -77,6 +78,10 @@ pub trait EraStore: Storage<Entry> + Clone {
     /// Begins an era: in one write, the promises and the log of an earlier one are gone, and the log begins with an image of
     /// [`Era::start`] as its only entry, decided; or is empty, if there is no such state. On disk when this returns.
     fn begin_era(&mut self, era: &Era);
+
+    /// Durably marks the store so that builds below `version` refuse to open it. The default, for stores that do not
+    /// outlive their process, does nothing.
+    fn require(&mut self, _version: FeatureVersion) {}
 }
 
 /// Why no store takes the place of another one. The text begins with the code that users see.

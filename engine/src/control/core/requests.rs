@@ -13,6 +13,7 @@ use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
 use crate::control::roster::RosterError;
 use crate::control::state::{Activation, Command, Planned, State};
+use crate::feature::FeatureVersion;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
 
@@ -26,6 +27,9 @@ pub(super) struct Read {
 impl<S: EraStore> Core<S> {
     pub(super) fn handle_registration(&mut self, now: Instant, (node, nonce): (NodeId, u64), is_cache: bool) {
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
+        if FeatureVersion::of_nonce(nonce) < state.required_version() {
+            return;
+        }
         if let Some(run) = state.registered(node, nonce) {
             self.outputs.push_back(CoreOutput::Registered { run, nonce });
         } else if let Some(why) = state.unwelcome(node, is_cache) {

@@ -42,6 +42,7 @@ impl State {
         self.roster.set_cache(node, is_cache);
         if self.groups.is_empty() && self.birth.nodes.iter().all(|node| self.nodes.contains_key(node)) {
             self.form_groups();
+            self.feature_version = self.common_version();
         }
         self.place();
         Ok(ReplicaId { node, incarnation })

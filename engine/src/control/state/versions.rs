@@ -1,0 +1,153 @@
+//! The feature version in the core's state. [`upgrade`](crate::control::upgrade) describes the steps.
+
+use std::collections::BTreeMap;
+
+use super::{Holder, State};
+use crate::control::operation::Operation;
+use crate::control::upgrade::{TARGET_KEY, UpgradeStatus, VERSION_KEY, set};
+use crate::feature::FeatureVersion;
+use crate::ids::NodeId;
+
+impl State {
+    /// Returns the cluster's feature version and what each node supports.
+    #[must_use]
+    pub fn upgrade_status(&self) -> UpgradeStatus {
+        UpgradeStatus { version: self.feature_version, target: self.target(), nodes: self.supported().collect() }
+    }
+
+    /// Returns the version that a core store or a starting process must support.
+    pub(in crate::control) fn required_version(&self) -> FeatureVersion {
+        if self.target() == self.feature_version { self.feature_version } else { self.upgrade_status().required() }
+    }
+
+    /// Returns the next step of core node `me` in a finalization. `stores`: the store number of each core node.
+    pub(in crate::control) fn upgrade_step(&self, me: NodeId, stores: &BTreeMap<NodeId, u64>) -> Option<Operation> {
+        let target = Some(self.required_version()).filter(|target| *target > self.feature_version)?;
+        let missing_confirmation = |node: &NodeId| {
+            let (key, value) = (format!("{TARGET_KEY}:{node}"), format!("{target} {}", stores[node]));
+            self.keyspace.get(&key).is_none_or(|stored| stored.value != value.as_bytes()).then(|| set(&key, &value))
+        };
+        if stores.keys().all(|node| missing_confirmation(node).is_none()) {
+            return Some(set(VERSION_KEY, &target.to_string()));
+        }
+        missing_confirmation(&me)
+    }
+
+    /// Raises the version to `value` unless a current incarnation does not support it (U1).
+    pub(super) fn try_finalize(&mut self, value: &[u8]) -> bool {
+        let Some(version) = parse(value).filter(|version| *version <= self.common_version()) else { return false };
+        self.feature_version = self.feature_version.max(version);
+        true
+    }
+
+    /// Returns the newest version that every current incarnation supports.
+    pub(super) fn common_version(&self) -> FeatureVersion {
+        self.supported().map(|(_, version)| version).min().unwrap_or(self.feature_version)
+    }
+
+    fn target(&self) -> FeatureVersion {
+        let requested = self.keyspace.get(TARGET_KEY).and_then(|stored| parse(&stored.value));
+        requested.unwrap_or_default().max(self.feature_version)
+    }
+
+    fn supported(&self) -> impl Iterator<Item = (NodeId, FeatureVersion)> {
+        self.nodes.iter().filter_map(|(node, registered)| match registered.holder {
+            Holder::Process(nonce) => Some((*node, FeatureVersion::of_nonce(nonce))),
+            // A restored core has dropped the nonce, so only U1 is known until the node restarts.
+            Holder::Someone => Some((*node, self.feature_version)),
+            Holder::Nobody => None,
+        })
+    }
+}
+
+fn parse(value: &[u8]) -> Option<FeatureVersion> {
+    str::from_utf8(value).ok()?.parse().ok().map(FeatureVersion::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::operation::{Decision, Outcome};
+    use crate::control::state::{Birth, Command};
+    use crate::slots::SlotMap;
+
+    const OLD: FeatureVersion = FeatureVersion::V1;
+    const NEW: FeatureVersion = FeatureVersion::V2;
+
+    fn cluster(builds: [FeatureVersion; 3]) -> State {
+        let (slots, nodes) = (SlotMap::new(2).unwrap(), (1..=3).map(NodeId).collect());
+        let mut state = State::new(Birth { slots, nodes, replicas: 3, write_quorum: 2 });
+        (1..).zip(builds).for_each(|(node, build)| assert!(restart(&mut state, node, build)));
+        state
+    }
+
+    fn restart(state: &mut State, node: u16, build: FeatureVersion) -> bool {
+        let random = state.last_incarnation.0;
+        let nonce = if build == OLD { random } else { build.nonce(random) };
+        state.apply(&Command::Register { node: NodeId(node), nonce, is_cache: node > 3 }).registered.is_some()
+    }
+
+    fn log(state: &mut State, operation: Operation) -> bool {
+        let Operation::Set { key, value, version } = operation else { panic!("{operation:?}") };
+        let (caller, number) = (state.current(NodeId(1)).unwrap(), state.journal.next());
+        let applied =
+            state.apply(&Command::Operate { caller, number, decision: Decision::Set { key, value, version } });
+        matches!(applied.outcome.unwrap(), Outcome::Stored { .. })
+    }
+
+    fn step(state: &State, node: u16) -> Option<Operation> {
+        state.upgrade_step(NodeId(node), &(1..=3).map(|node| (NodeId(node), 7)).collect())
+    }
+
+    /// A cluster in which only the finalization itself is left.
+    fn confirmed() -> State {
+        let mut state = cluster([NEW, OLD, NEW]);
+        assert_eq!(state.upgrade_status().request(), Err(vec![NodeId(2)]));
+        restart(&mut state, 2, NEW);
+        assert_eq!((state.required_version(), step(&state, 1)), (OLD, None), "finalizing is explicit");
+        let request = state.upgrade_status().request().unwrap();
+        assert!(log(&mut state, request));
+        for node in 1..=3 {
+            let confirmation = step(&state, node).unwrap();
+            assert!(log(&mut state, confirmation));
+            assert_eq!(step(&state, node).is_some(), node == 3, "every store must be confirmed first");
+        }
+        state
+    }
+
+    #[test]
+    fn a_new_cluster_starts_at_the_version_all_nodes_support() {
+        assert_eq!(cluster([NEW; 3]).feature_version, NEW);
+        assert_eq!(cluster([NEW, NEW, OLD]).feature_version, OLD);
+    }
+
+    #[test]
+    fn an_old_build_cannot_register_after_finalization() {
+        let mut state = confirmed();
+        assert!(!serde_json::to_string(&state).unwrap().contains("feature_version"), "old builds would drop it");
+        let finalize = step(&state, 1).unwrap();
+        assert!(log(&mut state, finalize));
+        let mut reloaded: State = serde_json::from_str(&serde_json::to_string(&state).unwrap()).unwrap();
+        assert!(!restart(&mut reloaded, 4, OLD));
+        assert_eq!(reloaded, state);
+        assert_eq!((state.restored(0, NodeId(1)).feature_version, step(&state, 1)), (NEW, None));
+    }
+
+    #[test]
+    fn a_finalization_is_void_if_an_old_cache_registers_first() {
+        let mut state = confirmed();
+        let finalize = step(&state, 1).unwrap();
+        assert!(restart(&mut state, 4, OLD));
+        assert!(!log(&mut state, finalize.clone()));
+        assert_eq!((state.feature_version, step(&state, 1)), (OLD, None));
+        restart(&mut state, 4, NEW);
+        assert_eq!(step(&state, 1), Some(finalize));
+    }
+
+    #[test]
+    fn a_replaced_store_must_confirm_again() {
+        let stores = BTreeMap::from([(NodeId(1), 7), (NodeId(2), 8), (NodeId(3), 7)]);
+        assert_eq!(confirmed().upgrade_step(NodeId(1), &stores), None);
+        assert_eq!(confirmed().upgrade_step(NodeId(2), &stores), Some(set("quorate:upgrade:2", "2 8")));
+    }
+}

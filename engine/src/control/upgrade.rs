@@ -1,0 +1,65 @@
+//! Raises the cluster's [`FeatureVersion`] once every node supports it.
+//!
+//! Each step is a write to a reserved key of the core, so the log has no entry that an older build cannot read.
+//!
+//! 1. An operator requests the new version ([`UpgradeStatus::request`]).
+//! 2. Once every registered incarnation supports it, each core node marks its store so that older builds refuse to open it
+//!    ([`EraStore::require`](crate::control::core::EraStore::require)), and then confirms with the store's number.
+//! 3. Once every store of the core is confirmed, a core node logs the finalization. It is void if an older build has
+//!    registered meanwhile, and is proposed again when that node has been upgraded.
+//!
+//! A new cluster starts at the newest version that all its nodes support.
+//!
+//! # Invariants
+//! U1. Every current incarnation supports the cluster's version. U2. Only step 3 is applied differently by an older build,
+//! and no older build can vote or apply by then.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::control::operation::Operation;
+use crate::feature::FeatureVersion;
+use crate::ids::NodeId;
+
+/// The progress of an upgrade, as the core has recorded it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UpgradeStatus {
+    /// The version in force.
+    pub version: FeatureVersion,
+    /// Greater than `version` while a finalization is in progress.
+    pub target: FeatureVersion,
+    /// The newest version that each registered node supports.
+    pub nodes: BTreeMap<NodeId, FeatureVersion>,
+}
+
+impl UpgradeStatus {
+    /// Returns the operation that starts finalizing [`FeatureVersion::LATEST`].
+    ///
+    /// # Errors
+    /// The nodes that do not support it.
+    pub fn request(&self) -> Result<Operation, Vec<NodeId>> {
+        let outdated: Vec<NodeId> = self.nodes_below(FeatureVersion::LATEST).collect();
+        if outdated.is_empty() { Ok(set(TARGET_KEY, &FeatureVersion::LATEST.to_string())) } else { Err(outdated) }
+    }
+
+    /// Returns the version that a starting process must support.
+    #[must_use]
+    pub fn required(&self) -> FeatureVersion {
+        if self.nodes_below(self.target).next().is_none() { self.target } else { self.version }
+    }
+
+    fn nodes_below(&self, version: FeatureVersion) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(move |(_, supported)| **supported < version).map(|(node, _)| *node)
+    }
+}
+
+pub(super) fn set(key: &str, value: &str) -> Operation {
+    Operation::Set { key: key.to_owned(), value: value.into(), version: None }
+}
+
+/// Holds the requested version in decimal. `quorate:upgrade:NODE` holds a confirmation, `VERSION STORE`.
+pub(super) const TARGET_KEY: &str = "quorate:upgrade";
+/// Writing it is the finalization.
+pub(super) const VERSION_KEY: &str = "quorate:feature-version";

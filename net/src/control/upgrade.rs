@@ -1,0 +1,110 @@
+//! Publishes the cluster's feature version, and keeps out builds that do not support it.
+//!
+//! The rules are in [`quorate_engine::control::upgrade`].
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use parking_lot::Mutex;
+use quorate_engine::control::operation::Operation;
+use quorate_engine::control::upgrade::UpgradeStatus;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::NodeId;
+
+use super::telling::roster_words;
+use super::{Control, Part};
+use crate::node::greeting::Objection;
+use crate::wire::RejectCode;
+
+/// The newest upgrade status this node has received. Written by the control thread, read by any.
+#[derive(Debug)]
+pub(crate) struct UpgradeView {
+    /// A copy for the data path. Relaxed: it only grows and guards no other memory.
+    version: AtomicU8,
+    /// With the index of the core's next event, which orders reports from different core nodes.
+    status: Mutex<Option<(u64, UpgradeStatus)>>,
+}
+
+impl UpgradeView {
+    pub(crate) fn new() -> Self {
+        Self { version: AtomicU8::new(FeatureVersion::V1.number()), status: Mutex::default() }
+    }
+
+    pub(super) fn record(&self, index: u64, status: UpgradeStatus) {
+        let version = status.version.number();
+        if self.version.fetch_max(version, Ordering::Relaxed) < version {
+            tracing::info!(version, "cluster feature version is active");
+        }
+        let mut known = self.status.lock();
+        if known.as_ref().is_none_or(|(known_index, _)| *known_index < index) {
+            *known = Some((index, status));
+        }
+    }
+
+    pub(crate) fn version(&self) -> FeatureVersion {
+        FeatureVersion::new(self.version.load(Ordering::Relaxed))
+    }
+
+    /// Returns `None` until an upgraded core node has reported.
+    pub(crate) fn status(&self) -> Option<UpgradeStatus> {
+        self.status.lock().as_ref().map(|(_, status)| status.clone())
+    }
+}
+
+/// A core node's part in an upgrade.
+#[derive(Debug, Default)]
+pub(super) struct Upgrade {
+    /// The index of the core's next event when `status` and `step` were computed. Every change to them records an event.
+    index: u64,
+    status: UpgradeStatus,
+    step: Option<Operation>,
+    /// Nodes whose next handshake is rejected: version 1 logs the reason only if it comes in the handshake.
+    outdated: BTreeSet<NodeId>,
+}
+
+impl Upgrade {
+    pub(super) fn new(part: &Part) -> Self {
+        let Part::Restoring(restoring) = part else { return Self::default() };
+        Self { status: restoring.known().upgrade_status(), ..Self::default() }
+    }
+
+    /// Takes the operation that this node has to submit for a finalization.
+    pub(super) fn take_step(&mut self) -> Option<Operation> {
+        self.step.take()
+    }
+
+    /// Whether a process of `node` that supports `version` may take part.
+    pub(super) fn admit(&mut self, node: NodeId, version: FeatureVersion) -> bool {
+        let is_supported = version >= self.status.required();
+        if !is_supported {
+            self.outdated.insert(node);
+        }
+        is_supported
+    }
+
+    /// Returns why the last process of `node` was not admitted. Only once, as the next one may be a newer build.
+    pub(super) fn take_objection(&mut self, node: NodeId) -> Option<Objection> {
+        self.outdated.remove(&node).then(|| {
+            let required = self.status.required();
+            let text = format!(
+                "the cluster requires feature version {required} but node {node} last connected with an older build; \
+                 start it with the current release"
+            );
+            (RejectCode::WrongVersion, [0, u64::from(required.number())], text)
+        })
+    }
+}
+
+impl Control {
+    /// Follows the local core's state and sends a changed status to all connected nodes.
+    pub(super) fn advance_upgrade(&mut self) {
+        let Some(core) = self.core() else { return };
+        let Some(state) = core.state().filter(|state| state.journal().next() != self.upgrade.index) else { return };
+        let (index, status, step) = (state.journal().next(), state.upgrade_status(), core.upgrade_step());
+        if status != self.upgrade.status {
+            self.say_to_all(&roster_words(state));
+            self.shared.upgrade.record(index, status.clone());
+        }
+        (self.upgrade.index, self.upgrade.status, self.upgrade.step) = (index, status, step);
+    }
+}
