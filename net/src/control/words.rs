@@ -146,3 +146,25 @@ pub(super) fn encode(words: &impl Serialize, out: &mut Vec<u8>) {
     let json = serde_json::to_string(words).expect("numbers, texts and lists have a form in JSON");
     Control { json: &json }.encode(out);
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn released_messages_are_read_and_written_unchanged() {
+        for line in include_str!("../../tests/fixtures/v1/control.ndjson").lines() {
+            let written = match serde_json::from_str::<ToCore>(line) {
+                Ok(message) => serde_json::to_value(message),
+                Err(_) => serde_json::to_value(serde_json::from_str::<FromCore>(line).expect(line)),
+            };
+            let mut expected: Value = serde_json::from_str(line).unwrap();
+            if let Some(store) = expected.get_mut("Store") {
+                store["supported"] = 1.into();
+            }
+            assert_eq!(written.unwrap(), expected);
+        }
+    }
+}
