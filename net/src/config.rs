@@ -32,6 +32,7 @@ pub mod value;
 mod check;
 mod file;
 mod nearest;
+pub(crate) mod registry;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -45,7 +46,7 @@ pub use settings::{Note, PeerSettings, Settings, SinkSettings};
 pub use types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 
 use file::FileLayer;
-use keys::{KEYS, PEERS_MAX};
+use keys::{KeyPath, PEERS_MAX};
 use source::SourceText;
 use value::{Raw, Value, cut};
 
@@ -106,7 +107,7 @@ pub enum FlagTarget {
     Peer,
 }
 
-type Entries = BTreeMap<KeyId, Entry>;
+type Entries = BTreeMap<KeyPath, Entry>;
 
 /// What was said about one key last.
 #[derive(Clone, Debug)]
@@ -159,13 +160,13 @@ impl Config {
     /// Returns the value of `id` and where it came from. `None` if it was wrong, or has no default and was not given.
     #[must_use]
     pub fn value(&self, id: KeyId) -> Option<(Value, Origin)> {
-        lookup(&self.entries, id)
+        lookup(&self.entries, Key::of(id))
     }
 
     /// Returns where `id` was said, or [`Origin::Default`].
     #[must_use]
     pub fn origin(&self, id: KeyId) -> Origin {
-        self.entries.get(&id).map_or(Origin::Default, |entry| entry.origin.clone())
+        self.entries.get(&Key::of(id).path()).map_or(Origin::Default, |entry| entry.origin.clone())
     }
 
     fn from_layer(layer: FileLayer) -> Self {
@@ -189,7 +190,7 @@ impl Config {
                 self.replace_peers(peers.map(|peer| (origin.clone(), peer)).collect());
                 continue;
             }
-            let settable = || KEYS.iter().filter(|key| key.section != keys::PEERS);
+            let settable = || registry::all().filter(|key| key.section != keys::PEERS);
             match settable().find(|key| key.variable() == name) {
                 Some(key) => self.set(key, origin, text),
                 None => {
@@ -223,10 +224,10 @@ impl Config {
         let Some(((section, name), text)) = parts else {
             return self.refuse(origin, Problem::NotAnAssignment { found: cut(assignment) });
         };
-        match Key::find(section, name).filter(|key| key.section != keys::PEERS) {
+        match registry::find(section, name).filter(|key| key.section != keys::PEERS) {
             Some(key) => self.set(key, origin, text),
             None => {
-                let names: Vec<String> = KEYS.iter().map(Key::full_name).collect();
+                let names: Vec<String> = registry::all().map(Key::full_name).collect();
                 let found = format!("{section}.{name}");
                 let nearest = nearest(&found, names.iter().map(String::as_str)).map(str::to_owned);
                 self.refuse(origin, Problem::UnknownName { nearest });
@@ -237,9 +238,9 @@ impl Config {
     fn set(&mut self, key: &'static Key, origin: Origin, text: &str) {
         let read = key.read(&Raw::Bare(text.to_owned()));
         if let Err(problem) = &read {
-            self.refuse(origin.clone(), Problem::Value { key, problem: problem.clone() });
+            self.refuse(origin.clone(), registry::invalid(key, problem.clone()));
         }
-        self.entries.insert(key.id, Entry { value: read.ok(), origin });
+        self.entries.insert(key.path(), Entry { value: read.ok(), origin });
     }
 
     fn replace_peers(&mut self, peers: Vec<(Origin, &str)>) {
@@ -260,7 +261,7 @@ impl Config {
                 if let Err(problem) = &read {
                     self.refuse(origin.clone(), problem.clone());
                 }
-                entries.insert(key.id, Entry { value: read.ok(), origin: origin.clone() });
+                entries.insert(key.path(), Entry { value: read.ok(), origin: origin.clone() });
             }
             self.peers.push(PeerEntries { entries, origin });
         }
@@ -273,15 +274,15 @@ impl Config {
 
 impl PeerEntries {
     fn value(&self, id: KeyId) -> Option<(Value, Origin)> {
-        lookup(&self.entries, id)
+        lookup(&self.entries, Key::of(id))
     }
 }
 
 /// Returns what was said, else the default.
-fn lookup(entries: &Entries, id: KeyId) -> Option<(Value, Origin)> {
-    match entries.get(&id) {
+fn lookup(entries: &Entries, key: &Key) -> Option<(Value, Origin)> {
+    match entries.get(&key.path()) {
         Some(entry) => Some((entry.value.clone()?, entry.origin.clone())),
-        None => Some((Key::of(id).default_value()?, Origin::Default)),
+        None => Some((key.default_value()?, Origin::Default)),
     }
 }
 

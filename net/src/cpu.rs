@@ -26,6 +26,7 @@ mod bus;
 mod census;
 mod cluster;
 mod coherence;
+pub(crate) mod commands;
 mod conns;
 mod core_status;
 mod directory;

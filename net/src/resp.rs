@@ -14,6 +14,7 @@
 //!               └─ ProtocolError ───────────────────────────────────────────────────┘
 //! ```
 
+pub(crate) mod catalog;
 pub mod docs;
 pub mod encode;
 pub mod glob;

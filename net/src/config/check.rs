@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::error::{ConfigError, Conflict, Origin, Problem};
-use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, KeyId, LOG_SHARE, PEERS, SECTIONS};
+use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, SECTIONS};
 use super::types::{DatabaseAddress, Door, Endpoint};
 use super::value::Value;
 use super::{Config, PeerEntries};
@@ -81,7 +81,7 @@ fn check_core(config: &Config, errors: &mut Vec<ConfigError>) {
 
 /// Returns W: what was said, else a majority.
 pub(super) fn write_quorum(config: &Config) -> Option<(u64, Origin)> {
-    match config.entries.get(&KeyId::WriteQuorum) {
+    match config.entries.get(&Key::of(KeyId::WriteQuorum).path()) {
         Some(_) => count(config, KeyId::WriteQuorum),
         None => count(config, KeyId::Replicas).map(|(replicas, _)| (replicas / 2 + 1, Origin::Default)),
     }
@@ -119,9 +119,9 @@ fn check_missing(config: &Config, errors: &mut Vec<ConfigError>) {
             errors.push(ConfigError { origin, problem: Problem::Missing { key, what_to_write } });
         };
         if key.section == PEERS {
-            let without = config.peers.iter().filter(|peer| !peer.entries.contains_key(&key.id));
+            let without = config.peers.iter().filter(|peer| !peer.entries.contains_key(&key.path()));
             without.for_each(|peer| missing(peer.origin.clone()));
-        } else if !config.entries.contains_key(&key.id) {
+        } else if !config.entries.contains_key(&key.path()) {
             debug_assert!(SECTIONS.iter().any(|(section, _)| *section == key.section));
             missing(Origin::Default);
         }
@@ -199,7 +199,7 @@ fn check_derived_doors(
     };
     let Some(own_peer) = own(Door::Peer) else { return };
     for (door, key) in [(Door::Resp, KeyId::PeerResp), (Door::Native, KeyId::PeerNative)] {
-        let Some(own_door) = own(door).filter(|_| !peer.entries.contains_key(&key)) else { continue };
+        let Some(own_door) = own(door).filter(|_| !peer.entries.contains_key(&Key::of(key).path())) else { continue };
         if port_beside(endpoint.port(), own_peer, own_door).is_none() {
             let conflict = Conflict::PeerDoorUnknown { id, door, address: endpoint.to_string() };
             push(errors, origin.clone(), conflict);
@@ -262,7 +262,7 @@ fn check_doors(config: &Config, errors: &mut Vec<ConfigError>) {
             push(errors, origin.clone(), Conflict::DoorsOverlap { first, second, cpus });
         }
     }
-    let has_password = config.entries.contains_key(&KeyId::Requirepass);
+    let has_password = config.entries.contains_key(&Key::of(KeyId::Requirepass).path());
     let is_insecure = matches!(config.value(KeyId::Insecure), Some((Value::Flag(true), _)) | None);
     if is_insecure {
         return;

@@ -173,6 +173,15 @@ pub enum Problem {
     /// Two settings that do not go together.
     #[error(transparent)]
     Conflict(#[from] Conflict),
+    /// An invalid value for a key that has no [`KeyId`](super::KeyId).
+    #[error("`{name}` {problem}")]
+    #[non_exhaustive]
+    NamedValue {
+        /// The key, as `section.name`.
+        name: String,
+        /// Why the value is invalid.
+        problem: ValueProblem,
+    },
 }
 
 /// Settings that are each in range and cannot hold together.

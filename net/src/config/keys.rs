@@ -1,8 +1,8 @@
 //! The table of keys: name, type, default, range and reason of everything a node can be told.
 //!
 //! There is one table and everything reads it: the file, the environment and the flags are checked against it, the
-//! nearest-key suggestion searches it, `config print` and `config schema` write it out. A limit that is not in this
-//! table is not configurable.
+//! nearest-key suggestion searches it, `config print` and `config schema` write it out. [`KeyId`] is closed, so further
+//! keys are registered by name in the private `registry` module.
 //!
 //! # Time and units
 //! Sizes are bytes, durations are [`Duration`]; both are written with their unit. All ranges are inclusive.
@@ -87,6 +87,9 @@ pub struct Key {
     /// What it does, and why its default and range are what they are.
     pub help: &'static str,
 }
+
+/// Section and name of a key.
+pub(super) type KeyPath = (&'static str, &'static str);
 
 /// What holds when a key is not given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,6 +192,11 @@ impl Key {
         KEYS.iter().find(|key| key.section == section && key.name == name)
     }
 
+    /// Returns section and name, which identify a key whether or not it has a [`KeyId`].
+    pub(super) fn path(&self) -> KeyPath {
+        (self.section, self.name)
+    }
+
     /// Returns `section.name`, as errors and flags spell it.
     #[must_use]
     pub fn full_name(&self) -> String {
@@ -227,6 +235,7 @@ pub const SECTIONS: &[(&str, &str)] = &[
     ("node", "this node"),
     ("listen", "its doors; base port + 1 + CPU is that CPU's own door"),
     ("security", "who may connect"),
+    ("clients", "defaults for RESP connections"),
     ("limits", "what a client may ask for; beyond it the answer is an error that names the limit"),
     ("replication", "between the nodes"),
     ("reads", "who answers them; the same on every node"),

@@ -3,6 +3,7 @@
 //! [`Settings`] is made by [`Config::build`](super::Config::build) only and never changes. Its parts are plain data; a
 //! module is given the part it needs.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -13,11 +14,11 @@ use quorate_engine::ids::{CpuId, NodeId};
 
 use super::check::{core_nodes, door_key, port_beside, write_quorum};
 use super::error::Origin;
-use super::keys::{Key, KeyId};
+use super::keys::{Key, KeyId, KeyPath};
 use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 use super::value::Value;
-use super::{Config, PeerEntries};
+use super::{Config, PeerEntries, lookup, registry};
 
 /// Everything a node is told, checked.
 #[derive(Clone, Debug)]
@@ -33,6 +34,7 @@ pub struct Settings {
     peers: Vec<PeerSettings>,
     core: Vec<NodeId>,
     notes: Vec<Note>,
+    named: BTreeMap<KeyPath, Value>,
 }
 
 /// What is the same on every node.
@@ -218,9 +220,23 @@ impl Settings {
             peers,
             core: core_nodes(config).into_iter().map(|id| NodeId(narrow(id))).collect(),
             notes: Vec::new(),
+            named: registry::NAMED
+                .iter()
+                .filter_map(|key| Some((key.path(), lookup(&config.entries, key)?.0)))
+                .collect(),
         };
         settings.notes = notes(&settings);
         settings
+    }
+
+    /// Returns the value of a key of the [`registry`]; `None` if it is unset and has no default.
+    pub(crate) fn named(&self, key: &Key) -> Option<&Value> {
+        self.named.get(&key.path())
+    }
+
+    /// Whether RESP connections start with `CLIENT ORDERED ON`.
+    pub(crate) fn are_clients_ordered(&self) -> bool {
+        self.named(&registry::CLIENTS_ORDERED) == Some(&Value::Flag(true))
     }
 
     /// Returns what is the same on every node.

@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::keys::{KEYS, Key, Kind};
+use super::keys::{Key, Kind};
 
 /// A place in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ fn showable(line: &str) -> Option<&str> {
         return line.trim_start().starts_with('[').then_some(line);
     };
     let is_public = |key: &Key| key.name == name.trim() && !matches!(key.kind, Kind::Secret { .. });
-    if KEYS.iter().any(is_public) { Some(line) } else { Some(name.trim_end()) }
+    if super::registry::all().any(is_public) { Some(line) } else { Some(name.trim_end()) }
 }
 
 /// Returns the last start of a character at or before `at`.

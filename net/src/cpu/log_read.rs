@@ -168,7 +168,7 @@ fn write_entry(entry: &Entry<'_>, sink: &mut AnswerSink<'_>) {
     let brought = if command.op == Op::Carry { Carried::read(&command) } else { None };
     let (carried, command) = brought.unwrap_or((Carried::default(), command));
     let brought = usize::from(carried.fence.is_some()) + usize::from(carried.request.is_some());
-    match words(&command).or_else(|| records::words(&command)) {
+    match super::commands::log_args(&command).or_else(|| words(&command)).or_else(|| records::words(&command)) {
         Some(words) => {
             let has_end = command.flags.has(Flags::TTL);
             write_fields(entry, "command", brought + if has_end { 3 } else { 1 }, sink);

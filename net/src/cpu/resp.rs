@@ -1,8 +1,9 @@
 //! Connections that speak RESP: reading requests, sending them on, writing replies in order.
 //!
 //! A request is parsed where it was received, turned into engine commands, and sent to the groups of its keys. Replies
-//! leave in the order of the requests. Within one connection a request sees everything before it: a read waits for the
-//! writes before it, and a write for the reads before it that could not be answered at once.
+//! leave in the order of the requests. A read sees the connection's earlier writes, a write waits for its earlier reads, and
+//! `PUBLISH` waits for its earlier writes. Pipelined commands for different groups otherwise run concurrently, unless
+//! `CLIENT ORDERED` is on.
 //!
 //! # Bounds
 //! A connection that owes `limits.pipeline_max` replies, or does not read what it is sent, is not read from until that
@@ -19,7 +20,7 @@ use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
 
 use crate::clock;
-use crate::resp::plan::{Context, Part, Plan, plan};
+use crate::resp::plan::{Context, Part, Plan};
 use crate::resp::session::{ClientRecord, Outcome, Session, Tracking};
 use crate::resp::table::CommandId;
 use crate::resp::table::{CommandSpec, Flags};
@@ -27,6 +28,7 @@ use crate::resp::{Args, Encoder, Parsed, Parser, Protocol, Trust};
 use crate::transport::{Close, ConnId, PeerAddr};
 
 use super::brings::{Brings, refuse_request};
+use super::commands::{CATALOG, plan};
 use super::conns::Conn;
 use super::ending::Ending;
 use super::front::Front;
@@ -57,6 +59,8 @@ pub(super) struct Resp {
     pub(super) has_meta: bool,
     /// Whether it reads from this node, and waits with its writes until all nodes agree.
     reads_here: bool,
+    /// Whether each command waits for the previous one (`CLIENT ORDERED`).
+    pub(super) is_ordered: bool,
     /// Whether it is told when what it has read changes.
     pub(super) is_tracking: bool,
     /// Where its latest writes are in the log, if it is to be spared them.
@@ -106,7 +110,7 @@ impl Front {
         let now_us = clock::wall_clock_ns() / 1000;
         let record = ClientRecord::new(self.client_number(conn), peer.to_string(), local, now_us);
         self.shared.clients.insert(record.id, record.clone());
-        let session = Session::new(record, &View::new(self));
+        let session = Session::with_catalog(record, &View::new(self), &CATALOG);
         let resp = Resp {
             parser: Some(Parser::new(limits)),
             input: Vec::new(),
@@ -115,6 +119,7 @@ impl Front {
             protocol: Protocol::V2,
             has_meta: false,
             reads_here: false,
+            is_ordered: self.facts.settings.are_clients_ordered(),
             is_tracking: false,
             own_writes: VecDeque::new(),
             spares_own: false,
@@ -405,7 +410,7 @@ impl Cpu {
 
     fn handle_command(&mut self, conn: ConnId, args: Args<'_>) -> Step {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
-        if !resp.replies.is_empty() && changes_the_connection(args, resp.protocol) {
+        if !resp.replies.is_empty() && (resp.is_ordered || changes_the_connection(args, resp.protocol)) {
             return Step::Stall;
         }
         if let Some(reply) = self.debug_command(args) {
@@ -444,6 +449,7 @@ impl Cpu {
                 self.front.stop_watching(conn);
                 if let Some(resp) = self.front.conns.resp_mut(conn) {
                     resp.brings = Brings::default();
+                    resp.is_ordered = self.front.facts.settings.are_clients_ordered();
                 }
                 Step::Handled
             }

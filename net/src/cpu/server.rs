@@ -19,7 +19,7 @@ use super::replies::{Parts, Waiting};
 use super::requests::{Effect, Origin};
 use super::resp::Step;
 use super::written::Written;
-use super::{Cpu, Task, cluster, coherence, info, status, streams};
+use super::{Cpu, Task, cluster, coherence, commands, info, status, streams};
 
 /// How the answers of a request become its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +86,9 @@ impl Front {
 impl Cpu {
     /// Answers a command that is not about data.
     pub(super) fn serve(&mut self, conn: ConnId, spec: &'static CommandSpec, args: Args<'_>) -> Step {
+        if let Some(family) = commands::family_of(spec) {
+            return family.serve(self, conn, spec.name, args);
+        }
         if let Some(step) = self.serve_channels(conn, spec.id, args) {
             return step;
         }

@@ -24,6 +24,12 @@ impl Cpu {
             CommandId::Unsubscribe => self.front.unsubscribe(conn, Kind::Channel, args),
             CommandId::Punsubscribe => self.front.unsubscribe(conn, Kind::Pattern, args),
             CommandId::Sunsubscribe => self.front.unsubscribe(conn, Kind::Shard, args),
+            // A subscriber that reacts to the message must see the writes sent before it.
+            CommandId::Publish | CommandId::Spublish
+                if self.front.conns.resp_mut(conn).is_some_and(|resp| resp.replies.has_writes()) =>
+            {
+                return Some(Step::Stall);
+            }
             CommandId::Publish => self.front.publish(conn, Audience::Channel, args),
             CommandId::Spublish => self.front.publish(conn, Audience::Shard, args),
             CommandId::PubsubChannels => self.front.list_channels(conn, Kind::Channel, args),

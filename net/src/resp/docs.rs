@@ -13,77 +13,100 @@
 //! # Source
 //! The reply schemas of the public commands; element order as Redis 7 writes it.
 
+use super::catalog::{BASE, Catalog};
 use super::table::{self, Argument, ArgumentKind, Categories, CommandSpec, KeyFlags, KeySpec};
 use super::{Args, Encoder, ReplyBuffer, glob};
 
 /// `COMMAND`: an entry for each command.
 pub fn write_all<B: ReplyBuffer + ?Sized>(out: &mut Encoder<'_, B>) {
-    let commands = table::commands();
-    out.array(commands.len());
-    commands.for_each(|spec| write_entry(spec, out));
+    BASE.write_all(out);
 }
 
 /// `COMMAND COUNT`.
 pub fn write_count<B: ReplyBuffer + ?Sized>(out: &mut Encoder<'_, B>) {
-    out.count(table::commands().len() as u64);
+    BASE.write_count(out);
 }
 
 /// `COMMAND INFO [name ...]`: the entries asked for, null for a name that is not known; all without a name. `args`: the whole request.
 pub fn write_info<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    let names = args.skip(2);
-    if names.is_empty() {
-        return write_all(out);
-    }
-    out.array(names.len());
-    for name in names.iter() {
-        match table::find_full(name) {
-            Some(spec) => write_entry(spec, out),
-            None => out.null(),
-        }
-    }
+    BASE.write_info(args, out);
 }
 
 /// `COMMAND DOCS [name ...]`: a map from name to documentation; names that are not known are left out. `args`: the whole request.
 pub fn write_docs<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    let names = args.skip(2);
-    if names.is_empty() {
-        let commands = table::commands();
-        out.map(commands.len());
-        commands.for_each(|spec| write_documented(spec, out));
-    } else {
-        out.map(names.iter().filter_map(table::find_full).count());
-        names.iter().filter_map(table::find_full).for_each(|spec| write_documented(spec, out));
-    }
+    BASE.write_docs(args, out);
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`: names, those of subcommands included. `args`: the whole request.
 pub fn write_list<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    let Some(filter) = Filter::read(args.skip(2)) else {
-        return out.error("ERR syntax error");
-    };
-    let names = || {
-        table::commands()
-            .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
-            .filter(|spec| filter.keeps(spec))
-    };
-    out.array(names().count());
-    names().for_each(|spec| out.text(spec.name));
+    BASE.write_list(args, out);
 }
 
 /// `COMMAND GETKEYS command [arg ...]`: which of the arguments are keys. `args`: the whole request.
 pub fn write_keys<B: ReplyBuffer + ?Sized>(args: Args<'_>, out: &mut Encoder<'_, B>) {
-    let request = args.skip(2);
-    let spec = match table::resolve(request) {
-        Ok(spec) => spec,
-        Err(table::Reject::Arity(_)) => return out.error("ERR Invalid number of arguments specified for command"),
-        Err(_) => return out.error("ERR Invalid command specified"),
-    };
-    let has_keys = spec.keys.is_some_and(|keys| !keys.flags.contains(KeyFlags::NOT_KEY));
-    if !has_keys {
-        return out.error("ERR The command has no key arguments");
+    BASE.write_keys(args, out);
+}
+
+impl Catalog {
+    pub(super) fn write_all<B: ReplyBuffer + ?Sized>(&self, out: &mut Encoder<'_, B>) {
+        let commands = self.commands().iter();
+        out.array(commands.len());
+        commands.for_each(|spec| write_entry(spec, out));
     }
-    out.array(spec.keys(request).count());
-    spec.keys(request).for_each(|(_, key)| out.bulk(key));
+
+    pub(super) fn write_count<B: ReplyBuffer + ?Sized>(&self, out: &mut Encoder<'_, B>) {
+        out.count(self.commands().len() as u64);
+    }
+
+    pub(super) fn write_info<B: ReplyBuffer + ?Sized>(&self, args: Args<'_>, out: &mut Encoder<'_, B>) {
+        let names = args.skip(2);
+        if names.is_empty() {
+            return self.write_all(out);
+        }
+        out.array(names.len());
+        for name in names.iter() {
+            match self.find_full(name) {
+                Some(spec) => write_entry(spec, out),
+                None => out.null(),
+            }
+        }
+    }
+
+    pub(super) fn write_docs<B: ReplyBuffer + ?Sized>(&self, args: Args<'_>, out: &mut Encoder<'_, B>) {
+        let names = args.skip(2);
+        if names.is_empty() {
+            let commands = self.commands().iter();
+            out.map(commands.len());
+            commands.for_each(|spec| write_documented(spec, out));
+        } else {
+            out.map(names.iter().filter_map(|name| self.find_full(name)).count());
+            names.iter().filter_map(|name| self.find_full(name)).for_each(|spec| write_documented(spec, out));
+        }
+    }
+
+    pub(super) fn write_list<B: ReplyBuffer + ?Sized>(&self, args: Args<'_>, out: &mut Encoder<'_, B>) {
+        let Some(filter) = Filter::read(args.skip(2)) else {
+            return out.error("ERR syntax error");
+        };
+        let names = || self.all().filter(|spec| filter.keeps(spec));
+        out.array(names().count());
+        names().for_each(|spec| out.text(spec.name));
+    }
+
+    pub(super) fn write_keys<B: ReplyBuffer + ?Sized>(&'static self, args: Args<'_>, out: &mut Encoder<'_, B>) {
+        let request = args.skip(2);
+        let spec = match self.resolve(request) {
+            Ok(spec) => spec,
+            Err(table::Reject::Arity(_)) => return out.error("ERR Invalid number of arguments specified for command"),
+            Err(_) => return out.error("ERR Invalid command specified"),
+        };
+        let has_keys = spec.keys.is_some_and(|keys| !keys.flags.contains(KeyFlags::NOT_KEY));
+        if !has_keys {
+            return out.error("ERR The command has no key arguments");
+        }
+        out.array(spec.keys(request).count());
+        spec.keys(request).for_each(|(_, key)| out.bulk(key));
+    }
 }
 
 /// The `HELP` of a command with subcommands: lines of text.

@@ -122,18 +122,11 @@ pub fn plan(
     context: &Context,
     parts: &mut Parts,
 ) -> Result<Plan, PlanError> {
-    parts.clear();
-    let Some(planner) = planner_of(spec.id) else { return Ok(Plan::Elsewhere) };
-    // Planners index the arguments that the table promises.
-    if !spec.accepts(args.len()) {
-        return Err(PlanError::Arity { command: spec.name });
-    }
-    let plan = planner(&Request { spec, args, context }, parts)?;
-    if parts.has_illegal() { Err(PlanError::Limits) } else { Ok(plan) }
+    Request { spec, args, context }.plan(planner_of(spec.id), parts)
 }
 
 /// Translates the requests of one command, whose number of arguments is legal.
-type Planner = fn(&Request<'_>, &mut Parts) -> Result<Plan, PlanError>;
+pub(crate) type Planner = fn(&Request<'_>, &mut Parts) -> Result<Plan, PlanError>;
 
 /// Returns who translates a command; `None` if it is not a data command.
 fn planner_of(id: CommandId) -> Option<Planner> {
@@ -227,36 +220,49 @@ fn planner_of_records(id: CommandId) -> Option<Planner> {
 }
 
 /// One request, on its way into parts.
-struct Request<'a> {
-    spec: &'static CommandSpec,
-    args: Args<'a>,
-    context: &'a Context,
+pub(crate) struct Request<'a> {
+    pub(crate) spec: &'static CommandSpec,
+    pub(crate) args: Args<'a>,
+    pub(crate) context: &'a Context,
 }
 
 impl<'a> Request<'a> {
+    /// Runs `planner`; a command without one is not a data command.
+    #[inline]
+    pub(crate) fn plan(&self, planner: Option<Planner>, parts: &mut Parts) -> Result<Plan, PlanError> {
+        parts.clear();
+        let Some(planner) = planner else { return Ok(Plan::Elsewhere) };
+        // Planners index the arguments that the table promises.
+        if !self.spec.accepts(self.args.len()) {
+            return Err(self.arity());
+        }
+        let plan = planner(self, parts)?;
+        if parts.has_illegal() { Err(PlanError::Limits) } else { Ok(plan) }
+    }
+
     /// The first argument, of commands whose only key it is.
-    fn key(&self) -> &'a [u8] {
+    pub(crate) fn key(&self) -> &'a [u8] {
         self.arg(1)
     }
 
     /// An argument that the arity of the command promises.
-    fn arg(&self, index: usize) -> &'a [u8] {
+    pub(crate) fn arg(&self, index: usize) -> &'a [u8] {
         self.args.get(index).unwrap_or_default()
     }
 
     /// A command on the key of the request, without options, numbers and value.
-    fn command(&self, op: Op) -> Command<'a> {
+    pub(crate) fn command(&self, op: Op) -> Command<'a> {
         Command::new(op, self.key())
     }
 
     /// Plans one command on the key of the request.
-    fn one(&self, command: Command<'_>, shape: Shape, parts: &mut Parts) -> Result<Plan, PlanError> {
+    pub(crate) fn one(&self, command: Command<'_>, shape: Shape, parts: &mut Parts) -> Result<Plan, PlanError> {
         parts.push(slot_of(command.key), &command);
         Ok(commit(shape))
     }
 
     /// Plans a command on the key of the request, with items behind it.
-    fn one_with_items(
+    pub(crate) fn one_with_items(
         &self,
         command: Command<'_>,
         items: impl Iterator<Item = &'a [u8]>,
@@ -268,7 +274,7 @@ impl<'a> Request<'a> {
 
     /// Plans a command over several keys: one part for each run of keys of one slot, so that answers come in the order of the
     /// keys.
-    fn many(&self, op: Op, args: Args<'_>, parts: &mut Parts) {
+    pub(crate) fn many(&self, op: Op, args: Args<'_>, parts: &mut Parts) {
         let mut keys = args.skip(1).iter().map(|key| (slot_of(key), key)).peekable();
         while let Some(&(slot, _)) = keys.peek() {
             let run = std::iter::from_fn(|| keys.next_if(|&(at, _)| at == slot).map(|(_, key)| key));
@@ -277,12 +283,12 @@ impl<'a> Request<'a> {
     }
 
     /// Plans a command without a key for every group.
-    fn every_group(&self, command: Command<'_>, shape: Shape, parts: &mut Parts) -> Result<Plan, PlanError> {
+    pub(crate) fn every_group(&self, command: Command<'_>, shape: Shape, parts: &mut Parts) -> Result<Plan, PlanError> {
         parts.push(Slot(0), &command);
         Ok(Plan::EveryGroup { level: Level::Commit, shape })
     }
 
-    fn arity(&self) -> PlanError {
+    pub(crate) fn arity(&self) -> PlanError {
         PlanError::Arity { command: self.spec.name }
     }
 }

@@ -36,6 +36,7 @@ pub use view::{
     AclLogEntry, ClientKind, ClientRecord, ConfigError, Pause, RoleReport, ServerView, Settings, Subscriptions,
 };
 
+use super::catalog::{BASE, Catalog};
 use super::table::{CommandId, CommandSpec, Flags};
 use super::{Args, Encoder, Protocol, ReplyBuffer, Trust, docs, table};
 
@@ -43,6 +44,7 @@ use super::{Args, Encoder, Protocol, ReplyBuffer, Trust, docs, table};
 #[derive(Debug)]
 pub struct Session {
     record: ClientRecord,
+    catalog: &'static Catalog,
     is_authenticated: bool,
     replies: Replies,
 }
@@ -97,7 +99,12 @@ impl Session {
     /// Starts a session for a connection that has just been accepted.
     #[must_use]
     pub fn new(record: ClientRecord, view: &dyn ServerView) -> Self {
-        Self { record, is_authenticated: view.password().is_none(), replies: Replies::Wanted }
+        Self::with_catalog(record, view, &BASE)
+    }
+
+    /// Starts a session that also accepts the commands registered in `catalog`, and forwards them.
+    pub(crate) fn with_catalog(record: ClientRecord, view: &dyn ServerView, catalog: &'static Catalog) -> Self {
+        Self { record, catalog, is_authenticated: view.password().is_none(), replies: Replies::Wanted }
     }
 
     /// Handles one request: answers it into `out`, or says who has to. `args` may be empty: such a request is ignored.
@@ -107,7 +114,7 @@ impl Session {
         if args.is_empty() {
             return Outcome::Answered;
         }
-        let resolved = table::resolve(args);
+        let resolved = self.catalog.resolve(args);
         let is_reply_wanted = self.take_reply_wish() || turns_replies_on(&resolved, args);
         let mut muted = Muted;
         let buffer: &mut dyn ReplyBuffer = if is_reply_wanted { out } else { &mut muted };
@@ -119,7 +126,7 @@ impl Session {
                 return if reject.closes() { Outcome::Close } else { Outcome::Answered };
             }
         };
-        self.record.last_command = Some(spec.id);
+        self.record.last_command = Some(spec.id).filter(|id| *id != CommandId::UNLISTED);
         if !self.is_authenticated && !spec.flags.contains(Flags::NO_AUTH) {
             reply.error("NOAUTH Authentication required.");
             return Outcome::Answered;
@@ -204,12 +211,12 @@ impl Session {
                 view.reset_statistics();
                 out.ok();
             }
-            CommandId::Command => docs::write_all(out),
-            CommandId::CommandCount => docs::write_count(out),
-            CommandId::CommandDocs => docs::write_docs(args, out),
-            CommandId::CommandGetkeys => docs::write_keys(args, out),
-            CommandId::CommandInfo => docs::write_info(args, out),
-            CommandId::CommandList => docs::write_list(args, out),
+            CommandId::Command => self.catalog.write_all(out),
+            CommandId::CommandCount => self.catalog.write_count(out),
+            CommandId::CommandDocs => self.catalog.write_docs(args, out),
+            CommandId::CommandGetkeys => self.catalog.write_keys(args, out),
+            CommandId::CommandInfo => self.catalog.write_info(args, out),
+            CommandId::CommandList => self.catalog.write_list(args, out),
             _ => return self.answer_family(spec, Request { args, view }, out),
         }
         Some(Outcome::Answered)
@@ -224,7 +231,7 @@ impl Session {
     ) -> Option<Outcome> {
         let container = spec.name.split_once('|').map(|(container, _)| container)?;
         if spec.verb() == "help" {
-            docs::write_help(table::find(container.as_bytes())?, out);
+            docs::write_help(self.catalog.find_full(container.as_bytes())?, out);
             return Some(Outcome::Answered);
         }
         match container {

@@ -28,7 +28,7 @@ mod sink;
 mod spec;
 mod streams;
 mod strings;
-mod tips;
+pub(crate) mod tips;
 mod waitlist;
 
 pub use argument::{Argument, ArgumentKind};
@@ -53,6 +53,12 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
     let Some(command) = find(name) else {
         return Err(refused::explain(name));
     };
+    resolve_in(command, args)
+}
+
+/// Selects the subcommand of `command`, if it has any, and checks the arity.
+#[inline]
+pub(super) fn resolve_in(command: &'static CommandSpec, args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
     let spec = if command.subcommands.is_empty() {
         command
     } else {
@@ -100,6 +106,10 @@ pub fn commands() -> impl ExactSizeIterator<Item = &'static CommandSpec> + Clone
 }
 
 impl CommandId {
+    /// The placeholder id of commands registered by name. No request resolves to the bare `NODE` container, so dispatch
+    /// cannot confuse the two.
+    pub(crate) const UNLISTED: Self = Self::Node;
+
     /// Returns the row of the command.
     #[must_use]
     pub fn spec(self) -> &'static CommandSpec {
@@ -233,7 +243,7 @@ impl std::fmt::Display for UpperBytes<'_> {
 }
 
 /// `ACK level`, our option of writes: when the write is acknowledged.
-const ACK: Argument = Argument::one_of(
+pub(crate) const ACK: Argument = Argument::one_of(
     "acknowledged",
     &[
         Argument::word("accepted", "ACCEPTED"),
@@ -246,7 +256,7 @@ const ACK: Argument = Argument::one_of(
 .optional();
 
 /// What the documentation says of every `HELP`.
-const HELP_SUMMARY: &str = "Returns what the subcommands are for.";
+pub(crate) const HELP_SUMMARY: &str = "Returns what the subcommands are for.";
 
 /// Bytes of a client's request that are shown in an error.
 const QUOTED_BYTES_MAX: usize = 128;

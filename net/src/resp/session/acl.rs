@@ -3,14 +3,14 @@
 use super::hello::DEFAULT_USER;
 use super::{AclLogEntry, Password, Reply, Request, ServerView, Session, parse_integer};
 use crate::resp::Args;
-use crate::resp::table::{self, Categories, CommandId};
+use crate::resp::table::{Categories, CommandId};
 
 /// Answers one subcommand. `false`: it is not one of these.
-pub(super) fn answer(_session: &mut Session, id: CommandId, request: Request<'_>, out: &mut Reply<'_>) -> bool {
+pub(super) fn answer(session: &mut Session, id: CommandId, request: Request<'_>, out: &mut Reply<'_>) -> bool {
     let Request { args, view } = request;
     match id {
         CommandId::AclWhoami => out.bulk(DEFAULT_USER),
-        CommandId::AclCat => categories(args, out),
+        CommandId::AclCat => categories(session, args, out),
         CommandId::AclList => {
             out.array(1);
             out.text(&described(view.password()));
@@ -24,7 +24,7 @@ pub(super) fn answer(_session: &mut Session, id: CommandId, request: Request<'_>
 }
 
 /// `ACL CAT [category]`.
-fn categories(args: Args<'_>, out: &mut Reply<'_>) {
+fn categories(session: &Session, args: Args<'_>, out: &mut Reply<'_>) {
     if args.len() > 3 {
         return out.error("ERR wrong number of arguments for 'acl|cat' command");
     }
@@ -35,11 +35,7 @@ fn categories(args: Args<'_>, out: &mut Reply<'_>) {
     let Some(category) = Categories::named(name) else {
         return out.error_bytes(&[b"ERR Unknown category '", name, b"'"]);
     };
-    let members = || {
-        table::commands()
-            .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
-            .filter(|spec| spec.categories.contains(category))
-    };
+    let members = || session.catalog.all().filter(|spec| spec.categories.contains(category));
     out.array(members().count());
     members().for_each(|spec| out.text(spec.name));
 }

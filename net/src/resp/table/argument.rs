@@ -78,67 +78,67 @@ impl Argument {
         }
     }
 
-    pub(super) const fn string(name: &'static str) -> Self {
+    pub(crate) const fn string(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::String)
     }
 
-    pub(super) const fn integer(name: &'static str) -> Self {
+    pub(crate) const fn integer(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Integer)
     }
 
-    pub(super) const fn double(name: &'static str) -> Self {
+    pub(crate) const fn double(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Double)
     }
 
-    pub(super) const fn key(name: &'static str) -> Self {
+    pub(crate) const fn key(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Key(0))
     }
 
-    pub(super) const fn pattern(name: &'static str) -> Self {
+    pub(crate) const fn pattern(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::Pattern)
     }
 
-    pub(super) const fn unix_time(name: &'static str) -> Self {
+    pub(crate) const fn unix_time(name: &'static str) -> Self {
         Self::new(name, ArgumentKind::UnixTime)
     }
 
-    pub(super) const fn word(name: &'static str, token: &'static str) -> Self {
+    pub(crate) const fn word(name: &'static str, token: &'static str) -> Self {
         Self::new(name, ArgumentKind::PureToken).token(token)
     }
 
-    pub(super) const fn one_of(name: &'static str, choices: &'static [Argument]) -> Self {
+    pub(crate) const fn one_of(name: &'static str, choices: &'static [Argument]) -> Self {
         let mut argument = Self::new(name, ArgumentKind::OneOf);
         argument.arguments = choices;
         argument
     }
 
-    pub(super) const fn block(name: &'static str, parts: &'static [Argument]) -> Self {
+    pub(crate) const fn block(name: &'static str, parts: &'static [Argument]) -> Self {
         let mut argument = Self::new(name, ArgumentKind::Block);
         argument.arguments = parts;
         argument
     }
 
-    pub(super) const fn token(mut self, token: &'static str) -> Self {
+    pub(crate) const fn token(mut self, token: &'static str) -> Self {
         self.token = Some(token);
         self
     }
 
-    pub(super) const fn since(mut self, version: &'static str) -> Self {
+    pub(crate) const fn since(mut self, version: &'static str) -> Self {
         self.since = Some(version);
         self
     }
 
-    pub(super) const fn optional(mut self) -> Self {
+    pub(crate) const fn optional(mut self) -> Self {
         self.is_optional = true;
         self
     }
 
-    pub(super) const fn multiple(mut self) -> Self {
+    pub(crate) const fn multiple(mut self) -> Self {
         self.is_multiple = true;
         self
     }
 
-    pub(super) const fn multiple_token(mut self) -> Self {
+    pub(crate) const fn multiple_token(mut self) -> Self {
         self.is_multiple = true;
         self.is_multiple_token = true;
         self
@@ -199,4 +199,4 @@ fn write_list(f: &mut fmt::Formatter<'_>, arguments: &[Argument], separator: &st
 }
 
 /// The key of almost every command.
-pub(super) const KEY: Argument = Argument::key("key");
+pub(crate) const KEY: Argument = Argument::key("key");

@@ -133,7 +133,7 @@ impl Group {
 
 impl CommandSpec {
     /// A row with what every row has; the rest is added by the functions below.
-    pub(super) const fn new(id: CommandId, name: &'static str, arity: i16, group: Group) -> Self {
+    pub(crate) const fn new(id: CommandId, name: &'static str, arity: i16, group: Group) -> Self {
         Self {
             id,
             name,
@@ -153,8 +153,13 @@ impl CommandSpec {
         }
     }
 
+    /// Starts the spec of a command that is registered by name and has no public id.
+    pub(crate) const fn named(name: &'static str, arity: i16, group: Group) -> Self {
+        Self::new(CommandId::UNLISTED, name, arity, group)
+    }
+
     /// Adds flags, and the categories that follow from them.
-    pub(super) const fn flags(mut self, flags: &[Flags]) -> Self {
+    pub(crate) const fn flags(mut self, flags: &[Flags]) -> Self {
         let mut index = 0;
         while index < flags.len() {
             self.flags = self.flags.with(flags[index]);
@@ -180,23 +185,23 @@ impl CommandSpec {
     }
 
     /// Adds a category to those that follow from the flags; call it after [`CommandSpec::flags`].
-    pub(super) const fn category(mut self, category: Categories) -> Self {
+    pub(crate) const fn category(mut self, category: Categories) -> Self {
         self.categories = self.categories.with(category);
         self
     }
 
     /// Says that the first argument is the only key.
-    pub(super) const fn one_key(self, flags: &[KeyFlags]) -> Self {
+    pub(crate) const fn one_key(self, flags: &[KeyFlags]) -> Self {
         self.key_range(0, 1, flags)
     }
 
     /// Says that every argument is a key.
-    pub(super) const fn all_keys(self, flags: &[KeyFlags]) -> Self {
+    pub(crate) const fn all_keys(self, flags: &[KeyFlags]) -> Self {
         self.key_range(-1, 1, flags)
     }
 
     /// Says that keys start at the first argument, go on to `last` and stand `step` apart.
-    pub(super) const fn key_range(mut self, last: i8, step: u8, flags: &[KeyFlags]) -> Self {
+    pub(crate) const fn key_range(mut self, last: i8, step: u8, flags: &[KeyFlags]) -> Self {
         let mut all = KeyFlags::NONE;
         let mut index = 0;
         while index < flags.len() {
@@ -208,34 +213,34 @@ impl CommandSpec {
     }
 
     /// Gives what the documentation says.
-    pub(super) const fn docs(mut self, since: &'static str, complexity: &'static str, summary: &'static str) -> Self {
+    pub(crate) const fn docs(mut self, since: &'static str, complexity: &'static str, summary: &'static str) -> Self {
         self.since = since;
         self.complexity = complexity;
         self.summary = summary;
         self
     }
 
-    pub(super) const fn args(mut self, arguments: &'static [Argument]) -> Self {
+    pub(crate) const fn args(mut self, arguments: &'static [Argument]) -> Self {
         self.arguments = arguments;
         self
     }
 
-    pub(super) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
+    pub(crate) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
         self
     }
 
-    pub(super) const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> Self {
+    pub(crate) const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> Self {
         self.deprecated = Some(Deprecated { since, replaced_by });
         self
     }
 
-    pub(super) const fn subcommands(mut self, subcommands: &'static [CommandSpec]) -> Self {
+    pub(crate) const fn subcommands(mut self, subcommands: &'static [CommandSpec]) -> Self {
         self.subcommands = subcommands;
         self
     }
 
-    pub(super) const fn trailing_ack(mut self) -> Self {
+    pub(crate) const fn trailing_ack(mut self) -> Self {
         self.has_trailing_ack = true;
         self
     }

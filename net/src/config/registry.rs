@@ -1,0 +1,85 @@
+//! The registry of configuration keys that have no public [`KeyId`].
+//!
+//! To add a key, define it with [`named`], list it in [`NAMED`] and read it with `Settings::named`. The file, the
+//! environment, `--set` and `quorate config` pick it up through [`all`]. A new section also needs a row in
+//! [`SECTIONS`](super::keys::SECTIONS).
+
+use super::error::Problem;
+use super::keys::{Fallback, KEYS, Key, KeyId, Kind, PEERS, SECTIONS};
+use super::value::ValueProblem;
+
+pub(super) static NAMED: &[&Key] = &[
+    // One line per key.
+    &CLIENTS_ORDERED,
+];
+
+pub(crate) static CLIENTS_ORDERED: Key = named(
+    ("clients", "ordered"),
+    Kind::Flag,
+    Fallback::Text("false"),
+    "whether RESP connections start with CLIENT ORDERED ON, which runs pipelined commands one at a time",
+);
+
+/// Defines a key that is identified by its name alone. Its `id` is a placeholder and must not leave the crate.
+const fn named(place: (&'static str, &'static str), kind: Kind, default: Fallback, help: &'static str) -> Key {
+    assert!(!matches!(default, Fallback::Required(_)), "existing configuration files must stay valid");
+    Key { id: KeyId::PeerUnix, section: place.0, name: place.1, kind, default, help }
+}
+
+/// Iterates over every key, section by section.
+pub(crate) fn all() -> impl Iterator<Item = &'static Key> {
+    let sections = SECTIONS.iter().map(|(section, _)| *section).chain([PEERS]);
+    sections.flat_map(|section| KEYS.iter().chain(NAMED.iter().copied()).filter(move |key| key.section == section))
+}
+
+pub(super) fn find(section: &str, name: &str) -> Option<&'static Key> {
+    all().find(|key| key.section == section && key.name == name)
+}
+
+/// Returns the error for an invalid value of `key`.
+pub(super) fn invalid(key: &'static Key, problem: ValueProblem) -> Problem {
+    if NAMED.contains(&key) {
+        Problem::NamedValue { name: key.full_name(), problem }
+    } else {
+        Problem::Value { key, problem }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::value::Value;
+    use crate::config::{Config, print};
+
+    const NODE: &str = "[cluster]\nreplicas = 1\n[node]\nid = 1\n";
+
+    #[test]
+    fn named_keys_are_unique_and_described() {
+        for key in NAMED {
+            assert_ne!(key.section, PEERS);
+            assert_eq!(all().filter(|other| other.full_name() == key.full_name()).count(), 1, "{}", key.name);
+            assert!(print::reference().contains(&key.full_name()));
+            assert!(print::json_schema()["properties"][key.section]["properties"][key.name].is_object());
+        }
+    }
+
+    #[test]
+    fn a_named_key_is_read_from_every_layer() {
+        let ordered = |config: &Config| config.build().unwrap().named(&CLIENTS_ORDERED).cloned();
+        assert_eq!(ordered(&Config::from_text("a.toml", NODE)), Some(Value::Flag(false)));
+        let mut config = Config::from_text("a.toml", &format!("{NODE}[clients]\nordered = true\n"));
+        assert_eq!(ordered(&config), Some(Value::Flag(true)));
+        assert!(print::to_toml(&config, print::Origins::Hidden).contains("\nordered = true\n"));
+        config.apply_environment(&[("QUORATE_CLIENTS__ORDERED".into(), "false".into())]);
+        assert_eq!(ordered(&config), Some(Value::Flag(false)));
+        config.set_named(crate::config::Origin::Default, "clients.ordered=true");
+        assert_eq!(ordered(&config), Some(Value::Flag(true)));
+    }
+
+    #[test]
+    fn errors_name_the_key() {
+        let error = |line| Config::from_text("a.toml", &format!("{NODE}[clients]\n{line}")).build().unwrap_err();
+        assert!(error("ordered = 3").to_string().starts_with("a.toml:6:11: `clients.ordered` is a number"));
+        assert!(error("orderd = true").to_string().ends_with("did you mean `ordered`?"));
+    }
+}

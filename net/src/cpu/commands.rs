@@ -1,0 +1,94 @@
+//! The registry of RESP commands that have no public [`CommandId`].
+//!
+//! To add a command family, implement [`Family`] in one file and list it in [`FAMILIES`]. Arity and authentication checks,
+//! `COMMAND`, `COMMAND DOCS`, `ACL CAT` and `HELP` then follow from its specs.
+
+mod ordering;
+
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+use quorate_engine::machine::command::Command;
+
+use super::Cpu;
+use super::resp::Step;
+use crate::resp::catalog::Catalog;
+use crate::resp::plan::{self, Context, Parts, Plan, PlanError, Planner};
+use crate::resp::{Args, CommandId, CommandSpec};
+use crate::transport::ConnId;
+
+static FAMILIES: &[&dyn Family] = &[
+    // One line per family.
+    &ordering::Ordering,
+];
+
+/// Every command that a node serves.
+pub(crate) static CATALOG: LazyLock<Catalog> =
+    LazyLock::new(|| Catalog::new(FAMILIES.iter().flat_map(|family| family.specs())));
+
+/// Related commands. `name` is always the full lower-case name from the spec, such as `client|ordered`.
+pub(super) trait Family: Sync {
+    /// Returns specs built with [`CommandSpec::named`], as a flat list: a new container, then its `container|verb` rows.
+    /// The session answers `container|help`.
+    fn specs(&self) -> &'static [CommandSpec];
+
+    /// Returns the planner of a data command, or `None` if [`Family::serve`] handles the command.
+    fn planner(&self, _name: &str) -> Option<Planner> {
+        None
+    }
+
+    /// Handles a command that has no planner. After [`Step::Stall`] it is called again with the same request.
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, _args: Args<'_>) -> Step {
+        cpu.front.reply_now(conn, |out| out.error_args(format_args!("ERR '{name}' is not implemented")));
+        Step::Handled
+    }
+
+    /// Formats a log entry of this family as a client command, for `LOG READ`. Returns `None` for other entries.
+    fn log_args<'a>(&self, _command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+        None
+    }
+}
+
+/// Returns the family that registered `spec`.
+#[inline]
+pub(super) fn family_of(spec: &CommandSpec) -> Option<&'static dyn Family> {
+    if spec.id != CommandId::UNLISTED {
+        return None;
+    }
+    FAMILIES.iter().copied().find(|family| family.specs().iter().any(|own| own.name == spec.name))
+}
+
+/// Like [`plan::plan`], for any command of the [`CATALOG`].
+#[inline]
+pub(super) fn plan(
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    context: &Context,
+    parts: &mut Parts,
+) -> Result<Plan, PlanError> {
+    match family_of(spec) {
+        None => plan::plan(spec, args, context, parts),
+        Some(family) => plan::Request { spec, args, context }.plan(family.planner(spec.name), parts),
+    }
+}
+
+/// Formats a log entry that a registered command wrote.
+pub(super) fn log_args<'a>(command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+    FAMILIES.iter().find_map(|family| family.log_args(command))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registered_commands_are_documented_and_dispatched() {
+        for spec in FAMILIES.iter().flat_map(|family| family.specs()) {
+            assert!(spec.summary.ends_with('.') && !spec.since.is_empty(), "{}", spec.name);
+            assert!(spec.subcommands.is_empty(), "{}: list subcommands as rows of their own", spec.name);
+            let found = CATALOG.find_full(spec.name.to_ascii_uppercase().as_bytes()).unwrap();
+            assert_eq!(found.name, spec.name.to_ascii_lowercase());
+            assert!(family_of(found).is_some(), "{}", spec.name);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The commands a server offers: the public table plus the commands registered by name.
+//!
+//! [`CommandId`] is a closed public enum, so new commands have no id. They carry [`CommandId::UNLISTED`] and are reachable
+//! only through a [`Catalog`], which keeps that placeholder out of the public API.
+
+use std::sync::LazyLock;
+
+use super::Args;
+use super::table::{self, CommandId, CommandSpec, Reject};
+
+/// Top-level commands, each with all of its subcommands.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    commands: Vec<CommandSpec>,
+}
+
+/// The public table alone.
+pub(super) static BASE: LazyLock<Catalog> = LazyLock::new(|| Catalog::new([]));
+
+impl Catalog {
+    /// Merges `added` into the public table. A spec named `container|verb` joins that container.
+    ///
+    /// Leaks the merged subcommand lists, so build a catalog once, in a static.
+    ///
+    /// # Panics
+    /// If a name is taken, a container is missing, or a spec has a public id.
+    pub(crate) fn new(added: impl IntoIterator<Item = &'static CommandSpec>) -> Self {
+        let mut catalog = Self { commands: table::commands().copied().collect() };
+        for spec in added {
+            assert_eq!(spec.id, CommandId::UNLISTED, "{} is not built with CommandSpec::named", spec.name);
+            assert!(catalog.find_full(spec.name.as_bytes()).is_none(), "{} is registered twice", spec.name);
+            let Some((name, _)) = spec.name.split_once('|') else {
+                catalog.commands.push(*spec);
+                continue;
+            };
+            let container = catalog.commands.iter_mut().find(|command| command.name == name);
+            let container = container.expect("a container is registered before its subcommands");
+            let mut subcommands = container.subcommands.to_vec();
+            subcommands.insert(subcommands.partition_point(|other| other.name < spec.name), *spec);
+            container.subcommands = subcommands.leak();
+        }
+        catalog
+    }
+
+    /// Like [`table::resolve`]. Registered commands are searched only after a miss in the hashed table.
+    #[inline]
+    pub(crate) fn resolve(&'static self, args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
+        table::resolve(args).or_else(|reject| table::resolve_in(self.find(&args[0]).ok_or(reject)?, args))
+    }
+
+    /// Finds a command or subcommand by its full name: `get`, `client|id`.
+    pub(crate) fn find_full(&self, name: &[u8]) -> Option<&CommandSpec> {
+        match name.iter().position(|&byte| byte == b'|') {
+            None => self.find(name),
+            Some(bar) => table::subcommand(self.find(&name[..bar])?, &name[bar + 1..]),
+        }
+    }
+
+    /// Returns the top-level commands.
+    pub(crate) fn commands(&self) -> &[CommandSpec] {
+        &self.commands
+    }
+
+    /// Iterates over commands and subcommands.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &CommandSpec> {
+        self.commands.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
+    }
+
+    fn find(&self, name: &[u8]) -> Option<&CommandSpec> {
+        // Registered commands are at the end.
+        self.commands.iter().rfind(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+}
