@@ -180,6 +180,23 @@ def copies(ports):
             check("asked nobody", after - before, lambda asked: asked <= 3)
 
 
+def each_key_once(ports):
+    """A cluster client that asks every master sees what one base port sees."""
+    base = redis.Redis(port=ports[0], decode_responses=True)
+    base.flushall()
+    names = sorted(f"once:{number}" for number in range(200))
+    for name in names:
+        base.set(name, 1)
+    for protocol in (2, 3):
+        r = RedisCluster(host="127.0.0.1", port=ports[0], protocol=protocol, decode_responses=True)
+        check("masters", len(r.get_primaries()), len(ports))
+        check("cluster scan", sorted(r.scan_iter()), names)
+        check("cluster keys", sorted(r.keys(target_nodes=r.PRIMARIES)), names)
+        check("cluster dbsize", r.dbsize(target_nodes=r.PRIMARIES), len(names))
+        check("cluster shards", len(r.cluster_shards()), len(ports))
+    check("base scan", sorted(base.scan_iter()), names)
+
+
 def main():
     ports = [int(port) for port in sys.argv[1:]]
     for port in ports:
@@ -198,6 +215,7 @@ def main():
         for part in (strings, keys, hashes, waiting):
             part(r, f"pyr:{protocol}:")
     copies(ports)
+    each_key_once(ports)
     print(f"{PASSED} passed, {FAILED} failed")
     sys.exit(FAILED > 0)
 

@@ -23,6 +23,7 @@ pub mod snapshot;
 pub mod source;
 pub mod staged;
 pub mod state;
+pub mod stats;
 pub mod stored;
 pub mod strings;
 mod table;

@@ -222,7 +222,9 @@ impl Config {
         let parts =
             assignment.split_once('=').and_then(|(name, text)| Some((name.trim().split_once('.')?, text.trim())));
         let Some(((section, name), text)) = parts else {
-            return self.refuse(origin, Problem::NotAnAssignment { found: cut(assignment) });
+            // What follows the name may be a password.
+            let name = assignment.split(['=', ':', ' ']).next().unwrap_or_default();
+            return self.refuse(origin, Problem::NotAnAssignment { found: cut(name) });
         };
         match registry::find(section, name).filter(|key| key.section != keys::PEERS) {
             Some(key) => self.set(key, origin, text),

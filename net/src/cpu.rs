@@ -24,6 +24,7 @@ mod backlog;
 mod brings;
 mod bus;
 mod census;
+mod clients;
 mod cluster;
 mod coherence;
 pub(crate) mod commands;
@@ -34,6 +35,7 @@ mod ending;
 mod events;
 mod front;
 mod info;
+mod key_counters;
 mod key_events;
 mod lines;
 mod links;
@@ -51,6 +53,7 @@ mod replies;
 mod requests;
 mod resp;
 mod server;
+mod shard;
 mod sink;
 mod status;
 mod streams;
@@ -80,7 +83,7 @@ use crate::node::facts::Facts;
 use crate::node::greeting::DoorKind;
 use crate::node::members::Members;
 use crate::resp::plan::Parts;
-use crate::transport::{Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings};
+use crate::transport::{Address, Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings};
 use crate::wire::{self, About, Audience, Publish, RefusalCode, RequestHead};
 
 use conns::Conn;
@@ -93,6 +96,7 @@ use requests::{Effect, Executor, Origin, Underway};
 use sink::{Outflow, Until};
 
 pub(crate) use census::{Census, GroupCensus, Lead, run_names};
+pub(crate) use key_counters::KeyCounters;
 pub(crate) use links::{Bell, Link};
 pub(crate) use pubsub::Channels;
 pub(crate) use requests::Key;
@@ -173,8 +177,9 @@ impl Cpu {
         }
     }
 
-    /// Notes which door a listener is.
-    pub(crate) fn add_door(&mut self, listener: ListenerId, door: DoorKind) {
+    /// Records what a listener is for.
+    pub(crate) fn add_door(&mut self, listener: ListenerId, door: DoorKind, address: &Address) {
+        self.front.record_listener(listener, address);
         self.front.doors.push((listener, door));
     }
 
@@ -626,6 +631,8 @@ impl Cpu {
                 self.read_changes(origin, &task_of(&self.front.facts, frame.about.group, &request));
             }
             (RecordKind::Status, wire::Body::Request(request)) => {
+                // `CLIENT KILL` relies on this: see `finish_kills`.
+                self.front.obey_kills();
                 self.report(Origin::Cpu { cpu, key: request.head.number });
             }
             (kind, body) => unreachable!("CPUs send no {kind:?} with {body:?}"),

@@ -136,6 +136,8 @@ pub(crate) struct Counters {
     pub line_reads: AtomicU64,
     /// Connections of RESP clients accepted.
     pub connections: AtomicU64,
+    /// Hits, misses and expiry.
+    pub keyspace: crate::cpu::KeyCounters,
     /// Keys held.
     pub keys: AtomicU64,
     /// Bytes of keys and values.
@@ -551,7 +553,7 @@ fn open_cpu(
             let listener = transport.listen(&address, options);
             let listener =
                 listener.map_err(|source| StartError::Listen { address: address.to_string(), key, source })?;
-            state.add_door(listener, kind);
+            state.add_door(listener, kind, &address);
         }
     }
     Ok(Driver::new(state, transport, bell, shared, facts.settings.node().poll))

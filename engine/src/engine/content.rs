@@ -12,6 +12,7 @@ use crate::machine::kv::Damage;
 use crate::machine::proposed::Effect;
 use crate::machine::snapshot::Damaged;
 use crate::machine::state::State;
+use crate::machine::stats::KeyStats;
 use crate::machine::stored::Stored;
 use crate::slots::SlotRange;
 use crate::sync::lines::LineReader;
@@ -50,6 +51,11 @@ impl Engine {
             return cache.read((settings, now), config, (command, after), outputs, answer);
         }
         self.groups[position].read(&mut self.shared, now, (slot, command, after), answer)
+    }
+
+    /// Returns the key statistics of each local replica.
+    pub fn key_stats(&self) -> impl Iterator<Item = (GroupId, KeyStats)> {
+        self.groups.iter().map(|group| (group.id(), group.key_stats()))
     }
 
     /// Makes room for [`Engine::offer`]: about `lines_len` lines of 128 bytes, shared evenly by the groups. Returns where other threads read

@@ -78,6 +78,10 @@ impl Group {
             .or((told == applied.index).then(|| ChangeId::behind_snapshot(applied)))
     }
 
+    pub(crate) fn key_stats(&self) -> crate::machine::stats::KeyStats {
+        self.replica.state.key_stats(self.replica.time)
+    }
+
     pub(crate) fn key_count(&self) -> usize {
         self.replica.state.key_count()
     }

@@ -31,6 +31,7 @@ use super::hash::{self, Fields};
 use super::key::Key;
 use super::scrub::ScrubCursor;
 use super::snapshot::Coverage;
+use super::stats::KeyStats;
 use super::strings;
 use crate::ids::Slot;
 use crate::slots::{SlotRange, slot_of};
@@ -57,6 +58,9 @@ pub struct Kv {
     /// By slot. Nothing stands here that changes with every write: they are many, and each lies in memory of its own.
     tables: Vec<BTreeMap<Key, Item>>,
     deadlines: Deadlines,
+    /// For [`KeyStats`] only.
+    deadline_sum_ns: u128,
+    expired_count: u64,
     coverage: Coverage,
     digest: u64,
     /// How often a key was written, modulo 2⁶⁴.
@@ -143,6 +147,8 @@ impl Kv {
             slots,
             tables: (0..slots.len()).map(|_| BTreeMap::new()).collect(),
             deadlines: BTreeMap::new(),
+            deadline_sum_ns: 0,
+            expired_count: 0,
             coverage: Coverage::All,
             digest: 0,
             changes: 0,
@@ -173,6 +179,12 @@ impl Kv {
     #[must_use]
     pub fn key_count(&self) -> usize {
         self.key_count
+    }
+
+    pub(super) fn stats(&self, time: LogTime) -> KeyStats {
+        let expiring = self.deadlines.len() as u64;
+        let ttl_sum_ns = self.deadline_sum_ns.saturating_sub(u128::from(time.0) * u128::from(expiring));
+        KeyStats { keys: self.key_count as u64, expiring, expired: self.expired_count, ttl_sum_ns }
     }
 
     /// Returns the bytes counted against the limit on memory.
@@ -462,10 +474,12 @@ impl Kv {
             return;
         }
         if let Some(before) = before {
+            self.deadline_sum_ns = self.deadline_sum_ns.saturating_sub(before.0.into());
             let name = self.deadlines.remove(&(before, slot, Key::new(key))).unwrap_or(0);
             self.add_to_digest(self.position(slot), key, digest_of_name(key, name).wrapping_neg());
         }
         if let Some(after) = after {
+            self.deadline_sum_ns += u128::from(after.0);
             self.deadlines.insert((after, slot, Key::new(key)), 0);
         }
     }
@@ -505,6 +519,7 @@ impl Kv {
             table.clear();
         }
         self.deadlines.clear();
+        self.deadline_sum_ns = 0;
         self.scrub = ScrubCursor::default();
         (self.digest, self.key_count, self.used_bytes) = (0, 0, 0);
         self.changes = self.changes.wrapping_add(1);
@@ -515,6 +530,7 @@ impl Kv {
         let deadline = deadline_from(command.time);
         let is_due = self.item(command.key).is_some_and(|item| item.deadline.is_some_and(|at| at <= deadline));
         if is_due {
+            self.expired_count += 1;
             self.remove(command.key);
         }
         answer.int(i64::from(is_due));
@@ -635,7 +651,19 @@ impl Kv {
 impl Hash for Kv {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Where the scrub is decides when damage is found, and nothing where there is none. A state that came as a copy counts anew.
-        let Self { slots, tables: _, deadlines, coverage, digest, changes: _, key_count, used_bytes, scrub: _ } = self;
+        let Self {
+            slots,
+            tables: _,
+            deadlines,
+            coverage,
+            digest,
+            changes: _,
+            key_count,
+            used_bytes,
+            scrub: _,
+            deadline_sum_ns: _,
+            expired_count: _,
+        } = self;
         (slots, deadlines, coverage, digest, key_count, used_bytes).hash(state);
     }
 }

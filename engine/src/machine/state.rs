@@ -145,6 +145,10 @@ impl State {
         self.kv.key_count()
     }
 
+    pub(crate) fn key_stats(&self, time: LogTime) -> super::stats::KeyStats {
+        self.kv.stats(time)
+    }
+
     /// Returns the bytes counted against the limit on memory.
     #[must_use]
     pub fn used_bytes(&self) -> usize {

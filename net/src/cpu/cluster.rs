@@ -2,10 +2,14 @@
 //!
 //! Every CPU is a cluster node of its own, so that cluster clients send a command to the thread that owns its slot. How
 //! many CPUs another node has is known once it is connected; until then its base port stands for it.
+//!
+//! Clients keep one role per address, so a per-CPU port is only ever advertised as a master and replicas are advertised
+//! by their base port. Where a replica needs exactly one master (`NODES`, `SHARDS`), that is CPU 0 of the same node.
 
 use std::sync::Arc;
 
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
+use quorate_engine::slots::SlotRange;
 
 use crate::node::facts::Facts;
 use crate::node::members::Members;
@@ -13,6 +17,7 @@ use crate::resp::Encoder;
 
 use super::front::Front;
 use super::native::join;
+use super::shard::Scope;
 
 /// See the module.
 pub(super) struct Map {
@@ -21,13 +26,13 @@ pub(super) struct Map {
     /// CPUs of each other node that is connected.
     cpu_counts: Vec<(NodeId, u16)>,
     up: Vec<NodeId>,
-    own: CpuId,
+    own: Place,
     /// The nodes that hold each group, by number, its leader first; none of one that was not formed.
     holders: Vec<Vec<NodeId>>,
 }
 
 /// One CPU of one node.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct Place {
     node: NodeId,
     /// `None`: the base door.
@@ -42,9 +47,15 @@ impl Map {
             members: Arc::clone(&front.members),
             cpu_counts: front.peers.cpu_counts().collect(),
             up: up.chain([front.facts.node]).collect(),
-            own: front.id,
+            own: Place { node: front.facts.node, cpu: Some(front.id) },
             holders: front.facts.groups().map(|group| holders(front, group)).collect(),
         }
+    }
+
+    /// Makes the endpoint that the client is connected to `myself`.
+    pub(super) fn seen_from(mut self, scope: Scope) -> Self {
+        self.own.cpu = self.own.cpu.filter(|_| scope == Scope::Shard);
+        self
     }
 
     /// Returns the address of a node's base door for RESP.
@@ -53,7 +64,7 @@ impl Map {
     }
 
     pub(super) fn own_id(&self) -> String {
-        id(&Place { node: self.facts.node, cpu: Some(self.own) })
+        id(&self.own)
     }
 
     fn cpu_count(&self, node: NodeId) -> Option<u16> {
@@ -78,7 +89,65 @@ impl Map {
 
     /// Returns the places of a group, its leader first.
     fn places(&self, group: GroupId) -> Vec<Place> {
-        self.holders[group.0 as usize].iter().map(|node| self.place(*node, group)).collect()
+        let Some((leader, followers)) = self.holders[group.0 as usize].split_first() else { return Vec::new() };
+        let replicas = followers.iter().map(|node| Place { node: *node, cpu: None });
+        [self.place(*leader, group)].into_iter().chain(replicas).collect()
+    }
+
+    /// Returns every master with its replica, if it has one.
+    fn shards(&self) -> Vec<(Place, Option<Place>)> {
+        let mut shards = Vec::new();
+        for (node, _) in self.members.nodes() {
+            let base = Place { node, cpu: None };
+            let shard = |cpu| (Place { node, cpu: Some(CpuId(cpu)) }, (cpu == 0).then_some(base));
+            match self.cpu_count(node) {
+                Some(count) => shards.extend((0..count).map(shard)),
+                None => shards.push((base, None)),
+            }
+        }
+        shards
+    }
+
+    fn slots_led_by(&self, place: Place) -> impl Iterator<Item = SlotRange> {
+        let is_led = move |group: &GroupId| {
+            self.holders[group.0 as usize].first().is_some_and(|leader| self.place(*leader, *group) == place)
+        };
+        self.facts.groups().filter(is_led).map(|group| self.facts.placement.slots().slots_of(group))
+    }
+
+    pub(super) fn write_shards(&self, out: &mut Encoder<'_, Vec<u8>>) {
+        let shards = self.shards();
+        out.array(shards.len());
+        for (master, replica) in shards {
+            out.map(2);
+            out.text("slots");
+            out.array(2 * self.slots_led_by(master).count());
+            for slots in self.slots_led_by(master) {
+                out.count(u64::from(slots.first.0));
+                out.count(u64::from(slots.last.0));
+            }
+            out.text("nodes");
+            out.array(1 + usize::from(replica.is_some()));
+            self.write_shard_node(&master, "master", out);
+            if let Some(replica) = replica {
+                self.write_shard_node(&replica, "replica", out);
+            }
+        }
+    }
+
+    fn write_shard_node(&self, place: &Place, role: &str, out: &mut Encoder<'_, Vec<u8>>) {
+        let host = self.host(place.node);
+        out.map(7);
+        out.text("id");
+        out.text(&id(place));
+        out.text("port");
+        out.count(u64::from(self.port(place)));
+        ["ip", host, "endpoint", host, "role", role].into_iter().for_each(|text| out.text(text));
+        // Each group has its own log, so no single offset describes an endpoint.
+        out.text("replication-offset");
+        out.count(0);
+        out.text("health");
+        out.text(if self.up.contains(&place.node) { "online" } else { "fail" });
     }
 
     pub(super) fn write_slots(&self, out: &mut Encoder<'_, Vec<u8>>) {
@@ -103,30 +172,26 @@ impl Map {
 
     pub(super) fn nodes_text(&self) -> String {
         let mut text = String::new();
-        for (node, _) in self.members.nodes() {
-            let cpus: Vec<Option<CpuId>> = match self.cpu_count(node) {
-                Some(count) => (0..count).map(|cpu| Some(CpuId(cpu))).collect(),
-                None => vec![None],
-            };
-            for cpu in cpus {
-                self.push_line(&mut text, &Place { node, cpu });
+        for (master, replica) in self.shards() {
+            self.push_line(&mut text, &master, None);
+            if let Some(replica) = replica {
+                self.push_line(&mut text, &replica, Some(&master));
             }
         }
         text
     }
 
-    fn push_line(&self, text: &mut String, place: &Place) {
+    fn push_line(&self, text: &mut String, place: &Place, master: Option<&Place>) {
         use std::fmt::Write as _;
-        let is_own = place.node == self.facts.node && place.cpu == Some(self.own);
-        let flags = if is_own { "myself,master" } else { "master" };
+        let myself = if *place == self.own { "myself," } else { "" };
+        let role = master.map_or("master -".to_owned(), |master| format!("slave {}", id(master)));
         let link = if self.up.contains(&place.node) { "connected" } else { "disconnected" };
         let port = self.port(place);
         let bus = self.members.addresses(place.node).map_or(0, |at| at.peer_port);
         let host = self.host(place.node);
         // Writing to a string cannot fail.
-        let _ = write!(text, "{} {host}:{port}@{bus} {flags} - 0 0 1 {link}", id(place));
-        for group in self.facts.groups().filter(|group| self.places(*group).first() == Some(place)) {
-            let slots = self.facts.placement.slots().slots_of(group);
+        let _ = write!(text, "{} {host}:{port}@{bus} {myself}{role} 0 0 1 {link}", id(place));
+        for slots in self.slots_led_by(*place) {
             let _ = if slots.len() == 1 {
                 write!(text, " {}", slots.first)
             } else {

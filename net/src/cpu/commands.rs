@@ -4,6 +4,7 @@
 //! `COMMAND`, `COMMAND DOCS`, `ACL CAT` and `HELP` then follow from its specs.
 
 mod ordering;
+mod shards;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -20,6 +21,7 @@ use crate::transport::ConnId;
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &ordering::Ordering,
+    &shards::Shards,
 ];
 
 /// Every command that a node serves.

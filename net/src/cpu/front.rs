@@ -71,6 +71,8 @@ pub(super) struct Front {
     pub(super) awaiting: Awaiting,
     pub(super) loading: Loading,
     pub(super) doors: Vec<(ListenerId, DoorKind)>,
+    /// The RESP listeners that belong to this CPU alone.
+    pub(super) shard_listeners: Vec<ListenerId>,
     pub(super) now: Instant,
     /// The wall clock when the bytes in hand were taken up, in nanoseconds since the Unix epoch.
     pub(super) wall_now_ns: u64,
@@ -141,6 +143,7 @@ impl Front {
             awaiting: Awaiting::default(),
             loading: Loading::default(),
             doors: Vec::new(),
+            shard_listeners: Vec::new(),
             now: Instant(0),
             wall_now_ns: clock::wall_clock_ns(),
             backlog: Backlog::new(),
@@ -170,7 +173,7 @@ impl Front {
         let is_full = self.outbox.connection_count() + PLACES_FOR_NODES > self.connections_max;
         match door {
             _ if self.is_stopping || (is_full && door != Some(DoorKind::Peer)) => self.outbox.close(conn, Close::Now),
-            Some(DoorKind::Resp) => self.accept_resp(conn, peer),
+            Some(DoorKind::Resp) => self.accept_resp(listener, conn, peer),
             Some(door @ (DoorKind::Native | DoorKind::Peer)) => {
                 let reader = FrameReader::new(Stage::Greeting, self.facts.body_limits());
                 let native = Native::new(reader, Party::Stranger { door });
@@ -676,25 +679,12 @@ impl Front {
         counters.under_way.store(self.requests.len() as u64, Ordering::Relaxed);
         let keys: usize = engine.key_count();
         counters.keys.store(keys as u64, Ordering::Relaxed);
+        self.publish_key_stats(engine);
         true
     }
 
-    /// Closes the clients of this CPU that someone wanted closed.
-    pub(super) fn obey_kills(&mut self) {
-        let count = self.shared.kill_count.load(Ordering::Acquire);
-        if count == self.kills_seen {
-            return;
-        }
-        self.kills_seen = count;
-        let ids: Vec<ConnId> = self.conns.iter_mut().map(|(id, _)| id).collect();
-        let mut kills = self.shared.kills.lock();
-        for conn in ids {
-            let number = self.client_number(conn);
-            if let Some(position) = kills.iter().position(|id| *id == number) {
-                kills.swap_remove(position);
-                self.outbox.close(conn, Close::Now);
-            }
-        }
+    pub(super) fn publish_key_stats(&self, engine: &Engine) {
+        self.shared.counters(self.id).keyspace.publish(engine.key_stats().map(|(_, stats)| stats).sum());
     }
 
     /// Lets the connections go on that a pause has held back, if it is over.

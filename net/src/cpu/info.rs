@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use quorate_engine::GroupState;
 use quorate_engine::engine::Engine;
+use quorate_engine::machine::stats::KeyStats;
 
 use crate::cli::version::VERSION;
 use crate::clock;
@@ -12,6 +13,7 @@ use crate::resp::Args;
 use crate::resp::session::REDIS_VERSION;
 
 use super::front::Front;
+use super::shard::Scope;
 
 /// Writes the lines of one section.
 type Section = fn(&mut String, &Front, &Engine);
@@ -32,7 +34,7 @@ const SECTIONS: [(&str, Section); 12] = [
 ];
 
 /// Returns the sections asked for; all of them without arguments.
-pub(super) fn write(front: &Front, engine: &Engine, args: Args<'_>) -> String {
+pub(super) fn write(front: &Front, engine: &Engine, scope: Scope, args: Args<'_>) -> String {
     let wanted: Vec<String> = args.iter().skip(1).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect();
     let is_all = wanted.is_empty() || wanted.iter().any(|name| ["all", "everything", "default"].contains(&&**name));
     let mut text = String::new();
@@ -42,6 +44,7 @@ pub(super) fn write(front: &Front, engine: &Engine, args: Args<'_>) -> String {
                 text.push_str("\r\n");
             }
             line(&mut text, format_args!("# {name}"));
+            let section = if (name, scope) == ("Keyspace", Scope::Shard) { shard_keyspace } else { section };
             section(&mut text, front, engine);
         }
     }
@@ -98,6 +101,11 @@ fn stats(text: &mut String, front: &Front, _: &Engine) {
     line(text, format_args!("total_connections_received:{}", shared.sum(|counters| &counters.connections)));
     line(text, format_args!("total_commands_processed:{}", shared.sum(|counters| &counters.commands)));
     line(text, format_args!("quorate_engine_replies:{}", shared.sum(|counters| &counters.engine_replies)));
+    line(text, format_args!("expired_keys:{}", shared.sum(|counters| counters.keyspace.expired())));
+    // The only memory policy is `noeviction`.
+    line(text, format_args!("evicted_keys:0"));
+    line(text, format_args!("keyspace_hits:{}", shared.sum(|counters| counters.keyspace.hits())));
+    line(text, format_args!("keyspace_misses:{}", shared.sum(|counters| counters.keyspace.misses())));
     line(text, format_args!("pubsub_channels:{}", shared.channels.len(super::pubsub::Kind::Channel)));
     line(text, format_args!("pubsub_patterns:{}", shared.channels.len(super::pubsub::Kind::Pattern)));
 }
@@ -123,9 +131,19 @@ fn cluster(text: &mut String, _: &Front, _: &Engine) {
 }
 
 fn keyspace(text: &mut String, front: &Front, _: &Engine) {
-    let keys = front.shared.sum(|counters| &counters.keys);
+    database(text, front.shared.all_counters().map(|counters| counters.keyspace.stats()).sum());
+}
+
+fn shard_keyspace(text: &mut String, front: &Front, engine: &Engine) {
+    let groups: Vec<_> = front.shard_groups().collect();
+    let led = engine.key_stats().filter(|(group, _)| groups.binary_search(group).is_ok());
+    database(text, led.map(|(_, stats)| stats).sum());
+}
+
+fn database(text: &mut String, stats: KeyStats) {
+    let KeyStats { keys, expiring, .. } = stats;
     if keys > 0 {
-        line(text, format_args!("db0:keys={keys},expires=0,avg_ttl=0"));
+        line(text, format_args!("db0:keys={keys},expires={expiring},avg_ttl={}", stats.mean_ttl().as_millis()));
     }
 }
 

@@ -101,7 +101,8 @@ impl Front {
 
     /// Returns why whoever says `hello` is not let in.
     fn objection(&self, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
-        greeting::objection(&self.facts, &self.members, hello, door).or_else(|| {
+        let objection = greeting::objection(&self.facts, &self.members, hello, door);
+        objection.or_else(|| greeting::authenticate(hello, *self.shared.password.read())).or_else(|| {
             let text = format!("node {} has not been registered with the consistent core yet", self.facts.node);
             let is_early = hello.role == Role::Peer && self.run.is_none();
             is_early.then_some((RejectCode::NotRegistered, [0; 2], text))

@@ -67,6 +67,8 @@ pub(super) struct Waiting {
     pub(super) is_spared: bool,
     /// Whether the client wants the reply.
     pub(super) is_wanted: bool,
+    /// Whether its answers count as keyspace hits and misses.
+    pub(super) is_lookup: bool,
     /// For scans: which names are wanted. Empty for all.
     pub(super) pattern: Box<[u8]>,
     pub(super) parts: Parts,
@@ -86,6 +88,7 @@ impl Waiting {
             effect: Effect::None,
             is_spared: false,
             is_wanted: true,
+            is_lookup: false,
             pattern: Box::default(),
             parts,
             meta: Meta::Unwanted,

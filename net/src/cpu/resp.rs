@@ -20,23 +20,26 @@ use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
 
 use crate::clock;
+use crate::config::Door;
 use crate::resp::plan::{Context, Part, Plan};
 use crate::resp::session::{ClientRecord, Outcome, Session, Tracking};
 use crate::resp::table::CommandId;
 use crate::resp::table::{CommandSpec, Flags};
 use crate::resp::{Args, Encoder, Parsed, Parser, Protocol, Trust};
-use crate::transport::{Close, ConnId, PeerAddr};
+use crate::transport::{Close, ConnId, ListenerId, PeerAddr};
 
 use super::brings::{Brings, refuse_request};
 use super::commands::{CATALOG, plan};
 use super::conns::Conn;
 use super::ending::Ending;
 use super::front::Front;
+use super::key_counters::is_lookup;
 use super::meta::Meta;
 use super::pubsub::Kind;
 use super::replies::{Parts as ReplyParts, Read, Replies, Waiting};
 use super::requests::{Effect, Origin};
 use super::server::Finish;
+use super::shard::{Narrowed, Scope};
 use super::sink::Outflow;
 use super::token::Seen;
 use super::view::View;
@@ -53,6 +56,7 @@ pub(super) struct Resp {
     handled: usize,
     /// `None` while it handles a request.
     session: Option<Box<Session>>,
+    pub(super) scope: Scope,
     /// What it speaks.
     pub(super) protocol: Protocol,
     /// Whether its replies tell where they stand in the log.
@@ -96,7 +100,7 @@ pub(super) enum Step {
 }
 
 impl Front {
-    pub(super) fn accept_resp(&mut self, conn: ConnId, peer: PeerAddr) {
+    pub(super) fn accept_resp(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {
         let clients_max = self.facts.settings.limits().clients_len_max;
         if self.shared.clients.len() >= clients_max {
             let _ = self.outbox.send(conn, b"-ERR max number of clients reached\r\n");
@@ -106,7 +110,9 @@ impl Front {
         // Only this thread writes it, and whoever sets it back.
         accepted.fetch_add(1, Ordering::Relaxed);
         let limits = self.facts.resp_limits();
-        let local = self.facts.settings.listen().resp.to_string();
+        let listen = self.facts.settings.listen();
+        let scope = if self.shard_listeners.contains(&listener) { Scope::Shard } else { Scope::Cluster };
+        let local = if scope == Scope::Shard { listen.of_cpu(Door::Resp, self.id) } else { listen.resp }.to_string();
         let now_us = clock::wall_clock_ns() / 1000;
         let record = ClientRecord::new(self.client_number(conn), peer.to_string(), local, now_us);
         self.shared.clients.insert(record.id, record.clone());
@@ -116,6 +122,7 @@ impl Front {
             input: Vec::new(),
             handled: 0,
             session: Some(Box::new(session)),
+            scope,
             protocol: Protocol::V2,
             has_meta: false,
             reads_here: false,
@@ -190,6 +197,11 @@ impl Front {
                 self.orphans.note(conn, place, ending);
             }
             waiting.meta.note(ending);
+            if waiting.is_lookup
+                && let Ending::Done { answer, .. } = ending
+            {
+                self.shared.counters(self.id).keyspace.record_lookup(answer);
+            }
             if let Ending::Done { about, index, loss_gen, .. } | Ending::Accepted { about, index, loss_gen } = ending
                 && waiting.effect == Effect::Write
             {
@@ -289,6 +301,8 @@ const INPUT_KEPT_MAX: usize = 256 << 10;
 impl Cpu {
     pub(super) fn resp_received(&mut self, conn: ConnId, bytes: &[u8]) {
         self.front.wall_now_ns = clock::wall_clock_ns();
+        self.front.obey_kills();
+        self.front.record_activity(conn);
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let Some(mut parser) = resp.parser.take() else { return };
         let had_ended = resp.has_ended;
@@ -361,12 +375,13 @@ impl Cpu {
                     let args = parser.args(rest);
                     if !args.is_empty() {
                         match self.handle_command(conn, args) {
-                            Step::Handled => {}
+                            Step::Handled => self.front.count_command(),
                             Step::Stall => {
                                 self.stall(conn);
                                 return start;
                             }
                             Step::Close => {
+                                self.front.count_command();
                                 self.close_after_replies(conn);
                                 return bytes.len();
                             }
@@ -413,26 +428,27 @@ impl Cpu {
         if !resp.replies.is_empty() && (resp.is_ordered || changes_the_connection(args, resp.protocol)) {
             return Step::Stall;
         }
-        if let Some(reply) = self.debug_command(args) {
+        let is_trusted = resp.session.as_ref().is_some_and(|session| session.trust() == Trust::Authenticated);
+        if is_trusted && let Some(reply) = self.debug_command(args) {
             self.front.reply_now(conn, |out| out.encoded(reply.as_bytes()));
             return Step::Handled;
         }
-        if let Some(text) = self.front.refuse_at_cache(args) {
+        if is_trusted && let Some(text) = self.front.refuse_at_cache(args) {
             self.front.reply_now(conn, |out| out.error(&text));
             return Step::Handled;
         }
         let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
         let Some(mut session) = resp.session.take() else { return Step::Close };
-        self.front.count_command();
         let mut reply = core::mem::take(&mut self.front.reply);
         reply.clear();
         let said = session.said();
         let outcome = session.dispatch(args, &mut View::new(&self.front), &mut reply);
-        if matches!(
-            session.record().last_command,
-            Some(CommandId::ClientTracking | CommandId::Hello | CommandId::Reset)
-        ) {
-            self.change_tracking(conn, session.record().tracking.as_ref());
+        match session.record().last_command {
+            Some(CommandId::ClientTracking | CommandId::Hello | CommandId::Reset) => {
+                self.change_tracking(conn, session.record().tracking.as_ref());
+            }
+            Some(CommandId::ClientKill) => self.finish_kills(conn),
+            _ => {}
         }
         self.front.give_back(conn, session);
         if !reply.is_empty() {
@@ -508,10 +524,20 @@ impl Cpu {
                 self.mute(conn, false);
                 step
             }
-            Ok(plan) => {
-                let lease = if spec.id == CommandId::LeaseGrant { args.get(1) } else { None };
-                self.run_plan(conn, Wish { plan, is_wanted, is_tracked, lease }, &parts)
-            }
+            Ok(plan) => match self.front.narrow(conn, spec.id, plan, &parts) {
+                Narrowed::Empty(reply) => {
+                    self.front.forget_request(conn);
+                    if is_wanted {
+                        self.front.reply_now(conn, |out| out.encoded(reply.as_bytes()));
+                    }
+                    Step::Handled
+                }
+                Narrowed::Run(plan, groups) => {
+                    let (groups, is_lookup) = (groups.as_deref(), is_lookup(spec.id));
+                    let lease = if spec.id == CommandId::LeaseGrant { args.get(1) } else { None };
+                    self.run_plan(conn, Wish { plan, is_wanted, is_tracked, is_lookup, lease, groups }, &parts)
+                }
+            },
             Err(error) => {
                 self.front.forget_request(conn);
                 if is_wanted {
@@ -525,7 +551,7 @@ impl Cpu {
     }
 
     /// Whether the request that is being handled is answered with nothing.
-    fn mute(&mut self, conn: ConnId, is_muted: bool) {
+    pub(super) fn mute(&mut self, conn: ConnId, is_muted: bool) {
         if let Some(resp) = self.front.conns.resp_mut(conn) {
             resp.replies.is_muted = is_muted;
         }
@@ -564,7 +590,7 @@ impl Cpu {
         let reads_alone = reads_here && effect == Effect::None && !has_to_see;
         let sees_own = effect == Effect::None && !has_to_see && (reads_here || resp.has_accepted);
         let slots = self.front.facts.placement.slots();
-        let all = slots.group_count() as usize;
+        let all = wish.groups.map_or(slots.group_count() as usize, <[_]>::len);
         let (level, finish, count) = match wish.plan {
             Plan::Parts { level, shape } => (level, Finish::Render(shape), parts.len()),
             Plan::EveryGroup { level, shape } => (level, Finish::Render(shape), all),
@@ -576,15 +602,14 @@ impl Cpu {
         };
         let level = if resp.reads_here && level == Level::Commit { Level::Coherent } else { level };
         let waiting = Waiting {
-            finish,
             effect,
             is_spared: resp.spares_own && changes_keys(parts),
             is_wanted: wish.is_wanted,
             pattern: parts.pattern().into(),
-            parts: ReplyParts::of(count),
+            is_lookup: wish.is_lookup,
             meta: Meta::begin(resp.has_meta),
             lease: wish.lease.map(Into::into),
-            kept: Vec::new(),
+            ..Waiting::new(finish, ReplyParts::of(count))
         };
         let place = resp.add(waiting, parts);
         let mut carried = Vec::new();
@@ -594,6 +619,7 @@ impl Cpu {
                 (slots.group_of(part.slot), part.slot, part.command)
             } else {
                 let group = GroupId(u32::try_from(number).expect("at most 16384 groups"));
+                let group = wish.groups.map_or(group, |groups| groups[number]);
                 (group, slots.slots_of(group).first, parts.get(0).command)
             };
             let part = u32::try_from(number).expect("a request has fewer parts than bytes");
@@ -660,6 +686,9 @@ struct Wish<'a> {
     is_tracked: bool,
     /// The resource whose lease it asks for.
     lease: Option<&'a [u8]>,
+    is_lookup: bool,
+    /// The groups that a fan-out goes to; `None` for all.
+    groups: Option<&'a [GroupId]>,
 }
 
 /// Whether a request changes how later replies are written, so that those before it must have left.

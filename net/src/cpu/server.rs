@@ -94,7 +94,9 @@ impl Cpu {
         }
         match spec.id {
             CommandId::Info => {
-                let text = info::write(&self.front, &self.engine, args);
+                self.front.publish_key_stats(&self.engine);
+                let scope = self.front.scope_of(conn);
+                let text = info::write(&self.front, &self.engine, scope, args);
                 self.front.reply_now(conn, |out| out.verbatim(&text));
             }
             CommandId::ClusterInfo
@@ -135,7 +137,7 @@ impl Cpu {
     }
 
     fn serve_cluster(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
-        let view = cluster::Map::of(&self.front);
+        let view = cluster::Map::of(&self.front).seen_from(self.front.scope_of(conn));
         self.front.reply_now(conn, |out| match id {
             CommandId::ClusterInfo => out.verbatim(&view.info()),
             CommandId::ClusterKeyslot => out.count(u64::from(slot_of(&args[2]).0)),
@@ -160,7 +162,7 @@ impl Cpu {
     }
 
     /// Asks all CPUs of this node for the state of their groups; `view` makes the reply.
-    fn ask_all(&mut self, conn: ConnId, view: status::View, pattern: &[u8]) {
+    pub(super) fn ask_all(&mut self, conn: ConnId, view: status::View, pattern: &[u8]) {
         let others = self.front.other_cpus();
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let waiting = Waiting::new(Finish::Status(view), Parts::of(others.len() + 1));

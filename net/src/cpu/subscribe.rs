@@ -99,6 +99,7 @@ impl Front {
         if let Some(session) = resp.session_mut() {
             session.record_subscriptions(tally);
         }
+        self.update_client_row(conn);
         self.reply_now(conn, |out| {
             out.push(3);
             out.text(verb);
@@ -117,6 +118,7 @@ impl Front {
         if let Some(session) = resp.session_mut() {
             session.record_subscriptions(Tally::default());
         }
+        self.update_client_row(conn);
         self.drop_subscriptions(conn, &ended);
     }
 

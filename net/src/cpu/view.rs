@@ -11,6 +11,9 @@ use super::front::Front;
 /// Refused logins that are kept, as in Redis.
 const DENIALS_MAX: usize = 128;
 
+/// What `CONFIG GET` shows in place of the password.
+const HIDDEN: &str = "(hidden)";
+
 /// See the module.
 pub(super) struct View<'a> {
     front: &'a Front,
@@ -67,6 +70,9 @@ impl ServerView for View<'_> {
         let meant: Vec<u64> = meant.map(|row| *row.key()).collect();
         let count = meant.len();
         if count > 0 {
+            for id in &meant {
+                shared.clients.remove(id);
+            }
             shared.kills.lock().extend(meant);
             shared.kill_count.fetch_add(1, Ordering::Release);
             self.front.wake_others();
@@ -84,13 +90,14 @@ impl ServerView for View<'_> {
 
     fn visit_settings(&self, visit: &mut dyn FnMut(&str, &str)) {
         let settings = &self.front.facts.settings;
-        let password = settings.security().requirepass.as_ref().map_or("", |secret| secret.expose());
+        let password = self.password().map_or("", |_| HIDDEN);
         visit("appendonly", "no");
         visit("save", "");
         visit("databases", "1");
         visit("maxclients", &settings.limits().clients_len_max.to_string());
         visit("maxmemory", &settings.node().memory_bytes_max.to_string());
         visit("maxmemory-policy", "noeviction");
+        visit("notify-keyspace-events", "AKE");
         visit("port", &settings.listen().resp.port().to_string());
         visit("proto-max-bulk-len", &settings.limits().value_bytes_max.to_string());
         visit("requirepass", password);
@@ -102,7 +109,16 @@ impl ServerView for View<'_> {
         // All or none: what cannot be changed is found before anything is.
         let mut password = None;
         for (name, value) in settings {
+            let invalid =
+                |expected: &str| ConfigError::Value { name: (*name).to_owned(), expected: expected.to_owned() };
             match *name {
+                "notify-keyspace-events" if selects_all_events(value) => {}
+                "notify-keyspace-events" => {
+                    return Err(invalid("key events are always on; set KEA and subscribe to the channels you need"));
+                }
+                "requirepass" if *value == HIDDEN.as_bytes() => {
+                    return Err(invalid("this is the placeholder from CONFIG GET; give the actual password"));
+                }
                 "requirepass" => password = Some(*value),
                 "appendonly" | "save" | "databases" | "maxclients" | "maxmemory" | "maxmemory-policy" | "port"
                 | "proto-max-bulk-len" | "timeout" | "cluster-enabled" => {
@@ -119,6 +135,7 @@ impl ServerView for View<'_> {
 
     fn reset_statistics(&mut self) {
         for counters in self.front.shared.all_counters() {
+            counters.keyspace.reset();
             let Counters { commands, engine_replies, follower_reads, line_reads, connections, .. } = counters;
             for counter in [commands, engine_replies, follower_reads, line_reads, connections] {
                 counter.store(0, Ordering::Relaxed);
@@ -139,4 +156,10 @@ impl ServerView for View<'_> {
     fn forget_denials(&mut self) {
         self.front.shared.denials.lock().clear();
     }
+}
+
+/// Whether Redis would send exactly the key events that are always sent here. Classes for absent data types are harmless.
+fn selects_all_events(flags: &[u8]) -> bool {
+    let has = |wanted: &[u8]| wanted.iter().all(|flag| flags.contains(flag));
+    (has(b"KEA") || has(b"KEg$hx")) && flags.iter().all(|flag| b"KEAg$hxlszetd".contains(flag))
 }

@@ -4,6 +4,7 @@ use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
 
 use super::facts::Facts;
 use super::members::Members;
+use crate::resp::session::Password;
 use crate::wire::{AddressList, Hello, RejectCode, Role, Welcome};
 
 /// What a listener is for.
@@ -73,14 +74,7 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
     }
     let listen = facts.settings.listen();
     let wrong_door = match (hello.role, door) {
-        (Role::Client, DoorKind::Native | DoorKind::Resp) => {
-            let password = facts.settings.security().requirepass.as_ref();
-            if password.is_some_and(|password| !password.matches(hello.password)) {
-                let text = "wrong password: give the one in security.requirepass".to_owned();
-                return Some((RejectCode::WrongPassword, [0; 2], text));
-            }
-            return None;
-        }
+        (Role::Client, DoorKind::Native | DoorKind::Resp) => return None,
         (Role::Client, DoorKind::Peer | DoorKind::Control) => {
             Some(format!("clients connect to port {}", listen.native.port()))
         }
@@ -131,6 +125,13 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
         return Some((RejectCode::WrongSettings, [hello.fingerprint, facts.fingerprint], text));
     }
     None
+}
+
+/// Rejects a native client that does not present `password`, the node's current password for all client ports.
+pub(crate) fn authenticate(hello: &Hello<'_>, password: Option<Password>) -> Option<Objection> {
+    let is_wrong = hello.role == Role::Client && password.is_some_and(|password| !password.is(hello.password));
+    let text = "wrong password: give the one in security.requirepass, or the one last set on this node with CONFIG SET";
+    is_wrong.then(|| (RejectCode::WrongPassword, [0; 2], text.to_owned()))
 }
 
 /// Whether who answers is the node that was dialled, and of the same cluster with the same settings.

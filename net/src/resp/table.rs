@@ -148,6 +148,10 @@ impl Reject {
             Self::Unknown => write_unknown(args, out),
             Self::UnknownSubcommand(command) => {
                 let container = Upper(command.name);
+                if let Some(advice) = refused::subcommand_advice(command.name, &args[1]) {
+                    let verb = UpperBytes(&args[1]);
+                    return out.error_args(format_args!("ERR {container} {verb} is not supported: {advice}"));
+                }
                 out.error_args(format_args!(
                     "ERR unknown subcommand '{}'. Try {container} HELP.",
                     Quoted(&args[1][..args[1].len().min(QUOTED_BYTES_MAX)])

@@ -140,3 +140,16 @@ fn lse_3_a_holder_that_was_stopped_is_refused_when_it_goes_on() {
     assert!(said.contains(&format!("FENCED the token {old} of px is over: {new} was granted since")), "{said}");
     assert_eq!(ask("get px"), "95\n");
 }
+
+#[test]
+fn cluster_check_counts_each_key_once() {
+    let Some(program) = tools::find("redis-cli") else { return };
+    let cluster = cluster();
+    let base = ports(&cluster)[0];
+    let writes: String = (0..100).map(|number| format!("SET key{number} v\n")).collect();
+    tools::run(&program, &["-p", &base.to_string()], &writes);
+    for port in [base, base + 1] {
+        let finished = tools::run(&program, &["--cluster", "check", &format!("127.0.0.1:{port}")], "");
+        assert!(finished.code == Some(0) && finished.output.contains("100 keys in 3 masters"), "{finished:?}");
+    }
+}

@@ -34,6 +34,7 @@ mod many_cpus;
 mod membership;
 mod meta;
 mod promises;
+mod redis_tools;
 mod resp;
 mod restored_core;
 mod sink;

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 /// What differs on purpose: full name, field, why.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("client|kill", "arguments", "no MAXAGE and no PRIMARY, which came after 7.2"),
+    ("client|kill", "arguments", "no PRIMARY, which Redis 7.4 does not have"),
     ("client|tracking", "arguments", "names are lower case everywhere"),
     ("hscan", "arguments", "NOVALUES came after 7.2"),
     ("xrange", "keys", "a stream is no key: any node answers that holds its group"),

@@ -88,7 +88,9 @@ fn set_user(args: Args<'_>, view: &mut dyn ServerView, out: &mut Reply<'_>) {
             Some(Change::Password(new)) => password = Some(new),
             Some(Change::NoPassword) => password = None,
             None => {
-                let shown = &rule[..rule.len().min(RULE_BYTES_SHOWN)];
+                // These rules carry a password or its hash.
+                let is_secret = matches!(rule, [b'<' | b'!' | b'#', ..]);
+                let shown = &rule[..if is_secret { 1 } else { rule.len().min(RULE_BYTES_SHOWN) }];
                 return out.error_bytes(&[
                     b"ERR Error in ACL SETUSER modifier '",
                     shown,

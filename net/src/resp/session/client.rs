@@ -105,7 +105,7 @@ fn list(args: Args<'_>, view: &dyn ServerView, out: &mut Reply<'_>) {
             None => return unknown_kind(&args[3], out),
         },
         Some(b"id") if args.len() > 3 => {
-            let wanted: Option<Vec<u64>> = args.skip(3).iter().map(client_id).collect();
+            let wanted: Option<Vec<u64>> = args.skip(3).iter().map(positive).collect();
             match wanted {
                 Some(wanted) => ids = Some(wanted),
                 None => return out.error("ERR Invalid client ID"),
@@ -131,7 +131,7 @@ fn kill(session: &Session, args: Args<'_>, view: &mut dyn ServerView, out: &mut 
     let filter = if is_old_form {
         KillFilter { address: Some(&args[2]), is_me_spared: false, ..KillFilter::default() }
     } else {
-        match KillFilter::read(args) {
+        match KillFilter::read(args, view.now_us()) {
             Ok(filter) => filter,
             Err(error) => {
                 error.write(out);
@@ -155,24 +155,30 @@ struct KillFilter<'a> {
     kind: Option<ClientKind>,
     address: Option<&'a [u8]>,
     local_address: Option<&'a [u8]>,
+    /// `MAXAGE`: the latest connection time that matches.
+    connected_by_us: u64,
     is_me_spared: bool,
 }
 
 impl Default for KillFilter<'_> {
     fn default() -> Self {
-        Self { id: None, kind: None, address: None, local_address: None, is_me_spared: true }
+        Self { id: None, kind: None, address: None, local_address: None, connected_by_us: u64::MAX, is_me_spared: true }
     }
 }
 
 impl<'a> KillFilter<'a> {
-    fn read(args: Args<'a>) -> Result<Self, KillError<'a>> {
+    fn read(args: Args<'a>, now_us: u64) -> Result<Self, KillError<'a>> {
         let mut filter = Self::default();
         let mut index = 2;
         while let Some(word) = args.get(index) {
             let value = args.get(index + 1).ok_or(KillError::Syntax)?;
             match word.to_ascii_lowercase().as_slice() {
-                b"id" => filter.id = Some(client_id(value).ok_or(KillError::Id)?),
+                b"id" => filter.id = Some(positive(value).ok_or(KillError::Id)?),
                 b"type" => filter.kind = Some(ClientKind::named(value).ok_or(KillError::Kind(value))?),
+                b"maxage" => {
+                    let seconds = positive(value).ok_or(KillError::Age)?;
+                    filter.connected_by_us = now_us.saturating_sub(seconds.saturating_mul(1_000_000));
+                }
                 b"addr" => filter.address = Some(value),
                 b"laddr" => filter.local_address = Some(value),
                 b"user" if value == super::hello::DEFAULT_USER => {}
@@ -188,6 +194,7 @@ impl<'a> KillFilter<'a> {
 
     fn matches(&self, record: &super::ClientRecord) -> bool {
         self.id.is_none_or(|id| record.id == id)
+            && record.connected_at_us <= self.connected_by_us
             && self.kind.is_none_or(|kind| record.kind() == kind)
             && self.address.is_none_or(|address| record.address.as_bytes() == address)
             && self.local_address.is_none_or(|address| record.local_address.as_bytes() == address)
@@ -198,6 +205,7 @@ impl<'a> KillFilter<'a> {
 enum KillError<'a> {
     Syntax,
     Id,
+    Age,
     Kind(&'a [u8]),
     User(&'a [u8]),
 }
@@ -207,6 +215,7 @@ impl KillError<'_> {
         match self {
             Self::Syntax => out.error(SYNTAX_ERROR),
             Self::Id => out.error("ERR client-id should be greater than 0"),
+            Self::Age => out.error("ERR maxage should be greater than 0"),
             Self::Kind(word) => unknown_kind(word, out),
             Self::User(name) => out.error_bytes(&[b"ERR No such user '", name, b"'"]),
         }
@@ -217,7 +226,7 @@ fn unknown_kind(word: &[u8], out: &mut Reply<'_>) {
     out.error_bytes(&[b"ERR Unknown client type '", word, b"'"]);
 }
 
-fn client_id(text: &[u8]) -> Option<u64> {
+fn positive(text: &[u8]) -> Option<u64> {
     parse_integer(text).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0)
 }
 

@@ -218,6 +218,7 @@ const KILL_FILTER: Argument = Argument::one_of(
                 Argument::one_of("skipme", &[Argument::word("yes", "YES"), Argument::word("no", "NO")])
                     .token("SKIPME")
                     .optional(),
+                Argument::integer("maxage").token("MAXAGE").optional().since("7.4.0"),
             ],
         )
         .multiple(),

@@ -28,6 +28,31 @@ pub(super) fn explain(name: &[u8]) -> Reject {
     if NOT_BUILT_FAMILIES.iter().any(is_family) { Reject::NotBuilt } else { Reject::Unknown }
 }
 
+/// Returns the alternative to a subcommand of Redis 7.4 that is not supported.
+pub(super) fn subcommand_advice(container: &str, verb: &[u8]) -> Option<&'static str> {
+    let has_verb = |verbs: &str| verbs.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(verb));
+    SUBCOMMANDS.iter().find(|(name, verbs, _)| *name == container && has_verb(verbs)).map(|(.., advice)| *advice)
+}
+
+/// Container, subcommands and advice.
+const SUBCOMMANDS: &[(&str, &str, &str)] = &[
+    ("acl", "deluser dryrun users", "'default' is the only user; see ACL LIST"),
+    ("acl", "genpass load save", "set the password with security.requirepass"),
+    ("client", "getredir", "tracking has no REDIRECT; use CLIENT TRACKINGINFO"),
+    ("client", "unblock", "use a timeout, or CLIENT KILL"),
+    ("cluster", "addslots addslotsrange delslots delslotsrange flushslots setslot", "slots are assigned automatically"),
+    ("cluster", "bumpepoch saveconfig set-config-epoch", "the consistent core manages the configuration"),
+    (
+        "cluster",
+        "failover forget meet replicate reset",
+        "add nodes with [[peers]] and remove them with `quorate drain`",
+    ),
+    ("cluster", "count-failure-reports links myshardid replicas slaves", "use CLUSTER SHARDS or `quorate status`"),
+    ("cluster", "countkeysinslot getkeysinslot", "use SCAN with CLUSTER KEYSLOT"),
+    ("command", "getkeysandflags", "use COMMAND GETKEYS and COMMAND INFO"),
+    ("config", "rewrite", "edit the configuration file"),
+];
+
 /// Families of ours that are designed and not built: `VV.PUT`, `JOB LIST`.
 pub const NOT_BUILT_FAMILIES: &[&str] = &["partition", "event", "vv", "quorum", "core", "job", "trace"];
 

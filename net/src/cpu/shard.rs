@@ -1,0 +1,88 @@
+//! Limits `DBSIZE`, `KEYS` and `SCAN` on a per-CPU port to the slots that the CPU leads.
+//!
+//! Cluster clients send these commands to every master and combine the replies, so each key must be reported by exactly
+//! one. The base port is never advertised as the master of a reachable node and answers for the whole cluster.
+
+use quorate_engine::ids::{GroupId, Slot};
+
+use super::directory::Route;
+use super::front::Front;
+use crate::config::Door;
+use crate::resp::CommandId;
+use crate::resp::plan::{Parts, Plan};
+use crate::resp::render::Shape;
+use crate::transport::{Address, ConnId, ListenerId};
+
+/// Which keys a RESP listener enumerates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// All keys: the base port.
+    Cluster,
+    /// The keys of the groups that this CPU leads: a per-CPU port.
+    Shard,
+}
+
+/// What remains of a request on a per-CPU port.
+pub(super) enum Narrowed {
+    /// Run the plan; a fan-out goes to the given groups only.
+    Run(Plan, Option<Vec<GroupId>>),
+    /// There is nothing to read here; send this encoded reply.
+    Empty(String),
+}
+
+impl Front {
+    /// Remembers `listener` if it is the RESP port or socket of this CPU alone.
+    pub(super) fn record_listener(&mut self, listener: ListenerId, address: &Address) {
+        let (listen, cpu) = (self.facts.settings.listen(), self.id);
+        if *address == Address::Tcp(listen.of_cpu(Door::Resp, cpu))
+            || listen.unix_socket(Door::Resp, Some(cpu)).is_some_and(|path| *address == Address::Unix(path))
+        {
+            self.shard_listeners.push(listener);
+        }
+    }
+
+    pub(super) fn scope_of(&mut self, conn: ConnId) -> Scope {
+        self.conns.resp_mut(conn).map_or(Scope::Cluster, |resp| resp.scope)
+    }
+
+    /// Iterates over the groups of this CPU's shard, in slot order.
+    ///
+    /// A lost or unformed group belongs to every shard, so that enumeration fails instead of omitting its keys.
+    pub(super) fn shard_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.facts.groups().filter(|group| match self.directory.route(*group) {
+            Route::Led(leader) => leader == self.facts.node && self.facts.home_of(*group) == self.id,
+            Route::Unformed | Route::Lost(_) => true,
+        })
+    }
+
+    /// Restricts the plan of command `id` to the scope of the connection.
+    #[inline]
+    pub(super) fn narrow(&mut self, conn: ConnId, id: CommandId, plan: Plan, parts: &Parts) -> Narrowed {
+        if matches!(id, CommandId::Dbsize | CommandId::Keys | CommandId::Scan) && self.scope_of(conn) == Scope::Shard {
+            self.narrow_to_shard(id, plan, parts)
+        } else {
+            Narrowed::Run(plan, None)
+        }
+    }
+
+    #[cold]
+    fn narrow_to_shard(&self, id: CommandId, plan: Plan, parts: &Parts) -> Narrowed {
+        let groups: Vec<GroupId> = self.shard_groups().collect();
+        if let Plan::Parts { level, shape: Shape::Scan { filter, .. } } = plan {
+            let slots = self.facts.placement.slots();
+            let current = slots.group_of(parts.get(0).slot);
+            let next = groups.iter().find(|group| **group > current);
+            let next_group = next.map_or(Slot(0), |group| slots.slots_of(*group).first);
+            if groups.contains(&current) {
+                return Narrowed::Run(Plan::Parts { level, shape: Shape::Scan { next_group, filter } }, None);
+            }
+            // The cursor at the start of a slot is the slot number.
+            let cursor = next_group.0.to_string();
+            return Narrowed::Empty(format!("*2\r\n${}\r\n{cursor}\r\n*0\r\n", cursor.len()));
+        }
+        if groups.is_empty() {
+            return Narrowed::Empty(if id == CommandId::Dbsize { ":0\r\n" } else { "*0\r\n" }.to_owned());
+        }
+        Narrowed::Run(plan, Some(groups))
+    }
+}
