@@ -126,11 +126,13 @@ fn ensure_no_quorum(refused: &Result<Reply, AskError>, have: u16, need: u16) -> 
 }
 
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn three_nodes_tell_nothing_that_is_not_true() {
     run(3, 3, Selection::All, 5);
 }
 
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn five_nodes_tell_nothing_that_is_not_true() {
     run(5, 5, Selection::All, 4);
 }
@@ -138,6 +140,7 @@ fn five_nodes_tell_nothing_that_is_not_true() {
 /// Clients do all they can while leaders are killed under them; in the end all replicas are in the same state at the same index,
 /// which every round compares.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn smr_1_replicas_are_in_the_same_state_whoever_is_killed() {
     let Some(summary) = run(3, 1, Selection::KillLeader, 3) else { return };
     assert_eq!(summary.faults, 3);
@@ -147,6 +150,7 @@ fn smr_1_replicas_are_in_the_same_state_whoever_is_killed() {
 /// At no time do two nodes accept writes for a group in one epoch: asked of all nodes all the time, and of the places of all acknowledged
 /// writes, while the network is cut in all ways.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn cor_7_no_group_has_two_leaders_in_one_epoch() {
     run(3, 7, Selection::Network, 4);
 }
@@ -154,6 +158,7 @@ fn cor_7_no_group_has_two_leaders_in_one_epoch() {
 /// A replica is cut off while writes are asked of everybody. What was acknowledged is at all replicas in the end, what was refused
 /// at none, and meanwhile no replica has executed more than is committed.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn smr_2_a_write_is_at_all_replicas_or_at_none_and_its_client_was_told() -> Result<()> {
     let Some((_turn, shape)) = shape(3, 64) else { return Ok(()) };
     // What is under way to whoever is cut off takes so long to be unknown.
@@ -256,6 +261,7 @@ fn assert_same_state(nodes: &mut Nodes) -> Result<()> {
 /// A follower is away while more passes than the log holds, and comes back blank: it is a member again, in the same state, while
 /// writes go on without an error.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn smr_4_a_blank_follower_is_a_member_again_while_writes_go_on() -> Result<()> {
     let Some((_turn, shape)) = shape(3, 1) else { return Ok(()) };
     let mut nodes = Nodes::start(shape)?;
@@ -294,6 +300,7 @@ fn smr_4_a_blank_follower_is_a_member_again_while_writes_go_on() -> Result<()> {
 /// Five nodes, three of which must hold a write: two may be lost. With a third gone, what comes is refused, which is certain, and
 /// what was appended before is unknown; it works again by itself.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn qrw_1_without_a_quorum_what_comes_is_refused_and_what_was_appended_is_unknown() -> Result<()> {
     let Some((_turn, shape)) = shape(5, 1) else { return Ok(()) };
     // So that nobody takes over because this machine is busy.
@@ -383,6 +390,7 @@ fn refuse_while_still(nodes: &mut Nodes, leader: u16, still: &[u16], before: &st
 
 /// The slowest two of five are waited for by nobody, and have everything when they go on.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn qrw_2_two_slow_replicas_delay_nobody_and_catch_up() -> Result<()> {
     let Some((_turn, shape)) = shape(5, 1) else { return Ok(()) };
     let mut nodes = Nodes::start(shape)?;
@@ -405,6 +413,7 @@ fn qrw_2_two_slow_replicas_delay_nobody_and_catch_up() -> Result<()> {
 /// A node that leads nothing says nothing to a leader that does not ask it any more: without the kernel's questions its end of the
 /// connection would stand for ever, and as it is the one that dials, nobody would connect the two again.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn connections_to_a_node_that_is_cut_off_are_over_at_both_ends_and_made_anew() -> Result<()> {
     let Some((_turn, shape)) = shape(3, 1) else { return Ok(()) };
     let mut nodes = Nodes::start(shape)?;
@@ -432,6 +441,7 @@ fn connections_to_a_node_that_is_cut_off_are_over_at_both_ends_and_made_anew() -
 }
 
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn nothing_is_left_of_a_network() -> Result<()> {
     let Some(_turn) = shape(3, 1) else { return Ok(()) };
     // No process can have this number.
@@ -461,6 +471,7 @@ fn namespaces() -> Result<Vec<String>> {
 /// A cluster that nobody uses writes nothing into its consistent core, and what its nodes say to each other does not depend on how
 /// many partitions there are: control threads their heartbeats, CPUs whether they hear each other.
 #[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
 fn cor_8_an_idle_cluster_writes_nothing_and_says_as_much_with_many_partitions_as_with_few() -> Result<()> {
     let mut said = Vec::new();
     for partitions in [4, 256] {
