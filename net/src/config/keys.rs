@@ -231,15 +231,15 @@ impl Key {
 
 /// The sections of the file, in the order in which they are printed.
 pub const SECTIONS: &[(&str, &str)] = &[
-    ("cluster", "the same on every node"),
-    ("node", "this node"),
-    ("listen", "its doors; base port + 1 + CPU is that CPU's own door"),
-    ("security", "who may connect"),
+    ("cluster", "cluster-wide settings; the same on every node"),
+    ("node", "settings of this node"),
+    ("listen", "listen addresses; for resp, native and peer, each CPU also listens on base port + 1 + its index"),
+    ("security", "access control"),
     ("clients", "defaults for RESP connections"),
-    ("limits", "what a client may ask for; beyond it the answer is an error that names the limit"),
-    ("replication", "between the nodes"),
-    ("reads", "who answers them; the same on every node"),
-    ("sink", "a database that gets what is written here; the same on every node"),
+    ("limits", "limits on client requests"),
+    ("replication", "replication and failure detection"),
+    ("reads", "read routing; the same on every node"),
+    ("sink", "a database that receives the cluster's writes; the same on every node"),
 ];
 
 /// The array of tables with the other nodes.
@@ -271,7 +271,7 @@ const TIB: u64 = 1 << 40;
 /// A Unix socket's address holds 108 bytes; the longest name in the directory is `/native-15.sock` and a zero byte.
 const UNIX_DIR_BYTES_MAX: usize = 92;
 const PATH_BYTES_MAX: usize = 4095;
-const CORE_DEFAULT: &str = "if no node is marked: the 5, 3 or 1 with the smallest numbers";
+const CORE_DEFAULT: &str = "if no node is marked, the 5, 3 or 1 nodes with the lowest ids";
 
 const fn key(id: KeyId, place: (&'static str, &'static str), kind: Kind, default: Fallback, help: &'static str) -> Key {
     Key { id, section: place.0, name: place.1, kind, default, help }
@@ -284,95 +284,96 @@ pub const KEYS: &[Key] = &[
         ("cluster", "id"),
         Kind::Name { len_max: 64 },
         Fallback::Text("quorate"),
-        "the name of the cluster; a node of another cluster is refused",
+        "cluster name; nodes with a different name are refused",
     ),
     key(
         KeyId::Partitions,
         ("cluster", "partitions"),
         Kind::Count { min: 1, max: 16_384 },
         Fallback::Text("64"),
-        "ranges of slots, fixed when the cluster is created; a partition cannot be smaller than one of 16384 slots",
+        "number of slot ranges, each with its own log; fixed when the cluster is created",
     ),
     key(
         KeyId::Replicas,
         ("cluster", "replicas"),
         Kind::Count { min: 1, max: 7 },
         Fallback::Text("3"),
-        "copies of every group; 3 outlive one lost node, 5 outlive two",
+        "replicas of each group; with a majority write quorum, 3 tolerate one lost node and 5 tolerate two",
     ),
     key(
         KeyId::WriteQuorum,
         ("cluster", "write_quorum"),
         Kind::Count { min: 1, max: 7 },
         Fallback::Derived("a majority of cluster.replicas"),
-        "replicas that hold a write before it is acknowledged; at most cluster.replicas",
+        "replicas (W) that must hold a write before it is acknowledged; the write survives W - 1 lost nodes; at \
+         most cluster.replicas",
     ),
     key(
         KeyId::NodeId,
         ("node", "id"),
         Kind::Count { min: 1, max: 65_535 },
-        Fallback::Required("write a number that no other node of the cluster has, like id = 1 under [node]"),
-        "the number of this node in the cluster",
+        Fallback::Required("set a number that is unique in the cluster, like id = 1 under [node]"),
+        "this node's id, unique in the cluster",
     ),
     key(
         KeyId::Core,
         ("node", "core"),
         Kind::Flag,
         Fallback::Derived(CORE_DEFAULT),
-        "whether this is one of the 1, 3 or 5 nodes that form the consistent core, which decides who leads and holds what",
+        "whether this is one of the 1, 3 or 5 nodes of the consistent core, which assigns leaders and replicas",
     ),
     key(
         KeyId::Cpus,
         ("node", "cpus"),
         Kind::Cpus { count_max: CPUS_MAX },
         Fallback::Text("1"),
-        "how many threads serve data (never pins), or a list of CPU numbers (pins one thread to each)",
+        "number of data threads (unpinned), or a list of CPU numbers (one pinned thread each)",
     ),
     key(
         KeyId::MemoryMax,
         ("node", "memory_max"),
         Kind::Size { min: MIB, max: 16 * TIB },
         Fallback::Text("4 GiB"),
-        "memory for keys and values; a write that could take them beyond it, with all that are under way, is answered -OOM, \
-         deletes always pass",
+        "limit on stored data, including writes in flight; writes beyond it get -OOM, deletes are always allowed; \
+         resident memory can be several times higher",
     ),
     key(
         KeyId::LogMemory,
         ("node", "log_memory"),
         Kind::Size { min: 4 * MIB, max: TIB },
         Fallback::Text("64 MiB"),
-        "memory for the log, taken at start and divided among the CPUs; more of it lets a replica be away for longer \
-         before it needs a snapshot",
+        "log memory, allocated at start and divided among the CPUs; a larger log lets a replica lag further before \
+         it needs a snapshot",
     ),
     key(
         KeyId::Poll,
         ("node", "poll"),
         Kind::Choice { words: &["spin", "adaptive", "park"], later: &[] },
         Fallback::Text("adaptive"),
-        "what an idle thread does: spin is fastest and takes its CPU whole, adaptive spins, yields and then parks, \
-         park sleeps at once",
+        "idle strategy: spin has the lowest latency and uses a whole CPU; adaptive spins, yields, then sleeps; park \
+         sleeps at once",
     ),
     key(
         KeyId::Io,
         ("node", "io"),
         Kind::Choice { words: &["auto", "uring", "mio"], later: &[] },
         Fallback::Text("auto"),
-        "the transport: auto probes io_uring and falls back to mio; the choice and its reason are printed at start",
+        "network transport; auto tries io_uring and falls back to mio, and logs its choice at start",
     ),
     key(
         KeyId::DataDir,
         ("node", "data_dir"),
         Kind::Path { bytes_max: PATH_BYTES_MAX },
-        Fallback::Derived("quorate-ID, with the number of the node, in the folder in which it is started"),
-        "where a node of the consistent core keeps what the core has agreed on; no other node writes anything",
+        Fallback::Derived("quorate-ID in the working directory, where ID is node.id"),
+        "directory for the core store of a core node, and the default location of a redb sink",
     ),
     key(
         KeyId::Cache,
         ("node", "cache"),
         Kind::Patterns { len_max: 64 },
-        Fallback::Absent("this node holds groups, like any other"),
-        "makes this node a cache: it holds no group, and keeps copies of keys like [\"match:*\", \"px:*\"] as they are read, up to \
-         node.memory_max; for nodes outside of the consistent core; in the environment with a space between two",
+        Fallback::Absent("this node is not a cache"),
+        "key patterns that make this a cache node: it holds no replicas and caches matching keys on read, up to \
+         node.memory_max; not allowed on core nodes; space-separated in the environment",
     ),
     key(
         KeyId::Durability,
@@ -386,28 +387,28 @@ pub const KEYS: &[Key] = &[
         ("listen", "resp"),
         Kind::Address,
         Fallback::Text("127.0.0.1:7400"),
-        "the door for Redis clients",
+        "listen address for Redis clients",
     ),
     key(
         KeyId::ListenNative,
         ("listen", "native"),
         Kind::Address,
         Fallback::Text("127.0.0.1:7500"),
-        "the door for clients of the native protocol",
+        "listen address for native clients",
     ),
     key(
         KeyId::ListenPeer,
         ("listen", "peer"),
         Kind::Address,
         Fallback::Text("127.0.0.1:7600"),
-        "the door for the other nodes",
+        "listen address for other nodes",
     ),
     key(
         KeyId::ListenAdmin,
         ("listen", "admin"),
         Kind::Address,
         Fallback::Text("127.0.0.1:7700"),
-        "the door for HTTP: /metrics, /healthz, /readyz",
+        "listen address for HTTP: /metrics, /healthz, /readyz",
     ),
     key(
         KeyId::ListenUnix,
@@ -420,203 +421,201 @@ pub const KEYS: &[Key] = &[
         KeyId::ListenAdvertise,
         ("listen", "advertise"),
         Kind::Ip,
-        Fallback::Absent("a node with a door on all addresses is reached by those that list it under [[peers]]"),
-        "under which address others reach doors that listen on all addresses: the consistent core tells it to nodes that do not list \
-         this one under [[peers]]",
+        Fallback::Absent("only nodes that list this one under [[peers]] can reach its wildcard listeners"),
+        "address announced to other nodes for listeners bound to a wildcard address such as 0.0.0.0",
     ),
     key(
         KeyId::Requirepass,
         ("security", "requirepass"),
         Kind::Secret { bytes_max: 512 },
         Fallback::Absent("clients connect without a password, from this machine only"),
-        "the password of the default user; needed to listen beyond loopback",
+        "client password; required to listen beyond loopback",
     ),
     key(
         KeyId::Insecure,
         ("security", "insecure"),
         Kind::Flag,
         Fallback::Text("false"),
-        "allows to listen beyond loopback without a password",
+        "allow listening beyond loopback without a password",
     ),
     key(
         KeyId::DebugCommands,
         ("security", "debug_commands"),
         Kind::Flag,
         Fallback::Text("false"),
-        "serves DEBUG commands, which can damage a replica on purpose",
+        "enable DEBUG commands, which can deliberately corrupt a replica",
     ),
     key(
         KeyId::KeyMax,
         ("limits", "key_max"),
         Kind::Size { min: 16, max: MIB },
         Fallback::Text("64 KiB"),
-        "the longest key",
+        "maximum key size",
     ),
     key(
         KeyId::ValueMax,
         ("limits", "value_max"),
         Kind::Size { min: KIB, max: 14 * MIB },
         Fallback::Text("1 MiB"),
-        "the longest string or hash field, as written or as APPEND and SETRANGE make it; it travels in one entry of at most \
-         16 MiB, with the longest key, and must fit into 1/8 of a CPU's log and into the window",
+        "maximum size of a string or hash field, also after APPEND and SETRANGE; with the largest key it must fit \
+         in one 16 MiB log entry, in 1/8 of a CPU's log and in the replication window",
     ),
     key(
         KeyId::ArgumentsMax,
         ("limits", "arguments_max"),
         Kind::Count { min: 16, max: MIB },
         Fallback::Text("65536"),
-        "arguments of one RESP command; their places are kept while it is read",
+        "maximum arguments of one RESP command",
     ),
     key(
         KeyId::ClientsMax,
         ("limits", "clients_max"),
         Kind::Count { min: 1, max: 1_000_000 },
         Fallback::Text("10000"),
-        "connections of clients; one more is told so and closed",
+        "maximum client connections; further ones get an error and are closed",
     ),
     key(
         KeyId::PipelineMax,
         ("limits", "pipeline_max"),
         Kind::Count { min: 1, max: 65_536 },
         Fallback::Text("16384"),
-        "requests of one connection that may be unanswered; beyond it the node stops reading from that connection, \
-         and sooner while thousands of requests are under way to other nodes",
+        "maximum requests in flight per connection; the node stops reading from the connection at this limit, or \
+         earlier under heavy load",
     ),
     key(
         KeyId::WaitersMax,
         ("limits", "waiters_max"),
         Kind::Count { min: 64, max: 16_777_216 },
         Fallback::Text("65536"),
-        "requests that may wait on one CPU; beyond it the answer is -OVERLOAD",
+        "maximum waiting requests per CPU; further ones get -OVERLOAD",
     ),
     key(
         KeyId::RequestTimeout,
         ("limits", "request_timeout"),
         Kind::Span { min: Duration::from_millis(10), max: Duration::from_secs(600) },
         Fallback::Text("5 s"),
-        "how long a request may wait for its quorum before it is answered that its outcome is unknown",
+        "how long a request waits for a quorum; a write then gets -UNKNOWN",
     ),
     key(
         KeyId::OutputMax,
         ("limits", "output_max"),
         Kind::Size { min: 64 * KIB, max: 4 * GIB },
         Fallback::Text("32 MiB"),
-        "bytes queued for one client that does not read; beyond it a subscriber is closed and others are paused; a single \
-         reply that is longer is refused",
+        "output buffer limit per client; at the limit a subscriber is disconnected and other clients are paused; a \
+         larger single reply is refused",
     ),
     key(
         KeyId::WindowBytes,
         ("replication", "window_bytes"),
         Kind::Size { min: 64 * KIB, max: GIB },
         Fallback::Text("4 MiB"),
-        "bytes sent to one peer and not yet acknowledged, per group; at 25 Gbit/s and 1 ms away 3 MiB fill the line",
+        "maximum unacknowledged bytes per peer and group; 3 MiB saturates 25 Gbit/s at a 1 ms round trip",
     ),
     key(
         KeyId::CopyRate,
         ("replication", "copy_rate"),
         Kind::Size { min: 64 * KIB, max: 1024 * GIB },
         Fallback::Text("12 MiB"),
-        "bytes that a CPU sends in a second to copy its groups to nodes that lack them; with more, they are members sooner, and \
-         clients wait longer meanwhile",
+        "bytes per second that each CPU sends to replicas that are catching up; a higher rate shortens recovery and \
+         raises client latency",
     ),
     key(
         KeyId::ReadLease,
         ("replication", "read_lease"),
         Kind::Span { min: Duration::from_millis(10), max: Duration::from_secs(10) },
         Fallback::Text("100 ms"),
-        "how long a leader may answer reads after the last acknowledgement of its quorum; a takeover waits for it; the same \
-         on every node",
+        "how long a leader may serve reads after its quorum last responded; failover waits for it to expire; the \
+         same on every node",
     ),
     key(
         KeyId::Suspicion,
         ("replication", "suspicion"),
         Kind::Span { min: Duration::from_millis(20), max: Duration::from_secs(60) },
         Fallback::Text("150 ms"),
-        "how long a node may be silent before others take over what it leads; every node says four times as often that it \
-         lives; the same on every node",
+        "failure detection timeout; nodes send four heartbeats per timeout; the same on every node",
     ),
     key(
         KeyId::Repair,
         ("replication", "repair"),
         Kind::Flag,
         Fallback::Text("true"),
-        "whether a replica whose state is wrong copies that of its leader; if not, this node does not serve the group until it \
-         is restarted",
+        "whether a corrupt replica is repaired from its leader; if false, this node stops serving the group until \
+         it is restarted",
     ),
     key(
         KeyId::ReadsAny,
         ("reads", "any"),
         Kind::Patterns { len_max: 64 },
-        Fallback::Absent("reads go to the leader of a group, and to whoever is near after READONLY"),
-        "keys that every node answers from its own memory, like [\"match:*\"], without READONLY; writes to them are acknowledged when all who \
-         read agree, as with ACK COHERENT; in the environment with a space between two",
+        Fallback::Absent("reads go to the leader unless the connection sent READONLY"),
+        "key patterns that every node reads locally without READONLY; writes to them behave as with ACK COHERENT; \
+         space-separated in the environment",
     ),
     key(
         KeyId::SinkDatabase,
         ("sink", "database"),
         Kind::Database,
-        Fallback::Absent("nothing is written outside of the cluster"),
-        "the database: one for all nodes, like postgresql://USER:PASSWORD@HOST/NAME, which gets a schema `quorate` with a table `keys`; or redb, a \
-         file of each node alone, in its node.data_dir or as in redb:/var/lib/quorate/keys.redb",
+        Fallback::Absent("no database"),
+        "a PostgreSQL URL shared by all nodes (rows go to the table quorate.keys), or redb for one file per node, \
+         in node.data_dir or at redb:PATH",
     ),
     key(
         KeyId::SinkKeys,
         ("sink", "keys"),
         Kind::Patterns { len_max: 64 },
         Fallback::Absent("all keys"),
-        "which keys it gets, as patterns like [\"match:*\", \"px:*\"]; in the environment with a space between two",
+        "key patterns to write to the database; space-separated in the environment",
     ),
     key(
         KeyId::SinkTables,
         ("sink", "tables"),
         Kind::Tables { len_max: 64 },
-        Fallback::Absent("keys are written to quorate.keys alone"),
-        "tables of your own that some of these keys are written to as well, like [\"match:<id> -> matches(id, score)\"]: what stands for <id> is the \
-         value of column id, which has to be the primary key; of a hash, the other columns get the fields of their names, of a string the \
-         only other one gets its value; in the environment with a semicolon between two",
+        Fallback::Absent("keys are written only to quorate.keys"),
+        "mappings from keys to your own tables: <id> in the pattern fills the primary key column id; hash fields \
+         fill the columns of the same name, and a string fills the one other column; semicolon-separated in the \
+         environment",
     ),
     key(
         KeyId::SinkMode,
         ("sink", "mode"),
         Kind::Choice { words: &["behind", "group", "sync"], later: &[] },
         Fallback::Text("behind"),
-        "when a write to these keys is acknowledged: behind, when a quorum holds it, and the database follows; group, when the database \
-         has it too, with all others of the same moment; sync, when the database has agreed, and nobody sees it before or if that refuses it",
+        "when a write is acknowledged: behind, once a quorum holds it; group, once the database has committed its \
+         batch too; sync, once the database has accepted it, and the write is not visible until then",
     ),
     key(
         KeyId::SinkGroup,
         ("sink", "group"),
         Kind::Patterns { len_max: 64 },
-        Fallback::Absent("sink.mode goes for all keys"),
-        "keys whose mode is group at least, like [\"match:*\"]; the database gets them whatever sink.keys says",
+        Fallback::Absent("sink.mode applies to all keys"),
+        "key patterns that use at least mode group, even if sink.keys omits them",
     ),
     key(
         KeyId::SinkSync,
         ("sink", "sync"),
         Kind::Patterns { len_max: 64 },
-        Fallback::Absent("sink.mode goes for all keys"),
-        "keys whose mode is sync, like [\"trade:*\"]; the database gets them whatever sink.keys says",
+        Fallback::Absent("sink.mode applies to all keys"),
+        "key patterns that use mode sync, even if sink.keys omits them",
     ),
     key(
         KeyId::SinkInterval,
         ("sink", "interval"),
         Kind::Span { min: Duration::from_millis(1), max: Duration::from_secs(60) },
         Fallback::Text("5 ms"),
-        "how long changes are collected before they are written together: a key that changes often meanwhile is written once",
+        "batching interval; a key that changes several times within it is written once",
     ),
     key(
         KeyId::PeerId,
         (PEERS, "id"),
         Kind::Count { min: 1, max: 65_535 },
-        Fallback::Required("write the number of that node, like id = 2"),
-        "the number of that node",
+        Fallback::Required("set the peer's node id, like id = 2"),
+        "the peer's node id",
     ),
     key(
         KeyId::PeerAddress,
         (PEERS, "peer"),
         Kind::Endpoint,
-        Fallback::Required("write the address of its peer door, like peer = \"127.0.0.1:7620\""),
-        "the address of its peer door, with an IP address or a host name",
+        Fallback::Required("set the peer's address, like peer = \"127.0.0.1:7620\""),
+        "address of its peer listener, by IP address or host name",
     ),
     key(
         KeyId::PeerCore,
@@ -629,22 +628,22 @@ pub const KEYS: &[Key] = &[
         KeyId::PeerResp,
         (PEERS, "resp"),
         Kind::Endpoint,
-        Fallback::Derived("as far from its peer port as on this node"),
-        "the address of its RESP door that CLUSTER SLOTS tells clients",
+        Fallback::Derived("the same offset from its peer port as on this node"),
+        "its RESP address, as reported to clients by CLUSTER SLOTS",
     ),
     key(
         KeyId::PeerNative,
         (PEERS, "native"),
         Kind::Endpoint,
-        Fallback::Derived("as far from its peer port as on this node"),
-        "the address of its native door that clients are told",
+        Fallback::Derived("the same offset from its peer port as on this node"),
+        "its native address, as reported to clients",
     ),
     key(
         KeyId::PeerUnix,
         (PEERS, "unix"),
         Kind::Path { bytes_max: UNIX_DIR_BYTES_MAX },
         Fallback::Absent("the peer is reached over TCP"),
-        "the directory of its Unix sockets, when it runs on this machine and is to be reached through them",
+        "its Unix socket directory, to reach a peer on this machine without TCP",
     ),
 ];
 

@@ -395,13 +395,13 @@ impl fmt::Display for Note {
             ),
             Self::EvenReplicas { replicas } => write!(
                 f,
-                "replicas {replicas}: with a majority as write quorum they outlive as many lost nodes as {}",
+                "replicas {replicas}: with a majority write quorum this tolerates no more failed nodes than {}",
                 replicas - 1
             ),
             Self::PeerDoorOpen { address } => write!(
                 f,
-                "listen.peer {address} can be reached from other machines; the password guards clients' doors only, so \
-                 keep this port inside a trusted network"
+                "listen.peer {address} can be reached from other machines and the password protects only client \
+                 ports; keep this port inside a trusted network"
             ),
         }
     }

@@ -230,11 +230,11 @@ fn what_is_not_built_yet_is_refused_by_name() {
 fn a_required_key_says_what_to_write() {
     assert_eq!(
         refused("[cluster]\nreplicas = 1\n"),
-        ["`node.id` is missing; write a number that no other node of the cluster has, like id = 1 under [node]"]
+        ["`node.id` is missing; set a number that is unique in the cluster, like id = 1 under [node]"]
     );
     assert_eq!(
         refused_alone("[[peers]]\nid = 2\n"),
-        "node.toml:5:1: `peers.peer` is missing; write the address of its peer door, like peer = \"127.0.0.1:7620\""
+        "node.toml:5:1: `peers.peer` is missing; set the peer's address, like peer = \"127.0.0.1:7620\""
     );
 }
 

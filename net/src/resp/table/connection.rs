@@ -9,7 +9,11 @@ use super::tips;
 /// All commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Hello, "hello", -1, BEFORE_AUTH)
-        .docs("6.0.0", "O(1)", "Greets: chooses the version of the protocol, authenticates, names the connection.")
+        .docs(
+            "6.0.0",
+            "O(1)",
+            "Performs the handshake: selects the protocol version, authenticates and names the connection.",
+        )
         .args(&[Argument::block(
             "arguments",
             &[
@@ -32,28 +36,24 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs("1.0.0", "O(1)", "Answers the message.")
         .args(&[Argument::string("message")]),
     row(CommandId::Quit, "quit", -1, BEFORE_AUTH)
-        .docs("1.0.0", "O(1)", "Closes the connection after what came before has been answered.")
+        .docs("1.0.0", "O(1)", "Closes the connection after sending pending replies.")
         .deprecated("7.2.0", "closing the connection"),
-    row(CommandId::Reset, "reset", 1, BEFORE_AUTH).docs(
-        "6.2.0",
-        "O(1)",
-        "Puts the connection into the state of a new one.",
-    ),
+    row(CommandId::Reset, "reset", 1, BEFORE_AUTH).docs("6.2.0", "O(1)", "Resets the connection to its initial state."),
     row(CommandId::Select, "select", 2, &[Flags::LOADING, Flags::STALE, Flags::FAST])
-        .docs("1.0.0", "O(1)", "Selects a database; there is one, 0.")
+        .docs("1.0.0", "O(1)", "Selects a database; only 0 exists.")
         .args(&[Argument::integer("index")]),
     reads(CommandId::Readonly, "readonly").docs(
         "3.0.0",
         "O(1)",
-        "Has this connection read from the memory of the node that it is connected to, which answers only what no other one contradicts; its writes wait for that (ACK COHERENT).",
+        "Enables coherent reads from this node's memory; the connection's writes use ACK COHERENT.",
     ),
     reads(CommandId::Readwrite, "readwrite").docs(
         "3.0.0",
         "O(1)",
-        "Has this connection read from the leader of each key again.",
+        "Routes this connection's reads to the leader again.",
     ),
     CommandSpec::new(CommandId::Client, "client", -2, Group::Connection)
-        .docs("2.4.0", "see the subcommands", "Holds the commands about connections.")
+        .docs("2.4.0", "see the subcommands", "A container for connection commands.")
         .subcommands(CLIENT),
 ];
 
@@ -71,15 +71,15 @@ static CLIENT: &[CommandSpec] = &[
         "O(1)",
         super::HELP_SUMMARY,
     ),
-    row(CommandId::ClientId, "client|id", 2, PLAIN).docs("5.0.0", "O(1)", "Returns the number of the connection."),
+    row(CommandId::ClientId, "client|id", 2, PLAIN).docs("5.0.0", "O(1)", "Returns the connection id."),
     row(CommandId::ClientInfo, "client|info", 2, PLAIN)
-        .docs("6.2.0", "O(1)", "Returns what is known about this connection.")
+        .docs("6.2.0", "O(1)", "Describes this connection.")
         .tips(&[tips::NONDETERMINISTIC]),
     row(CommandId::ClientKill, "client|kill", -3, ADMINISTRATION)
         .docs("2.4.0", "O(N) in the connections", "Closes connections.")
         .args(&[KILL_FILTER]),
     row(CommandId::ClientList, "client|list", -2, ADMINISTRATION)
-        .docs("2.4.0", "O(N) in the connections", "Returns what is known about all connections, one a line.")
+        .docs("2.4.0", "O(N) in the connections", "Lists connections, one per line.")
         .args(&[
             Argument::one_of(
                 "client-type",
@@ -99,11 +99,7 @@ static CLIENT: &[CommandSpec] = &[
     CommandSpec::new(CommandId::ClientMeta, "client|meta", 3, Group::Quorate)
         .flags(PLAIN)
         .category(Categories::QUORATE)
-        .docs(
-            "0.1.0",
-            "O(1)",
-            "Has replies carry group, epoch, index and loss generation of the entry they stand for (RESP3 attributes).",
-        )
+        .docs("0.1.0", "O(1)", "Adds group, epoch, log index and loss generation to replies (RESP3 attributes).")
         .args(&[ON_OFF]),
     CommandSpec::new(CommandId::ClientToken, "client|token", -2, Group::Quorate)
         .flags(PLAIN)
@@ -111,7 +107,7 @@ static CLIENT: &[CommandSpec] = &[
         .docs(
             "0.1.0",
             "O(N) in the groups",
-            "Returns what this connection has seen since it asked first, or has it see no less than another one has.",
+            "Gets or sets the log positions this connection has seen, for read-your-writes across nodes.",
         )
         .args(&[Argument::string("token").optional().multiple()]),
     row(CommandId::ClientNoEvict, "client|no-evict", 3, ADMINISTRATION)
@@ -135,7 +131,7 @@ static CLIENT: &[CommandSpec] = &[
             &[Argument::word("on", "ON"), Argument::word("off", "OFF"), Argument::word("skip", "SKIP")],
         )]),
     row(CommandId::ClientSetinfo, "client|setinfo", 4, PLAIN)
-        .docs("7.2.0", "O(1)", "Says which client library this is.")
+        .docs("7.2.0", "O(1)", "Records the client library's name or version.")
         .args(&[Argument::one_of(
             "attr",
             &[Argument::string("libname").token("LIB-NAME"), Argument::string("libver").token("LIB-VER")],
@@ -149,7 +145,7 @@ static CLIENT: &[CommandSpec] = &[
         .docs(
             "6.0.0",
             "O(1)",
-            "Has the connection be told when keys change that it has read, or that begin like this (RESP3).",
+            "Enables invalidation messages for keys this connection reads, or for key prefixes (RESP3).",
         )
         .args(&[
             Argument::one_of("status", &[Argument::word("on", "ON"), Argument::word("off", "OFF")]),
@@ -163,7 +159,7 @@ static CLIENT: &[CommandSpec] = &[
     row(CommandId::ClientTrackinginfo, "client|trackinginfo", 2, PLAIN).docs(
         "6.2.0",
         "O(1)",
-        "Tells how keys are tracked for this connection.",
+        "Returns this connection's tracking settings.",
     ),
     row(CommandId::ClientUnpause, "client|unpause", 2, ADMINISTRATION).docs(
         "6.2.0",

@@ -10,13 +10,13 @@ use super::tips;
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Del, "del", -2, &[Flags::WRITE])
         .all_keys(&[KeyFlags::RM, KeyFlags::DELETE])
-        .docs("1.0.0", "O(N) in the keys", "Deletes keys and returns how many there were.")
+        .docs("1.0.0", "O(N) in the keys", "Deletes keys and returns how many existed.")
         .args(&[KEY.multiple(), super::ACK])
         .tips(&[tips::MULTI_SHARD, tips::AGG_SUM])
         .trailing_ack(),
     row(CommandId::Unlink, "unlink", -2, &[Flags::WRITE, Flags::FAST])
         .all_keys(&[KeyFlags::RM, KeyFlags::DELETE])
-        .docs("4.0.0", "O(N) in the keys", "Deletes keys, as DEL does; here both give memory back at once.")
+        .docs("4.0.0", "O(N) in the keys", "Deletes keys synchronously, like DEL.")
         .args(&[KEY.multiple()])
         .tips(&[tips::MULTI_SHARD, tips::AGG_SUM]),
     row(CommandId::Exists, "exists", -2, &[Flags::READONLY, Flags::FAST])
@@ -33,39 +33,45 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .one_key(&[KeyFlags::RO])
         .docs("1.0.0", "O(1)", "Returns the type of the value of a key.")
         .args(&[KEY]),
-    expiry(CommandId::Expire, "expire").docs("1.0.0", "O(1)", "Sets in how many seconds a key expires.").args(&[
+    expiry(CommandId::Expire, "expire").docs("1.0.0", "O(1)", "Sets a key's time to live in seconds.").args(&[
         KEY,
         Argument::integer("seconds"),
         EXPIRE_CONDITION,
     ]),
-    expiry(CommandId::Pexpire, "pexpire")
-        .docs("2.6.0", "O(1)", "Sets in how many milliseconds a key expires.")
-        .args(&[KEY, Argument::integer("milliseconds"), EXPIRE_CONDITION]),
+    expiry(CommandId::Pexpire, "pexpire").docs("2.6.0", "O(1)", "Sets a key's time to live in milliseconds.").args(&[
+        KEY,
+        Argument::integer("milliseconds"),
+        EXPIRE_CONDITION,
+    ]),
     expiry(CommandId::Expireat, "expireat")
-        .docs("1.2.0", "O(1)", "Sets at which time a key expires, in seconds since the Unix epoch.")
+        .docs("1.2.0", "O(1)", "Sets a key's expiry as a Unix time in seconds.")
         .args(&[KEY, Argument::unix_time("unix-time-seconds"), EXPIRE_CONDITION]),
     expiry(CommandId::Pexpireat, "pexpireat")
-        .docs("2.6.0", "O(1)", "Sets at which time a key expires, in milliseconds since the Unix epoch.")
+        .docs("2.6.0", "O(1)", "Sets a key's expiry as a Unix time in milliseconds.")
         .args(&[KEY, Argument::unix_time("unix-time-milliseconds"), EXPIRE_CONDITION]),
     read_of_expiry(CommandId::Expiretime, "expiretime").docs(
         "7.0.0",
         "O(1)",
-        "Returns when a key expires, in seconds since the Unix epoch, as it was said when that was set.",
+        "Returns the expiry set on a key, as a Unix time in seconds.",
     ),
     read_of_expiry(CommandId::Pexpiretime, "pexpiretime").docs(
         "7.0.0",
         "O(1)",
-        "Returns when a key expires, in milliseconds since the Unix epoch, as it was said when that was set.",
+        "Returns the expiry set on a key, as a Unix time in milliseconds.",
     ),
     read_of_expiry(CommandId::Ttl, "ttl")
-        .docs("1.0.0", "O(1)", "Returns in how many seconds a key expires; -1 never, -2 there is no such key.")
+        .docs("1.0.0", "O(1)", "Returns a key's time to live in seconds; -1 if it has none, -2 if the key is missing.")
         .tips(&[tips::NONDETERMINISTIC]),
     read_of_expiry(CommandId::Pttl, "pttl")
-        .docs("2.6.0", "O(1)", "Returns in how many milliseconds a key expires; -1 never, -2 there is no such key.")
+        .docs(
+            "2.6.0",
+            "O(1)",
+            "Returns a key's time to live in milliseconds; -1 if it has none, -2 if the key is missing.",
+        )
         .tips(&[tips::NONDETERMINISTIC]),
     row(CommandId::Persist, "persist", 2, &[Flags::WRITE, Flags::FAST])
         .one_key(&[KeyFlags::RW, KeyFlags::UPDATE])
-        .docs("2.2.0", "O(1)", "Lets a key live for ever again.")
+        .docs("2.2.0", "O(1)", "Removes a key's expiry.")
         .args(&[KEY]),
     row(CommandId::Keys, "keys", 2, &[Flags::READONLY])
         .category(Categories::DANGEROUS)
@@ -73,11 +79,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .args(&[Argument::pattern("pattern")])
         .tips(&[tips::ALL_SHARDS, tips::NONDETERMINISTIC_ORDER]),
     row(CommandId::Scan, "scan", -2, &[Flags::READONLY, Flags::TOUCHES_ARBITRARY_KEYS])
-        .docs(
-            "2.8.0",
-            "O(1) a call, O(N) in all keys until the cursor is 0 again",
-            "Iterates over the keys, a few a call.",
-        )
+        .docs("2.8.0", "O(1) a call, O(N) in all keys until the cursor is 0 again", "Iterates over keys with a cursor.")
         .args(&[
             Argument::integer("cursor"),
             MATCH,
@@ -86,7 +88,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ])
         .tips(&[tips::NONDETERMINISTIC, tips::SPECIAL_REQUEST, tips::SPECIAL_RESPONSE]),
     row(CommandId::Randomkey, "randomkey", 1, &[Flags::READONLY, Flags::TOUCHES_ARBITRARY_KEYS])
-        .docs("1.0.0", "O(1)", "Returns any key there is.")
+        .docs("1.0.0", "O(1)", "Returns an arbitrary key.")
         .tips(&[tips::ALL_SHARDS, tips::SPECIAL_RESPONSE, tips::NONDETERMINISTIC]),
     CommandSpec::new(CommandId::Wait, "wait", 3, Group::Generic)
         .flags(&[Flags::BLOCKING])

@@ -9,7 +9,7 @@ use super::spec::{CommandSpec, Group};
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::SmApply, "sm.apply", -3, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
-        .docs("0.2.0", "O(N) in the rules", "Has an event come to a state machine; returns the state it is in then.")
+        .docs("0.2.0", "O(N) in the rules", "Applies an event to a state machine and returns the resulting state.")
         .args(&[
             KEY,
             Argument::string("event"),
@@ -22,24 +22,28 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs(
             "0.2.0",
             "O(N^2) in the rules",
-            "Makes a state machine of a table in TOML: initial = state, and [[rule]] with from, event, to, and action, above, below, \
-             count where they are needed.",
+            "Defines a state machine in TOML: an initial state, and [[rule]] tables with from, event, to and \
+             optionally action, above, below and count.",
         )
         .args(&[KEY, Argument::string("toml")]),
     row(CommandId::SmDelete, "sm.delete", 2, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::DELETE])
-        .docs("0.2.0", "O(log N) in the machines", "Forgets a state machine, with all that it did; returns 1 if there was one.")
+        .docs("0.2.0", "O(log N) in the machines", "Deletes a state machine and its history; returns 1 if it existed.")
         .args(&[KEY]),
     row(CommandId::SmHistory, "sm.history", -2, &[Flags::READONLY])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(N) in the steps", "Returns the last steps of a state machine, from an entry of the log on.")
+        .docs(
+            "0.2.0",
+            "O(N) in the steps",
+            "Returns a state machine's recent transitions, optionally from a log index.",
+        )
         .args(&[KEY, Argument::integer("index").token("FROM").optional()]),
     row(CommandId::SmState, "sm.state", 2, &[Flags::READONLY, Flags::FAST])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(log N) in the machines", "Returns the state that a state machine is in.")
+        .docs("0.2.0", "O(log N) in the machines", "Returns a state machine's current state.")
         .args(&[KEY]),
     row(CommandId::SmWatch, "sm.watch", -2, &[Flags::PUBSUB, Flags::STALE])
-        .docs("0.2.0", "O(N) in the machines", "Subscribes to the steps of state machines: from, to, event and action.")
+        .docs("0.2.0", "O(N) in the machines", "Subscribes to state machine transitions: from, to, event and action.")
         .args(&[Argument::string("machine").multiple()]),
 ];
 

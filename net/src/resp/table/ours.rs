@@ -18,26 +18,26 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .args(&[KEY])
         .tips(&[tips::NONDETERMINISTIC]),
     row(CommandId::Coherence, "coherence", -2, &[])
-        .docs("0.1.0", "see the subcommands", "Holds the commands about what nodes hold in common.")
+        .docs("0.1.0", "see the subcommands", "A container for cache coherence commands.")
         .subcommands(&[
             row(CommandId::CoherenceCheck, "coherence|check", 3, &[Flags::READONLY, Flags::STALE])
                 .docs(
                     "0.1.0",
                     "O(N) in the replicas",
-                    "Returns what each replica holds under a key, and how far it has come in the log.",
+                    "Returns a key's value and the applied log position at each replica.",
                 )
                 .args(&[KEY])
                 .tips(&[tips::NONDETERMINISTIC]),
             row(CommandId::CoherenceHelp, "coherence|help", 2, HELP).docs("0.1.0", "O(1)", super::HELP_SUMMARY),
         ]),
     row(CommandId::Core, "core", -2, &[])
-        .docs("0.1.0", "see the subcommands", "Holds the commands about the consistent core.")
+        .docs("0.1.0", "see the subcommands", "A container for consistent core commands.")
         .subcommands(&[
             row(CommandId::CoreAcceptloss, "core|acceptloss", 3, ADMINISTRATION)
                 .docs(
                     "0.1.0",
                     "O(N) in the groups",
-                    "Declares dead what a group cannot be led without, and has it go on with what is left.",
+                    "Recovers a group from its surviving replicas; may lose acknowledged writes.",
                 )
                 .args(&[Argument::one_of("scope", &[Argument::integer("group"), Argument::word("all", "ALL")])])
                 .tips(&[tips::NONDETERMINISTIC]),
@@ -45,7 +45,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 .docs(
                     "0.1.0",
                     "O(N) in the groups",
-                    "Has a node give up all groups, the ones that it leads first, or stay; returns how many are left.",
+                    "Starts or cancels moving all groups off a node; returns how many remain.",
                 )
                 .args(&[Argument::integer("node"), Argument::word("off", "OFF").optional()])
                 .tips(&[tips::NONDETERMINISTIC]),
@@ -53,7 +53,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 .docs(
                     "0.1.0",
                     "O(N) in the events returned",
-                    "Returns what has happened in the cluster, from an index on, or has it pushed as it happens.",
+                    "Returns cluster events from an index, or subscribes to them.",
                 )
                 .args(&[
                     Argument::integer("index").token("FROM").optional(),
@@ -64,20 +64,16 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 .tips(&[tips::NONDETERMINISTIC]),
             row(CommandId::CoreHelp, "core|help", 2, HELP).docs("0.1.0", "O(1)", super::HELP_SUMMARY),
             row(CommandId::CoreRemove, "core|remove", 3, ADMINISTRATION)
-                .docs("0.1.0", "O(N) in the groups", "Takes a node that holds nothing out of the cluster, for good.")
+                .docs("0.1.0", "O(N) in the groups", "Permanently removes a drained node from the cluster.")
                 .args(&[Argument::integer("node")]),
             row(CommandId::CoreReplace, "core|replace", 3, ADMINISTRATION)
-                .docs(
-                    "0.1.0",
-                    "O(N) in the groups",
-                    "Takes a node of the consistent core back that has lost its disk and runs again.",
-                )
+                .docs("0.1.0", "O(N) in the groups", "Restores the vote of a core node that lost its disk.")
                 .args(&[Argument::integer("node")]),
             row(CommandId::CoreStatus, "core|status", -2, ADMINISTRATION)
                 .docs(
                     "0.1.0",
                     "O(N) in nodes and groups",
-                    "Returns what this node knows of the consistent core and of the nodes of the cluster.",
+                    "Returns this node's view of the consistent core and cluster membership.",
                 )
                 .args(&[Argument::word("json", "JSON").optional()])
                 .tips(&[tips::NONDETERMINISTIC]),
@@ -86,17 +82,17 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs(
             "0.1.0",
             "O(1)",
-            "Has the consistent core forget a key, if that has the version that is given. Returns 1 if it was there, else 0.",
+            "Deletes a durable metadata key, optionally only at a given version; returns 1 if it existed.",
         )
         .args(&[Argument::string("key"), Argument::integer("version").token("IF").optional()]),
     row(CommandId::CoreGet, "core.get", 2, &[Flags::READONLY, Flags::STALE])
-        .docs("0.1.0", "O(1)", "Returns value and version of a key that the consistent core keeps on disk.")
+        .docs("0.1.0", "O(1)", "Returns the value and version of a durable metadata key.")
         .args(&[Argument::string("key")]),
     row(CommandId::CoreSet, "core.set", -3, &[Flags::WRITE, Flags::STALE])
         .docs(
             "0.1.0",
             "O(1)",
-            "Has the consistent core keep a value on disk, if its key has the version that is given.",
+            "Sets a durable metadata key, optionally only at a given version; returns the new version.",
         )
         .args(&[
             Argument::string("key"),
@@ -104,14 +100,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             Argument::integer("version").token("IF").optional(),
         ]),
     row(CommandId::CoreWatch, "core.watch", -2, &[Flags::STALE])
-        .docs(
-            "0.1.0",
-            "O(1)",
-            "Pushes each change of the keys of the consistent core that begin with a prefix (RESP3).",
-        )
+        .docs("0.1.0", "O(1)", "Subscribes to changes of metadata keys with a prefix (RESP3).")
         .args(&[Argument::string("prefix"), Argument::integer("index").token("FROM").optional()]),
     row(CommandId::Log, "log", -2, &[])
-        .docs("0.1.0", "see the subcommands", "Holds the commands about the replicated log.")
+        .docs("0.1.0", "see the subcommands", "A container for replicated log commands.")
         .subcommands(&[
             row(CommandId::LogDigest, "log|digest", -2, ADMINISTRATION)
                 .docs("0.1.0", "O(1)", "Returns the digest of each group's state and the index it was taken at.")
@@ -122,7 +114,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 .docs(
                     "0.1.0",
                     "O(N) in the entries returned",
-                    "Returns the committed entries of a group from an index on, as the replica of this node holds them.",
+                    "Returns a group's committed entries from this node's replica.",
                 )
                 .args(&[
                     Argument::integer("group"),
@@ -140,7 +132,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 .tips(&[tips::NONDETERMINISTIC, tips::ALL_NODES]),
         ]),
     row(CommandId::Node, "node", -2, &[])
-        .docs("0.1.0", "see the subcommands", "Holds the commands about nodes.")
+        .docs("0.1.0", "see the subcommands", "A container for node commands.")
         .subcommands(&[
             row(CommandId::NodeHelp, "node|help", 2, HELP).docs("0.1.0", "O(1)", super::HELP_SUMMARY),
             row(CommandId::NodeStatus, "node|status", 2, ADMINISTRATION)

@@ -21,11 +21,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .args(&[PATTERN.optional().multiple()]),
     subscription(CommandId::Ssubscribe, "ssubscribe", -2)
         .all_keys(&[KeyFlags::NOT_KEY])
-        .docs("7.0.0", "O(N) in the channels", "Subscribes to channels that belong to a slot.")
+        .docs("7.0.0", "O(N) in the channels", "Subscribes to shard channels.")
         .args(&[SHARD_CHANNEL.multiple()]),
     subscription(CommandId::Sunsubscribe, "sunsubscribe", -1)
         .all_keys(&[KeyFlags::NOT_KEY])
-        .docs("7.0.0", "O(N) in the channels", "Ends subscriptions to channels that belong to a slot, or to all.")
+        .docs("7.0.0", "O(N) in the channels", "Unsubscribes from the given shard channels, or all of them.")
         .args(&[SHARD_CHANNEL.optional().multiple()]),
     publication(CommandId::Publish, "publish")
         .docs(
@@ -36,10 +36,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .args(&[CHANNEL, Argument::string("message")]),
     publication(CommandId::Spublish, "spublish")
         .one_key(&[KeyFlags::NOT_KEY])
-        .docs("7.0.0", "O(N) in subscribers", "Sends a message to the subscribers of a slot's channel, at most once.")
+        .docs("7.0.0", "O(N) in subscribers", "Publishes to a shard channel, at most once.")
         .args(&[SHARD_CHANNEL, Argument::string("message")]),
     CommandSpec::new(CommandId::Pubsub, "pubsub", -2, Group::Pubsub)
-        .docs("2.8.0", "see the subcommands", "Holds the commands that tell about subscriptions.")
+        .docs("2.8.0", "see the subcommands", "A container for pub/sub introspection commands.")
         .subcommands(&[
             question(CommandId::PubsubChannels, "pubsub|channels")
                 .docs("2.8.0", "O(N) in the channels", "Returns the channels that have a subscriber.")
@@ -56,10 +56,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
                 .docs("2.8.0", "O(N) in the channels asked for", "Returns how many subscribers channels have.")
                 .args(&[CHANNEL.optional().multiple()]),
             question(CommandId::PubsubShardchannels, "pubsub|shardchannels")
-                .docs("7.0.0", "O(N) in the channels", "Returns the slots' channels that have a subscriber.")
+                .docs("7.0.0", "O(N) in the channels", "Lists shard channels that have subscribers.")
                 .args(&[PATTERN.optional()]),
             question(CommandId::PubsubShardnumsub, "pubsub|shardnumsub")
-                .docs("7.0.0", "O(N) in the channels asked for", "Returns how many subscribers slots' channels have.")
+                .docs("7.0.0", "O(N) in the channels asked for", "Returns the subscriber counts of shard channels.")
                 .args(&[SHARD_CHANNEL.optional().multiple()]),
         ]),
 ];

@@ -13,23 +13,19 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs(
             "0.2.0",
             "O(log N) in the answers kept",
-            "Sees to it that a request which has not been executed never is; returns what became of it.",
+            "Prevents a request from executing if it has not yet, and returns its status.",
         )
         .args(&[KEY, Argument::string("id")]),
     row(CommandId::RequestId, "request.id", 2, &[Flags::STALE, Flags::FAST])
         .docs(
             "0.2.0",
             "O(1)",
-            "Gives the next command of this connection an id: if it is sent again, it is not executed again, and answered alike.",
+            "Makes this connection's next command idempotent: a retry with the same id gets the original reply.",
         )
         .args(&[Argument::string("id")]),
     row(CommandId::RequestSession, "request.session", 2, &[Flags::WRITE, Flags::FAST])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS])
-        .docs(
-            "0.2.0",
-            "O(1)",
-            "Opens a session for requests on keys of one slot: ids are SESSION-NAME, and are known for ten minutes.",
-        )
+        .docs("0.2.0", "O(1)", "Opens a ten-minute session for request ids (SESSION-NAME) in a key's slot.")
         .args(&[KEY])
         .tips(&[tips::NONDETERMINISTIC]),
     row(CommandId::RequestStatus, "request.status", 3, &[Flags::READONLY, Flags::FAST])
@@ -37,7 +33,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs(
             "0.2.0",
             "O(log N) in the answers kept",
-            "Returns what became of a request: COMMITTED and its entry, REFUSED and why, NEVER, FORGOTTEN, or UNKNOWN while it may still come.",
+            "Returns a request's status: COMMITTED, REFUSED, NEVER, FORGOTTEN, or UNKNOWN if it may still arrive.",
         )
         .args(&[KEY, Argument::string("id")]),
 ];

@@ -15,14 +15,14 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .subcommands(COMMAND),
     row(CommandId::Info, "info", -1, &[Flags::LOADING, Flags::STALE])
         .category(Categories::DANGEROUS)
-        .docs("1.0.0", "O(1)", "Returns figures about the node, by section.")
+        .docs("1.0.0", "O(1)", "Returns node statistics by section.")
         .args(&[Argument::string("section").optional().multiple()])
         .tips(&[tips::NONDETERMINISTIC, tips::ALL_SHARDS, tips::SPECIAL_RESPONSE]),
     row(CommandId::Config, "config", -2, &[])
-        .docs("2.0.0", "see the subcommands", "Holds the commands about settings.")
+        .docs("2.0.0", "see the subcommands", "A container for configuration commands.")
         .subcommands(CONFIG),
     row(CommandId::Acl, "acl", -2, &[])
-        .docs("6.0.0", "see the subcommands", "Holds the commands about users and what they may do.")
+        .docs("6.0.0", "see the subcommands", "A container for access control commands.")
         .subcommands(ACL),
     row(CommandId::Time, "time", 1, &[Flags::LOADING, Flags::STALE, Flags::FAST])
         .docs("2.6.0", "O(1)", "Returns the time of the server: seconds and microseconds since the Unix epoch.")
@@ -37,7 +37,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     flush(CommandId::Flushdb, "flushdb").docs("1.0.0", "O(N) in all keys", "Deletes all keys of the database."),
     flush(CommandId::Flushall, "flushall").docs("1.0.0", "O(N) in all keys", "Deletes all keys."),
     CommandSpec::new(CommandId::Cluster, "cluster", -2, Group::Cluster)
-        .docs("3.0.0", "see the subcommands", "Holds the commands that tell cluster clients who serves what.")
+        .docs("3.0.0", "see the subcommands", "A container for cluster topology commands.")
         .subcommands(CLUSTER),
 ];
 
@@ -80,10 +80,10 @@ static CONFIG: &[CommandSpec] = &[
         .args(&[Argument::string("parameter").multiple()]),
     row(CommandId::ConfigHelp, "config|help", 2, HELP).docs("5.0.0", "O(1)", super::HELP_SUMMARY),
     row(CommandId::ConfigResetstat, "config|resetstat", 2, ADMINISTRATION)
-        .docs("2.0.0", "O(1)", "Sets the figures of INFO back to zero.")
+        .docs("2.0.0", "O(1)", "Resets the INFO counters.")
         .tips(&[tips::ALL_NODES, tips::ALL_SUCCEEDED]),
     row(CommandId::ConfigSet, "config|set", -4, ADMINISTRATION)
-        .docs("2.0.0", "O(N) in the settings given", "Changes settings, until the node is started again.")
+        .docs("2.0.0", "O(N) in the settings given", "Changes settings until the node restarts.")
         .args(&[Argument::block("data", &[Argument::string("parameter"), Argument::string("value")]).multiple()])
         .tips(&[tips::ALL_NODES, tips::ALL_SUCCEEDED]),
 ];
@@ -93,21 +93,25 @@ static ACL: &[CommandSpec] = &[
         .docs("6.0.0", "O(1)", "Returns the categories, or the commands of one.")
         .args(&[Argument::string("category").optional()]),
     row(CommandId::AclGetuser, "acl|getuser", 3, ADMINISTRATION)
-        .docs("6.0.0", "O(1)", "Returns what a user may do.")
+        .docs("6.0.0", "O(1)", "Returns a user's permissions.")
         .args(&[Argument::string("username")]),
     row(CommandId::AclHelp, "acl|help", 2, HELP).docs("6.0.0", "O(1)", super::HELP_SUMMARY),
     row(CommandId::AclList, "acl|list", 2, ADMINISTRATION).docs(
         "6.0.0",
         "O(N) in the users",
-        "Returns all users in the words that would make them.",
+        "Lists users as ACL rules.",
     ),
     row(CommandId::AclLog, "acl|log", -2, ADMINISTRATION)
-        .docs("6.0.0", "O(N) in the entries returned", "Returns who was refused, newest first, or forgets it.")
+        .docs("6.0.0", "O(N) in the entries returned", "Lists authentication failures, newest first, or clears them.")
         .args(&[
             Argument::one_of("operation", &[Argument::integer("count"), Argument::word("reset", "RESET")]).optional()
         ]),
     row(CommandId::AclSetuser, "acl|setuser", -3, ADMINISTRATION)
-        .docs("6.0.0", "O(N) in the rules", "Changes a user; so far only the password of the default one.")
+        .docs(
+            "6.0.0",
+            "O(N) in the rules",
+            "Changes the default user's password; other users and rules are not supported.",
+        )
         .args(&[Argument::string("username"), Argument::string("rule").optional().multiple()])
         .tips(&[tips::ALL_NODES, tips::ALL_SUCCEEDED]),
     row(CommandId::AclWhoami, "acl|whoami", 2, PLAIN).docs("6.0.0", "O(1)", "Returns the user of this connection."),
@@ -116,7 +120,7 @@ static ACL: &[CommandSpec] = &[
 static CLUSTER: &[CommandSpec] = &[
     cluster(CommandId::ClusterHelp, "cluster|help", 2).docs("5.0.0", "O(1)", super::HELP_SUMMARY),
     cluster(CommandId::ClusterInfo, "cluster|info", 2)
-        .docs("3.0.0", "O(1)", "Returns figures about the cluster as this node sees it.")
+        .docs("3.0.0", "O(1)", "Returns this node's view of the cluster state.")
         .tips(&[tips::NONDETERMINISTIC]),
     CommandSpec::new(CommandId::ClusterKeyslot, "cluster|keyslot", 3, Group::Cluster)
         .flags(&[Flags::STALE])
@@ -124,7 +128,7 @@ static CLUSTER: &[CommandSpec] = &[
         .args(&[Argument::string("key")]),
     cluster(CommandId::ClusterMyid, "cluster|myid", 2).docs("3.0.0", "O(1)", "Returns the name of this node."),
     cluster(CommandId::ClusterNodes, "cluster|nodes", 2)
-        .docs("3.0.0", "O(N) in the nodes", "Returns the nodes with their slots, one a line.")
+        .docs("3.0.0", "O(N) in the nodes", "Lists nodes and their slots, one per line.")
         .tips(&[tips::NONDETERMINISTIC]),
     cluster(CommandId::ClusterSlots, "cluster|slots", 2)
         .docs("3.0.0", "O(N) in the nodes", "Returns which nodes serve which slots.")

@@ -11,15 +11,15 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs(
             "5.0.0",
             "O(N) in the entries looked at",
-            "Returns what has changed in a group, log:3, or of its keys with a prefix, log:3:match:, between two ids: the first 4096 changes \
-             at most.",
+            "Returns up to 4096 changes between two ids, for a partition (log:3) or a key prefix in it \
+             (log:3:match:).",
         )
         .args(&[STREAM, Argument::string("start"), Argument::string("end"), COUNT]),
     row(CommandId::Xread, "xread", &[Flags::READONLY, Flags::BLOCKING])
         .docs(
             "5.0.0",
             "O(N) in the entries looked at",
-            "Returns what has changed behind an id in each stream, a page at a time; with BLOCK it waits for something to change.",
+            "Returns the next page of changes after an id in each stream; BLOCK waits for one.",
         )
         .args(&[
             COUNT,

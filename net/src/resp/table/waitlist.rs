@@ -9,17 +9,28 @@ use super::tips;
 /// All commands of this family.
 pub(super) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Waitlist, "waitlist", -2, &[])
-        .docs("0.2.0", "see the subcommands", "Holds the commands about all requests that wait.")
+        .docs("0.2.0", "see the subcommands", "A container for commands on the whole waiting list.")
         .subcommands(&[
-            row(CommandId::WaitlistHelp, "waitlist|help", 2, &[Flags::LOADING, Flags::STALE])
-                .docs("0.2.0", "O(1)", super::HELP_SUMMARY),
+            row(CommandId::WaitlistHelp, "waitlist|help", 2, &[Flags::LOADING, Flags::STALE]).docs(
+                "0.2.0",
+                "O(1)",
+                super::HELP_SUMMARY,
+            ),
             row(CommandId::WaitlistList, "waitlist|list", 2, &[Flags::READONLY])
-                .docs("0.2.0", "O(N) in the requests", "Returns key, id and state of all requests that wait or have ended.")
+                .docs(
+                    "0.2.0",
+                    "O(N) in the requests",
+                    "Lists the key, id and state of all pending and retained requests.",
+                )
                 .tips(&[tips::ALL_SHARDS, tips::NONDETERMINISTIC]),
         ]),
     row(CommandId::WaitlistAwait, "waitlist.await", -3, &[Flags::READONLY, Flags::BLOCKING])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(log N) in the requests", "Returns what a request has ended as, once it has, or how it stands by then.")
+        .docs(
+            "0.2.0",
+            "O(log N) in the requests",
+            "Blocks until a request completes or the timeout passes, and returns its state.",
+        )
         .args(&[KEY, ID, Argument::integer("milliseconds").token("PX").optional()])
         .tips(&[tips::NONDETERMINISTIC]),
     row(CommandId::WaitlistCancel, "waitlist.cancel", 3, &[Flags::WRITE])
@@ -27,22 +38,23 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs(
             "0.2.0",
             "O(log N) in the requests",
-            "Ends a request that nobody needs any more; returns what it has ended as, which may be something else by now.",
+            "Cancels a request if it is still pending, and returns its final state.",
         )
         .args(&[KEY, ID]),
     row(CommandId::WaitlistConfirm, "waitlist.confirm", -4, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
-        .docs("0.2.0", "O(N) in what was said of it", "Says for a party that it confirms a request, or why it does not.")
+        .docs("0.2.0", "O(N) in what was said of it", "Records a party's confirmation or rejection of a request.")
         .args(&[
             KEY,
             ID,
             Argument::string("by"),
-            Argument::one_of("verdict", &[Argument::word("ok", "OK"), Argument::string("reason").token("REJECT")]).optional(),
+            Argument::one_of("verdict", &[Argument::word("ok", "OK"), Argument::string("reason").token("REJECT")])
+                .optional(),
             FIELDS,
         ]),
     row(CommandId::WaitlistGet, "waitlist.get", 3, &[Flags::READONLY])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(log N) in the requests", "Returns all that is known of a request, with what each party has said.")
+        .docs("0.2.0", "O(log N) in the requests", "Returns a request with each party's response.")
         .args(&[KEY, ID])
         .tips(&[tips::NONDETERMINISTIC]),
     row(CommandId::WaitlistSubmit, "waitlist.submit", -6, &[Flags::WRITE])
@@ -50,7 +62,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .docs(
             "0.2.0",
             "O(log N) in the requests",
-            "Has a request wait until so many parties have confirmed it, with those that must and fields that are the same for all.",
+            "Submits a request that stays pending until enough parties confirm it.",
         )
         .args(&[
             KEY,
@@ -70,7 +82,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         ]),
     row(CommandId::WaitlistWhy, "waitlist.why", 3, &[Flags::READONLY])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .docs("0.2.0", "O(N) in what was said of it", "Returns which conditions of a request are met, and which are not.")
+        .docs(
+            "0.2.0",
+            "O(N) in what was said of it",
+            "Returns which conditions of a request are met, and which are not.",
+        )
         .args(&[KEY, ID])
         .tips(&[tips::NONDETERMINISTIC]),
 ];
