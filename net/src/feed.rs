@@ -5,7 +5,7 @@
 //! When a row is due is the business of a [`Pacer`]; nothing here has a clock.
 //!
 //! ```text
-//! file ──▶ Source (csv | ndjson | itch) ── columns ──▶ Mapping (templates) ──▶ Row ──▶ Pacer ──▶ client
+//! file ──▶ gzip, encoding ──▶ Source (csv | ndjson | itch) ── columns ──▶ Mapping (templates) ──▶ Row ──▶ Pacer ──▶ client
 //! ```
 //!
 //! # Time and units
@@ -23,19 +23,25 @@ pub mod template;
 pub mod time;
 
 mod csv;
+mod dialect;
+mod input;
 mod itch;
 mod ndjson;
+mod table;
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{BufRead as _, Read};
 use std::path::Path;
 
+pub use dialect::{DateOrder, Dialect, Encoding};
 pub use error::{FeedError, MappingProblem, RowProblem};
 pub use generated::Generated;
 pub(crate) use generated::Random;
 pub use mapping::{Mapping, WriteText};
+pub(crate) use ndjson::MessageReader;
 pub use pacer::{Pacer, Speed};
+pub(crate) use table::Table;
 
+use input::Lines;
 use mapping::Recognised;
 
 /// Where rows come from.
@@ -72,7 +78,7 @@ pub struct Write {
 /// The format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Comma-separated values with a header line, as in RFC 4180.
+    /// Delimited values with a header line, quoted as in RFC 4180.
     Csv,
     /// One JSON object a line; a whole number and a space may stand before it and are the time of the row.
     Ndjson,
@@ -118,17 +124,19 @@ impl Reader {
     /// Opens the file at `path`; `-` is standard input.
     ///
     /// # Errors
-    /// A file that cannot be read or is compressed, a header without the columns that are asked for, a template that
+    /// A file that cannot be read or decompressed, a header without the columns that are asked for, a template that
     /// cannot be read; see [`FeedError`].
     pub fn open(path: &Path, options: &Options) -> Result<Self, FeedError> {
-        let name = path.display().to_string();
-        if path == Path::new("-") {
-            return Self::from_read("standard input", Box::new(io::stdin()), options);
-        }
-        match File::open(path) {
-            Ok(file) => Self::from_read(&name, Box::new(file), options),
-            Err(error) => Err(FeedError::Unreadable { file: name, error }),
-        }
+        Self::open_with(path, options, &Dialect::default())
+    }
+
+    /// As [`Reader::open`], for a file whose dialect cannot be detected.
+    ///
+    /// # Errors
+    /// As [`Reader::open`].
+    pub fn open_with(path: &Path, options: &Options, dialect: &Dialect) -> Result<Self, FeedError> {
+        let (name, input) = input::open(path)?;
+        Self::from_read_with(&name, input, options, dialect)
     }
 
     /// Reads from `input`; `name` is how errors call it, and its ending tells the format.
@@ -136,20 +144,37 @@ impl Reader {
     /// # Errors
     /// As [`Reader::open`].
     pub fn from_read(name: &str, input: Box<dyn Read + Send>, options: &Options) -> Result<Self, FeedError> {
-        let unreadable = |error| FeedError::Unreadable { file: name.to_owned(), error };
-        let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
-        let head = input.fill_buf().map_err(unreadable)?;
-        if let Some(unpack) = unpacker(head) {
-            return Err(FeedError::Compressed { file: name.to_owned(), unpack });
-        }
+        Self::from_read_with(name, input, options, &Dialect::default())
+    }
+
+    /// As [`Reader::from_read`], for input whose dialect cannot be detected.
+    ///
+    /// # Errors
+    /// As [`Reader::open`].
+    pub fn from_read_with(
+        name: &str,
+        input: Box<dyn Read + Send>,
+        options: &Options,
+        dialect: &Dialect,
+    ) -> Result<Self, FeedError> {
+        let mut input = input::decode(name, input, dialect.encoding)?;
+        let head = input.fill_buf().map_err(|error| input::unreadable(name, error))?;
         let format = options.format.unwrap_or_else(|| recognise_format(name, head));
+        let lines = |input| Lines::new(name, input, dialect.skip_lines.unwrap_or(0));
         let mut source: Box<dyn Source> = match format {
-            Format::Csv => Box::new(csv::CsvSource::new(name, input)?),
-            Format::Ndjson => Box::new(ndjson::NdjsonSource::new(name, input)?),
+            Format::Csv => Box::new(csv::CsvSource::new(lines(input)?, options, dialect)?),
+            Format::Ndjson => Box::new(ndjson::NdjsonSource::new(lines(input)?)?),
             Format::Itch => Box::new(itch::ItchSource::new(name, input)),
         };
-        let mapping = Mapping::new(name, source.as_mut(), options)?;
+        let mapping = Mapping::new(name, source.as_mut(), options, dialect)?;
         Ok(Self { name: name.to_owned(), format, source, mapping, is_done: false })
+    }
+
+    /// Returns the guesses made since the last call that the user should know of, such as skipped title lines.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        let mut warnings = self.source.take_warnings();
+        warnings.extend(self.mapping.take_warning().map(|warning| format!("{}:{warning}", self.name)));
+        warnings
     }
 
     /// Returns the format that was asked for or recognised.
@@ -253,12 +278,43 @@ trait Source: Send {
     /// Returns the line or number of the record, from 1.
     fn number(&self) -> u64;
 
-    /// Appends a column of the record to `out`; `false` if the record has no such column.
-    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> bool;
+    /// Appends a column of the record to `out`.
+    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> Field;
+
+    /// Refuses a name that does not identify its data unambiguously.
+    fn check_unique(&self, _name: &str) -> Result<(), MappingProblem> {
+        Ok(())
+    }
+
+    /// See [`Reader::take_warnings`].
+    fn take_warnings(&mut self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Says where in the file the record stands.
     fn error(&self, name: &str, problem: RowProblem) -> FeedError {
         FeedError::Row { file: name.to_owned(), place: error::RowPlace::Line(self.number()), problem }
+    }
+}
+
+/// What a record holds in a column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Field {
+    Written,
+    Missing,
+    Null,
+    NotUtf8,
+}
+
+impl Field {
+    /// Fails unless the field was written.
+    fn require(self, name: &str) -> Result<(), RowProblem> {
+        match self {
+            Self::Written => Ok(()),
+            Self::Missing => Err(RowProblem::MissingField { name: name.to_owned() }),
+            Self::Null => Err(RowProblem::NullField { name: name.to_owned() }),
+            Self::NotUtf8 => Err(RowProblem::NotUtf8),
+        }
     }
 }
 
@@ -293,20 +349,11 @@ pub const ROW_BYTES_MAX: usize = 1 << 20;
 /// The most writes of one row.
 pub const WRITES_MAX: usize = 16;
 
-const BUFFER_BYTES: usize = 64 << 10;
-
-/// Returns the command that unpacks a file that starts with `head`, if it is packed.
-fn unpacker(head: &[u8]) -> Option<&'static str> {
-    const PACKERS: [(&[u8], &str); 4] =
-        [(b"\x1f\x8b", "gunzip -k"), (b"\x28\xb5\x2f\xfd", "unzstd"), (b"\xfd7zXZ", "unxz -k"), (b"BZh", "bunzip2 -k")];
-    PACKERS.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, command)| *command)
-}
-
 /// Tells the format from the ending of the name, else from the first bytes.
 fn recognise_format(name: &str, head: &[u8]) -> Format {
-    let ending = name.rsplit_once('.').map_or("", |(_, ending)| ending).to_ascii_lowercase();
-    match ending.as_str() {
-        "csv" => return Format::Csv,
+    let name = name.to_ascii_lowercase();
+    match name.trim_end_matches(".gz").rsplit_once('.').map_or("", |(_, ending)| ending) {
+        "csv" | "tsv" => return Format::Csv,
         "ndjson" | "jsonl" => return Format::Ndjson,
         "itch" => return Format::Itch,
         _ => {}
@@ -317,7 +364,22 @@ fn recognise_format(name: &str, head: &[u8]) -> Format {
     }
     let text = head.trim_ascii_start();
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    if text[digits..].trim_ascii_start().starts_with(b"{") { Format::Ndjson } else { Format::Csv }
+    if text[digits..].trim_ascii_start().starts_with(b"{") || ndjson::is_array(text) {
+        Format::Ndjson
+    } else {
+        Format::Csv
+    }
+}
+
+/// Calls `read` on a temporary file that holds `text`. An error shows its path as `FILE`.
+#[cfg(test)]
+pub(crate) fn with_file<T, E: ToString>(text: &str, read: impl FnOnce(&Path) -> Result<T, E>) -> Result<T, String> {
+    let name = format!("quorate-feed-{}-{:?}.csv", std::process::id(), std::thread::current().id());
+    let path = std::env::temp_dir().join(name);
+    std::fs::write(&path, text).expect("a temporary file");
+    let result = read(&path);
+    std::fs::remove_file(&path).expect("our own file");
+    result.map_err(|error| error.to_string().replace(&path.display().to_string(), "FILE"))
 }
 
 #[cfg(test)]

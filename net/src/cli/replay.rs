@@ -12,7 +12,7 @@ use std::sync::Arc;
 use clap::Args;
 
 use super::dev::stop_flag;
-use super::replay_options::{Replay, ReplayOptions};
+use super::replay_options::{Replay, ReplayOptions, warn};
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
 use crate::client::polling::Client;
@@ -27,17 +27,17 @@ use tally::{PROBLEMS_MAX, Tally};
 /// Arguments of `quorate replay`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// The file: CSV, NDJSON or ITCH 5.0; - is standard input (for what comes live there is `quorate ingest`)
+    /// CSV, NDJSON or ITCH 5.0 file, optionally gzipped; - reads standard input (for live feeds use `quorate ingest`)
     file: PathBuf,
-    /// Native doors of the cluster, tried in turn
+    /// Native-protocol addresses of the nodes (listen.native, not the Redis port), tried in turn
     #[arg(long, value_name = "HOST:PORT[,..]", value_delimiter = ',', default_value = "127.0.0.1:7500")]
     connect: Vec<String>,
-    /// The password, if the nodes have one
+    /// Cluster password
     #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
     password: Option<String>,
     #[command(flatten)]
     options: ReplayOptions,
-    /// Most writes that may be under way at a time
+    /// Maximum number of writes in flight
     #[arg(long, value_name = "WRITES", default_value_t = WINDOW_DEFAULT, value_parser = window)]
     window: usize,
     /// Print one JSON object for each second and one for the summary
@@ -78,6 +78,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let mut watcher = ReplayWatcher::new(Progress::new(arguments.json), clock::now(), Arc::clone(&is_interrupted));
     let finished = sender.run(&mut reader, &mut watcher);
     watcher.progress().finish();
+    warn(reader.take_warnings());
     let (finished, tally) = (finished?, sender.tally());
     if arguments.json {
         write_output(&tally.summary_json().to_string())?;
@@ -87,7 +88,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     }
     match finished {
         Finished::Unreachable(error) => {
-            let error = anyhow::anyhow!("the cluster cannot be reached any more, after {} rows: {error}", tally.rows);
+            let error = anyhow::anyhow!("lost the connection to the cluster after {} rows: {error}", tally.rows);
             Err(Failure::new(Exit::Unreachable, error))
         }
         Finished::Stopped => Err(Failure::new(Exit::Failed, anyhow::anyhow!("interrupted after {} rows", tally.rows))),
@@ -106,10 +107,10 @@ pub fn connect(options: ClientOptions) -> Result<Client, Failure> {
                 (Exit::Unreachable, "; is the node running, and is this its listen.native?")
             }
             ConnectError::Silent { .. } => {
-                (Exit::Unreachable, "; the node hangs or is stopped, or this is not its listen.native")
+                (Exit::Unreachable, "; the node is unresponsive, or this is not its listen.native")
             }
             ConnectError::Wire { source: DecodeError::Magic { .. }, .. } => {
-                (Exit::Unreachable, "; the door to send to is listen.native, by default port 7500")
+                (Exit::Unreachable, "; connect to the node's listen.native (default port 7500), not its Redis port")
             }
             ConnectError::Wire { .. } => (Exit::Unreachable, ""),
             ConnectError::Rejected { code: RejectCode::WrongPassword, .. } => {
@@ -139,7 +140,7 @@ pub fn problem_lines(tally: &Tally, paint: Paint) -> String {
 
 fn introduction(file: &str, client: &Client, mapping: &crate::feed::Mapping, speed: Speed) -> String {
     let cluster = client.cluster().map_or_else(String::new, |cluster| {
-        format!("cluster {}, {} of {} replicas a write", cluster.name, cluster.write_quorum, cluster.replicas)
+        format!("cluster {}, write quorum {} of {}", cluster.name, cluster.write_quorum, cluster.replicas)
     });
     format!("{file} -> {cluster}\n{mapping}; speed {speed}\n\n")
 }

@@ -5,41 +5,105 @@ use std::path::Path;
 use clap::{Args, ValueEnum};
 use thiserror::Error;
 
+use super::terminal::{Paint, Stream, Tone};
 use super::{Exit, Failure};
-use crate::feed::{FeedError, Format, Options, Reader, Speed, WriteText};
+use crate::feed::{DateOrder, Dialect, Encoding, FeedError, Format, Options, Reader, Speed, WriteText};
 
 /// How a file is replayed. Without any of these a known recording is recognised and everything else is refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct ReplayOptions {
-    /// The format of the file; told by its name or its first bytes if not given
+    /// Input format [default: detected from the file name or content]
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<FormatName>,
-    /// The key each row is stored under: a column, or text with columns in braces like 'tick:{update_id}'; {@line} is
-    /// the number of the row. May be repeated: a row then makes several writes
+    /// Key for each row: a column name, or a template like 'tick:{update_id}'. {data.s} and {b.0.0} select nested JSON
+    /// fields, {name?} is optional, {@line} is the line number. Repeat for several writes per row
     #[arg(long, value_name = "TEMPLATE")]
     key: Vec<String>,
-    /// The value for the key of the same place: like '{bid},{ask}'; {@row} is the whole row, which is the default, and
-    /// {@json} the row as a JSON object
+    /// Value for the matching --key, like '{bid},{ask}'. {@row} is the whole row (the default), {@json} the row as a JSON
+    /// object
     #[arg(long, value_name = "TEMPLATE")]
     value: Vec<String>,
-    /// The column with the time of a row, with its unit if neither its name nor its size tells: COLUMN or COLUMN:UNIT,
-    /// with ns, us, ms or s
+    /// Column with each row's time: a date, or a number in ns, us, ms or s. Without UNIT, the unit is inferred from the
+    /// column name or the magnitude
     #[arg(long, value_name = "COLUMN[:UNIT]")]
     time: Option<String>,
-    /// How fast: 1x is as recorded, 10x ten times as fast, max as fast as it is acknowledged
+    /// How to read dates like 01/02/2024 in the time column: dmy or mdy
+    #[arg(long, value_name = "ORDER", value_parser = date_order)]
+    date_order: Option<DateOrder>,
+    /// Replay speed: 1x is as recorded, 10x ten times faster, max unpaced. Rows without times default to max
     #[arg(long, value_name = "SPEED")]
     speed: Option<Speed>,
+    #[command(flatten)]
+    text: TextOptions,
+}
+
+/// The flags of every command that reads a text file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(crate) struct TextOptions {
+    /// CSV field delimiter: one character, or 'tab' [default: detected among comma, semicolon, tab and pipe]
+    #[arg(long, value_name = "CHAR", value_parser = delimiter)]
+    delimiter: Option<u8>,
+    /// Character encoding, like windows-1252 or shift_jis; 'raw' copies CSV fields unchecked [default: UTF-8 or UTF-16]
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    encoding: Option<Encoding>,
+    /// Number of lines to skip above the header [default: title and comment lines are detected]
+    #[arg(long, value_name = "COUNT")]
+    skip_lines: Option<u64>,
+}
+
+impl TextOptions {
+    pub(crate) fn dialect(&self) -> Dialect {
+        let Self { delimiter, encoding, skip_lines } = *self;
+        Dialect { delimiter, encoding: encoding.unwrap_or_default(), skip_lines, date_order: None }
+    }
+}
+
+fn delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("expected 'tab' or one ASCII character other than a quote"),
+    }
+}
+
+fn encoding(text: &str) -> Result<Encoding, &'static str> {
+    Encoding::for_label(text).ok_or("expected an encoding like utf-8, utf-16le, windows-1252, shift_jis or raw")
+}
+
+fn date_order(text: &str) -> Result<DateOrder, &'static str> {
+    match text {
+        "dmy" => Ok(DateOrder::DayFirst),
+        "mdy" => Ok(DateOrder::MonthFirst),
+        _ => Err("expected dmy or mdy"),
+    }
+}
+
+/// Prints warnings to standard error.
+pub(crate) fn warn(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        eprintln!("{} {warning}", Paint::of(Stream::Error).text(Tone::Note, "warning:"));
+    }
 }
 
 /// The formats by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum FormatName {
-    /// Comma-separated values with a header line
+pub(crate) enum FormatName {
+    /// Delimited values with a header line
     Csv,
-    /// One JSON object a line
+    /// One JSON object per line
     Ndjson,
     /// NASDAQ TotalView-ITCH 5.0
     Itch,
+}
+
+impl FormatName {
+    pub(crate) fn format(self) -> Format {
+        match self {
+            Self::Csv => Format::Csv,
+            Self::Ndjson => Format::Ndjson,
+            Self::Itch => Format::Itch,
+        }
+    }
 }
 
 /// A file that is open, and how fast it is to be replayed.
@@ -53,9 +117,7 @@ pub struct Replay {
 
 /// A replay at a speed of something that has no times.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error(
-    "{file}: its rows have no times that are known, so there is no speed of {speed}; name the column with --time, or say --speed max"
-)]
+#[error("{file}: --speed {speed} needs a time column; name one with --time, or use --speed max")]
 pub struct NoTimes {
     /// The file.
     pub file: String,
@@ -77,6 +139,7 @@ impl ReplayOptions {
     }
 
     /// Opens the file at `path`, `-` for standard input, to be replayed at `speed_default` unless a speed was given.
+    /// Rows without times are unpaced by default. Warnings about the header go to standard error.
     ///
     /// # Errors
     /// [`Exit::Usage`] if the flags do not fit the file: an unknown column, a template that cannot be read, a speed
@@ -89,13 +152,11 @@ impl ReplayOptions {
         let file = path.display().to_string();
         let writes = WriteText::pair(&self.key, &self.value)
             .map_err(|problem| usage(FeedError::Mapping { file: file.clone(), problem }))?;
-        let format = self.format.map(|name| match name {
-            FormatName::Csv => Format::Csv,
-            FormatName::Ndjson => Format::Ndjson,
-            FormatName::Itch => Format::Itch,
-        });
-        let reader = Reader::open(path, &Options { format, writes, time: self.time.clone() }).map_err(usage)?;
-        let speed = self.speed.unwrap_or(speed_default);
+        let options = Options { format: self.format.map(FormatName::format), writes, time: self.time.clone() };
+        let dialect = Dialect { date_order: self.date_order, ..self.text.dialect() };
+        let mut reader = Reader::open_with(path, &options, &dialect).map_err(usage)?;
+        warn(reader.take_warnings());
+        let speed = self.speed.unwrap_or(if reader.mapping().has_time() { speed_default } else { Speed::Max });
         if speed != Speed::Max && !reader.mapping().has_time() {
             return Err(Failure::new(Exit::Usage, NoTimes { file, speed }));
         }
@@ -116,16 +177,11 @@ mod tests {
     }
 
     fn open(text: &str, flags: &[&str]) -> Result<Replay, String> {
-        let test = std::thread::current().name().unwrap_or("test").replace(':', "-");
-        let path = std::env::temp_dir().join(format!("quorate-replay-{}-{test}.csv", std::process::id()));
-        std::fs::write(&path, text).expect("a temporary file");
-        let call = Call::try_parse_from([&["replay"], flags].concat()).map_err(|error| error.to_string());
-        let opened = call.and_then(|call| {
-            let opened = call.replay.open(&path, Speed::Thousandths(1000));
+        let call = Call::try_parse_from([&["replay"], flags].concat()).map_err(|error| error.to_string())?;
+        crate::feed::with_file(text, |path| {
+            let opened = call.replay.open(path, Speed::Thousandths(1000));
             opened.map_err(|failure| format!("{} {failure}", failure.exit().code()))
-        });
-        std::fs::remove_file(&path).expect("our own file");
-        opened.map_err(|error| error.replace(&path.display().to_string(), "FILE"))
+        })
     }
 
     #[test]
@@ -138,12 +194,9 @@ mod tests {
 
     #[test]
     fn a_speed_needs_times() {
-        let error = open("id,bid\n1,2\n", &["--key", "id"]).expect_err("no times");
-        assert_eq!(
-            error,
-            "2 FILE: its rows have no times that are known, so there is no speed of 1x; name the column with --time, or \
-             say --speed max"
-        );
+        let error = open("id,bid\n1,2\n", &["--key", "id", "--speed", "1x"]).expect_err("no times");
+        assert_eq!(error, "2 FILE: --speed 1x needs a time column; name one with --time, or use --speed max");
+        assert_eq!(open("id,bid\n1,2\n", &["--key", "id"]).map(|replay| replay.speed), Ok(Speed::Max));
         assert!(open("id,bid\n1,2\n", &["--key", "id", "--speed", "max"]).is_ok());
     }
 

@@ -1,62 +1,68 @@
-//! Comma-separated values with a header line, as in RFC 4180.
+//! A [`Table`] as a source of rows.
 //!
 //! The header of the exchange recordings that come with the tests is recognised; see [`CsvSource::recognised`].
 
-use std::io::{self, Read};
-
-use super::error::{FeedError, MappingProblem, RowPlace, RowProblem};
-use super::mapping::{Recognised, WriteText};
-use super::{ROW_BYTES_MAX, Slot, Source};
+use super::error::{FeedError, MappingProblem};
+use super::input::Lines;
+use super::mapping::{Recognised, WriteText, columns_used};
+use super::{Dialect, Field, Options, Slot, Source, Table};
 
 /// A CSV file at one of its lines.
-pub(super) struct CsvSource<R> {
-    name: String,
-    reader: csv::Reader<Rationed<R>>,
-    columns: Vec<String>,
-    record: csv::ByteRecord,
-    line: u64,
+pub(super) struct CsvSource {
+    table: Table,
+    /// Whether fields may hold bytes that are not UTF-8.
+    is_raw: bool,
 }
 
-impl<R: Read + Send> CsvSource<R> {
+impl CsvSource {
     /// Reads the header.
-    pub(super) fn new(name: &str, input: R) -> Result<Self, FeedError> {
-        let input = Rationed { input, left: RATION_BYTES };
-        let mut reader = csv::ReaderBuilder::new().flexible(true).trim(csv::Trim::Headers).from_reader(input);
-        let header = reader.byte_headers().map_err(|error| failure(name, 1, error))?;
-        let columns: Vec<String> = header.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect();
-        if columns.iter().all(String::is_empty) {
-            return Err(FeedError::Mapping { file: name.to_owned(), problem: MappingProblem::NoHeader });
+    pub(super) fn new(lines: Lines, options: &Options, dialect: &Dialect) -> Result<Self, FeedError> {
+        let used = columns_used(options);
+        let mut wanted: Vec<&str> = used.iter().map(String::as_str).collect();
+        if options.writes.is_empty() {
+            wanted.extend(RECORDING_COLUMNS);
         }
-        Ok(Self { name: name.to_owned(), reader, columns, record: csv::ByteRecord::new(), line: 1 })
+        Ok(Self { table: Table::new(lines, &wanted, dialect)?, is_raw: dialect.encoding.is_raw() })
     }
 
     fn write_json(&self, out: &mut Vec<u8>) {
-        let texts = self.record.iter().map(|field| String::from_utf8_lossy(field).into_owned().into());
-        let object: serde_json::Map<String, serde_json::Value> = self.columns.iter().cloned().zip(texts).collect();
+        let entries = self.table.entries().map(|(name, field)| (name.clone(), String::from_utf8_lossy(field).into()));
+        let object: serde_json::Map<String, serde_json::Value> = entries.collect();
         serde_json::to_writer(out, &object).expect("strings are always JSON, and memory takes all bytes");
     }
 }
 
-impl<R: Read + Send> Source for CsvSource<R> {
+impl Source for CsvSource {
     fn resolve(&mut self, name: &str) -> Option<Slot> {
-        self.columns.iter().position(|column| column == name).map(Slot::Column)
+        self.table.find(name).ok().map(Slot::Column)
+    }
+
+    fn check_unique(&self, name: &str) -> Result<(), MappingProblem> {
+        if Slot::common(name) == Some(Slot::Json) {
+            let mut seen = std::collections::HashSet::new();
+            let repeated = self.table.columns().iter().find(|column| !seen.insert(*column));
+            return repeated.map_or(Ok(()), |column| self.table.find(column).map(drop));
+        }
+        match self.table.find(name) {
+            Err(problem @ MappingProblem::DuplicateColumn { .. }) => Err(problem),
+            _ => Ok(()),
+        }
     }
 
     fn columns(&self) -> Vec<String> {
-        self.columns.clone()
+        self.table.columns().to_vec()
     }
 
     /// The recordings of an exchange's best prices and trades: each row is stored under its own number, and as the
     /// latest price of its symbol.
     fn recognised(&self, name: &str) -> Option<Recognised> {
-        let (key, value) = match self.columns.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            ["local_ns", "event_ms", "txn_ms", "update_id", "bid", "bid_qty", "ask", "ask_qty"] => {
-                ("tick:{update_id}", "{bid},{bid_qty},{ask},{ask_qty}")
-            }
-            ["local_ns", "event_ms", "txn_ms", "trade_id", "price", "qty", "buyer_is_maker"] => {
-                ("trade:{trade_id}", "{price},{qty},{buyer_is_maker}")
-            }
-            _ => return None,
+        let has = |columns: &[&str]| RECORDING_COLUMNS.iter().chain(columns).all(|name| self.table.find(name).is_ok());
+        let (key, value) = if has(&["update_id", "bid", "bid_qty", "ask", "ask_qty"]) {
+            ("tick:{update_id}", "{bid},{bid_qty},{ask},{ask_qty}")
+        } else if has(&["trade_id", "price", "qty", "buyer_is_maker"]) {
+            ("trade:{trade_id}", "{price},{qty},{buyer_is_maker}")
+        } else {
+            return None;
         };
         let write = |key: &str| WriteText { key: key.to_owned(), value: Some(value.to_owned()) };
         let latest = format!("px:{}", symbol_of(name));
@@ -64,77 +70,39 @@ impl<R: Read + Send> Source for CsvSource<R> {
     }
 
     fn advance(&mut self) -> Result<bool, FeedError> {
-        self.reader.get_mut().left = RATION_BYTES;
-        let line_before = self.reader.position().line();
-        let read = self.reader.read_byte_record(&mut self.record);
-        let is_record = read.map_err(|error| failure(&self.name, line_before, error))?;
-        if !is_record {
-            return Ok(false);
-        }
-        self.line = self.record.position().map_or(line_before, csv::Position::line);
-        if self.record.len() != self.columns.len() {
-            let (expected, found) = (self.columns.len(), self.record.len());
-            return Err(self.error(&self.name, RowProblem::FieldCount { expected, found }));
-        }
-        Ok(true)
+        self.table.advance()
     }
 
     fn number(&self) -> u64 {
-        self.line
+        self.table.line()
     }
 
-    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> bool {
+    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> Field {
+        let start = out.len();
         match slot {
-            Slot::Line => out.extend_from_slice(self.line.to_string().as_bytes()),
+            Slot::Line => out.extend_from_slice(self.number().to_string().as_bytes()),
             Slot::Row => {
-                for (index, field) in self.record.iter().enumerate() {
+                for (index, field) in self.table.fields().enumerate() {
                     if index > 0 {
                         out.push(b',');
                     }
                     write_quoted(field, out);
                 }
             }
-            Slot::Json => self.write_json(out),
-            Slot::Column(index) => match self.record.get(index) {
-                Some(field) => out.extend_from_slice(field),
-                None => return false,
-            },
+            Slot::Json if self.table.is_utf8() => self.write_json(out),
+            Slot::Json => return Field::NotUtf8,
+            Slot::Column(index) => out.extend_from_slice(self.table.field(index)),
         }
-        true
+        if self.is_raw || std::str::from_utf8(&out[start..]).is_ok() { Field::Written } else { Field::NotUtf8 }
+    }
+
+    fn take_warnings(&mut self) -> Vec<String> {
+        self.table.take_warnings()
     }
 }
 
-/// A reader that gives only so many bytes between two rations, so that an unclosed quote cannot take all memory.
-struct Rationed<R> {
-    input: R,
-    left: usize,
-}
-
-impl<R: Read> Read for Rationed<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.left == 0 {
-            return Err(io::Error::from(io::ErrorKind::FileTooLarge));
-        }
-        let len = buffer.len().min(self.left);
-        let read = self.input.read(&mut buffer[..len])?;
-        self.left -= read;
-        Ok(read)
-    }
-}
-
-/// What one record may make the reader read: itself, and what its buffer takes in advance.
-const RATION_BYTES: usize = ROW_BYTES_MAX + (64 << 10);
-
-fn failure(name: &str, line: u64, error: csv::Error) -> FeedError {
-    let file = name.to_owned();
-    match error.into_kind() {
-        csv::ErrorKind::Io(error) if error.kind() == io::ErrorKind::FileTooLarge => {
-            FeedError::Lost { file, place: RowPlace::Line(line), problem: RowProblem::TooLong }
-        }
-        csv::ErrorKind::Io(error) => FeedError::Unreadable { file, error },
-        other => FeedError::Unreadable { file, error: io::Error::other(format!("{other:?}")) },
-    }
-}
+/// The columns that all exchange recordings have.
+const RECORDING_COLUMNS: [&str; 3] = ["local_ns", "event_ms", "txn_ms"];
 
 /// Writes a field as it has to stand in a CSV line.
 fn write_quoted(field: &[u8], out: &mut Vec<u8>) {

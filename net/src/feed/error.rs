@@ -6,6 +6,7 @@ use std::io;
 use thiserror::Error;
 
 use super::{ROW_BYTES_MAX, WRITES_MAX};
+use crate::config::nearest;
 
 /// Why a feed gives no row.
 #[derive(Debug, Error)]
@@ -20,7 +21,7 @@ pub enum FeedError {
         error: io::Error,
     },
     /// The file has to be unpacked first.
-    #[error("{file}: is compressed; unpack it first: {unpack} {file}")]
+    #[error("{file}: unsupported compression; pipe the data through `{unpack}` first")]
     Compressed {
         /// The file.
         file: String,
@@ -99,13 +100,13 @@ pub enum RowProblem {
         message: String,
     },
     /// A field that a template names and the row does not have.
-    #[error("expected a field `{name}`, which this row does not have; `{{{name}?}}` stands for nothing then")]
+    #[error("field `{name}` is missing; use `{{{name}?}}` in a template to make it optional")]
     MissingField {
         /// Its name.
         name: String,
     },
     /// A field of the key with nothing in it.
-    #[error("expected a value in `{name}`, which is part of the key; `{{{name}?}}` allows it to be empty")]
+    #[error("key field `{name}` is empty; use `{{{name}?}}` to allow that")]
     EmptyField {
         /// Its name.
         name: String,
@@ -121,13 +122,13 @@ pub enum RowProblem {
         found: String,
     },
     /// The template of the key made nothing of this row.
-    #[error("expected a key, but {template:?} makes an empty one of this row")]
+    #[error("template {template:?} gives an empty key for this row")]
     EmptyKey {
         /// The template.
         template: String,
     },
     /// A row that is longer than any row should be; an unclosed quote, for example.
-    #[error("expected the end of the row within {ROW_BYTES_MAX} bytes; is a quote not closed?")]
+    #[error("the row does not end within {ROW_BYTES_MAX} bytes; check for an unclosed quote")]
     TooLong,
     /// A message of a type that ITCH 5.0 does not have.
     #[error("expected a message type of ITCH 5.0, found byte {found:#04x}")]
@@ -151,6 +152,48 @@ pub enum RowProblem {
         /// How many there are.
         found: usize,
     },
+    /// A quoted field without its closing quote.
+    #[error("unclosed quote in this row; add the closing quote")]
+    UnclosedQuote,
+    /// A closing quote that is not followed by a delimiter.
+    #[error("text after a closing quote; quote the whole field and double the quotes inside it")]
+    TextAfterQuote,
+    /// The header again, as in concatenated files.
+    #[error("the row repeats the header; remove it")]
+    RepeatedHeader,
+    /// Bytes that cannot be decoded.
+    #[error("text cannot be decoded to UTF-8; name the file's encoding, for example --encoding windows-1252")]
+    NotUtf8,
+    /// A required JSON field that is `null`.
+    #[error("field `{name}` is null; use `{{{name}?}}` in a template to make it optional")]
+    NullField {
+        /// Its name.
+        name: String,
+    },
+    /// A file that is one JSON array.
+    #[error("found a JSON array instead of one object per line; convert it with jq -c '.[]'")]
+    JsonArray,
+    /// A pretty-printed JSON file.
+    #[error("found multi-line JSON instead of one object per line; convert it with jq -c '.'")]
+    MultilineJson,
+    /// A date that needs a [`DateOrder`](super::DateOrder), or the other one.
+    #[error("cannot tell day from month in `{name}`: \"{found}\"; choose --date-order dmy or mdy")]
+    DateOrder {
+        /// The column.
+        name: String,
+        /// The date.
+        found: String,
+    },
+    /// A field with the wrong kind of value.
+    #[error("column `{name}`: expected {expected}, found \"{found}\"")]
+    Invalid {
+        /// The column.
+        name: String,
+        /// What it should hold.
+        expected: &'static str,
+        /// What it holds, truncated.
+        found: String,
+    },
 }
 
 /// What is wrong with what the rows should become.
@@ -168,7 +211,7 @@ pub enum MappingProblem {
         columns: Vec<String>,
     },
     /// Nothing says what the key is.
-    #[error("is not a recording that is known here, so say what the key of a row is, like --key 'row:{{{example}}}'{}", columns_are(.columns))]
+    #[error("no key given; choose one, for example --key 'row:{{{example}}}'{}", columns_are(.columns))]
     NoKey {
         /// A column to show how.
         example: String,
@@ -194,7 +237,7 @@ pub enum MappingProblem {
         keys: usize,
     },
     /// More writes than a row may make.
-    #[error("{keys} keys for one row; allowed is 1 to {WRITES_MAX}")]
+    #[error("{keys} keys for one row; the limit is {WRITES_MAX}")]
     TooManyWrites {
         /// How many.
         keys: usize,
@@ -202,16 +245,31 @@ pub enum MappingProblem {
     /// A file without a header line.
     #[error("is empty; expected a line with the names of the columns")]
     NoHeader,
+    /// A column that is used and whose name occurs more than once.
+    #[error("the header on line {line} has more than one column `{name}`; rename one")]
+    DuplicateColumn {
+        /// The name.
+        name: String,
+        /// The line of the header.
+        line: u64,
+    },
+}
+
+impl MappingProblem {
+    pub(super) fn unknown_column(name: &str, columns: Vec<String>) -> Self {
+        let nearest = nearest(name, columns.iter().map(String::as_str)).map(shown);
+        Self::UnknownColumn { name: shown(name), nearest, columns }
+    }
 }
 
 /// What is wrong at one place of a template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TemplateProblem {
     /// `{` without its `}`.
-    #[error("`{{` is not closed; a brace itself is written twice")]
+    #[error("`{{` is not closed; double it for a literal brace")]
     Unclosed,
     /// `}` without its `{`.
-    #[error("`}}` closes nothing; a brace itself is written twice")]
+    #[error("`}}` is unmatched; double it for a literal brace")]
     Unopened,
     /// `{}`.
     #[error("expected the name of a column between the braces")]
@@ -226,5 +284,16 @@ fn suggested(nearest: Option<&str>) -> String {
 }
 
 fn columns_are(columns: &[String]) -> String {
-    if columns.is_empty() { String::new() } else { format!("; its columns are {}", columns.join(", ")) }
+    let names: Vec<String> = columns.iter().map(|name| shown(name)).collect();
+    match &names[..] {
+        [] => String::new(),
+        [only] => format!("; its only column is `{only}` (if that is wrong, set --delimiter or --skip-lines)"),
+        _ => format!("; its columns are {}", names.join(", ")),
+    }
+}
+
+/// Truncates text from a file or broker for a message, and escapes its control characters.
+pub(crate) fn shown(text: &str) -> String {
+    let escaped = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
+    text.chars().take(60).map(escaped).collect()
 }

@@ -17,7 +17,7 @@ use std::io::{self, Read};
 
 use super::error::{FeedError, RowPlace, RowProblem};
 use super::mapping::{Recognised, WriteText};
-use super::{Slot, Source};
+use super::{Field, Slot, Source};
 
 /// An ITCH file at one of its messages.
 pub(super) struct ItchSource<R> {
@@ -140,25 +140,15 @@ impl<R: Read + Send> Source for ItchSource<R> {
         self.number
     }
 
-    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> bool {
-        let message = self.message.as_slice();
-        let index = match slot {
-            Slot::Column(index) => index,
-            Slot::Line => {
-                out.extend_from_slice(self.number.to_string().as_bytes());
-                return true;
-            }
-            Slot::Row => {
-                write_hex(message, out);
-                return true;
-            }
-            Slot::Json => {
-                self.write_json(out);
-                return true;
-            }
-        };
-        let Some((_, column)) = COLUMNS.get(index) else { return false };
-        self.write_column(*column, out)
+    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> Field {
+        match slot {
+            Slot::Line => out.extend_from_slice(self.number.to_string().as_bytes()),
+            Slot::Row => write_hex(&self.message, out),
+            Slot::Json => self.write_json(out),
+            Slot::Column(index) if self.write_column(COLUMNS[index].1, out) => {}
+            Slot::Column(_) => return Field::Missing,
+        }
+        Field::Written
     }
 
     fn error(&self, name: &str, problem: RowProblem) -> FeedError {

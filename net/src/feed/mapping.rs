@@ -4,11 +4,10 @@
 
 use std::fmt;
 
-use super::error::{FeedError, MappingProblem, RowProblem};
+use super::error::{FeedError, MappingProblem, RowProblem, shown};
 use super::template::{Part, Template};
 use super::time::TimeUnit;
-use super::{Options, ROW_BYTES_MAX, Row, Slot, Source, WRITES_MAX};
-use crate::config::nearest;
+use super::{DateOrder, Dialect, Field, Options, ROW_BYTES_MAX, Row, Slot, Source, WRITES_MAX};
 
 /// A key and a value as templates, as a user writes them. See [`super::template`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +52,14 @@ pub struct Mapping {
 }
 
 impl Mapping {
-    pub(super) fn new(file: &str, source: &mut dyn Source, options: &Options) -> Result<Self, FeedError> {
-        Self::compile(file, source, options).map_err(|problem| FeedError::Mapping { file: file.to_owned(), problem })
+    pub(super) fn new(
+        file: &str,
+        source: &mut dyn Source,
+        options: &Options,
+        dialect: &Dialect,
+    ) -> Result<Self, FeedError> {
+        Self::compile(file, source, options, dialect)
+            .map_err(|problem| FeedError::Mapping { file: file.to_owned(), problem })
     }
 
     /// Whether rows have times, so that they can be replayed at a speed.
@@ -63,9 +68,14 @@ impl Mapping {
         self.time.is_some()
     }
 
+    /// Returns a warning about the time column, as `LINE: TEXT`.
+    pub(super) fn take_warning(&mut self) -> Option<String> {
+        self.time.as_mut()?.warning.take()
+    }
+
     /// Makes `row` from the record that `source` is at.
     pub(super) fn fill(&mut self, source: &dyn Source, row: &mut Row) -> Result<(), RowProblem> {
-        if let Some(time) = &self.time {
+        if let Some(time) = &mut self.time {
             row.time_ns = time.read(source, &mut self.scratch)?;
         }
         for write in &self.writes {
@@ -76,12 +86,17 @@ impl Mapping {
         Ok(())
     }
 
-    fn compile(file: &str, source: &mut dyn Source, options: &Options) -> Result<Self, MappingProblem> {
+    fn compile(
+        file: &str,
+        source: &mut dyn Source,
+        options: &Options,
+        dialect: &Dialect,
+    ) -> Result<Self, MappingProblem> {
         let recognised = source.recognised(file).unwrap_or_default();
         let texts = if options.writes.is_empty() { &recognised.writes } else { &options.writes };
         if texts.is_empty() {
             let columns = source.columns();
-            let example = columns.first().map_or("@line", String::as_str).to_owned();
+            let example = shown(columns.first().map_or("@line", String::as_str));
             return Err(MappingProblem::NoKey { example, columns });
         }
         if texts.len() > WRITES_MAX {
@@ -94,7 +109,7 @@ impl Mapping {
             writes.push(CompiledWrite { key, value });
         }
         let time = match options.time.as_ref().or(recognised.time.as_ref()) {
-            Some(text) => Some(TimeColumn::new(text, source)?),
+            Some(text) => Some(TimeColumn::new(text, source, dialect.date_order)?),
             None => None,
         };
         Ok(Self { writes, time, scratch: Vec::new() })
@@ -168,8 +183,9 @@ impl Compiled {
                 CompiledPart::Literal(literal) => out.extend_from_slice(literal),
                 CompiledPart::Column { slot, name, is_optional } => {
                     let len_before = out.len();
-                    if !source.write_field(*slot, out) && !is_optional {
-                        return Err(RowProblem::MissingField { name: name.clone() });
+                    match source.write_field(*slot, out) {
+                        Field::Missing | Field::Null if *is_optional => {}
+                        field => field.require(name)?,
                     }
                     if self.is_for == Use::Key && out.len() == len_before && !is_optional {
                         return Err(RowProblem::EmptyField { name: name.clone() });
@@ -193,42 +209,74 @@ struct TimeColumn {
     name: String,
     slot: Slot,
     unit: TimeUnit,
+    date_order: Option<DateOrder>,
+    is_first: bool,
+    warning: Option<String>,
 }
 
 impl TimeColumn {
-    /// Finds the column of `NAME` or `NAME:UNIT`.
-    fn new(text: &str, source: &mut dyn Source) -> Result<Self, MappingProblem> {
-        let with_unit = text.rsplit_once(':').and_then(|(name, unit)| Some((name, TimeUnit::parse(unit)?)));
-        let (name, unit) = with_unit.unwrap_or_else(|| (text, TimeUnit::of_column(text)));
-        Ok(Self { name: name.to_owned(), slot: resolve(source, name)?, unit })
+    fn new(text: &str, source: &mut dyn Source, date_order: Option<DateOrder>) -> Result<Self, MappingProblem> {
+        let (name, unit) = split_unit(text);
+        Ok(Self {
+            name: name.to_owned(),
+            slot: resolve(source, name)?,
+            unit,
+            date_order,
+            is_first: true,
+            warning: None,
+        })
     }
 
-    fn read(&self, source: &dyn Source, scratch: &mut Vec<u8>) -> Result<Option<i64>, RowProblem> {
+    fn read(&mut self, source: &dyn Source, scratch: &mut Vec<u8>) -> Result<Option<i64>, RowProblem> {
+        let name = &self.name;
         scratch.clear();
-        if !source.write_field(self.slot, scratch) {
-            return Err(RowProblem::MissingField { name: self.name.clone() });
-        }
-        match self.unit.read(scratch) {
-            Some(time_ns) => Ok(Some(time_ns)),
-            None => Err(RowProblem::NotATime {
-                name: self.name.clone(),
+        source.write_field(self.slot, scratch).require(name)?;
+        let text = String::from_utf8_lossy(scratch);
+        let Some(time_ns) = self.unit.read_in_order(scratch, self.date_order) else {
+            let mut orders = [DateOrder::DayFirst, DateOrder::MonthFirst].into_iter();
+            if orders.any(|order| self.unit.read_in_order(scratch, Some(order)).is_some()) {
+                return Err(RowProblem::DateOrder { name: name.clone(), found: shown(&text) });
+            }
+            return Err(RowProblem::NotATime {
+                name: name.clone(),
                 expected: self.unit.expected(),
-                found: shown(&String::from_utf8_lossy(scratch)),
-            }),
+                found: shown(&text),
+            });
+        };
+        if std::mem::take(&mut self.is_first)
+            && self.unit == TimeUnit::Unknown
+            && text.parse::<f64>().is_ok_and(|days| SPREADSHEET_DAYS.contains(&days))
+        {
+            self.warning = Some(format!(
+                "{}: {text} in `{name}` was read as seconds but may be a spreadsheet date; export dates as text, or \
+                 confirm with --time {name}:s",
+                source.number()
+            ));
         }
+        Ok(Some(time_ns))
     }
+}
+
+/// Splits `NAME` or `NAME:UNIT`.
+fn split_unit(text: &str) -> (&str, TimeUnit) {
+    let with_unit = text.rsplit_once(':').and_then(|(name, unit)| Some((name, TimeUnit::parse(unit)?)));
+    with_unit.unwrap_or_else(|| (text, TimeUnit::of_column(text)))
+}
+
+/// Returns the columns of the file that `options` refer to. Invalid templates are reported when they are compiled.
+pub(super) fn columns_used(options: &Options) -> Vec<String> {
+    let texts = options.writes.iter().flat_map(|write| std::iter::once(&write.key).chain(&write.value));
+    let parts = texts.filter_map(|text| Template::parse(text).ok()).flat_map(|template| template.parts().to_vec());
+    let names = parts.filter_map(|part| if let Part::Column { name, .. } = part { Some(name) } else { None });
+    let time = options.time.as_deref().map(|text| split_unit(text).0.to_owned());
+    names.chain(time).filter(|name| Slot::common(name).is_none()).collect()
 }
 
 fn resolve(source: &mut dyn Source, name: &str) -> Result<Slot, MappingProblem> {
-    if let Some(slot) = Slot::common(name).or_else(|| source.resolve(name)) {
-        return Ok(slot);
-    }
-    let columns = source.columns();
-    let nearest = nearest(name, columns.iter().map(String::as_str)).map(str::to_owned);
-    Err(MappingProblem::UnknownColumn { name: shown(name), nearest, columns })
+    source.check_unique(name)?;
+    let slot = Slot::common(name).or_else(|| source.resolve(name));
+    slot.ok_or_else(|| MappingProblem::unknown_column(name, source.columns()))
 }
 
-/// Cuts text from outside to what a message can show, without control characters.
-fn shown(text: &str) -> String {
-    text.chars().take(60).collect::<String>().escape_debug().to_string()
-}
+/// The years 2000 to 2049 as spreadsheet serial numbers.
+const SPREADSHEET_DAYS: std::ops::Range<f64> = 36_526.0..54_789.0;

@@ -5,19 +5,49 @@
 //! is written with the digits that stand in the file.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, Read as _};
 use std::ops::Range;
 
 use serde_json::value::RawValue;
 
-use super::error::{FeedError, RowPlace, RowProblem};
+use super::error::{FeedError, RowProblem};
+use super::input::Lines;
 use super::mapping::Recognised;
-use super::{ROW_BYTES_MAX, Slot, Source};
+use super::{Dialect, Field, Mapping, Options, Row, Slot, Source};
+
+/// Maps single JSON messages to rows, by the same rules as the lines of a file.
+pub(crate) struct MessageReader {
+    source: NdjsonSource,
+    mapping: Mapping,
+}
+
+impl MessageReader {
+    pub(crate) fn new(name: &str, options: &Options) -> Result<Self, FeedError> {
+        let mut source = NdjsonSource::new(Lines::new(name, Box::new(std::io::empty()), 0)?)?;
+        let mapping = Mapping::new(name, &mut source, options, &Dialect::default())?;
+        Ok(Self { source, mapping })
+    }
+
+    /// Fails with [`RowProblem::NotJson`] if no mapping could use the message.
+    pub(crate) fn read(&mut self, body: &[u8]) -> Result<Row, RowProblem> {
+        // Valid JSON has line breaks only between tokens, so the message can be put on one line.
+        let not_json = |message| RowProblem::NotJson { message };
+        let text = std::str::from_utf8(body).map_err(|_| not_json("not valid UTF-8".to_owned()))?;
+        serde_json::from_str::<&RawValue>(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| not_json(error.to_string()))?;
+        self.source.bytes = text.replace(['\n', '\r'], " ").into_bytes();
+        self.source.parse()?;
+        self.source.number += 1;
+        let mut row = Row { number: self.source.number, ..Row::default() };
+        self.mapping.fill(&self.source, &mut row)?;
+        Ok(row)
+    }
+}
 
 /// An NDJSON file at one of its lines.
-pub(super) struct NdjsonSource<R> {
-    name: String,
-    input: R,
+pub(super) struct NdjsonSource {
+    lines: Lines,
+    /// The line before it is checked for UTF-8.
+    bytes: Vec<u8>,
     /// The columns that were asked for, each as the steps to it. The first is `@time`.
     paths: Vec<Vec<String>>,
     line: String,
@@ -31,12 +61,12 @@ pub(super) struct NdjsonSource<R> {
     is_ahead: bool,
 }
 
-impl<R: BufRead + Send> NdjsonSource<R> {
+impl NdjsonSource {
     /// Reads the first line. If it is no object, that is said when it is asked for.
-    pub(super) fn new(name: &str, input: R) -> Result<Self, FeedError> {
+    pub(super) fn new(lines: Lines) -> Result<Self, FeedError> {
         let mut source = Self {
-            name: name.to_owned(),
-            input,
+            lines,
+            bytes: Vec::new(),
             paths: vec![vec![TIME.to_owned()]],
             line: String::new(),
             number: 0,
@@ -46,6 +76,12 @@ impl<R: BufRead + Send> NdjsonSource<R> {
             is_ahead: false,
         };
         source.is_ahead = source.read_line()?;
+        if is_array(&source.bytes) {
+            return Err(source.lines.lost(source.number, RowProblem::JsonArray));
+        }
+        if source.bytes.trim_ascii() == b"{" {
+            return Err(source.lines.lost(source.number, RowProblem::MultilineJson));
+        }
         if source.is_ahead {
             // The first row will say what is wrong with it.
             drop(source.parse());
@@ -55,36 +91,22 @@ impl<R: BufRead + Send> NdjsonSource<R> {
 
     /// Reads the next line that is not blank; `false` at the end.
     fn read_line(&mut self) -> Result<bool, FeedError> {
-        loop {
-            let mut bytes = std::mem::take(&mut self.line).into_bytes();
-            bytes.clear();
-            let limit = ROW_BYTES_MAX as u64 + 1;
-            let read = self.input.by_ref().take(limit).read_until(b'\n', &mut bytes);
-            let read = read.map_err(|error| FeedError::Unreadable { file: self.name.clone(), error })?;
-            if read == 0 {
-                return Ok(false);
-            }
-            self.number += 1;
-            if bytes.len() > ROW_BYTES_MAX {
-                let place = RowPlace::Line(self.number);
-                return Err(FeedError::Lost { file: self.name.clone(), place, problem: RowProblem::TooLong });
-            }
-            match String::from_utf8(bytes) {
-                Ok(line) => self.line = line,
-                Err(error) => {
-                    let message = format!("not UTF-8 text from byte {} on", error.utf8_error().valid_up_to() + 1);
-                    return Err(self.error(&self.name, RowProblem::NotJson { message }));
-                }
-            }
-            if !self.line.trim_start_matches('\u{feff}').trim().is_empty() {
+        while self.lines.read(&mut self.bytes)? {
+            self.number = self.lines.number();
+            if !String::from_utf8_lossy(&self.bytes).trim_start_matches('\u{feff}').trim().is_empty() {
                 return Ok(true);
             }
         }
+        Ok(false)
     }
 
     /// Finds the prefix and the fields of the line.
     fn parse(&mut self) -> Result<(), RowProblem> {
         self.fields.clear();
+        let line = std::str::from_utf8(&self.bytes).map_err(|error| RowProblem::NotJson {
+            message: format!("invalid UTF-8 at byte {}; set --encoding", error.valid_up_to() + 1),
+        })?;
+        line.clone_into(&mut self.line);
         let start = self.line.len() - self.line.trim_start_matches('\u{feff}').trim_start().len();
         let digits = self.line[start..].bytes().take_while(u8::is_ascii_digit).count();
         self.prefix = start..start + digits;
@@ -92,6 +114,9 @@ impl<R: BufRead + Send> NdjsonSource<R> {
         let text = rest.trim();
         let object_start = self.prefix.end + (rest.len() - rest.trim_start().len());
         self.object = object_start..object_start + text.len();
+        if text.starts_with('[') {
+            return Err(RowProblem::NotJson { message: "found an array".to_owned() });
+        }
         let object: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|error| RowProblem::NotJson {
             message: format!("{} at column {}", reason(&error), object_start + error.column()),
         })?;
@@ -111,7 +136,7 @@ impl<R: BufRead + Send> NdjsonSource<R> {
     }
 }
 
-impl<R: BufRead + Send> Source for NdjsonSource<R> {
+impl Source for NdjsonSource {
     fn resolve(&mut self, name: &str) -> Option<Slot> {
         if name == TIME {
             return (!self.prefix.is_empty()).then_some(Slot::Column(0));
@@ -138,7 +163,7 @@ impl<R: BufRead + Send> Source for NdjsonSource<R> {
         if !std::mem::take(&mut self.is_ahead) && !self.read_line()? {
             return Ok(false);
         }
-        self.parse().map_err(|problem| self.error(&self.name, problem))?;
+        self.parse().map_err(|problem| self.error(self.lines.name(), problem))?;
         Ok(true)
     }
 
@@ -146,21 +171,27 @@ impl<R: BufRead + Send> Source for NdjsonSource<R> {
         self.number
     }
 
-    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> bool {
+    fn write_field(&self, slot: Slot, out: &mut Vec<u8>) -> Field {
         match slot {
             Slot::Line => out.extend_from_slice(self.number.to_string().as_bytes()),
             Slot::Row | Slot::Json => out.extend_from_slice(self.line[self.object.clone()].as_bytes()),
-            Slot::Column(0) => {
-                out.extend_from_slice(self.line[self.prefix.clone()].as_bytes());
-                return !self.prefix.is_empty();
-            }
+            Slot::Column(0) if self.prefix.is_empty() => return Field::Missing,
+            Slot::Column(0) => out.extend_from_slice(self.line[self.prefix.clone()].as_bytes()),
             Slot::Column(index) => {
-                let Some(value) = self.paths.get(index).and_then(|path| self.value(path)) else { return false };
+                let Some(value) = self.paths.get(index).and_then(|path| self.value(path)) else {
+                    return Field::Missing;
+                };
                 return write_scalar(value, out);
             }
         }
-        true
+        Field::Written
     }
+}
+
+/// Whether `text` starts a JSON array of objects.
+pub(super) fn is_array(text: &[u8]) -> bool {
+    let rest = text.trim_ascii_start().strip_prefix(b"[");
+    rest.is_some_and(|rest| matches!(rest.trim_ascii_start().first(), None | Some(b'{')))
 }
 
 /// Goes one step into an object or an array.
@@ -175,15 +206,18 @@ fn inside<'a>(value: &'a str, step: &str) -> Option<&'a str> {
 }
 
 /// Writes a string without its quotes and anything else as it stands; `null` is no value.
-fn write_scalar(value: &str, out: &mut Vec<u8>) -> bool {
+fn write_scalar(value: &str, out: &mut Vec<u8>) -> Field {
     if value == "null" {
-        return false;
+        return Field::Null;
     }
-    match serde_json::from_str::<String>(value) {
-        Ok(text) if value.starts_with('"') => out.extend_from_slice(text.as_bytes()),
-        _ => out.extend_from_slice(value.as_bytes()),
+    if value.starts_with('"') {
+        // The syntax was checked, so only an unpaired surrogate escape fails here.
+        let Ok(text) = serde_json::from_str::<String>(value) else { return Field::NotUtf8 };
+        out.extend_from_slice(text.as_bytes());
+    } else {
+        out.extend_from_slice(value.as_bytes());
     }
-    true
+    Field::Written
 }
 
 /// Returns what the parser said, without the place, which counts from the object and not from the line.

@@ -4,6 +4,11 @@
 //! The result is nanoseconds. A date counts from the Unix epoch; without a zone it is taken as UTC, which is wrong by a
 //! constant and leaves every gap right. A number counts from whatever the file counts from.
 
+use jiff::civil::Date;
+use jiff::fmt::strtime::BrokenDownTime;
+
+use super::DateOrder;
+
 /// What a column with times holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {
@@ -59,13 +64,18 @@ impl TimeUnit {
     /// ```
     #[must_use]
     pub fn read(self, text: &[u8]) -> Option<i64> {
+        self.read_in_order(text, None)
+    }
+
+    /// As [`TimeUnit::read`]; with an `order` it also reads dates like `01/02/2024`.
+    pub(super) fn read_in_order(self, text: &[u8], order: Option<DateOrder>) -> Option<i64> {
         let text = std::str::from_utf8(text).ok()?.trim();
         let nanos = match self {
             Self::Nanoseconds => decimal(text, 0)?,
             Self::Microseconds => decimal(text, 3)?,
             Self::Milliseconds => decimal(text, 6)?,
             Self::Seconds => decimal(text, 9)?,
-            Self::Unknown => date(text).or_else(|| decimal(text, exponent_by_size(text)))?,
+            Self::Unknown => decimal(text, exponent_by_size(text)).or_else(|| date(text, order))?,
         };
         i64::try_from(nanos).ok()
     }
@@ -98,69 +108,60 @@ fn exponent_by_size(text: &str) -> usize {
     }
 }
 
-/// Reads `2024-08-08`, `2024-08-08 23:54:15`, `2024-08-08T23:54:15.123Z`, `2024-08-08T23:54:15+02:00`.
-fn date(text: &str) -> Option<i128> {
-    let (day, rest) = text.split_at_checked(10)?;
-    let mut parts = day.split('-');
-    let (year, month, day) = (number(parts.next()?, 4)?, number(parts.next()?, 2)?, number(parts.next()?, 2)?);
-    let is_date = parts.next().is_none() && (1..=12).contains(&month) && (1..=days_in(year, month)).contains(&day);
-    if !is_date {
-        return None;
-    }
-    let days = days_since_epoch(year, month, day);
-    let seconds_of_day = match rest.strip_prefix(['T', ' ', 't']) {
-        None if rest.is_empty() => 0,
-        None => return None,
-        Some(clock) => clock_nanos(clock)?,
+/// Reads a date with an optional time of day.
+fn date(text: &str, order: Option<DateOrder>) -> Option<i128> {
+    let ordered: &[&str] = match order {
+        None => &["%d.%m.%Y"],
+        Some(DateOrder::DayFirst) => &["%d.%m.%Y", "%d/%m/%Y", "%d-%m-%Y"],
+        Some(DateOrder::MonthFirst) => &["%m.%d.%Y", "%m/%d/%Y", "%m-%d-%Y"],
     };
-    Some(i128::from(days) * 86_400 * NANOS + seconds_of_day)
+    DATE_FORMATS.iter().chain(ordered).find_map(|format| {
+        let (parsed, len) = BrokenDownTime::parse_prefix(format, text).ok()?;
+        // A two-digit year could be the day.
+        let day = parsed.to_date().ok().filter(|day| day.year() >= 1000)?;
+        let clock = match text.get(len..)? {
+            "" => 0,
+            rest => clock_nanos(&rest.strip_prefix(['T', 't', ' ', ','])?.trim_start().to_ascii_uppercase())?,
+        };
+        Some(day.duration_since(Date::constant(1970, 1, 1)).as_nanos() + clock)
+    })
 }
 
-/// Reads `23:54:15`, with a fraction and a zone if there are any, and returns nanoseconds since midnight UTC.
+/// Reads `23:54`, with optional seconds, fraction, AM or PM, and zone. Returns nanoseconds since midnight UTC.
 fn clock_nanos(text: &str) -> Option<i128> {
-    let (text, zone_seconds) = match text.strip_suffix(['Z', 'z']) {
-        Some(text) => (text, 0),
-        None => match text.rfind(['+', '-']) {
-            Some(at) => {
-                let (hours, minutes) = text[at + 1..].split_once(':')?;
-                let seconds = number(hours, 2)? * 3_600 + number(minutes, 2)? * 60;
-                (&text[..at], if text[at..].starts_with('-') { -seconds } else { seconds })
-            }
-            None => (text, 0),
-        },
+    let (clock, rest) = text.split_at(text.find(|c| !matches!(c, '0'..='9' | ':' | '.' | ',')).unwrap_or(text.len()));
+    let mut parts = clock.splitn(3, ':');
+    let (hours, minutes) = (i64::from(parts.next()?.parse::<u8>().ok()?), two_digits(parts.next()?)?);
+    let seconds = decimal(&parts.next().unwrap_or("0").replace(',', "."), 9)?;
+    let (hours, zone) = match rest.trim_start().split_at_checked(2) {
+        Some(("AM", zone)) if hours <= 12 => (hours % 12, zone),
+        Some(("PM", zone)) if hours <= 12 => (hours % 12 + 12, zone),
+        _ => (hours, rest),
     };
-    let mut parts = text.splitn(3, ':');
-    let (hours, minutes) = (number(parts.next()?, 2)?, number(parts.next()?, 2)?);
-    let seconds = decimal(parts.next().unwrap_or("0"), 9)?;
+    let offset = offset_seconds(zone.trim_start())?;
     // Second 60 is a leap second.
-    let is_clock = hours < 24 && minutes < 60 && (0..61 * NANOS).contains(&seconds);
-    is_clock.then(|| i128::from(hours * 3_600 + minutes * 60 - zone_seconds) * NANOS + seconds)
+    let is_clock = hours < 24 && minutes < 60 && seconds < 61 * NANOS;
+    is_clock.then(|| i128::from(hours * 3_600 + minutes * 60 - offset) * NANOS + seconds)
 }
 
-fn number(text: &str, digits: usize) -> Option<i64> {
-    (text.len() == digits && text.bytes().all(|b| b.is_ascii_digit())).then(|| text.parse().ok())?
-}
-
-fn days_in(year: i64, month: i64) -> i64 {
-    match month {
-        2 if is_leap(year) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
+/// Reads `Z`, `UTC`, `GMT`, `+02`, `+0200` or `+02:00`. Other abbreviations are ambiguous.
+fn offset_seconds(zone: &str) -> Option<i64> {
+    if matches!(zone, "" | "Z" | "UTC" | "GMT") {
+        return Some(0);
     }
+    let (hours, rest) = zone.strip_prefix(['+', '-'])?.split_at_checked(2)?;
+    let minutes = if rest.is_empty() { 0 } else { two_digits(rest.strip_prefix(':').unwrap_or(rest))? };
+    let seconds = two_digits(hours)? * 3_600 + minutes * 60;
+    Some(if zone.starts_with('-') { -seconds } else { seconds })
 }
 
-fn is_leap(year: i64) -> bool {
-    (year % 4 == 0 && year % 100 != 0) || year % 400 == 0
+fn two_digits(text: &str) -> Option<i64> {
+    (text.len() == 2 && text.bytes().all(|b| b.is_ascii_digit())).then(|| text.parse().ok())?
 }
 
-/// Counts the days from 1970-01-01: whole years with their leap days, whole months, days.
-fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
-    // Leap days before the first of January of a year, counted from year 0.
-    let leap_days = |year: i64| (year + 3) / 4 - (year + 99) / 100 + (year + 399) / 400;
-    let years = (year - 1970) * 365 + leap_days(year) - leap_days(1970);
-    years + (1..month).map(|month| days_in(year, month)).sum::<i64>() + day - 1
-}
+/// Spellings in which day and month cannot be confused.
+const DATE_FORMATS: [&str; 9] =
+    ["%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y", "%a, %d %b %Y"];
 
 const NANOS: i128 = 1_000_000_000;
 
@@ -207,7 +208,7 @@ mod tests {
             assert_eq!(TimeUnit::Unknown.read(text.as_bytes()), Some(nanos), "{text}");
         }
         for text in
-            ["2023-02-29", "2024-13-01", "2024-00-01", "2024-1-01", "2024-01-01 24:00:00", "2024-01-01x", "2024-01-0é"]
+            ["2023-02-29", "2024-13-01", "2024-00-01", "24-01-01", "2024-01-01 24:00:00", "2024-01-01x", "2024-01-0é"]
         {
             assert_eq!(TimeUnit::Unknown.read(text.as_bytes()), None, "{text}");
         }

@@ -3,6 +3,8 @@
 //! The recordings are looked for in `QUORATE_DATA`, by default beside the workspace. Without them their tests are
 //! skipped, loudly; where `CI` is set they must be there.
 
+mod dialects;
+
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -80,14 +82,14 @@ fn a_bad_csv_row_says_where_and_what_was_expected_and_the_next_one_is_read() {
         read("a.csv", text, &mapped("k:{id}", Some("{bid}"), Some("t_ms"))),
         [
             "a.csv:2: expected 3 fields as in the header, found 2",
-            "a.csv:3: expected a value in `id`, which is part of the key; `{id?}` allows it to be empty",
+            "a.csv:3: key field `id` is empty; use `{id?}` to allow that",
             "a.csv:4: expected a time in `t_ms` as a number of milliseconds, found \"soon\"",
             "1000000 k:3=4",
         ]
     );
     assert_eq!(
-        read("a.csv", "id,b\n,\n", &mapped("{id?}", None, None)),
-        ["a.csv:2: expected a key, but \"{id?}\" makes an empty one of this row"]
+        read("a.csv", "id,b\n,1\n", &mapped("{id?}", None, None)),
+        ["a.csv:2: template \"{id?}\" gives an empty key for this row"]
     );
 }
 
@@ -103,12 +105,12 @@ fn an_unknown_column_names_the_nearest_one_and_all_of_them() {
     );
     assert_eq!(
         read("a.csv", "id,bid\n1,2\n", &Options::default()),
-        ["a.csv: is not a recording that is known here, so say what the key of a row is, like --key 'row:{id}'; its \
+        ["a.csv: no key given; choose one, for example --key 'row:{id}'; its \
              columns are id, bid"]
     );
     assert_eq!(
         read("a.csv", "id,bid\n1,2\n", &mapped("a:{id", None, None)),
-        ["a.csv: template \"a:{id\", character 3: `{` is not closed; a brace itself is written twice"]
+        ["a.csv: template \"a:{id\", character 3: `{` is not closed; double it for a literal brace"]
     );
     assert_eq!(
         read("a.csv", "", &Options::default()),
@@ -122,7 +124,7 @@ fn an_unclosed_quote_is_bounded() {
     assert_eq!(
         read("a.csv", text, &mapped("id", None, None)),
         [
-            "a.csv:2: expected the end of the row within 1048576 bytes; is a quote not closed?; the rest of the file cannot be read"
+            "a.csv:2: the row does not end within 1048576 bytes; check for an unclosed quote; the rest of the file cannot be read"
         ]
     );
 }
@@ -147,9 +149,9 @@ fn a_bad_ndjson_line_says_where_and_the_next_one_is_read() {
         [
             "- 1=v:",
             "a.ndjson:2: expected a JSON object: expected value at column 7",
-            "a.ndjson:3: expected a JSON object: invalid type: sequence, expected a map at column 0",
-            "a.ndjson:4: expected a field `id`, which this row does not have; `{id?}` stands for nothing then",
-            "a.ndjson:5: expected a JSON object: not UTF-8 text from byte 8 on",
+            "a.ndjson:3: expected a JSON object: found an array",
+            "a.ndjson:4: field `id` is missing; use `{id?}` in a template to make it optional",
+            "a.ndjson:5: expected a JSON object: invalid UTF-8 at byte 8; set --encoding",
             "- 6=v:",
         ]
     );
@@ -196,9 +198,7 @@ fn itch_messages_become_writes_with_and_without_a_length() {
     );
     assert_eq!(
         read("a.itch", delete(3, true), &mapped("{stock}", None, None)),
-        [
-            "a.itch: message 1 at byte 0: expected a field `stock`, which this row does not have; `{stock?}` stands for nothing then"
-        ]
+        ["a.itch: message 1 at byte 0: field `stock` is missing; use `{stock?}` in a template to make it optional"]
     );
 }
 
@@ -248,8 +248,8 @@ fn a_file_that_cannot_be_read_is_named() {
     );
     assert!(open("/").starts_with("/: cannot be read: Is a directory"));
     assert_eq!(
-        read("a.csv", b"\x1f\x8b\x08\0", &Options::default()),
-        ["a.csv: is compressed; unpack it first: gunzip -k a.csv"]
+        read("a.csv", b"BZh9", &Options::default()),
+        ["a.csv: unsupported compression; pipe the data through `bzcat` first"]
     );
 }
 

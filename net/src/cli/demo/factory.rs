@@ -4,32 +4,39 @@
 //! over; the node comes back and has to catch up. At the end the steps that the cluster took are compared with those that the
 //! readings ask for, worked out here without it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
 use super::desk::{Desk, are_equal, field, text};
 use super::on_nodes;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
+use crate::cli::replay_options::{TextOptions, warn};
 use crate::cli::status::ask::Reply;
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
-use crate::feed::Random;
+use crate::feed::error::shown;
+use crate::feed::{Dialect, Random, Table};
 use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
 
 /// Arguments of `quorate demo factory`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// A recording to play instead of generated readings: CSV with a heading, a time and a value in each line
+    /// CSV file to play instead of generated readings, with a header, a time column and a temperature column
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Above this the machine is shut down
+    /// Temperature column [default: the one named temperature, temp or value, or the second of two]
+    #[arg(long, value_name = "NAME", requires = "file")]
+    column: Option<String>,
+    #[command(flatten)]
+    text: TextOptions,
+    /// Shut the machine down above this temperature
     #[arg(long, value_name = "DEGREES", default_value_t = 100.0)]
     limit: f64,
-    /// Below this it goes on
+    /// Restart the machine below this temperature
     #[arg(long, value_name = "DEGREES", default_value_t = 85.0)]
     safe: f64,
-    /// The seed of the generated readings [default: drawn and printed]
+    /// Seed for the generated readings [default: random, printed]
     #[arg(long, value_name = "NUMBER", conflicts_with = "file")]
     seed: Option<u64>,
     #[command(flatten)]
@@ -49,14 +56,15 @@ struct Reading {
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     if arguments.safe.is_nan() || arguments.limit.is_nan() || arguments.safe > arguments.limit {
-        let error = anyhow::anyhow!("--safe has to be a temperature that is not above --limit");
+        let error = anyhow::anyhow!("--safe must be a number no greater than --limit");
         return Err(Failure::new(Exit::Usage, error));
     }
     let (readings, title) = match &arguments.file {
-        Some(path) => (read(path)?, path.display().to_string()),
+        Some(path) => read(path, arguments.column.as_deref(), &arguments.text.dialect())
+            .map_err(|error| Failure::new(Exit::Usage, error))?,
         None => {
             let seed = arguments.seed.unwrap_or_else(|| random_number() % 1_000_000);
-            (generate(seed), format!("{GENERATED} generated readings; the same again with --seed {seed}"))
+            (generate(seed), format!("{GENERATED} generated readings; repeat with --seed {seed}"))
         }
     };
     let options = LocalOptions { is_interrupted, ..arguments.local.options() };
@@ -75,12 +83,12 @@ fn play(
     let (limit, safe) = (arguments.limit, arguments.safe);
     let nodes = dev::node_lines(cluster);
     write_output(&format!(
-        "Quorate demo: factory\n\n{nodes}\x20 input      {title}\n\x20 rule       above {limit}: shut down; below {safe}: go on\n\n"
+        "Quorate demo: factory\n\n{nodes}\x20 input      {title}\n\x20 rule       above {limit}: shut down; below {safe}: restart\n\n"
     ))?;
     let table = format!(
         "initial = \"running\"\n\
          [[rule]]\nfrom = \"running\"\nevent = \"temperature\"\nabove = {limit:?}\nto = \"shutdown\"\naction = \"call the operator\"\n\
-         [[rule]]\nfrom = \"shutdown\"\nevent = \"temperature\"\nbelow = {safe:?}\nto = \"running\"\naction = \"go on\"\n"
+         [[rule]]\nfrom = \"shutdown\"\nevent = \"temperature\"\nbelow = {safe:?}\nto = \"running\"\naction = \"restart\"\n"
     );
     let mut desk = Desk::of(cluster);
     desk.ask(&["SM.DEFINE", MACHINE, &table])?;
@@ -92,7 +100,7 @@ fn play(
             let victim = cluster.nodes()[0].id();
             cluster.kill(victim);
             killed = Some(victim);
-            say(Tone::Bad, &format!("{at}  node {victim} is killed, with all it held; the readings go on"))?;
+            say(Tone::Bad, &format!("{at}  killed node {victim}; readings continue"))?;
         }
         let reply = desk.ask(&["SM.APPLY", MACHINE, "temperature", "VALUE", &value.to_string()])?;
         if field(&reply, "moved") == "1" {
@@ -106,21 +114,18 @@ fn play(
     }
     if let Some(victim) = killed {
         cluster.start_again(victim, options).map_err(dev::failure)?;
-        say(Tone::Faint, &format!("node {victim} has started, with an empty memory, and copies what the others hold"))?;
+        say(Tone::Faint, &format!("node {victim} restarted empty and is catching up"))?;
     }
     let (are_equal, state) = (are_equal(cluster)?, text(&desk.ask(&["SM.STATE", MACHINE])?));
     let last = expected.last().map_or("running", |(_, state)| state.as_str());
     let is_passed = are_equal && taken == expected && state == last;
     let verdict = if is_passed {
-        paint.text(
-            Tone::Good,
-            "PASSED: the steps are those that the readings ask for, and all nodes are in the same state",
-        )
+        paint.text(Tone::Good, "PASSED: all transitions match the rule, and all replicas are identical")
     } else {
         paint.text(Tone::Bad, "FAILED")
     };
     write_output(&format!(
-        "\n{} readings, {} steps, {} expected; the machine is {state}; all nodes equal: {are_equal}\n{verdict}\n",
+        "\n{} readings, {} transitions ({} expected); final state: {state}; replicas identical: {are_equal}\n{verdict}\n",
         readings.len(),
         taken.len(),
         expected.len(),
@@ -142,17 +147,36 @@ fn steps(readings: &[Reading], limit: f64, safe: f64) -> Vec<(usize, String)> {
     steps
 }
 
-fn read(path: &PathBuf) -> Result<Vec<Reading>, Failure> {
-    let fail = |what: String| Failure::new(Exit::Usage, anyhow::anyhow!("{}: {what}", path.display()));
-    let mut reader = csv::Reader::from_path(path).map_err(|error| fail(error.to_string()))?;
-    let mut readings = Vec::new();
-    for (number, row) in reader.records().enumerate() {
-        let row = row.map_err(|error| fail(error.to_string()))?;
-        let value = row.get(1).and_then(|text| text.trim().parse::<f64>().ok()).filter(|value| value.is_finite());
-        let value = value.ok_or_else(|| fail(format!("line {}: the second column is no number", number + 2)))?;
-        readings.push(Reading { at: row.get(0).unwrap_or_default().to_owned(), value });
+/// Returns the readings of a file, and a title that names the column they come from.
+fn read(path: &Path, column: Option<&str>, dialect: &Dialect) -> anyhow::Result<(Vec<Reading>, String)> {
+    let mut table = Table::open(path, column.as_slice(), dialect)?;
+    let (place, width) = (table.place(), table.columns().len());
+    let time = table.first_of(&["time", "timestamp", "date"]).map(|name| table.column(name)).transpose()?;
+    let value = match column.or(table.first_of(&["temperature", "temp", "value"])) {
+        Some(name) => table.column(name)?,
+        None if time.is_none() && table.is_header_numeric() => {
+            anyhow::bail!("{place}: expected a header, found a reading; add a first line like time,temperature")
+        }
+        None if width == 2 => usize::from(time != Some(1)),
+        None => anyhow::bail!(
+            "{place}: cannot tell which column holds the temperature ({}); name it with --column",
+            shown(&table.columns().join(", "))
+        ),
+    };
+    let time = time.unwrap_or(usize::from(value == 0 && width > 1));
+    let has_digit = |text: &str| text.contains(|c: char| c.is_ascii_digit());
+    let mut readings: Vec<Reading> = Vec::new();
+    while table.advance()? {
+        let at = shown(table.text(time)?);
+        // Times are only labels here, but a totals row must not pass for a reading.
+        if !has_digit(&at) && readings.first().is_some_and(|first| has_digit(&first.at)) {
+            return Err(table.invalid(time, "a time").into());
+        }
+        readings.push(Reading { at, value: table.number(value)? });
     }
-    if readings.is_empty() { Err(fail("there are no readings".to_owned())) } else { Ok(readings) }
+    anyhow::ensure!(!readings.is_empty(), "{place}: no readings below the header");
+    warn(table.take_warnings());
+    Ok((readings, format!("{}, column `{}`", path.display(), shown(&table.columns()[value]))))
 }
 
 /// Makes readings that wander, and get too hot now and then.
@@ -169,3 +193,40 @@ fn generate(seed: u64) -> Vec<Reading> {
 
 const MACHINE: &str = "machine:1";
 const GENERATED: u32 = 3_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::feed::with_file;
+
+    fn values(text: &str, column: Option<&str>) -> Result<Vec<f64>, String> {
+        let (readings, _) = with_file(text, |path| read(path, column, &Dialect::default()))?;
+        Ok(readings.iter().map(|reading| reading.value).collect())
+    }
+
+    #[test]
+    fn the_temperature_column_is_found_in_any_layout() {
+        for (text, column) in [
+            ("time,machine,temperature\n10:00,7,100.5\n", None),
+            ("Ofen 3\n\nZeit;Wert, C\n10:00;100,5\n;\n", None),
+            ("reading,Timestamp\n100.5,10:00\n", None),
+            ("t,inlet,outlet\n1,2,100.5\n", Some("outlet")),
+        ] {
+            assert_eq!(values(text, column), Ok(vec![100.5]), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_file_is_refused_with_its_line() {
+        for (text, expected) in [
+            ("10:00,100.5\n10:01,80\n", "FILE:1: expected a header"),
+            ("t,inlet,outlet\n1,2,3\n", "FILE:1: cannot tell which column"),
+            ("t,v\n1,80\nTotal,160\n", "FILE:3: column `t`: expected a time"),
+            ("t,v\n1,\"1,234\"\n", "FILE:2: column `v`: expected a plain number"),
+            ("t;v\n1;1.234\n2;80,5\n", "FILE:3: column `v`: expected the same decimal mark"),
+        ] {
+            let error = values(text, None).expect_err(text);
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+}

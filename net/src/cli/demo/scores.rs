@@ -8,8 +8,7 @@
 mod readers;
 mod recording;
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,25 +18,28 @@ use clap::Args;
 use super::desk::{Desk, are_equal};
 use super::on_nodes;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
+use crate::cli::replay_options::TextOptions;
 use crate::cli::status::ask::{Asker, Reply};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
 use crate::local_cluster::{LocalCluster, LocalNode, LocalOptions, random_number};
 
 use readers::{Seen, Stands};
-use recording::Recording;
+use recording::{Recording, read_names};
 
 /// Arguments of `quorate demo scores`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// A recording to play instead of made-up matches: CSV with the columns match_id, period, event_sec, team_id, event_name and
+    /// CSV file to play instead of generated matches, with the columns match_id, period, event_sec, team_id, event_name and
     /// tags of the public data set of Pappalardo et al. (2019)
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The names of its teams: CSV with a heading, and a team_id and a name in each line
+    /// CSV file with team names, with the columns team_id and name
     #[arg(long, value_name = "FILE", requires = "file")]
     teams: Option<PathBuf>,
-    /// The seed of made-up matches [default: drawn and printed]
+    #[command(flatten)]
+    text: TextOptions,
+    /// Seed for the generated matches [default: random, printed]
     #[arg(long, value_name = "NUMBER", conflicts_with = "file")]
     seed: Option<u64>,
     #[command(flatten)]
@@ -52,19 +54,19 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let (recording, title) = match &arguments.file {
         Some(path) => {
-            let names = arguments.teams.as_deref().map(read_names).transpose()?.unwrap_or_default();
-            (Recording::read(path, &names)?, path.display().to_string())
+            let (dialect, usage) = (arguments.text.dialect(), |error| Failure::new(Exit::Usage, error));
+            let names = arguments.teams.as_deref().map(|path| read_names(path, &dialect)).transpose().map_err(usage)?;
+            (Recording::read(path, &names.unwrap_or_default(), &dialect).map_err(usage)?, path.display().to_string())
         }
         None => {
             let seed = arguments.seed.unwrap_or_else(|| random_number() % 1_000_000);
-            (Recording::generate(seed), format!("made-up matches; the same again with --seed {seed}"))
+            (Recording::generate(seed), format!("generated; repeat with --seed {seed}"))
         }
     };
     let cache = vec!["match:*".to_owned()];
     let options = LocalOptions { is_interrupted, cache, has_debug_commands: true, ..arguments.local.options() };
     if dev::has_rows(&options)? {
-        let text = "the database has rows of another cluster, which this story would have to overwrite: take an empty one, or say \
-                    DROP SCHEMA quorate CASCADE there";
+        let text = "the database holds rows of another cluster; use an empty database, or run DROP SCHEMA quorate CASCADE in it";
         return Err(Failure::new(Exit::Conflict, anyhow::anyhow!(text)));
     }
     on_nodes(&options, |cluster| {
@@ -76,14 +78,6 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         ))?;
         play(&recording, cluster, &options)
     })
-}
-
-fn read_names(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
-    let fail = |error: csv::Error| Failure::new(Exit::Usage, anyhow::anyhow!("{}: {error}", path.display()));
-    let mut reader = csv::Reader::from_path(path).map_err(fail)?;
-    let name =
-        |row: csv::StringRecord| (row.get(0).unwrap_or_default().to_owned(), row.get(1).unwrap_or_default().to_owned());
-    reader.records().map(|row| row.map(name).map_err(fail)).collect()
 }
 
 fn play(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions) -> Result<Exit, Failure> {
@@ -125,21 +119,21 @@ fn publish(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions
                 let text = match trouble {
                     Trouble::StandsStill => {
                         cluster.pause(id);
-                        "stands still, with all it keeps"
+                        "is paused"
                     }
                     Trouble::HearsNobody => {
                         set_deaf(node, options, true)?;
-                        "hears no other node any more, as if a cable were broken"
+                        "is cut off from the other nodes"
                     }
                 };
-                say(Tone::Bad, &format!("node {id} {text}; the feed goes on"))?;
+                say(Tone::Bad, &format!("node {id} {text}; the feed continues"))?;
             }
             if number == tenth(*from + 2) {
                 match trouble {
                     Trouble::StandsStill => cluster.resume(id),
                     Trouble::HearsNobody => set_deaf(node, options, false)?,
                 }
-                say(Tone::Note, &format!("node {id} goes on, and does not know that it has missed anything"))?;
+                say(Tone::Note, &format!("node {id} is back, with outdated data in memory"))?;
             }
         }
         let played = &recording.matches[event.of];
@@ -147,7 +141,7 @@ fn publish(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions
         let reply = desk.ask(&["SET", &played.key, text, "ACK", "COHERENT"])?;
         longest = longest.max(asked.elapsed());
         if reply != Reply::Word("OK".to_owned()) {
-            let error = anyhow::anyhow!("event {number} was answered {reply:?}");
+            let error = anyhow::anyhow!("event {number}: unexpected reply {reply:?}");
             return Err(Failure::new(Exit::Failed, error));
         }
         if event.is_goal {
@@ -193,9 +187,9 @@ fn judge(
     let mut is_passed = are_equal(cluster)?;
     for (node, Seen { reads, stale, wrong, has_finals }) in cluster.nodes().iter().zip(seen) {
         let own = reads_by_itself(&node.resp_address());
-        let finals = if *has_finals { "all final scores right" } else { "not all final scores are right" };
+        let finals = if *has_finals { "final scores correct" } else { "final scores incorrect" };
         text.push_str(&format!(
-            "  {} {}: {reads} reads, {own} of them answered for matches that others lead; {stale} old, {wrong} wrong, {finals}\n",
+            "  {} {}: {reads} reads, {own} served locally as a follower; {stale} stale, {wrong} wrong, {finals}\n",
             if node.is_cache() { "cache" } else { "node" },
             node.id(),
         ));
@@ -203,17 +197,17 @@ fn judge(
     }
     if let Some(database) = &options.database {
         let is_there = has_finals(recording, database)?;
-        let told = if is_there { "all final scores right" } else { "not all final scores are there" };
+        let told = if is_there { "final scores correct" } else { "final scores missing" };
         text.push_str(&format!("  database: {told}\n"));
         is_passed &= is_there;
     }
     let verdict = if is_passed {
-        paint.text(Tone::Good, "PASSED: whoever read, at whatever node, never saw less than anybody had seen before")
+        paint.text(Tone::Good, "PASSED: no read on any node returned a stale score")
     } else {
         paint.text(Tone::Bad, "FAILED")
     };
     write_output(&format!(
-        "{text}\n{} events were published, each when all who read had the one before; the longest took {} ms\n{verdict}\n",
+        "{text}\n{} events written with ACK COHERENT; the slowest took {} ms\n{verdict}\n",
         recording.events.len(),
         longest.as_millis(),
     ))?;

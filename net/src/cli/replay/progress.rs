@@ -155,7 +155,7 @@ impl Watcher for ReplayWatcher {
             Beat::None => {}
             Beat::Update => self.progress.update(|| {
                 format!(
-                    "{} rows   {} writes acknowledged   {} under way   {} errors",
+                    "{} rows   {} writes acknowledged   {} in flight   {} errors",
                     grouped(tally.rows),
                     grouped(tally.acknowledged),
                     grouped(outstanding as u64),

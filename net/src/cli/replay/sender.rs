@@ -307,7 +307,7 @@ impl Ledger {
     fn count(&mut self, flight: &Flight, outcome: &Outcome<'_>, watcher: &mut dyn Watcher) -> Option<LogIndex> {
         let place = || match flight.row {
             Some(_) => format!("row {}, key {}", flight.line, shown(&flight.key)),
-            None => format!("key {}, written again to put it in order", shown(&flight.key)),
+            None => format!("key {}, rewritten after a retry", shown(&flight.key)),
         };
         match outcome {
             Outcome::Done { answer: Answer::Error(text), .. } => {
@@ -326,7 +326,7 @@ impl Ledger {
                 None
             }
             Outcome::Unknown(cause) => {
-                self.tally.record_unknown(|| format!("{}: outcome not known: {cause}", place()));
+                self.tally.record_unknown(|| format!("{}: outcome unknown: {cause}", place()));
                 None
             }
             // Nobody asked for it.

@@ -174,7 +174,7 @@ impl Tally {
              acknowledged  {}\n\
              errors        {}\n\
              unknown       {}\n\
-             overload      {} attempts refused and tried again\n\
+             overload      {} attempts refused and retried\n\
              writes/s      {} over {:.2} s\n\
              latency       {latency}\n",
             grouped(self.rows),
@@ -188,7 +188,10 @@ impl Tally {
             self.elapsed().as_secs_f64(),
         );
         if self.repaired > 0 {
-            out.push_str(&format!("put in order  {} values after a retry\n", grouped(self.repaired)));
+            out.push_str(&format!(
+                "rewritten     {} values, to restore their order after a retry\n",
+                grouped(self.repaired)
+            ));
         }
         out
     }

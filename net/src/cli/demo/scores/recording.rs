@@ -1,10 +1,11 @@
 //! What happened in some matches that were played at one time: recorded, or generated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::cli::{Exit, Failure};
-use crate::feed::Random;
+use crate::cli::replay_options::warn;
+use crate::feed::error::shown;
+use crate::feed::{Dialect, FeedError, Random, Table};
 
 /// All that happened, in the order in which it did.
 pub(super) struct Recording {
@@ -77,42 +78,35 @@ impl Recording {
     ///
     /// # Errors
     /// What is wrong with it, and where.
-    pub(super) fn read(path: &Path, names: &BTreeMap<String, String>) -> Result<Self, Failure> {
-        let fail = |what: String| Failure::new(Exit::Usage, anyhow::anyhow!("{}: {what}", path.display()));
-        let mut reader = csv::Reader::from_path(path).map_err(|error| fail(error.to_string()))?;
-        let heading = reader.headers().map_err(|error| fail(error.to_string()))?.clone();
-        let column = |name: &str| {
-            let place = heading.iter().position(|column| column == name);
-            place.ok_or_else(|| fail(format!("there is no column {name} in its first line")))
-        };
-        let columns = ["match_id", "period", "event_sec", "team_id", "event_name", "tags"].map(column);
-        let [of, period, second, team, kind, tags] = columns;
+    pub(super) fn read(path: &Path, names: &BTreeMap<String, String>, dialect: &Dialect) -> anyhow::Result<Self> {
+        let mut table = Table::open(path, &COLUMNS, dialect)?;
+        let [of, period, second, team, kind, tags] = COLUMNS.map(|name| table.column(name));
         let (of, period, second, team, kind, tags) = (of?, period?, second?, team?, kind?, tags?);
-        let mut rows = Vec::new();
-        for (number, row) in reader.records().enumerate() {
-            let row = row.map_err(|error| fail(error.to_string()))?;
-            let text = |column: usize| row.get(column).unwrap_or_default();
-            let at = text(second).parse::<f64>().ok().filter(|at| at.is_finite());
-            let at = at.ok_or_else(|| fail(format!("line {}: event_sec is no number", number + 2)))?;
-            let half = PERIODS.iter().position(|name| *name == text(period));
-            let half = half.ok_or_else(|| fail(format!("line {}: period is none of {PERIODS:?}", number + 2)))?;
-            let goal = match text(kind) {
-                _ if text(tags).split(';').any(|tag| tag == TAG_OWN_GOAL) => Some(Goal::Other),
-                "Shot" | "Free Kick" if text(tags).split(';').any(|tag| tag == TAG_GOAL) => Some(Goal::Own),
+        let (mut rows, mut teams) = (Vec::new(), BTreeMap::<String, BTreeSet<String>>::new());
+        while table.advance()? {
+            let text = table.text(period)?;
+            let half = (0..).zip(PERIODS).find(|(_, name)| name.eq_ignore_ascii_case(text));
+            let (half, _) = half.ok_or_else(|| table.invalid(period, "1H, 2H, E1, E2 or P"))?;
+            let tags = parse_tags(table.text(tags)?).ok_or_else(|| table.invalid(tags, "tags like 101;1801"))?;
+            let goal = match table.text(kind)?.to_lowercase().split_whitespace().collect::<Vec<_>>()[..] {
+                _ if tags.contains(&TAG_OWN_GOAL) => Some(Goal::Other),
+                ["shot"] | ["free", "kick"] if tags.contains(&TAG_GOAL) => Some(Goal::Own),
                 _ => None,
             };
-            let at = (u32::try_from(half).expect("there are five"), at);
-            rows.push(Row { name: text(of).to_owned(), at, side: text(team).to_owned(), goal });
+            let (name, side) = (required(&table, of)?, required(&table, team)?);
+            let sides = teams.entry(name.clone()).or_default();
+            sides.insert(side.clone());
+            if sides.len() > 2 {
+                return Err(table.invalid(team, "one of the two teams already seen in this match").into());
+            }
+            rows.push(Row { name, at: (half, table.number(second)?), side, goal });
         }
-        if rows.is_empty() {
-            return Err(fail("nothing happens in it".to_owned()));
-        }
+        anyhow::ensure!(!rows.is_empty(), "{}: no events below the header", table.place());
+        warn(table.take_warnings());
         rows.sort_by(|one, other| one.at.0.cmp(&other.at.0).then(one.at.1.total_cmp(&other.at.1)));
         let mut recording = Self::of(&rows);
         for side in recording.matches.iter_mut().flat_map(|played| &mut played.sides) {
-            if let Some(name) = names.get(side) {
-                side.clone_from(name);
-            }
+            *side = shown(names.get(side).unwrap_or(side));
         }
         Ok(recording)
     }
@@ -133,7 +127,7 @@ impl Recording {
             played.sides[side].clone_from(&row.side);
             let scorer = row.goal.map(|goal| if goal == Goal::Own { side } else { 1 - side });
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "whole minutes of a match")]
-            let minute = row.at.0 * 45 + (row.at.1.max(0.0) / 60.0) as u32 + 1;
+            let minute = ((row.at.1.max(0.0) / 60.0) as u32).saturating_add(row.at.0 * 45 + 1);
             played.play(minute, scorer);
             events.push(Event { of, text: played.texts.len() - 1, is_goal: scorer.is_some() });
         }
@@ -160,9 +154,38 @@ impl Recording {
     }
 }
 
+/// Reads team names by id, from the columns `team_id` and `name` or else from the first two.
+pub(super) fn read_names(path: &Path, dialect: &Dialect) -> anyhow::Result<BTreeMap<String, String>> {
+    let mut table = Table::open(path, &["team_id", "name"], dialect)?;
+    let column = |name, default| table.first_of(&[name]).map_or(Ok(default), |name| table.column(name));
+    let (id, name) = (column("team_id", 0)?, column("name", 1)?);
+    let is_header = table.columns().len() > 1 && id != name && !table.is_header_numeric();
+    anyhow::ensure!(is_header, "{}: expected a header with the columns team_id and name", table.place());
+    let mut names = BTreeMap::new();
+    while table.advance()? {
+        names.insert(required(&table, id)?, required(&table, name)?);
+    }
+    warn(table.take_warnings());
+    Ok(names)
+}
+
+fn required(table: &Table, column: usize) -> Result<String, FeedError> {
+    match table.text(column)? {
+        "" => Err(table.invalid(column, "a value")),
+        text => Ok(text.to_owned()),
+    }
+}
+
+/// Parses a list of tags. Real tags have at least three digits, so `1,101` is a formatted 1101 and not a goal.
+fn parse_tags(text: &str) -> Option<Vec<u32>> {
+    let tags = text.trim_matches(['[', ']', '{', '}']).split([';', ',', '|', ' ']).filter(|tag| !tag.is_empty());
+    tags.map(|tag| tag.parse().ok().filter(|tag| *tag >= 100 || !text.contains([',', ' ']))).collect()
+}
+
+const COLUMNS: [&str; 6] = ["match_id", "period", "event_sec", "team_id", "event_name", "tags"];
 const PERIODS: [&str; 5] = ["1H", "2H", "E1", "E2", "P"];
-const TAG_GOAL: &str = "101";
-const TAG_OWN_GOAL: &str = "102";
+const TAG_GOAL: u32 = 101;
+const TAG_OWN_GOAL: u32 = 102;
 const TOWNS: [&str; 20] = [
     "Northport",
     "Eastvale",
@@ -192,6 +215,22 @@ mod tests {
 
     fn row(name: &str, second: f64, side: &str, goal: Option<Goal>) -> Row {
         Row { name: name.to_owned(), at: (0, second), side: side.to_owned(), goal }
+    }
+
+    #[test]
+    fn a_goal_is_counted_or_its_line_is_refused() {
+        let score = |last: &str| {
+            let text = format!("{}\n1,1H,1,x,Pass,\n1,1H,2,y,Pass,\n1,1H,3,{last}\n", COLUMNS.join(","));
+            let read =
+                crate::feed::with_file(&text, |path| Recording::read(path, &BTreeMap::new(), &Dialect::default()));
+            read.map_or_else(|error| error, |recording| recording.matches[0].score())
+        };
+        for last in ["x,Shot,101;402", "x,Shot,\"101,402\"", " x, free kick, \"[402, 101]\""] {
+            assert_eq!(score(last), "x 1 : 0 y", "{last}");
+        }
+        for last in ["x,Shot,goal", "x,Shot,\"1,101\"", "z,Shot,101", ",Shot,101"] {
+            assert!(score(last).starts_with("FILE:4: column `t"), "{}", score(last));
+        }
     }
 
     #[test]

@@ -1,0 +1,226 @@
+//! A delimited text file with a header: the one CSV reader behind `replay`, `ingest` and the demos.
+
+mod header;
+mod record;
+
+use std::path::Path;
+
+use super::error::{FeedError, MappingProblem, RowPlace, RowProblem, shown};
+use super::input::{self, Lines};
+use super::{Dialect, ROW_BYTES_MAX};
+use record::{Record, Split};
+
+/// A table, positioned at one of its rows.
+pub(crate) struct Table {
+    lines: Lines,
+    delimiter: u8,
+    /// All fields of the header.
+    columns: Vec<String>,
+    /// The number of columns without the unnamed ones at the end.
+    named_len: usize,
+    record: Record,
+    /// The line on which the record starts.
+    line: u64,
+    buffer: Vec<u8>,
+    /// The decimal mark of the numbers read so far.
+    decimal_mark: Option<char>,
+    /// Whether the record starts with "Total".
+    is_total: bool,
+    warnings: Vec<String>,
+}
+
+impl Table {
+    /// Opens a file and reads its header. `wanted` are column names that help to find it.
+    pub(crate) fn open(path: &Path, wanted: &[&str], dialect: &Dialect) -> Result<Self, FeedError> {
+        let (name, input) = input::open(path)?;
+        let input = input::decode(&name, input, dialect.encoding)?;
+        Self::new(Lines::new(&name, input, dialect.skip_lines.unwrap_or(0))?, wanted, dialect)
+    }
+
+    pub(super) fn new(mut lines: Lines, wanted: &[&str], dialect: &Dialect) -> Result<Self, FeedError> {
+        let layout = header::find(&mut lines, wanted, dialect)?;
+        let mut table = Self {
+            lines,
+            delimiter: layout.delimiter,
+            columns: Vec::new(),
+            named_len: 0,
+            record: Record::default(),
+            line: 0,
+            buffer: Vec::new(),
+            decimal_mark: None,
+            is_total: false,
+            warnings: Vec::new(),
+        };
+        if !table.read_record()? {
+            return Err(table.header_error(MappingProblem::NoHeader));
+        }
+        if !dialect.encoding.is_raw() && !table.is_utf8() {
+            return Err(table.lines.lost(table.line, RowProblem::NotUtf8));
+        }
+        table.columns = table.record.names();
+        table.record.trim_end(1);
+        table.named_len = table.record.len();
+        if layout.has_title {
+            table.warn("using this line as the header and skipping those above it; --skip-lines overrides this");
+        } else if table.is_header_numeric() && wanted.is_empty() && dialect.skip_lines.is_none() {
+            table.warn("this line looks like data but is used as the header; add a line with column names");
+        }
+        Ok(table)
+    }
+
+    /// Moves to the next non-empty row; `false` at the end. Reading may continue after [`FeedError::Row`].
+    pub(crate) fn advance(&mut self) -> Result<bool, FeedError> {
+        let was_total = std::mem::take(&mut self.is_total).then_some(self.line);
+        if !self.read_record()? {
+            if let Some(line) = was_total {
+                self.line = line;
+                self.warn("the last row looks like a totals row and was read as data; remove it if it is one");
+            }
+            return Ok(false);
+        }
+        let (expected, found) = (self.columns.len(), self.record.len());
+        if !(self.named_len..=expected).contains(&found) {
+            return Err(self.error(RowProblem::FieldCount { expected, found }));
+        }
+        self.record.trim_end(self.named_len);
+        if self.named_len > 1 && self.fields().eq(self.columns().iter().map(String::as_bytes)) {
+            return Err(self.error(RowProblem::RepeatedHeader));
+        }
+        self.is_total = self.field(0).eq_ignore_ascii_case(b"total");
+        Ok(true)
+    }
+
+    /// Returns the guesses made since the last call that the user should know of.
+    pub(crate) fn take_warnings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.warnings)
+    }
+
+    pub(crate) fn columns(&self) -> &[String] {
+        &self.columns[..self.named_len]
+    }
+
+    /// Whether a column name is a number, which suggests that the file has no header.
+    pub(crate) fn is_header_numeric(&self) -> bool {
+        self.columns.iter().any(|name| name.replace(',', ".").parse().is_ok_and(f64::is_finite))
+    }
+
+    /// Returns the first of `names` that is a column.
+    pub(crate) fn first_of<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
+        names.iter().copied().find(|name| self.columns.iter().any(|column| same_name(column, name)))
+    }
+
+    /// Returns the index of a column that must exist exactly once.
+    pub(crate) fn column(&self, name: &str) -> Result<usize, FeedError> {
+        self.find(name).map_err(|problem| self.header_error(problem))
+    }
+
+    /// Returns a field as text, without surrounding spaces.
+    pub(crate) fn text(&self, column: usize) -> Result<&str, FeedError> {
+        std::str::from_utf8(self.field(column)).map(str::trim).map_err(|_| self.error(RowProblem::NotUtf8))
+    }
+
+    /// Returns a field as a finite number. A semicolon-separated file may use decimal commas, if it does so throughout.
+    pub(crate) fn number(&mut self, column: usize) -> Result<f64, FeedError> {
+        let text = self.text(column)?;
+        let mark = text.chars().find(|c| matches!(c, '.' | ','));
+        let number = if self.delimiter == b';' { text.replace(',', ".").parse() } else { text.parse::<f64>() };
+        let Some(number) = number.ok().filter(|number| number.is_finite()) else {
+            return Err(self.invalid(column, "a plain number like -1234.5"));
+        };
+        if mark.is_some_and(|mark| *self.decimal_mark.get_or_insert(mark) != mark) {
+            return Err(self.invalid(column, "the same decimal mark as in earlier rows"));
+        }
+        Ok(number)
+    }
+
+    /// Returns the error for a field that does not hold what was `expected`.
+    pub(crate) fn invalid(&self, column: usize, expected: &'static str) -> FeedError {
+        let found = shown(&String::from_utf8_lossy(self.field(column)));
+        self.error(RowProblem::Invalid { name: shown(&self.columns[column]), expected, found })
+    }
+
+    /// Returns the file name and the current line, as `FILE:LINE`.
+    pub(crate) fn place(&self) -> String {
+        format!("{}:{}", self.lines.name(), self.line)
+    }
+
+    /// Looks a column up by its exact name, then in any letter case.
+    pub(super) fn find(&self, name: &str) -> Result<usize, MappingProblem> {
+        for is_same in [<str as PartialEq>::eq, same_name] {
+            let mut found = (0..self.named_len).filter(|index| is_same(&self.columns[*index], name));
+            match (found.next(), found.next()) {
+                (Some(index), None) => return Ok(index),
+                (Some(_), Some(_)) => {
+                    return Err(MappingProblem::DuplicateColumn { name: shown(name), line: self.line });
+                }
+                (None, _) => {}
+            }
+        }
+        Err(MappingProblem::unknown_column(name, self.columns().to_vec()))
+    }
+
+    pub(super) fn line(&self) -> u64 {
+        self.line
+    }
+
+    pub(super) fn field(&self, column: usize) -> &[u8] {
+        self.record.field(column)
+    }
+
+    pub(super) fn fields(&self) -> impl Iterator<Item = &[u8]> {
+        self.record.fields()
+    }
+
+    /// Returns the fields with the names of their columns.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&String, &[u8])> {
+        self.columns.iter().zip(self.fields())
+    }
+
+    pub(super) fn is_utf8(&self) -> bool {
+        self.fields().all(|field| std::str::from_utf8(field).is_ok())
+    }
+
+    fn read_record(&mut self) -> Result<bool, FeedError> {
+        while self.lines.read(&mut self.buffer)? {
+            self.line = self.lines.number();
+            self.record.clear();
+            let mut len = self.buffer.len();
+            loop {
+                match self.record.push_line(&self.buffer, self.delimiter) {
+                    Split::Complete if self.record.is_blank() => break,
+                    Split::Complete => return Ok(true),
+                    Split::InQuotes if len <= ROW_BYTES_MAX && self.lines.read(&mut self.buffer)? => {
+                        len += self.buffer.len();
+                    }
+                    Split::TextAfterQuote if self.lines.number() == self.line => {
+                        return Err(self.error(RowProblem::TextAfterQuote));
+                    }
+                    Split::InQuotes if len > ROW_BYTES_MAX => {
+                        return Err(self.lines.lost(self.line, RowProblem::TooLong));
+                    }
+                    // A quote on a later line that has text behind it was meant to open another field.
+                    Split::InQuotes | Split::TextAfterQuote => {
+                        return Err(self.lines.lost(self.line, RowProblem::UnclosedQuote));
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn warn(&mut self, text: &str) {
+        self.warnings.push(format!("{}: {text}", self.place()));
+    }
+
+    fn error(&self, problem: RowProblem) -> FeedError {
+        FeedError::Row { file: self.lines.name().to_owned(), place: RowPlace::Line(self.line), problem }
+    }
+
+    fn header_error(&self, problem: MappingProblem) -> FeedError {
+        FeedError::Mapping { file: self.lines.name().to_owned(), problem }
+    }
+}
+
+fn same_name(one: &str, other: &str) -> bool {
+    one.chars().flat_map(char::to_lowercase).eq(other.chars().flat_map(char::to_lowercase))
+}

@@ -1,0 +1,119 @@
+//! Finds the header line and the delimiter of a table.
+//!
+//! The best evidence is a line that holds every column the caller wants. Without one the shape of the lines decides, under
+//! stricter rules, because a header mistaken for a title would cost the first row.
+
+use super::record::{Record, Split};
+use super::same_name;
+use crate::feed::input::Lines;
+use crate::feed::{Dialect, FeedError};
+
+/// Where a table starts.
+pub(super) struct Layout {
+    pub(super) delimiter: u8,
+    /// Whether any non-empty line was skipped.
+    pub(super) has_title: bool,
+}
+
+/// Consumes the lines above the header.
+pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Result<Layout, FeedError> {
+    let mut delimiter = dialect.delimiter;
+    // Excel's convention for declaring the delimiter.
+    if let Some(&[b's', b'e', b'p', b'=', declared, b'\r' | b'\n', ..]) = lines.peek(0)? {
+        delimiter.get_or_insert(declared);
+        lines.skip(1)?;
+    }
+    let delimiters = if delimiter.is_some() { delimiter.as_slice() } else { DELIMITERS };
+    let (mut above, mut header) = (Vec::new(), None);
+    for index in 0..LINES_MAX {
+        let Some(text) = lines.peek(index)?.map(<[u8]>::to_vec) else { break };
+        let next = lines.peek(index + 1)?.unwrap_or_default();
+        let splits = delimiters.iter().map(|delimiter| Candidate::new([&text, next], *delimiter, wanted));
+        let line = splits.max_by_key(Candidate::rank).expect("there is at least one delimiter");
+        let is_named = !wanted.is_empty() && line.matches == wanted.len() && line.can_follow(&above, Evidence::Names);
+        let is_first = header.is_none() && (line.filled > 0 || line.split != Split::Complete);
+        if is_named || is_first || (line.has_header_shape && line.can_follow(&above, Evidence::Shape)) {
+            header = Some((index, Layout { delimiter: line.delimiter, has_title: !is_first }));
+        }
+        // Lines inside quotes are not candidates.
+        if is_named || line.split == Split::InQuotes || (is_first && dialect.skip_lines.is_some()) {
+            break;
+        }
+        above.push(line);
+    }
+    let (index, layout) = header.unwrap_or((0, Layout { delimiter: delimiter.unwrap_or(b','), has_title: false }));
+    lines.skip(index as u64)?;
+    Ok(layout)
+}
+
+/// One line, split by one delimiter.
+struct Candidate {
+    delimiter: u8,
+    split: Split,
+    width: usize,
+    /// Non-empty fields.
+    filled: usize,
+    /// Wanted columns among its fields.
+    matches: usize,
+    /// It has several fields, and as many as the next line.
+    is_aligned: bool,
+    has_header_shape: bool,
+    is_comment: bool,
+    /// Only its first field is filled.
+    is_caption: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Evidence {
+    Names,
+    Shape,
+}
+
+impl Candidate {
+    fn new([text, next]: [&[u8]; 2], delimiter: u8, wanted: &[&str]) -> Self {
+        let (mut record, mut below) = (Record::default(), Record::default());
+        let split = record.push_line(text, delimiter);
+        below.push_line(next, delimiter);
+        let names = record.names();
+        let filled = names.iter().filter(|name| !name.is_empty()).count();
+        let is_aligned = record.len() > 1 && record.len() == below.len();
+        let has_number =
+            names.iter().any(|name| name.trim_start_matches('-').starts_with(|c: char| c.is_ascii_digit()));
+        Self {
+            delimiter,
+            split,
+            width: names.len(),
+            filled,
+            matches: wanted.iter().filter(|column| names.iter().any(|name| same_name(name, column))).count(),
+            is_aligned,
+            has_header_shape: is_aligned && filled > 1 && !has_number,
+            is_comment: text.starts_with(b"#"),
+            is_caption: filled == 1 && !names[0].is_empty(),
+        }
+    }
+
+    /// Ranks the splits of one line. A line without any delimiter counts as comma-separated.
+    fn rank(&self) -> (usize, bool, usize, bool) {
+        let width = self.width + usize::from(self.split == Split::InQuotes);
+        (self.matches, self.is_aligned, width, width <= 1 && self.delimiter == b',')
+    }
+
+    /// Whether all lines above can be titles or comments if this line is the header.
+    fn can_follow(&self, above: &[Self], evidence: Evidence) -> bool {
+        let is_set_apart = above.last().is_some_and(|line| line.filled == 0);
+        above.iter().all(|line| match evidence {
+            Evidence::Names => line.is_comment || is_set_apart || line.filled < self.filled,
+            Evidence::Shape => {
+                line.filled == 0
+                    || line.is_caption
+                    || (line.is_comment && line.width != self.width)
+                    || (is_set_apart && line.filled < self.filled)
+            }
+        })
+    }
+}
+
+/// In a tie the later one wins: it is less likely to be part of a name.
+const DELIMITERS: &[u8] = b"|,;\t";
+/// How many lines are searched for the header.
+const LINES_MAX: usize = 50;
