@@ -1,56 +1,65 @@
-//! Brings the messages of somebody else's stream into a cluster, each of them once.
+//! Writes the messages of an external feed to a cluster.
 //!
 //! ```text
-//!  NATS, MQTT, standard input ── messages ──▶ rows ──▶ writes, one after the other for each slot ──▶ cluster
-//!               ▲                                                          │
-//!               └──────────────── it is done with them ────────────────────┘
+//!  NATS, MQTT, standard input ── events ──▶ writer ── one write at a time per slot ──▶ cluster
+//!               ▲                              │
+//!               └────── acknowledgements ──────┘
 //! ```
 //!
-//! A message is acknowledged to where it comes from when all that it writes is acknowledged by the cluster, as safely as was asked for. So whatever
-//! ends on the way comes again, and is known by its number (see [`quorate_engine::machine::source`]).
+//! A message is acknowledged to its broker after the cluster has acknowledged all its writes. An interrupted message is
+//! therefore redelivered, and deduplicated by its number (see [`quorate_engine::machine::source`]).
 //!
 //! # Bounds
-//! Where messages come from, so many are sent ahead of what is acknowledged: [`AHEAD_MAX`]. Standard input is read as rows are written.
+//! [`AHEAD_MAX`] messages are being written, and twice as many events wait. Beyond that the reader blocks.
 //!
 //! # Threads
-//! One that receives, one that reads rows, and the caller's, which writes.
+//! A reader thread receives and maps messages. The caller's thread writes them.
 
+mod address;
+mod checkpoint;
+mod history;
+mod lanes;
+mod marks;
 mod mqtt;
 mod nats;
+mod rows;
+mod writer;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::io::{self, Read};
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::sync::mpsc;
 use std::time::Duration;
-
-use parking_lot::Mutex;
-use quorate_engine::ids::Slot;
-use quorate_engine::machine::answer::Answer;
-use quorate_engine::machine::carried::Carried;
-use quorate_engine::machine::command::{Command, Op};
-use quorate_engine::machine::source;
-use quorate_engine::slots::slot_of;
-use quorate_engine::time::Instant;
+use std::{fmt, thread};
 
 use crate::client::polling::Client;
-use crate::client::{Outcome, Submission, SubmitError};
-use crate::clock;
-use crate::feed::{Feed as _, FeedError, Format, Options, ROW_BYTES_MAX, Reader, Row, WRITES_MAX, Write, WriteText};
-use crate::wire::{Level, RefusalCode};
+use crate::feed::{Dialect, Format, Write, WriteText};
+use crate::wire::Level;
+pub(crate) use address::parse_origin;
+use checkpoint::Checkpoint;
+use marks::Marks;
+use writer::Writer;
 
 /// Messages that are sent ahead of what is acknowledged.
 pub const AHEAD_MAX: u16 = 1024;
 
 /// Where messages come from.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Origin {
     /// Standard input: a JSON object a line.
     Lines,
     /// A stream of NATS JetStream: server, and name of the stream.
     Nats(String, String),
-    /// What is published to an MQTT broker: host, port, and filter of topics.
+    /// An MQTT broker: `[USER:PASSWORD@]HOST`, port and topic filter.
     Mqtt(String, u16, String),
+}
+
+/// Omits the addresses, which may hold credentials.
+impl fmt::Debug for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Lines => "Lines",
+            Self::Nats(..) => "Nats(..)",
+            Self::Mqtt(..) => "Mqtt(..)",
+        })
+    }
 }
 
 /// What becomes of messages.
@@ -75,113 +84,15 @@ pub struct Tally {
     pub messages: u64,
     /// Writes that the cluster had before.
     pub duplicates: u64,
-    /// Messages that make no write, or one that is refused for good. They are not tried again.
+    /// Unusable messages, refused writes and gaps in the feed. None of them is retried.
     pub problems: u64,
 }
 
-/// A message that has arrived.
-#[derive(Debug)]
-struct Message {
-    body: Vec<u8>,
-    /// Its number where it comes from.
-    number: Option<u64>,
-    /// By which it is acknowledged.
-    receipt: u64,
-}
-
-/// What whoever receives messages says.
-#[derive(Debug)]
-enum Arrival {
-    Message(Message),
-    /// There will be no more, and why.
-    Failed(String),
-}
-
-/// Messages as they arrive, and the way to acknowledge them.
-struct Inflow {
-    arrivals: mpsc::Receiver<Arrival>,
-    acknowledge: Acknowledge,
-}
-
-/// Says by its receipt that a message is done with.
-type Acknowledge = Box<dyn FnMut(u64)>;
-
-/// One row, or what is wrong with it.
-#[derive(Debug)]
-enum Item {
-    Writes {
-        number: Option<u64>,
-        receipt: Option<u64>,
-        writes: Vec<Write>,
-    },
-    /// A row that makes no write.
-    Wrong {
-        why: String,
-        receipt: Option<u64>,
-    },
-    /// A message that is no row, whatever is to be made of it.
-    NoRow {
-        why: String,
-        receipt: u64,
-    },
-    /// The last one.
-    End(Result<(), String>),
-}
-
-/// Messages as the lines that rows are read from.
-struct Lines {
-    arrivals: mpsc::Receiver<Arrival>,
-    /// Where those go that are no rows: one of them must not end all.
-    refused: mpsc::SyncSender<Item>,
-    /// Number and receipt of the line that was given last.
-    given: Arc<Mutex<(Option<u64>, Option<u64>)>>,
-    line: io::Cursor<Vec<u8>>,
-}
-
-impl Read for Lines {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.line.read(buffer)?;
-        if read > 0 {
-            return Ok(read);
-        }
-        loop {
-            let Message { mut body, number, receipt } = match self.arrivals.recv() {
-                Ok(Arrival::Message(message)) => message,
-                Ok(Arrival::Failed(why)) => return Err(io::Error::other(why)),
-                Err(mpsc::RecvError) => return Ok(0),
-            };
-            if let Err(why) = check(&body) {
-                let why = format!("message {}: {why}", number.unwrap_or(receipt));
-                if self.refused.send(Item::NoRow { why, receipt }).is_err() {
-                    return Ok(0);
-                }
-                continue;
-            }
-            // Texts in JSON have no line breaks.
-            body.iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
-            body.push(b'\n');
-            *self.given.lock() = (number, Some(receipt));
-            self.line = io::Cursor::new(body);
-            return self.line.read(buffer);
-        }
-    }
-}
-
-/// Says what is wrong with a message that is no row.
-fn check(body: &[u8]) -> Result<(), String> {
-    if body.len() >= ROW_BYTES_MAX {
-        return Err(format!("it has {} bytes, and may have {ROW_BYTES_MAX}", body.len()));
-    }
-    let text = std::str::from_utf8(body).map_err(|error| format!("it is no JSON object: {error}"))?;
-    let object = serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text);
-    object.map(drop).map_err(|error| format!("it is no JSON object: {error}"))
-}
-
-/// Brings messages until there are none, or somebody says that it is enough. Problems are told to `complain`, and how it goes to `show`, ten times
-/// a second.
+/// Ingests until the feed ends or `is_over`, retrying through outages. Errors and warnings go to `complain`, and progress
+/// to `show` ten times a second.
 ///
 /// # Errors
-/// They cannot be received, or what they are to write does not fit them.
+/// The feed cannot be read, the templates do not fit its messages, or it was stopped during an outage.
 pub fn run(
     origin: &Origin,
     plan: &Plan,
@@ -190,342 +101,189 @@ pub fn run(
     complain: &mut dyn FnMut(&str),
     show: &mut dyn FnMut(&Tally),
 ) -> Result<Tally, String> {
-    let (items, arriving) = mpsc::sync_channel(usize::from(AHEAD_MAX));
-    let given = Arc::default();
-    // Whoever brings the same messages to another cluster, or makes other writes of them, is another reader.
-    let cluster = client.cluster().map_or("", |cluster| &cluster.name);
-    let named = |what: &str| {
-        let named =
-            || format!("quorate-{:08x}", crc32c::crc32c(format!("{what}\n{cluster}\n{:?}", plan.writes).as_bytes()));
-        plan.source.clone().unwrap_or_else(named)
-    };
-    let mut source = plan.source.clone().unwrap_or_default();
-    let inflow = match origin {
-        Origin::Lines => None,
-        Origin::Nats(server, stream) => {
-            let (inflow, made_at) = nats::receive(&named(stream), server, stream)?;
-            // The numbers of a stream that is made anew begin anew.
-            if plan.sequence.is_none() {
-                source = format!("{}-{made_at:x}", named(stream));
-            }
-            Some(inflow)
-        }
-        Origin::Mqtt(host, port, topic) => Some(mqtt::receive(&named(topic), host, *port, topic)?),
-    };
-    let mut acknowledge: Acknowledge = Box::new(|_| ());
-    let mut input: Box<dyn Read + Send> = Box::new(io::stdin());
-    if let Some(Inflow { arrivals, acknowledge: to_origin }) = inflow {
-        acknowledge = to_origin;
-        let (given, refused) = (Arc::clone(&given), items.clone());
-        input = Box::new(Lines { arrivals, refused, given, line: io::Cursor::default() });
-    }
-    let (mut writes, has_sequence) = (plan.writes.clone(), plan.sequence.is_some());
-    // Its number is one more thing that a row says.
-    writes.extend(plan.sequence.iter().map(|column| WriteText { key: "{@line}".into(), value: Some(column.clone()) }));
-    thread::spawn(move || read_rows(input, &Options { writes, ..Options::default() }, has_sequence, &given, &items));
-    let mut carrier = Carrier {
-        client,
-        source,
-        level: plan.level,
-        acknowledge,
-        slots: HashMap::new(),
-        flights: HashMap::new(),
-        again: BTreeMap::new(),
-        refused: Vec::new(),
-        left: HashMap::new(),
-        stuck: HashMap::new(),
-        unwritten: Vec::new(),
-        has_written: plan.skips,
-        fault: None,
-        count: 0,
-        tally: Tally::default(),
-    };
-    carrier.carry(&arriving, is_over, complain, show)?;
-    Ok(carrier.tally)
+    let tuning = Tuning { format: Format::Ndjson, dialect: Dialect::default(), retry_for: Duration::MAX };
+    run_with(origin, (plan, tuning), client, is_over, &mut |notice| match notice {
+        Notice::Progress(tally) => show(tally),
+        Notice::Rejected(text) | Notice::Loss(text) | Notice::Warning(text) => complain(text),
+    })
 }
 
-fn read_rows(
-    input: Box<dyn Read + Send>,
-    options: &Options,
-    has_sequence: bool,
-    given: &Mutex<(Option<u64>, Option<u64>)>,
-    items: &mpsc::SyncSender<Item>,
-) {
-    let options = Options { format: Some(Format::Ndjson), ..options.clone() };
-    let mut reader = match Reader::from_read("messages", input, &options) {
-        Ok(reader) => reader,
-        Err(error) => return drop(items.send(Item::End(Err(error.to_string())))),
+pub(crate) fn run_with(
+    origin: &Origin,
+    (plan, tuning): (&Plan, Tuning),
+    mut client: Client,
+    is_over: &dyn Fn() -> bool,
+    notify: &mut dyn FnMut(Notice<'_>),
+) -> Result<Tally, String> {
+    // Room for a gap before each unacknowledged message.
+    let (events, received) = mpsc::sync_channel(2 * usize::from(AHEAD_MAX));
+    let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
+    let setup = Setup { plan, cluster, marks: Marks::new(&mut client, is_over, tuning.retry_for), events };
+    let mut link = match origin {
+        Origin::Lines => open_standard_input(setup, tuning),
+        Origin::Nats(server, stream) => nats::open(setup, server, stream)?,
+        Origin::Mqtt(host, port, filter) => mqtt::open(setup, host, *port, filter)?,
     };
-    loop {
-        let mut row = Row::default();
-        let read = reader.read(&mut row);
-        // Lines are given one at a time, so this is the one that was read.
-        let (number, receipt) = *given.lock();
-        let item = match read {
-            Ok(true) => item_of(&row, has_sequence, number, receipt),
-            Ok(false) => Item::End(Ok(())),
-            Err(error @ FeedError::Row { .. }) => Item::Wrong { why: error.to_string(), receipt },
-            Err(error) => Item::End(Err(error.to_string())),
-        };
-        let is_end = matches!(item, Item::End(_));
-        if items.send(item).is_err() || is_end {
-            return;
-        }
+    let result = Writer::new(client, &mut link, plan, notify).run(received, is_over, tuning.retry_for);
+    link.close();
+    result
+}
+
+/// Settings beyond a [`Plan`].
+#[derive(Clone, Copy)]
+pub(crate) struct Tuning {
+    /// The format of standard input.
+    pub(crate) format: Format,
+    pub(crate) dialect: Dialect,
+    /// How long the broker or the cluster may be unavailable.
+    pub(crate) retry_for: Duration,
+}
+
+/// Something the user should see.
+#[derive(Clone, Copy)]
+pub(crate) enum Notice<'a> {
+    Progress(&'a Tally),
+    /// One message was not written.
+    Rejected(&'a str),
+    /// Messages never arrived.
+    Loss(&'a str),
+    Warning(&'a str),
+}
+
+/// What a reader starts with.
+struct Setup<'a> {
+    plan: &'a Plan,
+    cluster: String,
+    marks: Marks<'a>,
+    events: mpsc::SyncSender<Event>,
+}
+
+impl Setup<'_> {
+    /// Returns the consumer name or client id. Brokers and clusters store it, so the default must never change.
+    fn reader_name(&self, feed: &str) -> String {
+        let identity = format!("{feed}\n{}\n{:?}", self.cluster, self.plan.writes);
+        self.plan.source.clone().unwrap_or_else(|| format!("quorate-{:08x}", crc32c::crc32c(identity.as_bytes())))
+    }
+
+    /// Returns the source name for the numbers of [`Plan::sequence`].
+    fn source(&self) -> String {
+        self.plan.source.clone().unwrap_or_default()
     }
 }
 
-fn item_of(row: &Row, has_sequence: bool, number: Option<u64>, receipt: Option<u64>) -> Item {
-    let mut writes = row.writes().to_vec();
-    if !has_sequence {
-        return Item::Writes { number, receipt, writes };
-    }
-    let text = writes.pop().expect("it was asked for").value;
-    let number = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
-    match number.filter(|number| *number <= NUMBER_MAX) {
-        Some(number) => Item::Writes { number: Some(number), receipt, writes },
-        None => {
-            let text = text.escape_ascii();
-            let why = format!("row {}: its number is {text}; expected a whole one, 0 to {NUMBER_MAX}", row.number);
-            Item::Wrong { why, receipt }
-        }
-    }
-}
-
-/// One write, as it is sent until it is known what has become of it.
-struct Job {
-    message: u64,
-    command: Vec<u8>,
-}
-
-/// Writes what rows say.
-struct Carrier {
-    client: Client,
+/// The writer's link to a running reader.
+struct Link {
+    /// The name under which the cluster deduplicates.
     source: String,
-    level: Level,
-    acknowledge: Acknowledge,
-    /// What is to be written, in order; the first of each is on its way.
-    slots: HashMap<Slot, VecDeque<Job>>,
-    flights: HashMap<u64, Slot>,
-    /// Slots whose first write is to be sent again, by when.
-    again: BTreeMap<(Instant, Slot), ()>,
-    /// Slots whose first write can never be sent, and why.
-    refused: Vec<(Slot, String)>,
-    /// By message: how many of its writes are not done, and its receipt.
-    left: HashMap<u64, (usize, Option<u64>)>,
-    /// Slots whose first write is refused for now: since when, and whether that was told.
-    stuck: HashMap<Slot, (Instant, bool)>,
-    /// Receipts of messages that have made no write, as long as none has. They are not acknowledged before: they may be right, and what they are to
-    /// write wrong.
-    unwritten: Vec<u64>,
-    has_written: bool,
-    /// Why nothing can be written.
-    fault: Option<String>,
-    count: u64,
-    tally: Tally,
+    /// Takes a [`Position::sequence`] and never blocks. Dropping it stops the reader.
+    acknowledge: Box<dyn FnMut(u64)>,
+    checkpoint: Option<Checkpoint>,
+    /// Disconnects when the reader has ended.
+    ended: Option<mpsc::Receiver<()>>,
 }
 
-impl Carrier {
-    fn carry(
-        &mut self,
-        arriving: &mpsc::Receiver<Item>,
-        is_over: &dyn Fn() -> bool,
-        complain: &mut dyn FnMut(&str),
-        show: &mut dyn FnMut(&Tally),
-    ) -> Result<(), String> {
-        let (mut has_ended, mut shown_at) = (false, clock::now());
-        while !(has_ended && self.left.is_empty()) {
-            // What was not acknowledged comes again.
-            if is_over() {
-                return Ok(());
-            }
-            let now = clock::now();
-            if now >= shown_at.saturating_add(SHOWN_EVERY) {
-                shown_at = now;
-                show(&self.tally);
-            }
-            let mut has_worked = self.hear(complain) > 0;
-            if let Some(why) = self.fault.take() {
-                return Err(why);
-            }
-            if self.unwritten.len() >= UNWRITTEN_MAX && self.left.is_empty() {
-                return Err(format!(
-                    "none of the first {} messages makes a write, so none was acknowledged: look at --key and --value, or say --skip if they are \
-                     to be left out",
-                    self.unwritten.len()
-                ));
-            }
-            while let Some((slot, why)) = self.refused.pop() {
-                complain(&why);
-                self.tally.problems += 1;
-                self.finish(slot);
-            }
-            while let Some(((at, slot), ())) = self.again.first_key_value().map(|(key, ())| (*key, ())) {
-                if at > now {
-                    break;
-                }
-                self.again.pop_first();
-                self.send(slot);
-            }
-            while !has_ended && self.left.len() < usize::from(AHEAD_MAX) {
-                match arriving.try_recv() {
-                    Ok(Item::Writes { number, receipt, writes }) => self.begin(number, receipt, &writes),
-                    Ok(Item::Wrong { why, receipt }) => {
-                        complain(&why);
-                        self.tally.problems += 1;
-                        self.settle(receipt);
-                    }
-                    Ok(Item::NoRow { why, receipt }) => {
-                        complain(&why);
-                        self.tally.problems += 1;
-                        (self.acknowledge)(receipt);
-                    }
-                    Ok(Item::End(ended)) => {
-                        ended?;
-                        has_ended = true;
-                    }
-                    Err(mpsc::TryRecvError::Empty) => break,
-                    Err(mpsc::TryRecvError::Disconnected) => return Err("the thread that reads rows has ended".into()),
-                }
-                has_worked = true;
-            }
-            if !has_worked {
-                self.client.wait(IDLE);
-            }
-        }
-        Ok(())
-    }
-
-    fn begin(&mut self, number: Option<u64>, receipt: Option<u64>, writes: &[Write]) {
-        self.count += 1;
-        self.left.insert(self.count, (writes.len(), receipt));
-        for (place, Write { key, value }) in (0..).zip(writes) {
-            let mut bare = Vec::new();
-            Command { value, ..Command::new(Op::Set, key) }.encode_into(&mut bare);
-            // Each write of a message has a number of its own.
-            let id = number.map(|number| {
-                let number = u128::from(number) * WRITES_MAX as u128 + place;
-                format!("{}#{number}", self.source)
-            });
-            let command = match &id {
-                None => bare,
-                Some(id) => {
-                    let mut command = Vec::new();
-                    Carried { fence: None, request: Some(id.as_bytes()) }.around(&bare).encode_into(&mut command);
-                    command
-                }
-            };
-            let slot = slot_of(key);
-            let jobs = self.slots.entry(slot).or_default();
-            jobs.push_back(Job { message: self.count, command });
-            if jobs.len() == 1 {
-                self.send(slot);
-            }
+impl Link {
+    fn record_received(&mut self, position: Option<Position>) {
+        if let Some((checkpoint, position)) = self.checkpoint.as_mut().zip(position) {
+            checkpoint.record_received(position);
         }
     }
 
-    /// Sends the first write to a slot; if there is no room, a moment later.
-    fn send(&mut self, slot: Slot) {
-        let Some(job) = self.slots.get(&slot).and_then(VecDeque::front) else { return };
-        let command = Command::decode(&job.command).expect("it was encoded here");
-        match self.client.submit_with(&Submission { level: self.level, ..Submission::new(command) }) {
-            Ok(ticket) => _ = self.flights.insert(ticket.0, slot),
-            Err(SubmitError::Full { .. }) => _ = self.again.insert((clock::now().saturating_add(IDLE), slot), ()),
-            Err(error) => self.refused.push((slot, error.to_string())),
+    fn record_handled(&mut self, position: Position) {
+        match &mut self.checkpoint {
+            Some(checkpoint) => checkpoint.record_handled(position),
+            None => (self.acknowledge)(position.sequence),
         }
     }
 
-    /// Takes what has come of writes; returns of how many.
-    fn hear(&mut self, complain: &mut dyn FnMut(&str)) -> usize {
-        let Self { client, flights, tally, stuck, has_written, fault, .. } = self;
-        let now = clock::now();
-        let (mut done, mut again) = (Vec::new(), Vec::new());
-        let count = client.poll(|completion| {
-            let Some(slot) = flights.remove(&completion.ticket.0) else { return };
-            let mut refuse = |why: String| {
-                complain(&why);
-                tally.problems += 1;
-                done.push(slot);
-            };
-            let mut wait = |why: String| again.push((slot, why));
-            match completion.outcome {
-                Outcome::Done { answer: Answer::Error(text), .. } if source::is_passing(text) => {
-                    wait(String::from_utf8_lossy(text).into_owned());
-                }
-                Outcome::Done { answer: Answer::Error(text), .. } => refuse(String::from_utf8_lossy(text).into_owned()),
-                // It is not for any write, as far as is known.
-                Outcome::Refused(refused) if refused.code == RefusalCode::NotBuilt && !*has_written => {
-                    *fault = Some(refused.text.to_owned())
-                }
-                Outcome::Refused(refused) if is_final(refused.code) => refuse(refused.text.to_owned()),
-                Outcome::Done { answer, .. } => {
-                    *has_written = true;
-                    tally.duplicates += u64::from(answer == Answer::Word(source::DUPLICATE.as_bytes()));
-                    done.push(slot);
-                }
-                Outcome::Accepted { .. } | Outcome::Status { .. } => {
-                    *has_written = true;
-                    done.push(slot);
-                }
-                Outcome::Refused(refused) => wait(refused.text.to_owned()),
-                Outcome::Unknown(cause) => wait(cause.to_string()),
-            }
-        });
-        for (slot, why) in again {
-            let (since, is_told) = stuck.entry(slot).or_insert((now, false));
-            if !*is_told && now.since(*since) >= TOLD_AFTER {
-                *is_told = true;
-                complain(&format!("a write is tried again and again, and what follows it in its slot waits: {why}"));
-            }
-            self.again.insert((now.saturating_add(PAUSE), slot), ());
-        }
-        done.into_iter().for_each(|slot| self.finish(slot));
-        count
-    }
-
-    /// Acknowledges a message that is done with, as soon as any has been written.
-    fn settle(&mut self, receipt: Option<u64>) {
-        self.unwritten.extend(receipt);
-        if self.has_written {
-            self.unwritten.drain(..).for_each(|receipt| (self.acknowledge)(receipt));
+    fn acknowledge_checkpoint(&mut self) {
+        for position in self.checkpoint.iter_mut().flat_map(Checkpoint::end_update) {
+            (self.acknowledge)(position.sequence);
         }
     }
 
-    /// The first write to a slot is done.
-    fn finish(&mut self, slot: Slot) {
-        let Some(job) = self.slots.get_mut(&slot).and_then(VecDeque::pop_front) else { return };
-        self.stuck.remove(&slot);
-        if let Some((left, receipt)) = self.left.get_mut(&job.message) {
-            *left -= 1;
-            if *left == 0 {
-                let receipt = *receipt;
-                self.left.remove(&job.message);
-                self.tally.messages += 1;
-                self.settle(receipt);
-            }
-        }
-        if self.slots.get(&slot).is_some_and(VecDeque::is_empty) {
-            self.slots.remove(&slot);
-        } else {
-            self.send(slot);
+    /// Gives the reader a moment to send the last acknowledgements.
+    fn close(self) {
+        drop(self.acknowledge);
+        if let Some(ended) = self.ended {
+            let _ = ended.recv_timeout(CLOSE_TIME);
         }
     }
 }
 
-/// Whether it makes no sense to send a write again.
-fn is_final(code: RefusalCode) -> bool {
-    matches!(code, RefusalCode::TooLarge | RefusalCode::CrossSlot | RefusalCode::NotBuilt)
+/// What a reader sends to the writer.
+enum Event {
+    Message(Message),
+    /// A message that the templates do not fit.
+    Unmapped {
+        why: String,
+        position: Option<Position>,
+    },
+    /// A message that no template could use.
+    Malformed {
+        why: String,
+        position: Position,
+    },
+    /// Messages were lost, the last of them at `position`.
+    Gap {
+        why: String,
+        position: Option<Position>,
+    },
+    Warning(String),
+    /// The broker cannot be read until the next [`Event::Connected`].
+    Outage(String),
+    Connected,
+    End(Result<(), String>),
 }
 
-/// So that each of its writes has a number of its own, in 64 bits.
-const NUMBER_MAX: u64 = u64::MAX / WRITES_MAX as u64 - 1;
+struct Message {
+    /// Identifies it in errors.
+    label: String,
+    /// The number by which it is deduplicated.
+    number: Option<u64>,
+    position: Option<Position>,
+    retained: Option<Retained>,
+    writes: Vec<Write>,
+}
 
-/// How long to wait for something to happen.
-const IDLE: Duration = Duration::from_millis(1);
-/// After how many messages without any write it is taken that what they are to write is wrong. Brokers send no more than a few that are not
-/// acknowledged.
-const UNWRITTEN_MAX: usize = 10;
-/// How long a write is tried again before that is told.
-const TOLD_AFTER: Duration = Duration::from_secs(5);
-/// How long to wait before a write is sent again.
-const PAUSE: Duration = Duration::from_millis(20);
-const SHOWN_EVERY: Duration = Duration::from_millis(100);
+/// Where a message stands in its broker's feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    sequence: u64,
+    /// When the server stored it, since the Unix epoch; 0 for MQTT.
+    time_ns: u64,
+}
+
+/// The session in which an MQTT broker sent a retained copy.
+#[derive(Clone, Copy)]
+enum Retained {
+    /// The copy is the latest known state.
+    NewSession,
+    /// Newer messages may have been written, so the copy only fills a missing key.
+    ResumedSession,
+}
+
+fn open_standard_input(setup: Setup<'_>, tuning: Tuning) -> Link {
+    let (source, plan, events) = (setup.source(), setup.plan.clone(), setup.events.clone());
+    spawn_reader(setup.events, move || {
+        rows::read_standard_input(&plan, &tuning, &events).map_err(|error| error.to_string())
+    });
+    Link { source, acknowledge: Box::new(drop), checkpoint: None, ended: None }
+}
+
+/// Runs `read` on a thread and sends its result as the last event. The returned channel disconnects when it has ended.
+fn spawn_reader(
+    events: mpsc::SyncSender<Event>,
+    read: impl FnOnce() -> Result<(), String> + Send + 'static,
+) -> mpsc::Receiver<()> {
+    let (running, ended) = mpsc::channel();
+    thread::spawn(move || {
+        let _ = events.send(Event::End(read()));
+        drop(running);
+    });
+    ended
+}
+
+/// The pause before a failed write is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const CLOSE_TIME: Duration = Duration::from_secs(2);

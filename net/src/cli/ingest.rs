@@ -2,59 +2,89 @@
 
 use std::io::IsTerminal as _;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
 use super::dev::stop_flag;
 use super::replay::{WINDOW_DEFAULT, connect};
+use super::replay_options::{FormatName, TextOptions};
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
 use crate::client::ClientOptions;
 use crate::feed::WriteText;
-use crate::ingest::{Origin, Plan, Tally, run as bring};
+use crate::feed::error::escaped;
+use crate::ingest::{Notice, Origin, Plan, Tally, Tuning, parse_origin, run_with};
 use crate::wire::Level;
 
 /// Arguments of `quorate ingest`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// nats://[USER:PASSWORD@]HOST[:PORT]/STREAM, mqtt://HOST[:PORT]/TOPIC, or - for standard input; each message is a JSON object
-    #[arg(value_name = "ORIGIN", value_parser = origin)]
-    origin: Origin,
-    /// The key that a message is written to: a field, or text with fields in braces like 'match:{id}'. May be repeated
+    /// nats://HOST[:PORT]/STREAM (tls:// requires TLS), mqtt://HOST[:PORT]/TOPIC, or - for standard input. Each message is a
+    /// JSON object. Credentials come from NATS_USER and NATS_PASSWORD, NATS_TOKEN, MQTT_USER and MQTT_PASSWORD, or
+    /// USER:PASSWORD@ before the host; TLS files from NATS_CA, NATS_CERT and NATS_KEY
+    // Checked after parsing, like `surplus`: clap would echo a rejected URL with its password.
+    #[arg(value_name = "ORIGIN")]
+    origin: String,
+    #[arg(hide = true)]
+    surplus: Vec<String>,
+    /// Key for each message: a field name, or a template like 'match:{id}'. {data.s} and {b.0.0} select nested fields,
+    /// {name?} is optional. Repeat for several writes per message
     #[arg(long, value_name = "TEMPLATE", required = true)]
     key: Vec<String>,
-    /// The value for the key of the same place: like '{home}-{away}'; {@row}, the whole message, is the default
+    /// Value for the matching --key, like '{home}-{away}'. {@row} is the whole message (the default)
     #[arg(long, value_name = "TEMPLATE")]
     value: Vec<String>,
-    /// The field with the number of a message: what comes again is known by it. It has to grow from each message to the next, whatever that is
-    /// about. NATS numbers messages itself
+    /// Field with a sequence number, used to drop redelivered messages. It must increase over the whole feed, not per key.
+    /// Not needed for NATS
     #[arg(long, value_name = "FIELD", requires = "source")]
     sequence: Option<String>,
-    /// What the numbers are counted by, and the name under which servers know this reader: another one for each feed
+    /// Name of this feed: the scope of its sequence numbers, and its NATS consumer name or MQTT client id
     #[arg(long, value_name = "NAME", value_parser = source)]
     source: Option<String>,
-    /// When a message counts as taken, and is acknowledged to where it comes from
+    /// When to acknowledge a message to the broker
     #[arg(long, value_enum, value_name = "LEVEL", default_value = "commit")]
     ack: Ack,
-    /// Leave out messages that make no write from the first one on. Without it, ten of them in the beginning are taken for a mistake in --key or
-    /// --value, and none is acknowledged
+    /// Discard messages that do not fit the templates from the start. By default, ingest stops without acknowledging them if
+    /// none of the first ten fits
     #[arg(long)]
     skip: bool,
-    /// Native doors of the cluster, tried in turn
+    /// Exit with an error when the broker or the cluster has been unavailable this long; 0 retries forever
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    retry_for: u64,
+    /// Format of standard input
+    #[arg(long, value_enum, value_name = "FORMAT", default_value = "ndjson")]
+    format: FormatName,
+    #[command(flatten)]
+    text: TextOptions,
+    /// Native-protocol addresses of the nodes (listen.native, not the Redis port), tried in turn
     #[arg(long, value_name = "HOST:PORT[,..]", value_delimiter = ',', default_value = "127.0.0.1:7500")]
     connect: Vec<String>,
-    /// The password, if the nodes have one
+    /// Cluster password
     #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
     password: Option<String>,
 }
 
+impl Arguments {
+    fn origin(&self) -> Result<Origin, &'static str> {
+        if !self.surplus.is_empty() {
+            return Err("expected one origin, found several arguments; quote values that contain spaces");
+        }
+        let origin = parse_origin(&self.origin)?;
+        if origin != Origin::Lines && (self.format != FormatName::Ndjson || self.text != TextOptions::default()) {
+            return Err("--format, --delimiter, --encoding and --skip-lines apply only to standard input");
+        }
+        Ok(origin)
+    }
+}
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Ack {
-    /// A quorum holds it
+    /// A write quorum holds its writes
     Commit,
-    /// Besides, no node answers with anything older
+    /// Committed, and no node serves an older value
     Coherent,
-    /// Besides a quorum, the database has it
+    /// Committed, and stored in the database
     Sink,
 }
 
@@ -67,31 +97,12 @@ fn source(text: &str) -> Result<String, String> {
         .ok_or_else(|| format!("expected a letter and up to {} letters, digits, '.', '_' or '-'", SOURCE_LEN_MAX - 1))
 }
 
-fn origin(text: &str) -> Result<Origin, String> {
-    const EXPECTED: &str = "expected nats://HOST/STREAM, mqtt://HOST/TOPIC or -";
-    if text == "-" {
-        return Ok(Origin::Lines);
-    }
-    let (scheme, rest) = text.split_once("://").ok_or(EXPECTED)?;
-    let (server, name) =
-        rest.split_once('/').filter(|(server, name)| !server.is_empty() && !name.is_empty()).ok_or(EXPECTED)?;
-    match scheme {
-        "nats" | "tls" => Ok(Origin::Nats(format!("{scheme}://{server}"), name.to_owned())),
-        "mqtt" => {
-            let (host, port) = server.rsplit_once(':').unwrap_or((server, "1883"));
-            let port = port.parse().map_err(|_| EXPECTED)?;
-            Ok(Origin::Mqtt(host.to_owned(), port, name.to_owned()))
-        }
-        "mqtts" => Err("TLS to a broker is not built yet; reach it through a tunnel, as mqtt://".to_owned()),
-        _ => Err(EXPECTED.to_owned()),
-    }
-}
-
 /// Runs the verb.
 ///
 /// # Errors
 /// Messages cannot be received, or what they are to write does not fit them; [`Exit::Unreachable`] if there is no cluster.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    let origin = arguments.origin().map_err(|why| Failure::new(Exit::Usage, anyhow::anyhow!(why)))?;
     let usage = |error| Failure::new(Exit::Usage, error);
     let writes = WriteText::pair(&arguments.key, &arguments.value).map_err(usage)?;
     let client = connect(ClientOptions {
@@ -113,50 +124,80 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         skips: arguments.skip,
     };
     let is_interrupted = stop_flag()?;
-    let (paint, is_shown) = (Paint::of(Stream::Error), std::io::stderr().is_terminal());
-    let mut complaints = 0_u32;
-    let mut complain = |why: &str| {
-        complaints += 1;
-        if complaints <= COMPLAINTS_MAX {
-            eprintln!("{} {why}", paint.text(Tone::Bad, "error:"));
-        }
-    };
-    let mut show = |tally: &Tally| {
-        if is_shown {
-            eprint!("\r{}", line(tally));
-        }
-    };
     let is_over = || is_interrupted.load(Ordering::Relaxed);
-    let tally = bring(&arguments.origin, &plan, client, &is_over, &mut complain, &mut show);
-    if is_shown {
-        eprintln!();
+    let retry_for = if arguments.retry_for == 0 { Duration::MAX } else { Duration::from_secs(arguments.retry_for) };
+    let tuning = Tuning { format: arguments.format.format(), dialect: arguments.text.dialect(), retry_for };
+    let mut console = Console::new();
+    let result = run_with(&origin, (&plan, tuning), client, &is_over, &mut |notice| console.show(notice));
+    console.end_interval();
+    if let Some(tally) = console.tally {
+        write_output(&summary(&Tally { problems: tally.problems + u64::from(result.is_err()), ..tally }))?;
     }
-    let tally = tally.map_err(|why| Failure::new(Exit::Failed, anyhow::anyhow!("{why}")))?;
-    write_output(&format!("{}\n", line(&tally)))?;
+    let tally = result.map_err(|why| Failure::new(Exit::Failed, anyhow::anyhow!("{}", escaped(&why))))?;
     Ok(if tally.problems == 0 { Exit::Done } else { Exit::Failed })
 }
 
-fn line(Tally { messages, duplicates, problems }: &Tally) -> String {
-    format!("{messages} messages, {duplicates} writes were there before, {problems} problems")
+/// Prints notices to standard error. Each kind has its own rate limit, so that bad messages cannot hide a loss.
+struct Console {
+    is_terminal: bool,
+    tally: Option<Tally>,
+    interval_start: Instant,
+    /// Notices in this interval: rejections, losses and warnings.
+    counts: [u64; 3],
+}
+
+impl Console {
+    fn new() -> Self {
+        Self {
+            is_terminal: std::io::stderr().is_terminal(),
+            tally: None,
+            interval_start: Instant::now(),
+            counts: [0; 3],
+        }
+    }
+
+    fn show(&mut self, notice: Notice<'_>) {
+        if self.interval_start.elapsed() >= NOTICE_INTERVAL {
+            self.end_interval();
+        }
+        let (kind, tone, prefix, text) = match notice {
+            Notice::Rejected(text) => (0, Tone::Bad, "error:", text),
+            Notice::Loss(text) => (1, Tone::Bad, "error:", text),
+            Notice::Warning(text) => (2, Tone::Note, "warning:", text),
+            Notice::Progress(tally) => {
+                self.tally = Some(*tally);
+                return self.set_status(&summary(tally));
+            }
+        };
+        self.counts[kind] += 1;
+        if self.counts[kind] <= NOTICES_MAX {
+            self.set_status("");
+            eprintln!("{} {}", Paint::of(Stream::Error).text(tone, prefix), escaped(text));
+        }
+    }
+
+    fn end_interval(&mut self) {
+        self.set_status("");
+        self.interval_start = Instant::now();
+        let hidden: u64 = std::mem::take(&mut self.counts).iter().map(|count| count.saturating_sub(NOTICES_MAX)).sum();
+        if hidden > 0 {
+            eprintln!("and {hidden} more");
+        }
+    }
+
+    fn set_status(&self, text: &str) {
+        if self.is_terminal {
+            eprint!("\r\x1b[K{text}");
+        }
+    }
+}
+
+fn summary(Tally { messages, duplicates, problems }: &Tally) -> String {
+    format!("messages processed: {messages}, duplicate writes skipped: {duplicates}, errors: {problems}")
 }
 
 /// With the number behind it, an id has 64 bytes at most.
 const SOURCE_LEN_MAX: usize = 40;
-const COMPLAINTS_MAX: u32 = 10;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn origins_are_addresses_with_what_is_read_there() {
-        let nats = |server: &str| Ok(Origin::Nats(server.to_owned(), "SCORES".to_owned()));
-        assert_eq!(origin("nats://127.0.0.1:4222/SCORES"), nats("nats://127.0.0.1:4222"));
-        assert_eq!(origin("nats://me:secret@hub/SCORES"), nats("nats://me:secret@hub"));
-        let mqtt = |port| Ok(Origin::Mqtt("hub".to_owned(), port, "line/+/alarm".to_owned()));
-        assert_eq!((origin("mqtt://hub/line/+/alarm"), origin("mqtt://hub:99/line/+/alarm")), (mqtt(1883), mqtt(99)));
-        for wrong in ["", "nats://hub", "nats:///x", "mqtt://hub:x/t", "http://hub/x", "mqtts://hub/t"] {
-            assert!(origin(wrong).is_err(), "{wrong}");
-        }
-    }
-}
+/// Notices of one kind that are printed per interval.
+const NOTICES_MAX: u64 = 10;
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);

@@ -101,6 +101,10 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 /// # Errors
 /// Each with the exit code it means, and with what to do.
 pub fn connect(options: ClientOptions) -> Result<Client, Failure> {
+    // A URL may hold a password, which the resolver's error would echo.
+    if options.addresses.iter().any(|address| address.contains("://") && !address.starts_with("unix:")) {
+        return Err(Failure::new(Exit::Usage, anyhow::anyhow!("--connect takes HOST:PORT or unix:/PATH, not a URL")));
+    }
     Client::connect(options).map_err(|error| {
         let (exit, advice) = match &error {
             ConnectError::Unreachable { .. } => {

@@ -1,150 +1,288 @@
-//! Messages of a stream of NATS JetStream.
+//! Reads a NATS JetStream stream in order.
 //!
-//! They have to come in their order, and a server sends again what was lost on the way whenever it thinks of it. So as soon as one is missing or comes
-//! once more, all from the first one on that is not done are asked for anew; those that are on their way already are not given twice.
-//!
-//! Each time that is done by a new consumer, under the other one of two names, and the one before is given up behind it: a stream may throw away what
-//! no consumer wants.
+//! When a delivery is missing or repeated, everything unacknowledged is requested again; messages that the writer already has
+//! are not passed on twice. Each message is compared with the [`Checkpoint`] to detect gaps and reused sequence numbers.
+
+mod connection;
+mod consumer;
 
 use std::collections::BTreeMap;
-use std::sync::mpsc;
-use std::thread;
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, pull};
+use async_nats::datetime::DateTime;
+use async_nats::jetstream::consumer::pull;
+use async_nats::jetstream::context::GetStreamErrorKind;
 use async_nats::jetstream::stream::Stream;
-use async_nats::jetstream::{self, Message as Delivered};
-use async_nats::{ConnectOptions, ServerAddr};
+use async_nats::jetstream::{self, Context, ErrorCode, Message};
 use futures_util::StreamExt as _;
-use percent_encoding::percent_decode_str;
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::mpsc::{Receiver, UnboundedReceiver, unbounded_channel};
 
-use super::{AHEAD_MAX, Arrival, Inflow, Message};
+use super::checkpoint::Checkpoint;
+use super::marks::{Mark, Marks, short_name};
+use super::rows::{Delivery, Mapper};
+use super::{Event, Link, Position, Setup, spawn_reader};
+use consumer::Consumer;
 
-/// Also returns when the stream was made, in seconds since the Unix epoch: one that is made anew begins at 1 again, and is another one.
-pub(super) fn receive(name: &str, server: &str, stream: &str) -> Result<(Inflow, i64), String> {
+/// Connects and starts the thread that reads the stream.
+pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<Link, String> {
+    let (name, mapper) = (setup.reader_name(stream), Mapper::new(setup.plan)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
-    let opened = runtime.block_on(async {
-        let address: ServerAddr = server.parse().map_err(|error| format!("the address of the NATS server: {error}"))?;
-        // The library does not log in with what an address says. What is shown must not have the password in it.
-        let shown = format!("{}:{}", address.host(), address.port());
-        let plain = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let options = match address.username() {
-            Some(user) => {
-                ConnectOptions::with_user_and_password(plain(user), plain(address.password().unwrap_or_default()))
-            }
-            None => ConnectOptions::new(),
-        };
-        let client = options.connect(address).await.map_err(|error| format!("{shown}: {error}"))?;
-        jetstream::new(client).get_stream(stream).await.map_err(|error| format!("the stream {stream}: {error}"))
-    });
-    let stream = opened?;
-    let made_at = stream.cached_info().created.unix_timestamp();
-    let ((arrived, arrivals), (receipts, received)) = (mpsc::channel(), unbounded_channel());
-    // Names of consumers have no dots.
-    let name = name.replace('.', "-");
-    thread::spawn(move || {
-        let ended = runtime.block_on(follow(&stream, &name, &arrived, received));
-        if let Err(why) = ended {
-            let _ = arrived.send(Arrival::Failed(why));
+    let (client, troubles) = runtime.block_on(connection::connect(server))?;
+    let context = runtime.block_on(async { jetstream::new(client.clone()) });
+    let stream = runtime.block_on(look_up(&context, stream))?;
+    let consumer = runtime.block_on(Consumer::find(&stream, &name))?;
+
+    let info = stream.cached_info();
+    let identity = format!("{name}\n{}\n{}", info.config.name, nanos(info.created));
+    let is_numbered = setup.plan.sequence.is_none();
+    let source = if is_numbered {
+        choose_source(&mut setup.marks, &identity, format!("{name}-{:x}", info.created.unix_timestamp()))?
+    } else {
+        setup.source()
+    };
+    let checkpoint = Checkpoint::new(&identity);
+    let stored = checkpoint.load(&mut setup.marks)?;
+    let sequence = consumer.floor().unwrap_or(info.state.first_sequence.saturating_sub(1));
+    let at_server = Position { sequence, time_ns: nanos(info.state.last_timestamp) };
+    let (seen, accounted) = match stored {
+        // With --sequence the server's numbers deduplicate nothing, so a restore before this start does no harm.
+        Some(stored) => (if is_numbered { stored } else { at_server }, stored.sequence),
+        None => {
+            checkpoint.store(&mut setup.marks, at_server)?;
+            // Holes that predate this reader are not its losses.
+            let has_holes = info.state.deleted_count.is_some_and(|count| count > 0);
+            (at_server, consumer.delivered().unwrap_or(if has_holes { info.state.last_sequence } else { sequence }))
         }
+    };
+
+    // The consumer's limit on unacknowledged messages bounds this channel.
+    let (acknowledge, receipts) = unbounded_channel();
+    let (events, unacknowledged) = (setup.events.clone(), BTreeMap::new());
+    let mut reader = Reader {
+        context,
+        stream,
+        name,
+        mapper,
+        events,
+        receipts,
+        troubles,
+        unacknowledged,
+        passed: 0,
+        seen,
+        accounted,
+    };
+    let messages = runtime.block_on(reader.subscribe())?;
+    let ended = spawn_reader(setup.events, move || {
+        runtime.block_on(async move {
+            reader.follow(messages).await?;
+            // A lost acknowledgement only causes a redelivery.
+            let _ = tokio::time::timeout(CHECK_INTERVAL, client.flush()).await;
+            Ok(())
+        })
     });
-    // If that thread has ended, it has said why.
-    Ok((Inflow { arrivals, acknowledge: Box::new(move |receipt| _ = receipts.send(receipt)) }, made_at))
+    let acknowledge = Box::new(move |sequence| _ = acknowledge.send(sequence));
+    Ok(Link { source, acknowledge, checkpoint: Some(checkpoint), ended: Some(ended) })
 }
 
-async fn follow(
-    stream: &Stream,
-    name: &str,
-    arrived: &mpsc::Sender<Arrival>,
-    mut received: UnboundedReceiver<u64>,
-) -> Result<(), String> {
-    let mut names = [name.to_owned(), format!("{name}-2")];
-    let mut known = Vec::new();
-    for name in &names {
-        known.push(stream.consumer_info(name).await.ok().map(|info| info.ack_floor.stream_sequence));
+/// Returns the source name under which a stream's messages are deduplicated.
+///
+/// `by_second` is the name that existing clusters have records of. Streams created in the same second share it, so the first
+/// to claim it keeps it and the others are named by their full identity.
+fn choose_source(marks: &mut Marks<'_>, identity: &str, by_second: String) -> Result<String, String> {
+    let is_owner = Mark::new(identity, "owner");
+    if marks.has_reached(&is_owner, 0)? || marks.raise(&Mark::new(&by_second, "claimed"), 0)? {
+        marks.raise(&is_owner, 0)?;
+        return Ok(by_second);
     }
-    if known[1] > known[0] {
-        names.swap(0, 1);
-    }
-    // The last one that was given, and those that are not done, each as it was delivered last.
-    let mut given = known.into_iter().flatten().max().unwrap_or(0);
-    let mut left: BTreeMap<u64, Delivered> = BTreeMap::new();
-    let mut has_begun = false;
-    loop {
-        // One that was made anew numbers its messages anew, and they are others.
-        if stream.get_info().await.is_ok_and(|info| info.created != stream.cached_info().created) {
-            return Err("the stream was deleted and made anew: start this again to read the new one".to_owned());
-        }
-        let from = left.first_key_value().map_or(given + 1, |(first, _)| *first);
-        let mut messages = match consume(stream, &mut names, from).await {
-            Ok(messages) => messages,
-            Err(why) if !has_begun => return Err(why),
-            // The server may be away.
-            Err(_) => {
-                tokio::time::sleep(RETRY_AFTER).await;
-                continue;
+    Ok(short_name(identity))
+}
+
+struct Reader {
+    context: Context,
+    stream: Stream,
+    name: String,
+    mapper: Mapper,
+    events: SyncSender<Event>,
+    receipts: UnboundedReceiver<u64>,
+    troubles: Receiver<Trouble>,
+    /// The latest delivery of each message that the writer has.
+    unacknowledged: BTreeMap<u64, Message>,
+    /// The last sequence passed to the writer.
+    passed: u64,
+    /// The highest sequence and time received, in this run or an earlier one.
+    seen: Position,
+    /// Every sequence through this one was received or reported missing.
+    accounted: u64,
+}
+
+impl Reader {
+    /// Runs until the writer is gone.
+    async fn follow(&mut self, messages: pull::Stream) -> Result<(), String> {
+        let mut subscribed = Ok(messages);
+        loop {
+            let result = match subscribed {
+                Ok(messages) => self.read(messages).await,
+                Err(trouble) => Err(trouble),
+            };
+            result.or_else(|trouble| self.report(trouble))?;
+            if self.receipts.is_closed() {
+                return Ok(());
             }
-        };
-        has_begun = true;
+            tokio::time::sleep(RETRY_AFTER).await;
+            while let Ok(trouble) = self.troubles.try_recv() {
+                self.report(trouble)?;
+            }
+            subscribed = match self.context.client().connection_state() {
+                async_nats::connection::State::Connected => self.subscribe().await,
+                _ => Err(Trouble::transient("the server is unreachable")),
+            };
+        }
+    }
+
+    async fn subscribe(&mut self) -> Result<pull::Stream, Trouble> {
+        self.check_stream().await?;
+        self.account_for(self.stream.cached_info().state.first_sequence);
+        let consumer = Consumer::find(&self.stream, &self.name).await?;
+        // After a restore the server's floor is the lower one, and rereading from there exposes reused numbers.
+        let own = self.unacknowledged.first_key_value().map_or(self.passed.max(1), |(first, _)| *first);
+        let start = consumer.floor().map_or(own, |floor| floor.min(self.accounted) + 1);
+        let messages = consumer.replace(&self.stream, start).await?;
+        self.send(Event::Connected);
+        Ok(messages)
+    }
+
+    /// Reads until deliveries are out of order or the writer is gone.
+    async fn read(&mut self, mut messages: pull::Stream) -> Result<(), Trouble> {
+        let mut checks = tokio::time::interval(CHECK_INTERVAL);
         let mut expected = 1;
         loop {
             tokio::select! {
-                receipt = received.recv() => {
-                    let Some(receipt) = receipt else { return Ok(()) };
-                    if let Some(message) = left.remove(&receipt) {
-                        // If that is lost, it comes again.
-                        let _ = message.ack().await;
+                receipt = self.receipts.recv() => {
+                    let Some(sequence) = receipt else { return Ok(()) };
+                    if let Some(message) = self.unacknowledged.remove(&sequence) {
+                        message.ack().await.map_err(Trouble::transient)?;
                     }
                 }
                 message = messages.next() => {
-                    let Some(Ok(message)) = message else { break };
-                    let info = message.info().map_err(|error| error.to_string())?;
-                    let (number, is_next) = (info.stream_sequence, info.consumer_sequence == expected);
-                    if !is_next || info.delivered > 1 {
-                        break;
-                    }
-                    expected += 1;
-                    if number <= given {
-                        match left.get_mut(&number) {
-                            Some(before) => *before = message,
-                            None => _ = message.ack().await,
-                        }
-                        continue;
-                    }
-                    given = number;
-                    let body = message.payload.to_vec();
-                    left.insert(number, message);
-                    let message = Message { body, number: Some(number), receipt: number };
-                    if arrived.send(Arrival::Message(message)).is_err() {
+                    let Some(message) = message.transpose().map_err(Trouble::transient)? else { return Ok(()) };
+                    let info = message.info().map_err(Trouble::transient)?;
+                    if info.consumer_sequence != expected || info.delivered > 1 {
                         return Ok(());
                     }
+                    expected += 1;
+                    let position = Position { sequence: info.stream_sequence, time_ns: nanos(info.published) };
+                    self.handle_message(message, position).await?;
+                }
+                Some(trouble) = self.troubles.recv() => return Err(trouble),
+                _ = checks.tick() => {
+                    self.check_stream().await?;
+                    checks.reset();
                 }
             }
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+    }
+
+    async fn handle_message(&mut self, message: Message, position: Position) -> Result<(), Trouble> {
+        let Position { sequence, time_ns } = position;
+        if sequence <= self.seen.sequence && time_ns > self.seen.time_ns {
+            return Err(self.rewound(&format!("has a new message with sequence {sequence}")));
+        }
+        if sequence > self.passed {
+            self.account_for(sequence);
+            (self.passed, self.accounted) = (sequence, self.accounted.max(sequence));
+            self.seen =
+                Position { sequence: self.seen.sequence.max(sequence), time_ns: self.seen.time_ns.max(time_ns) };
+            let delivery =
+                Delivery { label: format!("message {sequence}"), number: Some(sequence), position, retained: None };
+            let event = self.mapper.map(&message.payload, delivery);
+            self.send(event);
+        } else if !self.unacknowledged.contains_key(&sequence) {
+            return message.ack().await.map_err(Trouble::transient);
+        }
+        self.unacknowledged.insert(sequence, message);
+        Ok(())
+    }
+
+    /// Reports the messages below `next` that were never received.
+    fn account_for(&mut self, next: u64) {
+        let (first, last) = (self.accounted + 1, next.saturating_sub(1));
+        if first <= last {
+            self.accounted = last;
+            let why = format!(
+                "lost {} messages ({first} to {last}): the NATS stream discarded them unread; raise its retention limits",
+                next - first
+            );
+            self.send(Event::Gap { why, position: Some(Position { sequence: last, ..self.seen }) });
+        }
+    }
+
+    async fn check_stream(&mut self) -> Result<(), Trouble> {
+        let known = self.stream.cached_info();
+        let stream = look_up(&self.context, &known.config.name).await?;
+        let info = stream.cached_info();
+        if info.created != known.created {
+            return Err(Trouble::Fatal("the NATS stream was recreated; restart ingest to read the new one".to_owned()));
+        }
+        if info.state.last_sequence < self.seen.sequence {
+            return Err(self.rewound(&format!("ends at sequence {}", info.state.last_sequence)));
+        }
+        self.stream = stream;
+        Ok(())
+    }
+
+    fn rewound(&self, symptom: &str) -> Trouble {
+        Trouble::Fatal(format!(
+            "the NATS stream {symptom}, but was already read through {}: it was restored or truncated, and new messages \
+             would be dropped as duplicates; read it from the start with a new --source (with --sequence, just restart)",
+            self.seen.sequence
+        ))
+    }
+
+    fn report(&self, trouble: Trouble) -> Result<(), String> {
+        let Trouble::Transient(why) = trouble else { return Err(trouble.into()) };
+        self.send(Event::Outage(why));
+        Ok(())
+    }
+
+    fn send(&self, event: Event) {
+        // If the writer is gone, `receipts` closes too.
+        let _ = self.events.send(event);
     }
 }
 
-/// Has the server send all messages from this one on, to a consumer that has the second name, and is the first then.
-async fn consume(stream: &Stream, names: &mut [String; 2], from: u64) -> Result<pull::Stream, String> {
-    let config = pull::Config {
-        durable_name: Some(names[1].clone()),
-        deliver_policy: DeliverPolicy::ByStartSequence { start_sequence: from },
-        ack_policy: AckPolicy::Explicit,
-        ack_wait: ACKNOWLEDGED_WITHIN,
-        max_ack_pending: i64::from(AHEAD_MAX),
-        ..pull::Config::default()
-    };
-    // There may be none, of either name.
-    let _ = stream.delete_consumer(&names[1]).await;
-    let consumer = stream.create_consumer(config).await.map_err(|error| error.to_string())?;
-    let _ = stream.delete_consumer(&names[0]).await;
-    names.swap(0, 1);
-    consumer.messages().await.map_err(|error| error.to_string())
+enum Trouble {
+    Transient(String),
+    Fatal(String),
 }
 
-/// What takes longer is sent again: a cluster may be without a leader for a while.
-const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(600);
+impl Trouble {
+    fn transient(error: impl std::fmt::Display) -> Self {
+        Self::Transient(format!("cannot read the NATS stream: {error}"))
+    }
+}
+
+impl From<Trouble> for String {
+    fn from((Trouble::Transient(why) | Trouble::Fatal(why)): Trouble) -> Self {
+        why
+    }
+}
+
+async fn look_up(context: &Context, name: &str) -> Result<Stream, Trouble> {
+    context.get_stream(name).await.map_err(|error| match error.kind() {
+        GetStreamErrorKind::JetStream(error) if error.error_code() == ErrorCode::STREAM_NOT_FOUND => {
+            Trouble::Fatal("the NATS stream does not exist; check its name, or create it".to_owned())
+        }
+        _ => Trouble::transient(error),
+    })
+}
+
+/// An empty stream reports a time before 1970, which becomes 0.
+fn nanos(time: DateTime) -> u64 {
+    u64::try_from(time.unix_timestamp_nanos()).unwrap_or(0)
+}
+
+/// Deleting a stream does not always end its consumers' requests, so it is polled.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(100);

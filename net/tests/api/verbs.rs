@@ -439,9 +439,9 @@ fn replay_follows_every_write_to_its_end() {
     for field in ["p50_us", "p99_us", "p999_us", "max_us", "writes_per_second"] {
         assert!(summary[field].is_f64(), "{field}");
     }
-    let untimed = quorate(&common);
+    let untimed = quorate(&[&common[..], &["--speed", "1x"]].concat());
     assert_eq!(untimed.code, Some(2), "{untimed:?}");
-    assert!(untimed.errors.contains("name the column with --time, or say --speed max"), "{}", untimed.errors);
+    assert!(untimed.errors.contains("--speed 1x needs a time column"), "{}", untimed.errors);
 
     std::fs::write(&path, "id,value\n1,a\n2\n3,c\n").expect("a temporary file");
     let ended = quorate(&[&common[..], &["--speed", "max"]].concat());

@@ -1,77 +1,38 @@
 //! `quorate ingest`: messages of real servers reach the cluster once each and in their order, whoever is killed meanwhile.
 
-use std::io::Write as _;
-use std::net::TcpListener;
+mod files;
+mod mqtt;
+mod nats;
+mod processes;
+
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use async_nats::jetstream;
-use quorate::local_cluster::random_number;
 use rumqttc::{Client, MqttOptions, QoS};
 
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::resp::{Reply, Resp};
+use processes::{Ingest, Server};
 
 /// Messages that are published in all.
 const COUNT: u64 = 3_000;
 
-/// A server of a kind that somebody has installed, in a folder of its own.
-struct Server {
-    child: Child,
-    port: u16,
-    folder: PathBuf,
+fn read_scores(cluster: &Cluster, arguments: &[&str]) -> Ingest {
+    let nodes = [2, 3].map(|id| cluster.native(id)).join(",");
+    Ingest::spawn(
+        quorate().args(["ingest", "--connect", &nodes, "--key", "match:{id}", "--value", "{goals}-0"]).args(arguments),
+    )
 }
 
-impl Server {
-    /// `None`: it is not installed, and that was said.
-    fn start(name: &str, arguments: impl FnOnce(u16, &PathBuf) -> Vec<String>) -> Option<Self> {
-        let folders = ["/usr/sbin", "/usr/bin", "/usr/local/bin"].map(PathBuf::from);
-        let Some(program) = folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file()) else {
-            assert!(std::env::var_os("CI").is_none(), "{name} is not installed, and in CI it must be");
-            eprintln!("SKIPPED: {name} is not installed");
-            return None;
-        };
-        let folder = std::env::temp_dir().join(format!("quorate-{name}-{:08x}", random_number() & 0xFFFF_FFFF));
-        std::fs::create_dir(&folder).expect("a folder of our own");
-        let listener = TcpListener::bind("127.0.0.1:0").expect("some port is free");
-        let port = listener.local_addr().expect("it is bound").port();
-        drop(listener);
-        let mut command = Command::new(program);
-        command.args(arguments(port, &folder)).stdout(Stdio::null()).stderr(Stdio::null());
-        let server = Self { child: command.spawn().expect("it is there"), port, folder };
-        until("the server listens", || std::net::TcpStream::connect(("127.0.0.1", port)).ok());
-        Some(server)
-    }
+/// A message that makes [`Ingest::start`] set `key` to `number`.
+fn set(key: &str, number: u64) -> String {
+    format!("{{\"k\": \"{key}\", \"n\": {number}}}\n")
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // They fail if it has ended, or has left nothing.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        let _ = std::fs::remove_dir_all(&self.folder);
-    }
-}
-
-/// Brings messages until it is dropped.
-struct Reader(Child);
-
-impl Reader {
-    fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
-        let doors = [2, 3].map(|id| cluster.native(id)).join(",");
-        let mut command = quorate();
-        command.args(["ingest", "--connect", &doors, "--key", "match:{id}", "--value", "{goals}-0"]).args(arguments);
-        Self(command.stdout(Stdio::null()).spawn().expect("it is built"))
-    }
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        // Both fail if it has ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn get(cluster: &Cluster, key: &str) -> Option<u64> {
+    let Reply::Bulk(value) = cluster.connect(1).ask(&["GET", key]) else { return None };
+    String::from_utf8_lossy(&value).parse().ok()
 }
 
 fn message(number: u64) -> String {
@@ -98,7 +59,7 @@ fn written(resp: &mut Resp) -> Vec<u64> {
 }
 
 /// Reads while readers are killed, and once the leader; in the end each message was written once, and those of a key in their order.
-fn assert_once(cluster: &mut Cluster, start: impl Fn(&Cluster) -> Reader) {
+fn assert_once(cluster: &mut Cluster, start: impl Fn(&Cluster) -> Ingest) {
     let mut resp = cluster.connect(2);
     for part in 1..=4 {
         let _reader = start(cluster);
@@ -131,7 +92,7 @@ fn messages_of_a_nats_stream_are_written_once() {
     let context = runtime.block_on(async { jetstream::new(options.connect(door).await.expect("it listens")) });
     let mut cluster = Cluster::start(&Shape::three().suspicion("500 ms"));
     let origin = format!("{address}/SCORES");
-    let start = |cluster: &Cluster| Reader::start(cluster, &[&origin, "--source", "scores"]);
+    let start = |cluster: &Cluster| read_scores(cluster, &[&origin, "--source", "scores"]);
     // It throws away what nobody wants, or wants any more.
     let create = |cluster: &Cluster| {
         let (name, subjects) = ("SCORES".to_owned(), vec!["scores".to_owned()]);
@@ -180,7 +141,7 @@ fn messages_of_an_mqtt_broker_are_written_once() {
     let Some(server) = Server::start("mosquitto", arguments) else { return };
     let mut cluster = Cluster::start(&Shape::three().suspicion("500 ms"));
     let origin = format!("mqtt://127.0.0.1:{}/scores/#", server.port);
-    let start = |cluster: &Cluster| Reader::start(cluster, &[&origin, "--sequence", "seq", "--source", "scores"]);
+    let start = |cluster: &Cluster| read_scores(cluster, &[&origin, "--sequence", "seq", "--source", "scores"]);
     // The broker keeps messages for those that it knows.
     let first = start(&cluster);
     let mut options = MqttOptions::new("publisher", "127.0.0.1", server.port);
@@ -201,33 +162,57 @@ fn messages_of_an_mqtt_broker_are_written_once() {
 
 #[test]
 fn lines_that_come_again_are_known_by_their_numbers() {
-    let cluster = Cluster::start(&Shape::three());
-    for (expected, is_done) in [
-        ("3 messages, 0 writes were there before, 1 problems\n", false),
-        ("3 messages, 3 writes were there before, 1 problems\n", false),
+    let cluster = Cluster::start(&Shape::one());
+    let lines = [set("a", 1), set("b", 2), "no message\n".to_owned(), set("c", 3)].concat();
+    for duplicates in [0, 3] {
+        let summary = format!("messages processed: 3, duplicate writes skipped: {duplicates}, errors: 1\n");
+        Ingest::start(&cluster, "- --sequence n --source lines")
+            .input(&lines)
+            .exits(1, &[&summary, "standard input:3"]);
+    }
+}
+
+#[test]
+fn a_number_that_goes_backwards_is_an_error_but_a_repeat_is_not() {
+    let cluster = Cluster::start(&Shape::one());
+    let ingest = |numbers: &[u64]| {
+        let lines: String = numbers.iter().map(|number| set("a", *number)).collect();
+        Ingest::start(&cluster, "- --sequence n --source x").input(lines)
+    };
+    ingest(&[5, 4]).exits(1, &["standard input:2: not written", "backwards", "4 after 5"]);
+    assert_eq!(get(&cluster, "a"), Some(5));
+    ingest(&[6, 7, 6]).exits(0, &["skipped: 1, errors: 0"]);
+}
+
+#[test]
+fn ingest_gives_up_on_a_cluster_that_stays_away() {
+    let mut cluster = Cluster::start(&Shape::one());
+    let mut ingest = Ingest::start(&cluster, "- --retry-for 1");
+    ingest.write(set("a", 1));
+    ingest.wait_for_key(&cluster, "a", 1);
+    cluster.node_mut(1).kill();
+    ingest.input(set("a", 2)).exits(1, &["cannot write to the cluster", "gave up"]);
+}
+
+#[test]
+fn a_secret_in_a_url_is_never_printed() {
+    let cluster = Cluster::start(&Shape::one());
+    // A server of our own that hangs up on every connection.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("some port is free");
+    let server = listener.local_addr().expect("it is bound").to_string();
+    std::thread::spawn(move || listener.incoming().for_each(drop));
+    for (arguments, code, expected) in [
+        ("nats://me:hunter2@HOST", 2, "invalid origin"),
+        ("nats://me:x/hunter2@HOST/S", 2, "percent-encoded"),
+        ("nats://HOST/S?token=hunter2", 2, "options are not supported"),
+        ("mqtt://me:hunter2@HOST/t?tls=true", 2, "options are not supported"),
+        ("mqtts://me:hunter2@HOST/t", 2, "TLS is not supported"),
+        ("- nats://me:hunter2@HOST/S", 2, "one origin"),
+        ("- --connect nats://me:hunter2@HOST", 2, "not a URL"),
+        ("nats://me:x@hunter2@HOST/S", 1, "cannot connect"),
+        ("mqtt://me:hunter2@HOST/t", 1, "no connection"),
     ] {
-        let door = cluster.native(1);
-        let mut command = quorate();
-        command.args([
-            "ingest",
-            "-",
-            "--key",
-            "match:{id}",
-            "--value",
-            "{goals}-0",
-            "--sequence",
-            "seq",
-            "--source",
-            "lines",
-            "--connect",
-            &door,
-        ]);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it is built");
-        let lines = [message(1), message(2), "no message".to_owned(), message(3)].join("\n");
-        child.stdin.take().expect("it is piped").write_all(lines.as_bytes()).expect("it reads");
-        let output = child.wait_with_output().expect("it ends");
-        assert_eq!((String::from_utf8_lossy(&output.stdout).as_ref(), output.status.success()), (expected, is_done));
-        assert!(String::from_utf8_lossy(&output.stderr).contains("messages:3"), "{output:?}");
+        let output = Ingest::start(&cluster, &arguments.replace("HOST", &server)).exits(code, &[expected]);
+        assert!(!output.contains("hunter2"), "{output}");
     }
 }

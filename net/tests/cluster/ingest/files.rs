@@ -1,0 +1,54 @@
+//! Files as users save them, through `quorate replay` and `quorate ingest -`.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::processes::{Ingest, skip};
+use super::{get, set};
+use crate::daemons::{Cluster, Shape, quorate};
+use crate::resp::Reply;
+
+#[test]
+fn each_sample_file_gives_its_keys_or_its_error() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/cases/inputs");
+    let Some(cases) = std::fs::read(folder.join("cases.json")).ok().or_else(|| skip("the folder of sample files"))
+    else {
+        return;
+    };
+    let cluster = Cluster::start(&Shape::one());
+    let mut resp = cluster.connect(1);
+    let text = |value: &Value| value.as_str().expect("a string").to_owned();
+    for case in serde_json::from_slice::<Vec<Value>>(&cases).expect("a list of cases") {
+        assert_eq!(resp.ask(&["FLUSHALL"]), Reply::ok());
+        let mut replay = quorate();
+        replay.current_dir(&folder).args(["replay", &text(&case["file"]), "--connect", &cluster.native(1)]);
+        let output =
+            replay.args(case["args"].as_array().expect("a list").iter().map(text)).output().expect("it is built");
+        let Some(keys) = case["expect"].as_object() else {
+            let is_named = String::from_utf8_lossy(&output.stderr).contains(&text(&case["error_mentions"]));
+            assert!(!output.status.success() && is_named, "{case}: {output:?}");
+            continue;
+        };
+        assert!(output.status.success(), "{case}: {output:?}");
+        assert!(matches!(resp.ask(&["KEYS", "*"]), Reply::Array(found) if found.len() == keys.len()), "{case}");
+        for (key, value) in keys {
+            assert_eq!(resp.ask(&["GET", key]), Reply::bulk(text(value)), "{case}");
+        }
+    }
+}
+
+#[test]
+fn standard_input_may_be_gzip_or_csv() {
+    let cluster = Cluster::start(&Shape::one());
+    let (line, mut gzip) = (set("a", 1), Vec::new());
+    flate2::read::GzEncoder::new(line.as_bytes(), flate2::Compression::fast())
+        .read_to_end(&mut gzip)
+        .expect("in memory");
+    Ingest::start(&cluster, "-").input(gzip).exits(0, &["errors: 0"]);
+    // The rows above an unreadable one are still written.
+    let csv = Ingest::start(&cluster, "- --format csv --encoding latin1").input(b"k;n\n\xfc; 2\nc;\"3\n");
+    csv.exits(1, &["standard input:3: unclosed quote"]);
+    assert_eq!(["a", "ü", "c"].map(|key| get(&cluster, key)), [Some(1), Some(2), None]);
+}

@@ -1,0 +1,211 @@
+//! Restores, retention, stream kinds, logins and TLS, against a NATS server.
+
+use std::ops::RangeInclusive;
+
+use async_nats::jetstream::stream::{Config, RetentionPolicy};
+use async_nats::jetstream::{self, Context};
+
+use super::processes::{Ingest, Server};
+use super::{get, set};
+use crate::daemons::{Cluster, Shape, until};
+use crate::resp::Reply;
+
+struct Nats(Server);
+
+impl Nats {
+    fn start(config: Config) -> Option<Self> {
+        let text = |port| format!("listen: 127.0.0.1:{port}\njetstream {{ store_dir: store }}\n# security\n");
+        let nats = Self(Server::configured("nats-server", text)?);
+        nats.create(config);
+        Some(nats)
+    }
+
+    fn with<T>(&self, act: impl AsyncFnOnce(Context) -> Result<T, async_nats::Error>) -> T {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let address = format!("127.0.0.1:{}", self.0.port);
+        runtime
+            .block_on(async { act(jetstream::new(async_nats::connect(address).await?)).await })
+            .expect("the server runs")
+    }
+
+    /// Replaces the stream `S`; returns the second of its creation.
+    fn create(&self, config: Config) -> i64 {
+        self.with(async |context| {
+            let _ = context.delete_stream("S").await;
+            Ok(context
+                .create_stream(Config { name: "S".into(), ..config })
+                .await?
+                .cached_info()
+                .created
+                .unix_timestamp())
+        })
+    }
+
+    /// Publishes messages that set the key `a`.
+    fn publish(&self, numbers: RangeInclusive<u64>) {
+        self.with(async |context| {
+            for number in numbers {
+                context.publish("S", set("a", number).into()).await?.await?;
+            }
+            Ok(())
+        });
+    }
+
+    fn url(&self, prefix: &str) -> String {
+        format!("{prefix}127.0.0.1:{}/S", self.0.port)
+    }
+
+    fn ingest(&self, cluster: &Cluster) -> Ingest {
+        Ingest::start(cluster, &self.url("nats://"))
+    }
+
+    /// Publishes messages, and asserts that a new reader writes all of them.
+    #[track_caller]
+    fn deliver(&self, cluster: &Cluster, numbers: RangeInclusive<u64>) {
+        self.publish(numbers.clone());
+        self.ingest(cluster).stop_at(cluster, "a", *numbers.end()).exits(0, &["errors: 0"]);
+    }
+
+    fn copy_folder(&mut self, from: &str, to: &str) {
+        self.0.stop();
+        let _ = std::fs::remove_dir_all(self.0.folder.join(to));
+        self.0.run(&format!("cp -r {from} {to}"));
+        self.0.restart();
+    }
+}
+
+#[test]
+fn a_restored_stream_stops_the_feed_without_losing_messages() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.deliver(&cluster, 1..=2);
+    let mut running = nats.ingest(&cluster);
+    nats.publish(3..=3);
+    running.wait_for_key(&cluster, "a", 3);
+    nats.copy_folder("store", "backup");
+    nats.publish(4..=10);
+    running.wait_for_key(&cluster, "a", 10);
+    nats.copy_folder("backup", "store");
+    running.exits(1, &["resumed", "restored"]);
+    nats.publish(101..=105);
+    nats.ingest(&cluster).exits(1, &["ends at sequence 8, but was already read through 10"]);
+    // The stream has now outgrown the cluster's position, so only the timestamps tell.
+    nats.publish(106..=120);
+    nats.ingest(&cluster).exits(1, &["has a new message with sequence 4", "new --source"]);
+    assert_eq!(get(&cluster, "a"), Some(10));
+    let renamed = Ingest::start(&cluster, &format!("{} --source second", nats.url("nats://")));
+    renamed.stop_at(&cluster, "a", 120).exits(0, &["processed: 23, duplicate writes skipped: 0"]);
+}
+
+#[test]
+fn streams_created_in_the_same_second_do_not_collide() {
+    let [Some(one), Some(other)] = [(); 2].map(|()| Nats::start(Config::default())) else { return };
+    until("both are created in one second", || {
+        (one.create(Config::default()) == other.create(Config::default())).then_some(())
+    });
+    let cluster = Cluster::start(&Shape::one());
+    one.deliver(&cluster, 1..=5);
+    other.deliver(&cluster, 11..=12);
+    one.deliver(&cluster, 6..=6);
+    other.deliver(&cluster, 13..=13);
+    assert_eq!(cluster.connect(1).ask(&["KEYS", "*"]), Reply::Array(vec![Reply::bulk("a")]), "positions are not keys");
+}
+
+#[test]
+fn source_ids_of_the_first_release_still_deduplicate() {
+    let Some(nats) = Nats::start(Config::default()) else { return };
+    let (cluster, second) = (Cluster::start(&Shape::one()), nats.create(Config::default()));
+    let identity = format!("S\n{}\n[WriteText {{ key: \"k\", value: Some(\"n\") }}]", cluster.name());
+    let id = format!("quorate-{:08x}-{second:x}#{}", crc32c::crc32c(identity.as_bytes()), 3 * 16);
+    let replies = cluster.connect(1).pipeline([vec!["REQUEST.ID", &id], vec!["SET", "a", "3"]].into_iter());
+    assert_eq!(replies, [Reply::ok(), Reply::ok()]);
+    nats.publish(1..=4);
+    nats.ingest(&cluster).stop_at(&cluster, "a", 4).exits(0, &["processed: 4, duplicate writes skipped: 3"]);
+}
+
+#[test]
+fn messages_discarded_unread_are_reported_once() {
+    let Some(nats) = Nats::start(Config { max_messages: 5, ..Config::default() }) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.deliver(&cluster, 1..=10);
+    nats.publish(11..=30);
+    nats.ingest(&cluster).stop_at(&cluster, "a", 30).exits(1, &["lost 15 messages (11 to 25)"]);
+    // A purge also moves the consumer's own position.
+    nats.publish(31..=33);
+    nats.with(async |context| Ok(context.get_stream("S").await?.purge().await?));
+    let mut ingest = nats.ingest(&cluster);
+    ingest.wait_for_output("lost 3 messages (31 to 33)");
+    ingest.stop_at(&cluster, "a", 30).exits(1, &["errors: 1"]);
+    nats.deliver(&cluster, 34..=34);
+}
+
+#[test]
+fn work_queues_and_single_consumer_streams_survive_a_restart() {
+    let cluster = Cluster::start(&Shape::one());
+    let queue = Config { retention: RetentionPolicy::WorkQueue, ..Config::default() };
+    for config in [queue, Config { max_consumers: 1, ..Config::default() }] {
+        let Some(nats) = Nats::start(config) else { return };
+        nats.deliver(&cluster, 1..=3);
+        nats.publish(4..=20);
+        let mut ingest = nats.ingest(&cluster);
+        ingest.wait_for_key(&cluster, "a", 20);
+        drop(ingest);
+        nats.deliver(&cluster, 21..=22);
+    }
+}
+
+#[test]
+fn an_outage_or_a_deleted_stream_shows_in_the_exit_code() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    let running = |nats: &Nats, number| {
+        nats.publish(number..=number);
+        let mut ingest = nats.ingest(&cluster);
+        ingest.wait_for_key(&cluster, "a", number);
+        ingest
+    };
+    let mut ingest = running(&nats, 1);
+    nats.0.stop();
+    ingest.wait_for_output("retrying");
+    ingest.stop_at(&cluster, "a", 1).exits(1, &["stopped during an outage"]);
+    nats.0.restart();
+    let ingest = running(&nats, 2);
+    nats.with(async |context| Ok(context.delete_stream("S").await?));
+    ingest.exits(1, &["stream does not exist"]);
+}
+
+#[test]
+fn tokens_and_passwords_come_from_the_url_or_the_environment() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.publish(1..=1);
+    let logged_in = |nats: &Nats, prefix, source, variables| {
+        cluster.connect(1).ask(&["DEL", "a"]);
+        let mut ingest = Ingest::start_with(&cluster, &format!("{} --source {source}", nats.url(prefix)), variables);
+        ingest.wait_for_key(&cluster, "a", 1);
+        ingest
+    };
+    nats.0.reconfigure("# security", "authorization { token: hunter2 }");
+    logged_in(&nats, "nats://", "x", &[("NATS_TOKEN", "hunter2")]);
+    let ingest = logged_in(&nats, "nats://hunter2@", "y", &[]);
+    nats.0.reconfigure("token:", "user: me, password:");
+    assert!(!ingest.exits(1, &["refused the login"]).contains("hunter2"));
+    logged_in(&nats, "nats://", "z", &[("NATS_USER", "me"), ("NATS_PASSWORD", "hunter2")]);
+}
+
+#[test]
+fn tls_is_verified_and_never_dropped() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let certify = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=test -config /dev/null \
+                   -addext subjectAltName=IP:127.0.0.1";
+    let Some(()) = nats.0.run(certify) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    nats.publish(1..=1);
+    let [cert, key] = ["cert.pem", "key.pem"].map(|name| nats.0.folder.join(name).display().to_string());
+    let variables = [("NATS_CA", cert.as_str()), ("NATS_CERT", &cert), ("NATS_KEY", &key)];
+    Ingest::start(&cluster, &nats.url("tls://")).exits(1, &["TLS"]);
+    Ingest::start_with(&cluster, &nats.url("nats://"), &variables[..1]).exits(1, &["TLS"]);
+    nats.0.reconfigure("# security", "tls { cert_file: cert.pem, key_file: key.pem, ca_file: cert.pem, verify: true }");
+    Ingest::start_with(&cluster, &nats.url("tls://"), &variables[1..]).exits(1, &["certificate"]);
+    Ingest::start_with(&cluster, &nats.url("tls://"), &variables).stop_at(&cluster, "a", 1).exits(0, &["errors: 0"]);
+}

@@ -1,0 +1,189 @@
+//! Brokers and `quorate ingest` as child processes.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use quorate::local_cluster::random_number;
+
+use crate::daemons::{Cluster, quorate, until};
+
+/// An installed broker, with a folder of its own.
+pub(super) struct Server {
+    command: Command,
+    process: Option<Process>,
+    pub(super) port: u16,
+    pub(super) folder: PathBuf,
+}
+
+impl Server {
+    /// Returns `None`, loudly, if it is not installed.
+    pub(super) fn start(name: &str, arguments: impl FnOnce(u16, &PathBuf) -> Vec<String>) -> Option<Self> {
+        let mut command = program(name)?;
+        let folder = std::env::temp_dir().join(format!("quorate-{name}-{:08x}", random_number() & 0xFFFF_FFFF));
+        std::fs::create_dir(&folder).expect("a folder of our own");
+        let port =
+            TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port();
+        command.args(arguments(port, &folder)).current_dir(&folder).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut server = Self { command, process: None, port, folder };
+        server.restart();
+        Some(server)
+    }
+
+    pub(super) fn stop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            process.terminate();
+            process.exit_code();
+        }
+    }
+
+    pub(super) fn restart(&mut self) {
+        self.stop();
+        self.process = Some(Process(self.command.spawn().expect("it is installed")));
+        until("the server listens", || TcpStream::connect(("127.0.0.1", self.port)).ok());
+    }
+
+    /// Runs a program in the server's folder; `None` if it is not installed.
+    pub(super) fn run(&self, line: &str) -> Option<()> {
+        let mut words = line.split_whitespace();
+        let output = program(words.next()?)?.args(words).current_dir(&self.folder).output().expect("it is installed");
+        assert!(output.status.success(), "{line}: {output:?}");
+        Some(())
+    }
+
+    /// Starts a server that reads the file `config`.
+    pub(super) fn configured(name: &str, config: impl FnOnce(u16) -> String) -> Option<Self> {
+        Self::start(name, |port, folder| {
+            std::fs::write(folder.join("config"), config(port)).expect("a folder of our own");
+            vec!["-c".to_owned(), "config".to_owned()]
+        })
+    }
+
+    /// Restarts the server with a change to its `config`.
+    pub(super) fn reconfigure(&mut self, from: &str, to: &str) {
+        let path = self.folder.join("config");
+        let text = std::fs::read_to_string(&path).expect("it was written");
+        std::fs::write(path, text.replace(from, to)).expect("a folder of our own");
+        self.restart();
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.process = None;
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// A running `quorate ingest`. Dropping it kills it.
+pub(super) struct Ingest {
+    process: Process,
+    lines: mpsc::Receiver<String>,
+    output: String,
+}
+
+impl Ingest {
+    /// Sets the key in field `k` to field `n`.
+    pub(super) fn start(cluster: &Cluster, arguments: &str) -> Self {
+        Self::start_with(cluster, arguments, &[])
+    }
+
+    pub(super) fn start_with(cluster: &Cluster, arguments: &str, variables: &[(&str, &str)]) -> Self {
+        let common = ["ingest", "--key", "k", "--value", "n", "--connect", &cluster.native(1)];
+        Self::spawn(quorate().args(common).args(arguments.split(' ')).env_clear().envs(variables.iter().copied()))
+    }
+
+    pub(super) fn spawn(command: &mut Command) -> Self {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        command.stdin(Stdio::piped()).stdout(writer.try_clone().expect("a descriptor")).stderr(writer);
+        let (sender, lines) = mpsc::channel();
+        std::thread::spawn(move || {
+            BufReader::new(reader).lines().map_while(Result::ok).try_for_each(|line| sender.send(line + "\n"))
+        });
+        Self { process: Process(command.spawn().expect("it is built")), lines, output: String::new() }
+    }
+
+    pub(super) fn write(&mut self, bytes: impl AsRef<[u8]>) {
+        self.process.0.stdin.as_mut().expect("it is open").write_all(bytes.as_ref()).expect("it reads");
+    }
+
+    /// Writes to standard input and closes it.
+    pub(super) fn input(mut self, bytes: impl AsRef<[u8]>) -> Self {
+        self.write(bytes);
+        self.process.0.stdin = None;
+        self
+    }
+
+    pub(super) fn wait_for_output(&mut self, text: &str) {
+        self.wait_for(text, |output| output.contains(text));
+    }
+
+    pub(super) fn wait_for_key(&mut self, cluster: &Cluster, key: &str, value: u64) {
+        self.wait_for(&format!("{key} is {value}"), |_| super::get(cluster, key) == Some(value));
+    }
+
+    /// Sends SIGTERM once `key` has `value`.
+    pub(super) fn stop_at(mut self, cluster: &Cluster, key: &str, value: u64) -> Self {
+        self.wait_for_key(cluster, key, value);
+        self.process.terminate();
+        self
+    }
+
+    /// Asserts the exit code and parts of the output, and returns the output.
+    #[track_caller]
+    pub(super) fn exits(mut self, code: i32, texts: &[&str]) -> String {
+        let found = self.process.exit_code();
+        self.output.extend(self.lines.iter());
+        assert!(found == Some(code) && texts.iter().all(|text| self.output.contains(text)), "exit code {found:?}");
+        self.output.clone()
+    }
+
+    fn wait_for(&mut self, what: &str, is_there: impl Fn(&str) -> bool) {
+        until(what, || {
+            assert_eq!(self.process.0.try_wait().expect("it is ours"), None, "it ended before: {what}");
+            self.output.extend(self.lines.try_iter());
+            is_there(&self.output).then_some(())
+        });
+    }
+}
+
+impl Drop for Ingest {
+    fn drop(&mut self) {
+        // Shown if the test fails.
+        eprint!("{}{}", self.output, self.lines.try_iter().collect::<String>());
+    }
+}
+
+struct Process(Child);
+
+impl Process {
+    fn terminate(&self) {
+        kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM).expect("it is ours");
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        until("the process ends", || self.0.try_wait().expect("it is ours")).code()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+fn program(name: &str) -> Option<Command> {
+    let paths = ["/usr/sbin", "/usr/bin", "/bin", "/usr/local/bin"].map(|folder| PathBuf::from(folder).join(name));
+    paths.iter().find(|path| path.is_file()).map(Command::new).or_else(|| skip(name))
+}
+
+/// Reports that a test lacks something, bypassing the capture of its output. In CI that is a failure.
+pub(super) fn skip<T>(missing: &str) -> Option<T> {
+    assert!(std::env::var_os("CI").is_none(), "{missing} is missing, and CI must have it");
+    std::io::stderr().write_all(format!("SKIPPED: {missing} is missing\n").as_bytes()).expect("standard error is open");
+    None
+}
