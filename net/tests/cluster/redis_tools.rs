@@ -1,6 +1,7 @@
 //! Behaviour that Redis clients and tools rely on: ordering, key enumeration, statistics, client management, passwords.
 
-use quorate::client::{Client, ClientOptions};
+use quorate::client::ClientOptions;
+use quorate::client::blocking::Client;
 
 use super::daemons::{Cluster, Shape, until};
 use super::resp::{Reply, Resp};
