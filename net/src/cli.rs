@@ -21,6 +21,7 @@ pub mod start;
 pub mod start_flags;
 pub mod status;
 pub mod terminal;
+mod upgrade;
 pub mod version;
 
 use std::ffi::OsString;
@@ -63,6 +64,9 @@ enum Verb {
     Ingest(ingest::Arguments),
     /// Check, print or describe the configuration
     Config(config::Arguments),
+    /// Show or finalize a rolling upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::Command),
     /// Print version and build information
     Version(version::Arguments),
 }
@@ -194,6 +198,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Verb::Replay(arguments) => replay::run(&arguments),
         Verb::Ingest(arguments) => ingest::run(&arguments),
         Verb::Config(arguments) => config::run(&arguments),
+        Verb::Upgrade(command) => upgrade::run(&command),
         Verb::Version(arguments) => version::run(&arguments),
     };
     ended.unwrap_or_else(|failure| {

@@ -189,7 +189,7 @@ pub(super) fn field(reply: &Reply, name: &str) -> Reply {
     found.map_or(Reply::Nil, |pair| pair[1].clone())
 }
 
-fn text_of(reply: &Reply) -> String {
+pub(super) fn text_of(reply: &Reply) -> String {
     match reply {
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Reply::Word(text) | Reply::Error(text) => text.clone(),

@@ -5,6 +5,7 @@
 
 mod ordering;
 mod shards;
+mod upgrade;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -21,6 +22,7 @@ use crate::transport::ConnId;
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &ordering::Ordering,
+    &upgrade::Upgrade,
     &shards::Shards,
 ];
 

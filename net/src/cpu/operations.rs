@@ -32,7 +32,7 @@ impl Cpu {
 
 impl Front {
     /// Has the consistent core do something; the answer comes to `origin`.
-    fn ask_of_core(&mut self, origin: Origin, operation: Operation) {
+    pub(super) fn ask_of_core(&mut self, origin: Origin, operation: Operation) {
         let effect = if let Operation::Get { .. } = operation { Effect::None } else { Effect::Write };
         let underway = Underway { origin, executor: Executor::Core, effect, group: GroupId(0) };
         let Some(key) = self.add_request(underway) else { return };

@@ -199,6 +199,8 @@ pub(crate) struct Daemon {
     ports: Vec<u16>,
     /// Variables that it is started with.
     pub(crate) environment: Vec<(&'static str, String)>,
+    /// Another build to start instead of this one.
+    pub(crate) binary: Option<PathBuf>,
     child: Option<Child>,
 }
 
@@ -233,6 +235,7 @@ impl Cluster {
                 log,
                 ports: ports(base, id).collect(),
                 environment: Vec::new(),
+                binary: None,
                 child: None,
             };
             if *is_started {
@@ -401,7 +404,7 @@ impl Daemon {
         assert!(self.child.is_none(), "node {} runs", self.id);
         let log = File::options().create(true).append(true).open(&self.log).expect("a file of our own");
         let errors = log.try_clone().expect("a file can be written twice");
-        let mut command = quorate();
+        let mut command = self.binary.as_deref().map_or_else(quorate, isolated);
         command.args(["start", "--config"]).arg(&self.config).args(arguments).stdout(log).stderr(errors);
         // So that it ends with this process if nothing here comes to dropping it.
         command.env("QUORATE_END_WITH", std::process::id().to_string());
@@ -512,7 +515,11 @@ impl Drop for Daemon {
 
 /// Returns the binary, without any variable of ours around it.
 pub(crate) fn quorate() -> std::process::Command {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+    isolated(Path::new(env!("CARGO_BIN_EXE_quorate")))
+}
+
+fn isolated(binary: &Path) -> std::process::Command {
+    let mut command = std::process::Command::new(binary);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
         command.env_remove(name);
     }

@@ -43,3 +43,4 @@ mod streams;
 mod takeover;
 mod tracking;
 mod unix_sockets;
+mod upgrade;

@@ -1,0 +1,150 @@
+//! Rolling upgrades from the first release. `bash .ci/run upgrade` builds that release and runs the ignored tests.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use flate2::read::GzDecoder;
+use nix::sys::signal::Signal;
+use quorate::report::GroupEntry;
+use serde_json::{Value, json};
+
+use super::daemons::{Cluster, Shape, quorate, until};
+use super::load::Load;
+use super::resp::Reply;
+
+fn released() -> PathBuf {
+    std::env::var_os("QUORATE_RELEASED").expect("QUORATE_RELEASED names the released binary").into()
+}
+
+/// Runs the command line against a node. Returns its output, or its error output if it fails.
+fn cli(cluster: &Cluster, node: u16, args: &[&str]) -> Result<String, String> {
+    let output = quorate().args(args).args(["--connect", &cluster.resp(node)]).output().expect("the binary is built");
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+fn wait_for_status(cluster: &Cluster, node: u16, version: u8, nodes: &Value) {
+    let expected = json!({"version": version, "target": version, "nodes": nodes});
+    until(&format!("node {node} reports {expected}"), || {
+        let status = cli(cluster, node, &["upgrade", "status", "--json"]).ok()?;
+        (serde_json::from_str::<Value>(&status).ok()? == expected).then_some(())
+    });
+}
+
+fn wait_for_full_membership(cluster: &Cluster) {
+    let is_full = |group: &GroupEntry| {
+        let is_active = ["serving", "following"].contains(&&*group.state);
+        is_active && group.members.len() == 3 && group.learners.is_empty() && group.lost.is_empty()
+    };
+    for node in 1..=3 {
+        until("every group has three members", || {
+            cluster.try_status(node).filter(|report| report.groups.len() == 64 && report.groups.iter().all(is_full))
+        });
+    }
+}
+
+/// Replaces a node's binary as the manual describes, while a client writes through another node.
+fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>) {
+    let other = node % 3 + 1;
+    let load = Load::start(cluster.client(other), 100);
+    load.advance(2_000);
+    cli(cluster, other, &["drain", &node.to_string(), "--wait"]).expect("two replicas remain");
+    let daemon = cluster.node_mut(node);
+    daemon.signal(Signal::SIGTERM);
+    assert!(daemon.end().success());
+    daemon.binary = binary;
+    daemon.start();
+    wait_for_full_membership(cluster);
+    load.advance(100);
+    load.stop().assert_held(cluster, node);
+    cluster.assert_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn a_new_cluster_starts_at_the_latest_version() {
+    let cluster = Cluster::start(&Shape::three().core(&[1]));
+    wait_for_status(&cluster, 3, 2, &json!({"1": 2, "2": 2, "3": 2}));
+    assert!(cli(&cluster, 3, &["upgrade", "finalize"]).unwrap().contains("up to date"));
+    assert_eq!(cluster.connect(1).ask(&["CORE.GET", "quorate:upgrade"]), Reply::Nil);
+}
+
+#[test]
+fn released_core_stores_open_whole_and_can_be_finalized() {
+    let mut cluster = Cluster::launch(&Shape::three().partitions(2).set_text("cluster", "id", "fixture"), &[false; 3]);
+    for node in 1..=3 {
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/v1/core-{node}.redb.gz"));
+        let data = cluster.folder().join(format!("data-{node}"));
+        fs::create_dir(&data).unwrap();
+        let mut store = File::create(data.join("core.redb")).unwrap();
+        std::io::copy(&mut GzDecoder::new(File::open(fixture).unwrap()), &mut store).unwrap();
+    }
+    (1..=2).for_each(|node| cluster.node_mut(node).start());
+    wait_for_status(&cluster, 1, 1, &json!({"1": 2, "2": 2, "3": 1}));
+    assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
+
+    cluster.node_mut(3).start();
+    let upgraded = json!({"1": 2, "2": 2, "3": 2});
+    wait_for_status(&cluster, 1, 1, &upgraded);
+    cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
+    (1..=3).for_each(|node| cluster.node_mut(node).kill());
+    (1..=3).for_each(|node| cluster.node_mut(node).start());
+    (1..=3).for_each(|node| wait_for_status(&cluster, node, 2, &upgraded));
+    let read = |key| until("the core answers", || cli(&cluster, 2, &["core", "get", key]).ok());
+    assert_eq!(read("in-snapshot"), "Köln\nversion 1\n");
+    assert_eq!(read("in-log"), "last\nversion 1102\n");
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn released_cluster_is_upgraded_under_load() {
+    let mut cluster = Cluster::launch(&Shape::three().partitions(64).suspicion("1 s").joiners(1), &[false; 4]);
+    (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(released()));
+    (1..=3).for_each(|node| cluster.node_mut(node).start());
+    wait_for_full_membership(&cluster);
+    let ask = |cluster: &Cluster, line: &str| cluster.connect(2).ask(&line.split(' ').collect::<Vec<_>>());
+    let keys: Vec<String> = (0..10_000).map(|number| format!("key:{number}")).collect();
+    let replies = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["SET", key, key, "EX", "3600"]));
+    assert!(replies.iter().all(|reply| *reply == Reply::ok()));
+    let granted = ask(&cluster, "LEASE.GRANT line worker PX 600000");
+    let Some(Reply::Bulk(token)) = granted.field("token") else { panic!("{granted:?}") };
+    ask(&cluster, "WAITLIST.SUBMIT trade t1 payload NEED 2 OF engine,clearing PX 600000");
+    ask(&cluster, "WAITLIST.CONFIRM trade t1 engine");
+    assert!(cli(&cluster, 1, &["upgrade", "status"]).unwrap_err().contains("feature version 1"));
+
+    // Node 1 is rolled back once.
+    for (node, binary) in [(1, None), (1, Some(released())), (1, None), (2, None)] {
+        replace_under_load(&mut cluster, node, binary);
+    }
+    assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
+    assert!(ask(&cluster, "DELIFEQ key:0 key:0").error().contains("upgrade finalize"));
+    replace_under_load(&mut cluster, 3, None);
+    let load = Load::start(cluster.client(1), 100);
+    cli(&cluster, 2, &["upgrade", "finalize"]).unwrap();
+    load.advance(2_000);
+    load.stop().assert_held(&cluster, 3);
+
+    let replies = cluster.connect(3).pipeline(keys.iter().map(|key| vec!["GET", key]));
+    assert!(keys.iter().map(Reply::bulk).eq(replies));
+    assert_eq!(ask(&cluster, "DELIFEQ key:0 key:0"), Reply::Int(1));
+    assert!(ask(&cluster, "SET line 1").is_error("LEASEREQUIRED"));
+    assert_eq!(ask(&cluster, &format!("SET line 1 FENCE {}", String::from_utf8_lossy(token))), Reply::ok());
+    let confirmed = ask(&cluster, "WAITLIST.CONFIRM trade t1 clearing");
+    assert_eq!(confirmed.field("state"), Some(&Reply::bulk("APPROVED")));
+
+    let file = cluster.folder().join("prices.csv");
+    fs::write(&file, "k,v\nACME,100.25\n").unwrap();
+    let options = ["--key", "px:{k}", "--value", "{v}", "--speed", "max", "--connect", &cluster.native(1)];
+    assert!(Command::new(released()).arg("replay").arg(file).args(options).output().unwrap().status.success());
+    assert_eq!(ask(&cluster, "GET px:ACME"), Reply::bulk("100.25"));
+    cluster.assert_equal(&[1, 2, 3]);
+
+    // The released build can neither join nor open a core store now.
+    cluster.node_mut(4).start_with(&[]);
+    until("node 4 is refused", || cluster.node(4).log().contains("requires feature version 2").then_some(()));
+    let daemon = cluster.node_mut(3);
+    daemon.kill();
+    daemon.binary = Some(released());
+    daemon.start();
+    assert!(!daemon.end().success() && daemon.log().contains("has format 4"));
+}
