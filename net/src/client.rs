@@ -253,7 +253,7 @@ pub enum UnknownCause {
     #[error("the request timed out")]
     Deadline,
     /// The node says so.
-    #[error("the node reported an unknown outcome: {0:?}")]
+    #[error("the node could not confirm the write: {0:?}")]
     Node(RefusalCode),
 }
 
