@@ -17,7 +17,7 @@ use core::ops::ControlFlow;
 
 use thiserror::Error;
 
-use crate::entry::{Entry, EntryKind};
+use crate::entry::Entry;
 use crate::group::Group;
 use crate::ids::{GroupId, LogIndex};
 use crate::machine::command::Command;
@@ -135,7 +135,7 @@ pub(crate) fn tell(
         if entry.id().index > applied {
             return ControlFlow::Break(());
         }
-        teller.look_at(entry, group.may_have_changed(entry.id().index))
+        teller.look_at(entry, group)
     });
     read.expect("whatever is known stands in the log");
     Ok(Progress { after: teller.after, state: teller.state })
@@ -152,7 +152,7 @@ struct Teller<'a, V> {
 }
 
 impl<V: FnMut(ChangeId, &Change<'_>)> Teller<'_, V> {
-    fn look_at(&mut self, entry: &Entry<'_>, may_have_changed: bool) -> ControlFlow<()> {
+    fn look_at(&mut self, entry: &Entry<'_>, group: &Group) -> ControlFlow<()> {
         if entry.id().index > self.wanted.through.index {
             return ControlFlow::Break(());
         }
@@ -161,9 +161,8 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Teller<'_, V> {
             return ControlFlow::Break(());
         }
         self.looked_at += 1;
-        if entry.kind() == EntryKind::Command && may_have_changed {
-            self.tell(entry);
-        }
+        let mut number = 0;
+        group.visit_writes(entry, |write| self.tell(entry, write, &mut number));
         if self.state == State::BrokenOff {
             return ControlFlow::Break(());
         }
@@ -179,12 +178,11 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Teller<'_, V> {
         (all * SHARED_BY / self.wanted.groups.max(SHARED_BY)).max(1)
     }
 
-    fn tell(&mut self, entry: &Entry<'_>) {
-        let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
-        let mut number = 0;
-        told::tell(&command, |change| {
-            number += 1;
-            let id = ChangeId::new(entry, number);
+    /// `number` counts the changes of the entry.
+    fn tell(&mut self, entry: &Entry<'_>, write: &Command<'_>, number: &mut u64) {
+        told::tell(write, |change| {
+            *number += 1;
+            let id = ChangeId::new(entry, *number);
             let is_meant = change.key.is_none_or(|key| key.starts_with(&self.wanted.prefix));
             if id <= self.wanted.after || id > self.wanted.through || !is_meant {
                 return;

@@ -11,6 +11,7 @@ mod candidate;
 mod change;
 mod content;
 mod divergence;
+mod expiry;
 mod follower;
 mod hearing;
 mod leader;

@@ -7,6 +7,7 @@ pub mod answer;
 pub mod automaton;
 pub mod carried;
 pub mod command;
+pub mod extension;
 pub mod hosted;
 pub mod kv;
 pub mod lease;
@@ -17,6 +18,7 @@ pub mod request;
 
 pub(crate) mod growth;
 mod hash;
+mod history;
 mod key;
 pub mod scrub;
 pub mod snapshot;

@@ -12,6 +12,7 @@
 //! at the same index.
 
 mod effects;
+mod watches;
 
 use core::ops::ControlFlow;
 
@@ -190,6 +191,8 @@ impl Replica {
                 apply(&mut self.state, &entry);
                 if self.state.change_count() == before {
                     self.effects.note_idle(entry.id().index, self.log.first());
+                } else if !self.state.idle_writes().is_empty() {
+                    self.effects.note_idle_writes(entry.id().index, self.state.idle_writes(), self.log.first());
                 }
                 (self.applied, self.time) = (entry.id(), entry.time());
                 self.notes.note(self.applied.index, self.state.digest());
@@ -199,6 +202,13 @@ impl Replica {
             // Of keys that the snapshot has not reached yet, they changed none here.
             self.effects.forget_through(self.applied.index);
         }
+    }
+
+    /// Whether expired keys are piling up. Caches and other threads cannot check deadlines, so they get no read lease
+    /// meanwhile.
+    pub(crate) fn is_sweep_behind(&self) -> bool {
+        const LAG_NS_MAX: u64 = 5_000_000;
+        self.state.has_overdue_keys(LogTime(self.time.0.saturating_sub(LAG_NS_MAX)))
     }
 
     /// Returns what to tell a leader of the state.

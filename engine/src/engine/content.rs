@@ -110,6 +110,14 @@ impl Engine {
         self.position(group).is_none_or(|position| self.groups[position].may_have_changed(index))
     }
 
+    /// Calls `visit` for each plain write of an entry that [may have changed](Self::may_have_changed) a key, in order.
+    /// Only a transaction has more than one.
+    pub fn visit_writes<'a>(&self, group: GroupId, entry: &Entry<'a>, visit: impl FnMut(&Command<'a>)) {
+        if let Some(position) = self.position(group) {
+            self.groups[position].visit_writes(entry, visit);
+        }
+    }
+
     /// Returns the last entry of a group of which others may be told: the last one applied here, or, with
     /// [`tells_agreed`](crate::config::Config::tells_agreed), the last one up to which all who read agree, as far as this replica has heard.
     #[must_use]

@@ -13,6 +13,7 @@ use crate::config::Settings;
 use crate::entry::BODY_BYTES_MAX;
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op, items};
+use crate::machine::extension::{Extension, transaction};
 use crate::machine::growth::{growth_max, range_end};
 use crate::machine::lease::NAME_BYTES_MAX;
 use crate::machine::pending::PENDING_ID_BYTES_MAX;
@@ -32,6 +33,10 @@ pub(super) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option
     let list = items(command.value);
     match command.op {
         Op::Carry => Carried::read(command).and_then(|(_, inner)| broken_limit(settings, &inner)),
+        Op::Machine | Op::MachineInfo if command.is_extension() => {
+            let nested = Extension::of(command)?.commands().find_map(|nested| broken_limit(settings, &nested));
+            nested.or_else(|| transaction::watches(command).find_map(|(watched, _)| key(watched)))
+        }
         Op::SetMany => list.enumerate().find_map(|(n, item)| if n % 2 == 0 { key(item) } else { value(item.len()) }),
         Op::Delete | Op::GetMany | Op::Exists => list.map(key).find_map(|refusal| refusal),
         // The write in it was looked at before.

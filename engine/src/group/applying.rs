@@ -7,7 +7,6 @@
 //! Keys, leases and requests end by logged time; reads are answered under a read lease, on the leader's monotonic clock.
 
 use crate::config::EXPIRIES_PER_TURN;
-use crate::entry::EntryKind;
 use crate::ids::LogIndex;
 use crate::log::LogFull;
 use crate::machine::answer::AnswerSink;
@@ -17,7 +16,7 @@ use crate::replica::apply;
 use crate::time::Instant;
 
 use super::admission::RETRY_AFTER;
-use super::leader::{Leader, NewEntry, Status};
+use super::leader::{Leader, Status};
 use super::readers::HeldAnswer;
 use super::{Leading, Level, Shared, Timer};
 
@@ -79,6 +78,7 @@ impl Leading<'_> {
             });
         });
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
+        self.leader.expiry.advance(self.replica.applied.index);
         self.spread_news(shared);
     }
 
@@ -132,13 +132,12 @@ impl Leading<'_> {
             Command::new(Op::Tick, b"").encode_into(&mut bytes);
             commands.push((self.config.slots.first, bytes));
         }
-        for (slot, bytes) in &commands {
-            let entry = NewEntry { kind: EntryKind::Command, slot: *slot, body: &[bytes], growth: 0 };
-            let id = self.append(shared, now, &entry).inspect_err(|_| {
+        for end in commands {
+            let index = self.append_end(shared, now, end).inspect_err(|_| {
                 // In case that nobody can make room: look again, but not at once.
                 self.leader.expire_from = now.saturating_add(RETRY_AFTER);
             })?;
-            self.leader.expiring = id.index;
+            self.leader.expiring = self.leader.expiring.max(index);
         }
         Ok(())
     }

@@ -426,6 +426,9 @@ impl Group {
         leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
         self.replica.visit_uncommitted(&shared.pool, |entry| {
             let growth = Command::decode(entry.body()).map_or(0, |command| growth_max(&command));
+            if let Ok(write) = Command::decode(entry.body()) {
+                leader.expiry.record_write(&self.replica.state, entry.id().index, (entry.slot(), entry.time()), &write);
+            }
             leader.uncommitted.add(entry.raw().len(), growth);
             shared.reserved_bytes += growth;
         });

@@ -4,10 +4,11 @@ use core::ops::ControlFlow;
 
 use crate::changes::{ChangeId, Proof};
 use crate::engine::LogReadError;
-use crate::entry::Entry;
+use crate::entry::{Entry, EntryKind};
 use crate::ids::{EntryId, LogIndex};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::extension::{Extension, for_each_plain};
 use crate::machine::kv::Damage;
 use crate::machine::state::State;
 use crate::replica::Replica;
@@ -21,6 +22,21 @@ impl Group {
     /// See [`Engine::may_have_changed`](crate::engine::Engine::may_have_changed).
     pub(crate) fn may_have_changed(&self, index: LogIndex) -> bool {
         index > self.replica.applied.index || self.replica.effects.may_have_changed(index)
+    }
+
+    /// See [`Engine::visit_writes`](crate::engine::Engine::visit_writes).
+    pub(crate) fn visit_writes<'a>(&self, entry: &Entry<'a>, mut visit: impl FnMut(&Command<'a>)) {
+        let index = entry.id().index;
+        if entry.kind() != EntryKind::Command || !self.may_have_changed(index) {
+            return;
+        }
+        let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
+        let Some(extension) = Extension::of(&command) else { return visit(&command) };
+        for (position, nested) in extension.commands().enumerate() {
+            if nested.op.is_write() && !extension.is_aborted() && !self.replica.effects.is_idle_write(index, position) {
+                for_each_plain(&nested, &mut visit);
+            }
+        }
     }
 
     /// Returns the first entry in the log of which is known whether it has changed a key, or the next one that comes.

@@ -35,6 +35,7 @@ use crate::waiting::{WaitingList, earlier};
 use super::admission::RETRY_AFTER;
 use super::change::LiveChange;
 use super::divergence::{Dispute, OwnFault};
+use super::expiry::Expiry;
 use super::hearing::Hearing;
 use super::lines::Lines;
 use super::readers::Coherence;
@@ -77,6 +78,7 @@ pub(super) struct Leader {
     pub(super) expiring: LogIndex,
     /// No key is looked at before this: the log had no room.
     pub(super) expire_from: Instant,
+    pub(super) expiry: Expiry,
     /// When peers that do not know the commit index yet must be told.
     notice_due: Option<Instant>,
     /// Whether the read lease is to be renewed at the end of the turn.
@@ -166,6 +168,7 @@ impl Leader {
             found_at: None,
             stamped: LogTime(0),
             expiring: LogIndex(0),
+            expiry: Expiry::default(),
             expire_from: Instant(0),
             notice_due: None,
             wants_lease: false,

@@ -115,6 +115,9 @@ impl Group {
         if self.diverged.is_some() || self.held_by_others(shared.me).is_some() {
             return None;
         }
+        if self.replica.is_sweep_behind() {
+            return None;
+        }
         let applied = self.replica.applied.index;
         let (coherent, end) = match &self.role {
             Role::Leader(leader) if leader.may_read(self.replica.commit) => {

@@ -278,7 +278,9 @@ impl Leading<'_> {
         let (group, epoch, last) = (self.config.group, self.epoch(), self.replica.log.last());
         let may_grant = (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_wishes();
         let (through, mut granted) = (self.leader.coherence.through, Vec::new());
-        if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
+        if let Some(until) =
+            self.lease_for_readers(shared, now).filter(|_| may_grant && !self.replica.is_sweep_behind())
+        {
             for Wish { from, asked, seen, .. } in core::mem::take(&mut self.leader.coherence.wishes) {
                 let has_one = || self.readers.0.iter().any(|reader| reader.run == from);
                 let upto = match last {

@@ -139,7 +139,10 @@ impl Group {
         let known = coherent.min(matched).min(applied.index);
         let is_pending = self.replica.changes(&shared.pool, slot, known.next(), log.last());
         let may_answer = reading.is_leased(now) && (!is_pending || planted::is(coherence::PENDING_WAITS));
-        (may_answer && applied.index >= after).then(|| {
+        // The leader removes an expired key before it answers.
+        let is_overdue =
+            state.has_overdue_keys(*time) && command.read_keys().any(|key| state.overdue_key(key, *time).is_some());
+        (may_answer && !is_overdue && applied.index >= after).then(|| {
             state.read(*time, command, answer);
             *applied
         })

@@ -10,6 +10,7 @@ use crate::entry::EntryKind;
 use crate::ids::{LogIndex, ReplicaId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, limit_at};
+use crate::machine::extension::transaction;
 use crate::machine::proposed;
 use crate::output::{Bottleneck, Ended, Refusal, Token};
 use crate::planted;
@@ -21,6 +22,7 @@ use crate::time::{Instant, LogTime, nanos};
 use crate::waiting::{AckPlace, AckWaiter, ReadWaiter};
 
 use super::admission::{RETRY_AFTER, broken_limit};
+use super::expiry::Expiry;
 use super::leader::{Leader, NewEntry};
 use super::lines::gives_up_lease;
 use super::{Leading, Level, Request, Shared, Submitted, Timer, caches};
@@ -44,9 +46,45 @@ impl Leading<'_> {
         if command.op == Op::WaitAcks {
             return self.submit_wait(shared, now, request.token, &command);
         }
-        if !command.op.is_write() {
-            return self.submit_read(shared, now, request, &command);
+        let mut after = request.after;
+        if self.may_have_overdue(now) {
+            let Some(ended) = self.end_overdue(shared, now, (request.slot, &command))? else {
+                return Ok(Submitted::LogFull);
+            };
+            after = after.max(ended);
         }
+        if !command.op.is_write() {
+            return self.submit_read(shared, now, &Request { after, ..*request }, &command);
+        }
+        if matches!(command.op, Op::Machine | Op::Carry) && transaction::within(&command).is_some() {
+            return self.submit_transaction(shared, now, request, &command);
+        }
+        self.submit_write(shared, now, request, command)
+    }
+
+    /// Checks the watched keys, and submits the transaction with the verdict.
+    #[inline(never)]
+    fn submit_transaction(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let verdict = self.replica.check_watches(&shared.pool, request.slot, command);
+        let decided = transaction::decided(command, verdict, &shared.settings);
+        let command = Command::decode(&decided).expect("encoded just now");
+        self.submit_write(shared, now, &Request { command: &decided, ..*request }, command)
+    }
+
+    #[inline(always)]
+    fn submit_write(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+    ) -> Result<Submitted, Refusal> {
         if request.level == Level::Decided && proposed::is_apt(&command) {
             return self.submit_proposal(shared, now, request, &command);
         }
@@ -64,6 +102,10 @@ impl Leading<'_> {
         };
         let entry = NewEntry { kind: EntryKind::Command, slot: request.slot, body, growth };
         let Ok(id) = self.append(shared, now, &entry) else { return Ok(Submitted::LogFull) };
+        if Expiry::may_set_deadline(&command) {
+            let at = (request.slot, self.leader.log_time(now));
+            self.leader.expiry.record_write(&self.replica.state, id.index, at, &command);
+        }
         match request.level {
             Level::Accepted => shared.outputs.reply(request.token, Ended::Accepted { id }),
             Level::Commit | Level::Coherent | Level::Sink | Level::Restored | Level::Decided => {
@@ -154,7 +196,9 @@ impl Leading<'_> {
             return;
         }
         // What has become of a request is known by what is logged: the time of this leader is not that of the next one.
-        let is_logged = command.op == Op::RequestInfo;
+        // The same goes for listings, which skip what has expired.
+        let is_logged =
+            matches!(command.op, Op::RequestInfo | Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::PendingList);
         let time = if is_logged { self.replica.time } else { self.leader.log_time(now) };
         if planted::is(4) && self.answer_uncommitted(shared, token, command) {
             return;

@@ -142,6 +142,23 @@ impl<'a> AnswerSink<'a> {
         }
     }
 
+    /// Writes an answer of at most `bytes_max` bytes. If it is longer, writes nothing and returns `false`.
+    pub(super) fn try_within(&mut self, bytes_max: usize, write: impl FnOnce(&mut AnswerSink<'_>)) -> bool {
+        let start = self.out.as_ref().map_or(0, |out| out.len());
+        let end_max = self.end_max.min(start.saturating_add(bytes_max));
+        let mut part = AnswerSink { out: self.out.as_deref_mut(), end_max, is_over: self.is_over };
+        write(&mut part);
+        if let Some(out) = part.out.filter(|_| part.is_over) {
+            out.truncate(start);
+        }
+        !part.is_over
+    }
+
+    /// Whether anything written now would be kept.
+    pub(super) fn has_room(&self) -> bool {
+        self.is_wanted() && !self.is_over
+    }
+
     /// Whether someone waits for it.
     pub(crate) fn is_wanted(&self) -> bool {
         self.out.is_some()

@@ -32,10 +32,12 @@ use rkyv::{Archive, Serialize};
 
 use super::automaton;
 use super::carried::Carried;
+use super::extension::{self, ENVELOPE, Extension, transaction};
 use super::lease::{self, LeaseVerb};
 use super::pending::{self, PendingQuestion, PendingVerb};
 use super::proposed;
 use crate::entry::{Entry, EntryKind};
+use crate::feature::FeatureVersion;
 use crate::ids::{LogIndex, Slot};
 use crate::slots::slot_of;
 
@@ -105,7 +107,7 @@ struct Head {
 pub const HEAD_BYTES: usize = 32;
 const FLAGS_AT: usize = 1;
 const NUMBER_AT: usize = 16;
-const TIME_AT: usize = 24;
+pub(super) const TIME_AT: usize = 24;
 const _: () = assert!(size_of::<ArchivedHead>() == HEAD_BYTES, "the head is part of the log format");
 
 /// One command, decoded. `key` and `value` borrow from the bytes it was read from.
@@ -242,6 +244,7 @@ impl<'a> Command<'a> {
     /// `Items`: they are not.
     pub fn validate(&self) -> Result<(), CommandError> {
         let is_valid = match self.op.item_rule() {
+            _ if self.is_extension() => Extension::of(self).is_some_and(|extension| extension.is_valid()),
             ItemRule::Free => true,
             ItemRule::Groups(size) => {
                 count_items(self.value).is_some_and(|count| count > 0 && count.is_multiple_of(size))
@@ -264,6 +267,19 @@ impl<'a> Command<'a> {
         }
     }
 
+    /// Whether it is an [extension envelope](extension).
+    #[inline]
+    pub(crate) fn is_extension(&self) -> bool {
+        self.flags == ENVELOPE && matches!(self.op, Op::Machine | Op::MachineInfo)
+    }
+
+    /// Whether a cluster at `version` must refuse it, because some node may not understand it.
+    #[inline]
+    #[must_use]
+    pub fn needs_upgrade(&self, version: FeatureVersion) -> bool {
+        version == FeatureVersion::V1 && self.executed().is_extension()
+    }
+
     /// Whether only a leader appends it: it ends what is due.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are for clients")]
     #[must_use]
@@ -281,7 +297,10 @@ impl<'a> Command<'a> {
     /// Whether it, or what it carries, has an expiry in Unix time, which [`resolve_absolute`] has to resolve.
     #[must_use]
     pub fn is_absolute(&self) -> bool {
-        let has_it = |command: &Self| command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE);
+        let has_it = |command: &Self| match Extension::of(command) {
+            Some(extension) => extension.commands().any(|nested| nested.is_absolute()),
+            None => command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
+        };
         has_it(self) || self.inner().is_some_and(|inner| has_it(&inner))
     }
 
@@ -315,7 +334,7 @@ impl<'a> Command<'a> {
         is_settled.then_some(write)
     }
 
-    /// Returns the keys by name that it may change, each once, in their order.
+    /// Returns the keys by name that it may change or watches, each once, in their order.
     pub(crate) fn changed_keys(&self) -> Vec<&'a [u8]> {
         let (mut keys, mut known) = (Vec::new(), BTreeSet::new());
         self.changes(|change| {
@@ -325,6 +344,7 @@ impl<'a> Command<'a> {
                 keys.push(key);
             }
         });
+        keys.extend(transaction::watches(self).map(|(key, _)| key).filter(|key| known.insert(key)));
         keys
     }
 
@@ -357,15 +377,20 @@ impl<'a> Command<'a> {
 
     /// Returns the keys that a read names: none if it is about its whole group.
     pub fn read_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let nested = extension::nested_in(if self.is_extension() { self.value } else { &[] });
+        self.own_keys().chain(nested.filter(|nested| !nested.op.is_write()).flat_map(|read| read.own_keys()))
+    }
+
+    fn own_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let is_listed = self.op.keys_are_items();
-        let single = (!is_listed && !self.op.is_keyless()).then_some(self.key);
+        let single = (!is_listed && !self.is_extension() && !self.op.is_keyless()).then_some(self.key);
         single.into_iter().chain(items(if is_listed { self.value } else { &[] }))
     }
 
     /// Returns the key of a read whose answer depends on what is kept under that key alone.
     #[must_use]
     pub fn only_key(&self) -> Option<&'a [u8]> {
-        let mut keys = self.read_keys();
+        let mut keys = self.own_keys();
         keys.next().filter(|_| self.op.reads_keys() && keys.next().is_none())
     }
 
@@ -374,6 +399,14 @@ impl<'a> Command<'a> {
         if let Some(inner) = self.inner() {
             return inner.changes(visit);
         }
+        match Extension::of(self) {
+            None => self.own_changes(visit),
+            Some(extension) if extension.is_aborted() => {}
+            Some(_) => extension::for_each_plain(self, &mut |plain| plain.own_changes(&mut visit)),
+        }
+    }
+
+    fn own_changes(&self, mut visit: impl FnMut(Change<'a>)) {
         if self.op == Op::Flush {
             visit(Change::Group);
         } else if LeaseVerb::of(self) == Some(LeaseVerb::Release) && self.op == Op::Lease {
@@ -409,6 +442,11 @@ impl<'a> Command<'a> {
     pub fn is_together(&self) -> bool {
         if let Some(inner) = self.inner() {
             return inner.is_together();
+        }
+        if let Some(extension) = Extension::of(self) {
+            let slot = slot_of(self.key);
+            return extension.commands().all(|nested| nested.lies_in(slot))
+                && transaction::watches(self).all(|(key, _)| slot_of(key) == slot);
         }
         let step = if self.op == Op::SetMany { 2 } else { 1 };
         let mut slots = items(self.value).step_by(step).map(slot_of);
@@ -469,7 +507,7 @@ pub fn changes_of<'a>(entry: &Entry<'a>, visit: impl FnMut(Change<'a>)) {
 }
 
 /// Counts the items in `bytes`; `None` if the last one is not whole.
-fn count_items(bytes: &[u8]) -> Option<usize> {
+pub(super) fn count_items(bytes: &[u8]) -> Option<usize> {
     let mut items = items(bytes);
     let count = items.by_ref().count();
     items.rest.is_empty().then_some(count)
@@ -490,13 +528,14 @@ pub(crate) fn limit_at(command: &Command<'_>) -> Option<Range<usize>> {
 ///
 /// A deadline that has passed becomes a time to live of 0: the key ends when the command is applied.
 pub fn resolve_absolute(bytes: &mut [u8], wall_now: i64) {
+    let resolve = &mut |plain: &mut [u8]| resolve_absolute_in(plain, wall_now);
     if bytes.first() == Some(&(Op::Carry as u8)) {
         let Ok(command) = Command::decode(bytes) else { return };
         let at = HEAD_BYTES + command.key.len();
         // One level, as commands are checked to have.
-        return resolve_absolute_in(&mut bytes[at..], wall_now);
+        return extension::edit_each_plain(&mut bytes[at..], resolve);
     }
-    resolve_absolute_in(bytes, wall_now);
+    extension::edit_each_plain(bytes, resolve);
 }
 
 fn resolve_absolute_in(bytes: &mut [u8], wall_now: i64) {

@@ -7,6 +7,7 @@
 use super::automaton::STEP_BYTES_MAX;
 use super::carried::Carried;
 use super::command::{Command, Op, items};
+use super::extension::nested_in;
 use super::kv::{FIELD_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES};
 use super::lease::LeaseVerb;
 use super::request::ANSWER_BYTES_MAX;
@@ -38,6 +39,9 @@ pub(crate) fn growth_max(command: &Command<'_>) -> usize {
             Some(LeaseVerb::Transfer) => value,
             Some(LeaseVerb::Grant | LeaseVerb::Stage | LeaseVerb::Protect) => RECORD_OVERHEAD_BYTES + key + 2 * value,
         },
+        Op::Machine if command.is_extension() => {
+            nested_in(command.value).map(|nested| growth_max(&nested)).fold(0, usize::saturating_add)
+        }
         Op::Machine => RECORD_OVERHEAD_BYTES + key + 2 * value + STEP_BYTES_MAX,
         // What it will take when it is settled is taken from now on. What gives memory back is let through where there is none.
         Op::Propose => match Command::decode(command.value).map_or(0, |write| growth_max(&write)) {

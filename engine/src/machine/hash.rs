@@ -7,7 +7,7 @@ use super::command::{Command, Flags, Op, items};
 use super::key::Key;
 use super::kv::{FIELD_OVERHEAD_BYTES, Kv, Moment, Value, deadline_after, digest_of_field, overwrite, scan_page};
 use super::strings::{
-    NOT_FINITE, OVERFLOW, STRING_BYTES_MAX, WRONG_TYPE, float_text, parse_float, parse_integer, with_decimal,
+    ExactSum, NOT_FINITE, OVERFLOW, STRING_BYTES_MAX, WRONG_TYPE, float_text, parse_float, parse_integer, with_decimal,
 };
 
 const FIELD_NOT_INTEGER: &str = "ERR hash value is not an integer";
@@ -197,17 +197,14 @@ pub(super) fn increment(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerS
     }
 }
 
-pub(super) fn increment_float(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+pub(super) fn increment_float(kv: &mut Kv, command: &Command<'_>, exact: ExactSum, answer: &mut AnswerSink<'_>) {
     let mut list = items(command.value);
     let (Some(field), Some(delta)) = (list.next(), list.next()) else { return answer.error(NOT_FLOAT) };
     let sum = fields(kv, command.key).and_then(|fields| {
-        let delta = parse_float(delta).ok_or(NOT_FLOAT)?;
-        let before = match fields.and_then(|fields| fields.value(field)) {
-            None => 0.0,
-            Some(text) => parse_float(text).ok_or(FIELD_NOT_FLOAT)?,
-        };
-        let sum = Some(before + delta).filter(|sum| sum.is_finite()).ok_or(NOT_FINITE)?;
-        let text = float_text(sum);
+        let before = fields.and_then(|fields| fields.value(field)).unwrap_or(b"0");
+        let sum = parse_float(delta).ok_or(NOT_FLOAT)? + parse_float(before).ok_or(FIELD_NOT_FLOAT)?;
+        let text =
+            sum.is_finite().then(|| exact(before, delta).unwrap_or_else(|| float_text(sum))).ok_or(NOT_FINITE)?;
         if has_room_for(kv, command.key, [(field, text.as_bytes())].into_iter()) { Ok(text) } else { Err(TOO_LONG) }
     });
     match sum {

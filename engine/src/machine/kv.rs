@@ -19,6 +19,8 @@
 //! Memory is limited by the leader before it appends; applying never refuses for lack of it. The length of a string is
 //! limited by the command that makes it longer and by what all builds share, never by a configuration.
 
+mod listing;
+
 use core::hash::{Hash, Hasher};
 use core::hint::black_box;
 use std::collections::BTreeMap;
@@ -27,13 +29,15 @@ use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, Op, items};
+use super::extension::Extension;
 use super::hash::{self, Fields};
+use super::history::History;
 use super::key::Key;
 use super::scrub::ScrubCursor;
 use super::snapshot::Coverage;
 use super::stats::KeyStats;
 use super::strings;
-use crate::ids::Slot;
+use crate::ids::{LogIndex, Slot};
 use crate::slots::{SlotRange, slot_of};
 use crate::time::LogTime;
 
@@ -68,6 +72,7 @@ pub struct Kv {
     key_count: usize,
     used_bytes: usize,
     scrub: ScrubCursor,
+    history: History,
 }
 
 /// What is kept under one key.
@@ -80,6 +85,8 @@ pub(crate) struct Item {
     key_digest: u64,
     /// What this key adds to the used bytes.
     bytes: usize,
+    /// The last entry that changed it on this replica: see [`History`].
+    changed_at: LogIndex,
 }
 
 /// A value of one of the types there are.
@@ -155,6 +162,7 @@ impl Kv {
             key_count: 0,
             used_bytes: 0,
             scrub: ScrubCursor::default(),
+            history: History::default(),
         }
     }
 
@@ -173,6 +181,19 @@ impl Kv {
     /// Returns a number that is another one once a key was written, be it to what it was.
     pub(super) fn change_count(&self) -> u64 {
         self.changes
+    }
+
+    pub(super) fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub(super) fn history_mut(&mut self) -> &mut History {
+        &mut self.history
+    }
+
+    /// Returns an index at or after the last entry that this replica has applied to `key`.
+    pub(super) fn changed_at(&self, key: &[u8]) -> LogIndex {
+        self.item(key).map_or_else(|| self.history.deleted_at(digest_of_key(key)), |item| item.changed_at)
     }
 
     /// Returns how many keys there are.
@@ -220,7 +241,7 @@ impl Kv {
             Op::SetRange => strings::set_range(self, command, answer),
             Op::Append => strings::append(self, command, answer),
             Op::Increment => strings::increment(self, command, answer),
-            Op::IncrementFloat => strings::increment_float(self, command, answer),
+            Op::IncrementFloat => strings::increment_float(self, command, |_, _| None, answer),
             Op::GetDelete => strings::get_delete(self, command, answer),
             Op::GetExpire => strings::get_expire(self, moment, command, answer),
             Op::Delete => self.delete_many(command, answer),
@@ -229,10 +250,13 @@ impl Kv {
             Op::HashSet => hash::set(self, moment, command, answer),
             Op::HashDelete => hash::delete(self, command, answer),
             Op::HashIncrement => hash::increment(self, command, answer),
-            Op::HashIncrementFloat => hash::increment_float(self, command, answer),
+            Op::HashIncrementFloat => hash::increment_float(self, command, |_, _| None, answer),
             Op::Flush => self.flush(answer),
             Op::Expired => self.expired(command, answer),
             _ => {
+                if let Some(extension) = Extension::of(command).filter(|_| command.op.is_write()) {
+                    return extension.apply(self, (slot, moment), answer);
+                }
                 // A checked write is the only thing the leader appends; an entry that is none changes nothing, on all
                 // replicas alike.
                 answer.error("ERR a read does not belong in the log");
@@ -265,11 +289,14 @@ impl Kv {
             | Op::HashExists
             | Op::HashFieldLength
             | Op::HashScan => hash::read(self, command, answer),
-            Op::Scan => self.scan(command, answer),
-            Op::Keys => self.keys(answer),
-            Op::Count => answer.count(self.key_count),
-            Op::RandomKey => self.random_key(command.number, answer),
-            _ => answer.error("ERR not a read"),
+            Op::Scan => self.scan(moment, command, answer),
+            Op::Keys => self.keys(moment, answer),
+            Op::Count => answer.count(self.live_count(moment)),
+            Op::RandomKey => self.random_key(moment, command.number, answer),
+            _ => match Extension::of(command).filter(|_| !command.op.is_write()) {
+                Some(extension) => extension.read(self, moment, answer),
+                None => answer.error("ERR not a read"),
+            },
         }
     }
 
@@ -405,7 +432,7 @@ impl Kv {
             let (digest, bytes) = (digest_of(item), KEY_OVERHEAD_BYTES + key.len() + item.value.len_bytes());
             let change = digest.wrapping_sub(item.digest);
             self.used_bytes = self.used_bytes - item.bytes + bytes;
-            (item.digest, item.bytes) = (digest, bytes);
+            (item.digest, item.bytes, item.changed_at) = (digest, bytes, self.history.current());
             self.add_to_digest(position, key, change);
             if before != deadline {
                 self.move_deadline(slot, key, before, deadline);
@@ -426,7 +453,7 @@ impl Kv {
     pub(super) fn insert_in(&mut self, slot: Slot, key: &[u8], value: Value, deadline: Option<LogTime>) {
         let position = self.position(slot);
         let key_digest = digest_of_key(key);
-        let mut item = Item { value, deadline, digest: 0, key_digest, bytes: 0 };
+        let mut item = Item { value, deadline, digest: 0, key_digest, bytes: 0, changed_at: self.history.current() };
         item.digest = digest_of(&item);
         item.bytes = KEY_OVERHEAD_BYTES + key.len() + item.value.len_bytes();
         self.add_to_digest(position, key, item.digest);
@@ -445,6 +472,7 @@ impl Kv {
         self.add_to_digest(position, key, item.digest.wrapping_neg());
         self.used_bytes -= item.bytes;
         self.key_count -= 1;
+        self.history.record_deletion(item.key_digest);
         self.move_deadline(slot, key, item.deadline, None);
         Some(item.value)
     }
@@ -456,7 +484,7 @@ impl Kv {
         let (digest, bytes) = (digest_of(item), KEY_OVERHEAD_BYTES + key.len() + item.value.len_bytes());
         let change = digest.wrapping_sub(item.digest);
         self.used_bytes = self.used_bytes - item.bytes + bytes;
-        (item.digest, item.bytes) = (digest, bytes);
+        (item.digest, item.bytes, item.changed_at) = (digest, bytes, self.history.current());
         self.add_to_digest(position, key, change);
     }
 
@@ -520,6 +548,7 @@ impl Kv {
         }
         self.deadlines.clear();
         self.deadline_sum_ns = 0;
+        self.history.record_flush();
         self.scrub = ScrubCursor::default();
         (self.digest, self.key_count, self.used_bytes) = (0, 0, 0);
         self.changes = self.changes.wrapping_add(1);
@@ -586,65 +615,6 @@ impl Kv {
         answer.int(remaining);
         answer.int(self.deadline_name(slot_of(key), key, deadline));
     }
-
-    /// Answers the slot and the cursor to go on from, and some keys; slot 0 behind the last slot of the group, where the
-    /// caller goes on with the next group. Walks as many slots as it takes to find the number of keys wanted.
-    ///
-    /// Within a slot keys are walked in the order of a hash, so that a key that is there all the time is returned
-    /// whatever is inserted or deleted meanwhile. Cost: one pass over each slot it looks at; a step returns at least
-    /// 1/64 of a large slot.
-    fn scan(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let first = Slot(u16::try_from(command.time & 0xFFFF).expect("masked to 16 bits"));
-        if !self.slots.contains(first) {
-            return answer.error("ERR invalid cursor");
-        }
-        let wanted = usize::try_from(command.time >> 16).unwrap_or(1).max(1);
-        let is_wanted = |item: &Item| command.value.is_empty() || item.value.type_name().as_bytes() == command.value;
-        let mut found = Vec::new();
-        let (mut slot, mut cursor, mut seen) = (first, command.number, 0);
-        let next = loop {
-            let table = self.table(slot);
-            let page = scan_page(table.keys().map(Key::as_bytes), table.len(), cursor, wanted - seen);
-            seen += page.names.len();
-            found.extend(
-                page.names.iter().map(|(_, name)| *name).filter(|name| table.get(*name).is_some_and(is_wanted)),
-            );
-            if page.next != 0 {
-                break (slot, page.next);
-            }
-            if slot == self.slots.last {
-                break (Slot(0), 0);
-            }
-            (slot, cursor) = (Slot(slot.0 + 1), 0);
-            if seen >= wanted {
-                break (slot, 0);
-            }
-        };
-        answer.array(3);
-        answer.int(i64::from(next.0.0));
-        answer.int(next.1);
-        answer.array(found.len());
-        found.iter().for_each(|key| answer.bulk(key));
-    }
-
-    fn keys(&self, answer: &mut AnswerSink<'_>) {
-        answer.array(self.key_count);
-        self.tables.iter().flat_map(BTreeMap::keys).for_each(|key| answer.bulk(key.as_bytes()));
-    }
-
-    fn random_key(&self, number: i64, answer: &mut AnswerSink<'_>) {
-        let number = usize::try_from(number.unsigned_abs()).unwrap_or(0);
-        let Some(position) = number.checked_rem(self.key_count) else { return answer.nil() };
-        let mut skipped = 0;
-        for table in &self.tables {
-            let count = table.len();
-            if position < skipped + count {
-                let key = table.keys().nth(position - skipped).expect("the table has more keys than that");
-                return answer.bulk(key.as_bytes());
-            }
-            skipped += count;
-        }
-    }
 }
 
 /// The digest stands for all keys, as it does between replicas.
@@ -663,6 +633,7 @@ impl Hash for Kv {
             scrub: _,
             deadline_sum_ns: _,
             expired_count: _,
+            history: _,
         } = self;
         (slots, deadlines, coverage, digest, key_count, used_bytes).hash(state);
     }

@@ -25,6 +25,7 @@ use core::time::Duration;
 
 use super::answer::AnswerSink;
 use super::command::{Command, Op, items};
+use super::extension::Extension;
 use super::key::Key;
 use super::renewals::Renewals;
 use super::table::{Record, Table, numbers};
@@ -274,6 +275,10 @@ pub(super) fn check(
     if command.op == Op::Expired {
         return Ok(());
     }
+    if let Some(extension) = Extension::of(command) {
+        let mut writes = extension.commands().filter(|nested| nested.op.is_write());
+        return writes.try_for_each(|write| check(leases, at, fence, &write));
+    }
     if !command.op.keys_are_items() {
         return check_key(leases, at, fence, command.key);
     }
@@ -519,6 +524,16 @@ pub(super) fn look_at_due(
     (ends <= time).then_some(until)
 }
 
+/// As [`look_at_due`], for any lease and without postponing it.
+pub(super) fn overdue(
+    leases: &Table<Lease>,
+    renewals: &Renewals,
+    time: LogTime,
+    (slot, name): (Slot, &[u8]),
+) -> Option<LogTime> {
+    held_of(leases.get(slot, name)).filter(|held| held.is_over(renewals, time)).map(|held| held.until)
+}
+
 /// Answers who has the lease of a resource, or nil if there is nothing to say of it.
 pub(super) fn read(
     (leases, renewals): (&Table<Lease>, &Renewals),
@@ -546,6 +561,7 @@ pub(super) fn read(
 /// Answers all leases that somebody has, each with its resource in front.
 pub(super) fn list(leases: &Table<Lease>, renewals: &Renewals, time: LogTime, answer: &mut AnswerSink<'_>) {
     let held = || leases.iter().filter_map(|(_, name, lease)| Some((name, lease.held.as_ref()?)));
+    let held = || held().filter(|(_, held)| !held.is_over(renewals, time));
     answer.array(held().count());
     for (name, held) in held() {
         answer.map(4);
@@ -592,6 +608,10 @@ impl Held {
     /// Returns when it ends if its holder, who was last heard of at `heard_at`, is not heard of any more.
     fn ends(&self, heard_at: Option<LogTime>) -> LogTime {
         heard_at.map_or(self.until, |at| at.after(self.ttl).max(self.until))
+    }
+
+    fn is_over(&self, renewals: &Renewals, time: LogTime) -> bool {
+        self.due <= time && self.ends(renewals.heard_at(self.holder.as_bytes())) <= time
     }
 
     fn granted(&self) -> Grant {

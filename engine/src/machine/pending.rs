@@ -25,7 +25,7 @@
 //! anybody may confirm.
 
 use super::answer::AnswerSink;
-use super::command::{Command, items, push_item};
+use super::command::{Command, Op, items, push_item};
 use super::lease::{At, NAME_BYTES_MAX, shown};
 use super::table::{Record, Table, numbers};
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
@@ -214,6 +214,16 @@ pub(super) fn name_of(key: &[u8], id: &[u8]) -> Vec<u8> {
     push_item(&mut name, key);
     name.extend_from_slice(id);
     name
+}
+
+/// Returns the name of the request that a client's command is about, if any.
+pub(super) fn name_in(command: &Command<'_>) -> Option<Vec<u8>> {
+    let id = match (command.op, PendingVerb::of(command)) {
+        (Op::PendingInfo, _) | (Op::Pending, Some(PendingVerb::Cancel)) => command.value,
+        (Op::Pending, Some(PendingVerb::Submit | PendingVerb::Confirm)) => items(command.value).next()?,
+        _ => return None,
+    };
+    Some(name_of(command.key, id))
 }
 
 /// A request that waits, or has ended.
@@ -664,13 +674,15 @@ pub(super) fn is_open(waiting: &Table<Pending>, slot: Slot, command: &Command<'_
 }
 
 /// Answers key, id and state of all requests.
-pub(super) fn list(waiting: &Table<Pending>, answer: &mut AnswerSink<'_>) {
-    answer.array(waiting.iter().count());
-    for (_, name, pending) in waiting.iter() {
+pub(super) fn list(waiting: &Table<Pending>, time: LogTime, answer: &mut AnswerSink<'_>) {
+    let is_overdue = |pending: &Pending| pending.until.is_some_and(|until| until <= time);
+    let kept = || waiting.iter().filter(|(.., pending)| pending.ended.is_none() || !is_overdue(pending));
+    answer.array(kept().count());
+    for (_, name, pending) in kept() {
         let key = items(name).next().unwrap_or_default();
         answer.array(3);
         answer.bulk(key);
         answer.bulk(&name[4 + key.len()..]);
-        answer.word(pending.word());
+        answer.word(if is_overdue(pending) { Outcome::Expired.word() } else { pending.word() });
     }
 }

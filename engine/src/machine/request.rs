@@ -22,6 +22,7 @@
 
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Flags, Op};
+use super::extension::Extension;
 use super::kv::digest_of_record;
 use super::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
@@ -157,7 +158,10 @@ fn refusal(answer: &[u8]) -> Option<&[u8]> {
 }
 
 /// Tells commands apart, but not what nodes have written into them, each time anew: when a key ends, the longest value.
-fn digest_of(command: &Command<'_>) -> u64 {
+pub(super) fn digest_of(command: &Command<'_>) -> u64 {
+    if let Some(extension) = Extension::of(command) {
+        return extension.request_digest();
+    }
     let ends = matches!(command.op, Op::Set | Op::GetExpire | Op::Expire) && command.flags.has(Flags::TTL);
     let number = if ends || command.op == Op::Append { 0 } else { command.number };
     let content = digest_of_record(command.flags.0, command.key, command.value);

@@ -64,7 +64,8 @@ impl Record for Staged {
 
 /// Whether a command is one that can take effect later: a write to keys, and not what ends one when its time has come.
 pub(super) fn can_wait(command: &Command<'_>) -> bool {
-    command.op.writes_keys() && !command.op.is_keyless() && !command.is_internal()
+    let writes_keys = command.op.writes_keys() || (command.is_extension() && command.op.is_write());
+    writes_keys && !command.op.is_keyless() && !command.is_internal()
 }
 
 /// Keeps a write aside that is under the lease of `resource`.
@@ -106,7 +107,7 @@ pub(super) fn take(staged: &mut Table<Staged>, slot: Slot, resource: &[u8]) -> V
     (0..count).filter_map(|number| staged.change(slot, &name(resource, number), Option::take)).collect()
 }
 
-fn of<'a>(
+pub(super) fn of<'a>(
     staged: &'a Table<Staged>,
     slot: Slot,
     resource: &[u8],

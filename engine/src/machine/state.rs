@@ -10,18 +10,21 @@
 //! Logged time. Nothing ends by itself: [`State::ends_due`] gives the leader the commands that end what is due. It stands still while
 //! nobody leads, and goes on from the last entry: [`State::tick`].
 
+mod access;
+
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
 use super::answer::{Answer, AnswerSink};
 use super::automaton::{self, Automaton};
 use super::carried::Carried;
-use super::command::{Change, Command, Flags, Op, items};
+use super::command::{Change, Command, Op, items};
+use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::key::Key;
 use super::kv::{Damage, Kv, Moment};
 use super::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
-use super::pending::{self, Pending, PendingVerb};
+use super::pending::{self, Pending};
 use super::proposed::{self, ACCEPTED, Effect, Proposed};
 use super::renewals::Renewals;
 use super::request::{self, Answered, Verdict};
@@ -36,8 +39,14 @@ use crate::slots::{SlotRange, slot_of};
 use crate::sync::lines::{LineReader, LineWriter};
 use crate::time::LogTime;
 
+pub(crate) use access::key_end;
+use access::{lease_end, request_end};
+
 /// So many tables there are beside the keys.
 const TABLES: usize = 8;
+
+const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
+    MULTI, and LEASE.RELEASE applies them atomically";
 
 /// See the module.
 #[derive(Debug)]
@@ -190,24 +199,20 @@ impl State {
     /// Looks at up to `max` leases and as many of all else that are due at `time`, and calls `end` with slot and command for each whose
     /// time has come: those commands end them.
     pub fn ends_due(&mut self, time: LogTime, max: usize, mut end: impl FnMut(Slot, &Command<'_>)) {
-        let at = |due: LogTime| i64::try_from(due.0).unwrap_or(i64::MAX);
         let due = self.leases.due(time).take(max).map(|(_, slot, name)| (slot, Key::new(name)));
         for (slot, name) in due.collect::<Vec<_>>() {
             let due = (slot, name.as_bytes());
             if let Some(until) = lease::look_at_due(&mut self.leases, &self.renewals, time, due) {
-                let flags = Flags(LeaseVerb::End as u8);
-                end(slot, &Command { flags, time: at(until), ..Command::new(Op::Lease, name.as_bytes()) });
+                end(slot, &lease_end(name.as_bytes(), until));
             }
         }
         for (due, slot, name) in self.waiting.due(time).take(max) {
-            let (flags, key) = (Flags(PendingVerb::End as u8), items(name).next().unwrap_or_default());
-            end(slot, &Command { flags, time: at(due), value: name, ..Command::new(Op::Pending, key) });
+            end(slot, &request_end(items(name).next().unwrap_or_default(), name, due));
         }
         if let Some((slot, forget)) = request::forget_due(&self.answered, time) {
             end(slot, &forget);
         }
-        self.kv
-            .due(time, max, |key, due| end(slot_of(key), &Command { time: at(due), ..Command::new(Op::Expired, key) }));
+        self.kv.due(time, max, |key, due| end(slot_of(key), &key_end(key, due)));
     }
 
     /// Takes what has happened to leases and business requests since it was taken last, or entries were applied again.
@@ -281,6 +286,7 @@ impl State {
         answer: &mut AnswerSink<'_>,
     ) {
         let changes = self.kv.change_count();
+        self.kv.history_mut().begin_entry(id.index);
         if command.op == Op::Flush {
             // Who brings a feed again wants its keys back.
             self.brought = Table::default();
@@ -399,6 +405,9 @@ impl State {
             && staged::can_wait(command)
             && let Some(resource) = lease::staging(&self.leases, at, command)
         {
+            if transaction::within(command).is_some() {
+                return answer.error(STAGED_TRANSACTION);
+            }
             return staged::stage(&mut self.staged, at, resource, command, answer);
         }
         match command.op {
@@ -419,7 +428,7 @@ impl State {
                 let ended = pending::apply(&mut self.waiting, at, command, answer);
                 self.news.extend(ended.map(|id| News::Ended { slot, key: command.key.to_vec(), id: id.to_vec() }));
             }
-            Op::Machine => {
+            Op::Machine if !command.is_extension() => {
                 let step = automaton::apply(&mut self.machines, at, command, answer);
                 self.news.extend(step.map(|step| News::Moved { machine: command.key.to_vec(), step }));
             }
@@ -518,8 +527,8 @@ impl State {
             Op::LeaseList => lease::list(&self.leases, &self.renewals, time, answer),
             Op::RequestInfo => request::read(&self.answered, slot(), time, command.value, answer),
             Op::PendingInfo => pending::read(&self.waiting, slot(), time, command, answer),
-            Op::PendingList => pending::list(&self.waiting, answer),
-            Op::MachineInfo => automaton::read(&self.machines, slot(), command, answer),
+            Op::PendingList => pending::list(&self.waiting, time, answer),
+            Op::MachineInfo if !command.is_extension() => automaton::read(&self.machines, slot(), command, answer),
             Op::HostedInfo => self.hosted.ask(slot(), command.value, answer),
             _ => self.kv.read(Moment { time }, command, answer),
         }

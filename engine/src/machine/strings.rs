@@ -72,7 +72,7 @@ pub(super) fn float_text(number: f64) -> String {
 }
 
 /// Calls `use_text` with the text of the string under an item, `None` if there is no item.
-fn with_text<R>(item: Option<&Item>, use_text: impl FnOnce(Result<Option<&[u8]>, ()>) -> R) -> R {
+pub(super) fn with_text<R>(item: Option<&Item>, use_text: impl FnOnce(Result<Option<&[u8]>, ()>) -> R) -> R {
     match item.map(|item| &item.value) {
         None => use_text(Ok(None)),
         Some(Value::Text(text)) => use_text(Ok(Some(text))),
@@ -247,21 +247,20 @@ pub(super) fn increment(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerS
     answer.int(after);
 }
 
-pub(super) fn increment_float(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+/// Adds the texts of two valid numbers exactly; `None` leaves the sum to 64-bit binary arithmetic.
+pub(super) type ExactSum = fn(&[u8], &[u8]) -> Option<String>;
+
+pub(super) fn increment_float(kv: &mut Kv, command: &Command<'_>, exact: ExactSum, answer: &mut AnswerSink<'_>) {
     let Some(delta) = parse_float(command.value) else { return answer.error(NOT_FLOAT) };
-    let before = with_text(kv.item(command.key), |text| match text {
-        Ok(None) => Ok(0.0),
-        Ok(Some(text)) => parse_float(text).ok_or(NOT_FLOAT),
-        Err(()) => Err(WRONG_TYPE),
+    let sum = with_text(kv.item(command.key), |text| {
+        let before = text.map_err(|()| WRONG_TYPE)?.unwrap_or(b"0");
+        let sum = parse_float(before).ok_or(NOT_FLOAT)? + delta;
+        sum.is_finite().then(|| exact(before, command.value).unwrap_or_else(|| float_text(sum))).ok_or(NOT_FINITE)
     });
-    let sum = match before {
-        Ok(before) => before + delta,
+    let text = match sum {
+        Ok(text) => text,
         Err(text) => return answer.error(text),
     };
-    if !sum.is_finite() {
-        return answer.error(NOT_FINITE);
-    }
-    let text = float_text(sum);
     let deadline = kv.item(command.key).and_then(|item| item.deadline);
     kv.put_text(command.key, text.as_bytes(), deadline);
     answer.bulk(text.as_bytes());

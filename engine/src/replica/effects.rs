@@ -4,7 +4,7 @@
 //! that as it applies the entry.
 //!
 //! # Bounds
-//! 8 bytes for each such entry that is in the log.
+//! 8 bytes for each such entry that is in the log, and 16 for each such write in a transaction.
 
 use core::hash::{Hash, Hasher};
 use std::collections::VecDeque;
@@ -18,6 +18,8 @@ pub(crate) struct Effects {
     unknown: LogIndex,
     /// Those behind that have changed no key, in their order.
     idle: VecDeque<LogIndex>,
+    /// Entry and position of the writes that changed nothing, in transactions that changed something.
+    idle_writes: VecDeque<(LogIndex, usize)>,
 }
 
 /// Equal logs have equal effects.
@@ -28,7 +30,7 @@ impl Hash for Effects {
 impl Effects {
     /// Creates the effects of a replica whose state begins behind `base`.
     pub(crate) fn behind(base: LogIndex) -> Self {
-        Self { unknown: base, idle: VecDeque::new() }
+        Self { unknown: base, ..Self::default() }
     }
 
     /// Notes that an entry, the last one applied, has changed no key; those before `first` have left the log.
@@ -39,9 +41,22 @@ impl Effects {
         self.idle.push_back(index);
     }
 
+    /// As [`Effects::note_idle`], for some writes of a transaction.
+    #[cold]
+    pub(crate) fn note_idle_writes(&mut self, index: LogIndex, positions: &[usize], first: LogIndex) {
+        while self.idle_writes.pop_front_if(|(idle, _)| *idle < first).is_some() {}
+        self.idle_writes.extend(positions.iter().map(|position| (index, *position)));
+    }
+
+    /// Whether the write at `position` of a transaction is known to have changed nothing.
+    pub(crate) fn is_idle_write(&self, index: LogIndex, position: usize) -> bool {
+        self.idle_writes.binary_search(&(index, position)).is_ok()
+    }
+
     /// Notes that nothing is known of the entries through `last`, the last one applied.
     pub(crate) fn forget_through(&mut self, last: LogIndex) {
         self.idle.clear();
+        self.idle_writes.clear();
         self.unknown = last;
     }
 

@@ -37,6 +37,7 @@ mod order;
 mod peace;
 mod plan;
 mod sink;
+mod transactor;
 mod watchers;
 
 use core::cmp::Reverse;
@@ -67,6 +68,9 @@ use sink::Outlet;
 use watchers::Watcher;
 
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
+
+/// The seeds whose clients also run transactions and let many keys expire together.
+pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
 
 /// Longest time after the chaos, in nanoseconds of true time.
 const HEALED_NS: u64 = 20_000 * MS;
@@ -184,6 +188,7 @@ struct Sim {
     clients: Vec<Client>,
     histories: Histories,
     guests: GuestBook,
+    commits: transactor::Commits,
     /// The database, in a third of the seeds.
     outlet: Option<Outlet>,
     watchers: Vec<Watcher>,
@@ -327,7 +332,9 @@ impl Sim {
         let first = u32::try_from(plan.clients).expect("few") + 1;
         let guests = (0..plan.guests)
             .map(|guest| Client::guest(first + guest, plan.is_hosting, Rng::with_seed(seed ^ u64::from(guest))));
-        let clients = clients.chain(guests).collect();
+        let transactors = (first + plan.guests..).take(plan.transactors as usize);
+        let transactors = transactors.map(|number| Client::transactor(number, rng.fork()));
+        let clients = clients.chain(guests).chain(transactors).collect();
         let core = (mode == Mode::Core).then(|| {
             let nodes = nodes.clone();
             let birth = Birth { slots, nodes, replicas: plan.replicas, write_quorum: plan.write_quorum };
@@ -346,6 +353,7 @@ impl Sim {
             clients,
             histories: Histories::new(),
             guests: GuestBook::new(plan.faults.losses.is_some()),
+            commits: transactor::Commits::default(),
             watchers: Watcher::all((0..plan.partitions).map(GroupId)),
             watchers_rng: Rng::with_seed(seed ^ 0x3a7c_4e25),
             outlet: plan.has_database.then(|| Outlet::new(Rng::with_seed(seed ^ 0xda7a_ba5e))),
@@ -614,6 +622,9 @@ impl Sim {
             Outcome::Done { .. } => {}
         }
         if self.clients[client].is_guest() {
+            if let Some(reached) = self.clients[client].end_transaction(&outcome, &mut self.commits) {
+                self.note(reached);
+            }
             self.clients[client].end_visit(self.now, &outcome, &mut self.guests);
             return self.next_operation(client);
         }
@@ -651,7 +662,7 @@ impl Sim {
     }
 
     fn note(&mut self, what: &'static str) {
-        let lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE];
+        let lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE, &transactor::SOMETIMES];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);
     }

@@ -9,6 +9,7 @@ mod divergence;
 #[cfg(feature = "embed")]
 mod embed;
 mod exactly_once;
+mod expiry;
 mod founding;
 mod hosted;
 mod leases;
@@ -22,4 +23,5 @@ mod sim;
 mod sink;
 mod takeover;
 mod timer_wheel;
+mod transactions;
 mod waiting_list;

@@ -1,7 +1,7 @@
 //! The first seeds of the simulator, with debug assertions; `.ci/run seeds` runs thousands without, and says what they
 //! never reached.
 
-use quorate_engine::testing::sim::{Mode, run};
+use quorate_engine::testing::sim::{Mode, TRANSACTION_SEEDS, run};
 
 /// Seeds in each of the tests, so that they run side by side.
 const SEEDS: u64 = 100;
@@ -58,4 +58,18 @@ fn a_seed_decides_everything() {
         assert_eq!((one.trace, one.events, one.simulated_ns), (two.trace, two.events, two.simulated_ns));
     }
     assert_ne!(run(3, Mode::Core).trace, run(4, Mode::Core).trace);
+}
+
+#[test]
+fn seeds_with_transactions_and_mass_expiry_pass() {
+    let reached: Vec<_> =
+        (TRANSACTION_SEEDS.start..).take(150).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
+    for what in [
+        "a transaction committed",
+        "a transaction was aborted by a watched key",
+        "a counter outlived a mass expiry",
+        "a snapshot was installed",
+    ] {
+        assert!(reached.contains(&what), "never reached: {what}");
+    }
 }

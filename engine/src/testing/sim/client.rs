@@ -10,6 +10,7 @@ use fastrand::Rng;
 use super::LossGen;
 use super::guest::{Guest, GuestBook};
 use super::key::{Asked, KeyHistory, KeyOp, Seen};
+use super::transactor::{Commits, Transactor};
 use crate::group::Level;
 use crate::ids::{GroupId, LogIndex, NodeId};
 use crate::machine::answer::Answer;
@@ -31,6 +32,7 @@ pub(super) struct Client {
     leaders: BTreeMap<GroupId, NodeId>,
     /// Asks for other things than keys, if it is one.
     guest: Option<Guest>,
+    transactor: Option<Transactor>,
 }
 
 #[derive(Debug)]
@@ -69,7 +71,17 @@ pub(super) type Histories = BTreeMap<String, KeyHistory>;
 
 impl Client {
     pub(super) fn new(number: u32, keys: u32, level: Level, rng: Rng) -> Self {
-        Self { rng, number, keys, operations: 0, under_way: None, level, leaders: BTreeMap::new(), guest: None }
+        Self {
+            rng,
+            number,
+            keys,
+            operations: 0,
+            under_way: None,
+            level,
+            leaders: BTreeMap::new(),
+            guest: None,
+            transactor: None,
+        }
     }
 
     /// Creates one that holds leases and repeats what it has asked.
@@ -77,8 +89,24 @@ impl Client {
         Self { guest: Some(Guest::new(is_hosting)), ..Self::new(number, 1, Level::Commit, rng) }
     }
 
+    pub(super) fn transactor(number: u32, mut rng: Rng) -> Self {
+        Self { transactor: Some(Transactor::new(number, rng.fork())), ..Self::new(number, 1, Level::Commit, rng) }
+    }
+
+    /// Passes an outcome to the transactor, if it is one: see [`Transactor::hear`].
+    pub(super) fn end_transaction(&mut self, outcome: &Outcome<'_>, commits: &mut Commits) -> Option<&'static str> {
+        let Outcome::Done { id, answer } = outcome else { return None };
+        self.transactor.as_mut()?.hear(*id, answer, commits)
+    }
+
+    /// Whether its writes wait for the database in seeds where that decides.
+    pub(super) fn waits_for_database(&self) -> bool {
+        self.guest.is_none()
+    }
+
+    /// Whether it checks its own answers, instead of recording a history.
     pub(super) fn is_guest(&self) -> bool {
-        self.guest.is_some()
+        self.guest.is_some() || self.transactor.is_some()
     }
 
     pub(super) fn is_waiting_for(&self, token: Token) -> bool {
@@ -109,8 +137,10 @@ impl Client {
         assert!(self.under_way.is_none(), "one operation after another");
         self.operations += 1;
         let token = Token(u64::from(self.number) << 32 | u64::from(self.operations));
-        let guest = self.guest.as_mut().expect("only guests visit");
-        let (key, command) = guest.next(&mut self.rng, self.number, now, book);
+        let (key, command) = match &self.transactor {
+            Some(transactor) => transactor.next(),
+            None => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),
+        };
         // As a read it leaves nothing behind in the histories of keys.
         let (asked, node, group) = (Asked::Get, NodeId(0), GroupId(0));
         self.under_way = Some(UnderWay { token, key: key.clone(), asked, called: 0, node, group });
@@ -120,8 +150,9 @@ impl Client {
     /// A guest hears how its request ended; one that knows nothing may ask again.
     pub(super) fn end_visit(&mut self, now: u64, outcome: &Outcome<'_>, book: &mut GuestBook) {
         let Some(UnderWay { node, group, .. }) = self.under_way.take() else { return };
-        if let (Outcome::Done { id, answer }, Some(guest)) = (outcome, &mut self.guest) {
-            self.leaders.insert(group, node);
+        let Outcome::Done { id, answer } = outcome else { return };
+        self.leaders.insert(group, node);
+        if let Some(guest) = &mut self.guest {
             guest.hear(self.number, *id, answer, now, book);
         }
     }

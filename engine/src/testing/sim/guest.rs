@@ -377,7 +377,7 @@ fn other(rng: &mut Rng) -> (String, Vec<u8>) {
     (key, bytes)
 }
 
-fn carried(carried: Carried<'_>, command: Command<'_>) -> Vec<u8> {
+pub(super) fn carried(carried: Carried<'_>, command: Command<'_>) -> Vec<u8> {
     let inner = encoded(command);
     if carried.is_empty() { inner } else { encoded(carried.around(&inner)) }
 }

@@ -349,7 +349,7 @@ impl Performer<'_> {
                     }
                 }
                 let is_write = Command::decode(command).is_ok_and(|command| proposed::is_apt(&command));
-                let is_decided = self.is_decided && is_write && !self.clients[client_of(token)].is_guest();
+                let is_decided = self.is_decided && is_write && self.clients[client_of(token)].waits_for_database();
                 let level = if is_decided { Level::Decided } else { level };
                 Input::Request(group::Request { token, group, slot, command, level, after })
             }

@@ -26,6 +26,8 @@ pub(super) struct Plan {
     pub(super) clients: usize,
     /// Clients that hold leases, repeat what they have asked, and have business requests wait.
     pub(super) guests: u32,
+    /// Clients that run transactions and let many keys expire together.
+    pub(super) transactors: u32,
     /// Whether the host has a state machine of its own. Guests use it then, and stage writes.
     pub(super) is_hosting: bool,
     pub(super) keys: u32,
@@ -111,6 +113,7 @@ impl Plan {
             partitions: rng.u32(1..=4).min(u32::from(SLOT_COUNT)),
             clients: rng.usize(1..=8),
             guests: 0,
+            transactors: 0,
             is_hosting: false,
             // Few, so that clients get in each other's way; many, so that a snapshot takes long.
             keys: if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) },
@@ -144,7 +147,20 @@ impl Plan {
         plan.reads_anywhere = Rng::with_seed(seed ^ 0xc0_4e4e).u8(..3) == 0;
         plan.add_caches(&mut Rng::with_seed(seed ^ 0xcac4_e000));
         plan.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
+        if super::TRANSACTION_SEEDS.contains(&seed) {
+            plan.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
+        }
         plan
+    }
+
+    /// Adds transactors, and room for their largest transaction. Their checks assume that nothing acknowledged is lost.
+    fn add_transactors(&mut self, rng: &mut Rng) {
+        self.transactors = rng.u32(2..=4);
+        self.clients = self.clients.min(2);
+        self.faults.losses = None;
+        self.config.value_bytes_max = 4 << 10;
+        self.config.log_bytes = self.config.segment_bytes * rng.usize(256..=384);
+        self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 17);
     }
 }
 

@@ -1,0 +1,136 @@
+//! Expiry on access: no request sees a key, lease or pending request after its deadline.
+//!
+//! The periodic sweep ends a bounded number of them per turn and may fall far behind. So before the leader accepts a
+//! request, it appends the end of everything overdue that the request names. A write follows those entries in the log;
+//! a read waits until they are applied. Merely hiding the key would not do: the next leader's clock may be behind, and
+//! caches are invalidated by entries only. These are the entries that the sweep appends, so every build applies them.
+//!
+//! # Time and units
+//! Logged time. A deadline is inclusive.
+//!
+//! # Bounds
+//! One item per unapplied deadline and per unapplied end; both are limited by the uncommitted bytes of the group.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::admission::RETRY_AFTER;
+use super::leader::{NewEntry, Status};
+use super::{Leading, Shared};
+use crate::entry::EntryKind;
+use crate::ids::{LogIndex, Slot};
+use crate::log::LogFull;
+use crate::machine::command::{Command, Flags, Op};
+use crate::machine::kv::digest_of_key;
+use crate::machine::state::{State, key_end};
+use crate::output::{Bottleneck, Refusal};
+use crate::time::{Instant, LogTime};
+
+/// A key's digest, its deadline, and the entry that sets it. A collision only costs an entry without effect.
+type Deadline = (u64, LogTime, LogIndex);
+/// An encoded command that ends something, and its slot.
+pub(super) type End = (Slot, Vec<u8>);
+
+/// What the unapplied entries of the leader's log say about expiry.
+#[derive(Debug, Default, Hash)]
+pub(super) struct Expiry {
+    /// A short time to live can run out before its entry is applied.
+    deadlines: BTreeSet<Deadline>,
+    deadlines_in_order: VecDeque<Deadline>,
+    ends: BTreeMap<End, LogIndex>,
+    ends_in_order: VecDeque<(LogIndex, End)>,
+}
+
+impl Expiry {
+    /// Whether [`Expiry::record_write`] has anything to do for a command.
+    #[inline]
+    pub(super) fn may_set_deadline(command: &Command<'_>) -> bool {
+        command.flags != Flags::default() || matches!(command.op, Op::Expire | Op::Carry)
+    }
+
+    /// Records the deadlines that the write at `index` may set.
+    pub(super) fn record_write(&mut self, state: &State, index: LogIndex, at: (Slot, LogTime), write: &Command<'_>) {
+        state.visit_deadlines(at, &write.executed(), |key, deadline| {
+            let deadline = (digest_of_key(key), deadline, index);
+            self.deadlines.insert(deadline);
+            self.deadlines_in_order.push_back(deadline);
+        });
+    }
+
+    /// Forgets the entries through `applied`.
+    #[inline]
+    pub(super) fn advance(&mut self, applied: LogIndex) {
+        while let Some(deadline) = self.deadlines_in_order.pop_front_if(|(.., index)| *index <= applied) {
+            self.deadlines.remove(&deadline);
+        }
+        while let Some((_, end)) = self.ends_in_order.pop_front_if(|(index, _)| *index <= applied) {
+            self.ends.remove(&end);
+        }
+    }
+
+    /// Returns the latest deadline at or before `time` that an unapplied entry may give to `key`.
+    fn overdue_key(&self, key: &[u8], time: LogTime) -> Option<LogTime> {
+        let digest = digest_of_key(key);
+        let mut overdue = self.deadlines.range((digest, LogTime(0), LogIndex(0))..=(digest, time, LogIndex(u64::MAX)));
+        overdue.next_back().map(|(_, deadline, _)| *deadline)
+    }
+}
+
+impl Leading<'_> {
+    /// Whether anything in the group may be overdue.
+    #[inline]
+    pub(super) fn may_have_overdue(&self, now: Instant) -> bool {
+        !self.leader.expiry.deadlines.is_empty()
+            || self.replica.state.next_deadline().is_some_and(|due| due <= self.leader.log_time(now))
+    }
+
+    /// Appends the end of everything overdue that `command` names. Returns the index that a read must wait for, or
+    /// `None` if the log is full.
+    #[inline(never)]
+    pub(super) fn end_overdue(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (slot, command): (Slot, &Command<'_>),
+    ) -> Result<Option<LogIndex>, Refusal> {
+        let (state, time, command) = (&self.replica.state, self.leader.log_time(now), command.executed());
+        let mut ends = Vec::new();
+        let mut end = |slot, command: &Command<'_>| {
+            let mut bytes = Vec::new();
+            command.encode_into(&mut bytes);
+            ends.push((slot, bytes));
+        };
+        let has_overdue = state.has_overdue_keys(time);
+        state.visit_keys(slot, &command, |key| {
+            let applied = if has_overdue { state.overdue_key(key, time) } else { None };
+            if let Some(due) = applied.max(self.leader.expiry.overdue_key(key, time)) {
+                end(slot, &key_end(key, due));
+            }
+        });
+        // Like the sweep, a leader ends no lease before its epoch is active.
+        if !matches!(self.leader.status, Status::Adopted { .. }) {
+            state.end_overdue_records((slot, time), &command, end);
+        }
+        let mut last = LogIndex(0);
+        for end in ends {
+            self.check_quorum(shared)?;
+            if self.leader.uncommitted.bytes + end.1.len() > shared.settings.uncommitted_bytes_max() {
+                return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
+            }
+            let Ok(index) = self.append_end(shared, now, end) else { return Ok(None) };
+            last = last.max(index);
+        }
+        Ok(Some(last))
+    }
+
+    /// Appends an end unless the same one is in flight; returns its index.
+    pub(super) fn append_end(&mut self, shared: &mut Shared, now: Instant, end: End) -> Result<LogIndex, LogFull> {
+        if let Some(index) = self.leader.expiry.ends.get(&end) {
+            return Ok(*index);
+        }
+        let entry = NewEntry { kind: EntryKind::Command, slot: end.0, body: &[&end.1], growth: 0 };
+        let index = self.append(shared, now, &entry)?.index;
+        self.leader.expiry.ends.insert(end.clone(), index);
+        self.leader.expiry.ends_in_order.push_back((index, end));
+        Ok(index)
+    }
+}

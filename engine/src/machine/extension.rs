@@ -1,0 +1,210 @@
+//! The extension envelope: the encoding of every command that needs feature version 2.
+//!
+//! [`Op`] is closed, so a new command is an [`Op::Machine`] (a write) or an [`Op::MachineInfo`] (a read) with a
+//! reserved flags value. [`Op::is_write`] therefore classifies it correctly.
+//!
+//! ```text
+//!  flags   0x80
+//!  number  module id << 8 | subcommand id
+//!  time    free for the module; not compared when a request is retried
+//!  key     decides the slot
+//!  value   items: the module's arguments, then any number of nested commands
+//! ```
+//!
+//! Size limits, memory reservation, fencing, expiry, invalidation and sinks all follow from the nested commands, so a
+//! module only validates and executes. To add one, implement `Module` and give it an id in `module_of`.
+//!
+//! Replicas always decode and apply an envelope. A host must not submit one below feature version 2: see
+//! [`Command::needs_upgrade`].
+
+pub mod conditional;
+pub mod decimal;
+pub mod transaction;
+
+use super::answer::AnswerSink;
+use super::command::{Command, Flags, HEAD_BYTES, Op, count_items, items, push_item};
+use super::kv::{Kv, Moment, digest_of_record};
+use super::request;
+use crate::ids::Slot;
+
+/// Marks an envelope. Must include neither [`Flags::TTL`] nor [`Flags::ABSOLUTE`].
+pub(super) const ENVELOPE: Flags = Flags(0x80);
+
+/// Returns the module with this id. Ids are part of the log format.
+fn module_of(id: u8) -> Option<&'static dyn Module> {
+    match id {
+        transaction::MODULE => Some(&transaction::Transactions),
+        conditional::MODULE => Some(&conditional::Conditionals),
+        decimal::MODULE => Some(&decimal::Decimals),
+        _ => None,
+    }
+}
+
+/// Whether a subcommand goes through the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+impl Access {
+    fn op(self) -> Op {
+        match self {
+            Self::Read => Op::MachineInfo,
+            Self::Write => Op::Machine,
+        }
+    }
+}
+
+/// A family of extension commands.
+trait Module {
+    /// Classifies a subcommand; `None` if it does not exist.
+    fn access(&self, subcommand: u8) -> Option<Access>;
+
+    /// Checks the arguments and which commands are nested. This must bound the nesting depth: the nested commands are
+    /// validated afterwards, recursively.
+    fn is_valid(&self, extension: &Extension<'_>) -> bool;
+
+    /// Applies a write. Its effect on a key must not depend on any other key, because a replica that is installing a
+    /// snapshot holds only some keys of the slot.
+    fn apply(&self, kv: &mut Kv, at: (Slot, Moment), extension: &Extension<'_>, answer: &mut AnswerSink<'_>);
+
+    /// Answers a read. Only called for subcommands classified as [`Access::Read`].
+    fn read(&self, _kv: &Kv, _moment: Moment, _extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
+        answer.error(UNKNOWN);
+    }
+
+    /// Returns a digest that is equal for a request and its retries.
+    fn request_digest(&self, extension: &Extension<'_>) -> u64 {
+        extension.digest_with(extension.arguments())
+    }
+}
+
+const UNKNOWN: &str = "ERR unknown extension command";
+
+/// An encoded extension command, as the builders of the modules return it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Encoded(Vec<u8>);
+
+impl Encoded {
+    /// `nested` is a list of items, each an encoded command.
+    fn new([module, subcommand]: [u8; 2], key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
+        let access = module_of(module).and_then(|module| module.access(subcommand));
+        let op = access.expect("builders use registered ids").op();
+        let (mut value, mut bytes) = (Vec::new(), Vec::new());
+        push_item(&mut value, arguments);
+        value.extend_from_slice(nested);
+        let number = i64::from(u16::from_be_bytes([module, subcommand]));
+        Command { op, flags: ENVELOPE, number, time: 0, key, value: &value }.encode_into(&mut bytes);
+        Self(bytes)
+    }
+
+    /// Builds an envelope around one command.
+    fn around(id: [u8; 2], arguments: &[u8], command: &Command<'_>) -> Self {
+        let mut nested = Vec::new();
+        push_command(&mut nested, command);
+        Self::new(id, command.routing_key(), arguments, &nested)
+    }
+
+    /// Returns the command to submit.
+    #[must_use]
+    pub fn command(&self) -> Command<'_> {
+        Command::decode(&self.0).expect("encoded by `new`")
+    }
+}
+
+fn push_command(list: &mut Vec<u8>, command: &Command<'_>) {
+    let len = u32::try_from(command.encoded_len()).expect("limits keep commands below 4 GiB");
+    list.extend_from_slice(&len.to_le_bytes());
+    command.encode_into(list);
+}
+
+/// A decoded envelope.
+#[derive(Clone, Copy, Debug)]
+pub struct Extension<'a> {
+    module: u8,
+    subcommand: u8,
+    command: Command<'a>,
+}
+
+impl<'a> Extension<'a> {
+    /// Opens the envelope; `None` for any other command.
+    #[inline]
+    #[must_use]
+    pub fn of(command: &Command<'a>) -> Option<Self> {
+        let [.., module, subcommand] = command.number.to_be_bytes();
+        command.is_extension().then_some(Self { module, subcommand, command: *command })
+    }
+
+    /// Returns the nested commands in execution order.
+    pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
+        nested_in(self.command.value)
+    }
+
+    fn arguments(&self) -> &'a [u8] {
+        items(self.command.value).next().unwrap_or_default()
+    }
+
+    /// Returns the nested command if there is exactly one, and it is on the envelope's key.
+    fn only_command(&self) -> Option<Command<'a>> {
+        let mut commands = self.commands();
+        commands.next().filter(|command| commands.next().is_none() && command.routing_key() == self.command.key)
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        let Some(module) = module_of(self.module) else { return false };
+        u16::try_from(self.command.number).is_ok()
+            && module.access(self.subcommand).map(Access::op) == Some(self.command.op)
+            && count_items(self.command.value) == Some(1 + self.commands().count())
+            && module.is_valid(self)
+            && self.commands().all(|command| command.validate().is_ok())
+    }
+
+    pub(super) fn apply(&self, kv: &mut Kv, at: (Slot, Moment), answer: &mut AnswerSink<'_>) {
+        match module_of(self.module) {
+            Some(module) => module.apply(kv, at, self, answer),
+            None => answer.error(UNKNOWN),
+        }
+    }
+
+    pub(super) fn read(&self, kv: &Kv, moment: Moment, answer: &mut AnswerSink<'_>) {
+        match module_of(self.module) {
+            Some(module) => module.read(kv, moment, self, answer),
+            None => answer.error(UNKNOWN),
+        }
+    }
+
+    pub(super) fn request_digest(&self) -> u64 {
+        module_of(self.module).map_or(0, |module| module.request_digest(self))
+    }
+
+    fn digest_with(&self, arguments: &[u8]) -> u64 {
+        let own = digest_of_record(self.module, &[self.subcommand], arguments);
+        self.commands().fold(own, |digest, command| {
+            digest_of_record(self.module, &digest.to_le_bytes(), &request::digest_of(&command).to_le_bytes())
+        })
+    }
+}
+
+/// Returns the commands nested in the value of an envelope.
+pub(super) fn nested_in(value: &[u8]) -> impl Iterator<Item = Command<'_>> {
+    items(value).skip(1).map_while(|bytes| Command::decode(bytes).ok())
+}
+
+/// Calls `visit` for each plain command inside `command`, or for `command` itself if it is no envelope.
+pub(crate) fn for_each_plain<'a>(command: &Command<'a>, visit: &mut dyn FnMut(&Command<'a>)) {
+    match Extension::of(command) {
+        Some(extension) => extension.commands().for_each(|nested| for_each_plain(&nested, visit)),
+        None => visit(command),
+    }
+}
+
+/// As [`for_each_plain`], for editing the heads of checked, encoded commands in place.
+pub(super) fn edit_each_plain(bytes: &mut [u8], edit: &mut dyn FnMut(&mut [u8])) {
+    let Some(extension) = Command::decode(bytes).ok().as_ref().and_then(Extension::of) else { return edit(bytes) };
+    let mut end = HEAD_BYTES + extension.command.key.len() + size_of::<u32>() + extension.arguments().len();
+    while let Some(len) = bytes.get(end..).and_then(|rest| items(rest).next()).map(<[u8]>::len) {
+        end += size_of::<u32>() + len;
+        edit_each_plain(&mut bytes[end - len..end], edit);
+    }
+}

@@ -1,0 +1,86 @@
+//! Compare-and-set and compare-and-delete on one string.
+
+use super::{Access, Encoded, Extension, Module, UNKNOWN};
+use crate::ids::Slot;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Flags, Op, items, push_item};
+use crate::machine::kv::{Kv, Moment};
+use crate::machine::strings::{self, WRONG_TYPE};
+
+pub(super) const MODULE: u8 = 2;
+const IF_EQUAL: u8 = 0;
+const IF_NOT_EQUAL: u8 = 1;
+
+/// What a key must hold for a write to happen. A key that holds a hash is answered with `WRONGTYPE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition<'a> {
+    /// This value.
+    Equal(&'a [u8]),
+    /// Any other value, or nothing.
+    NotEqual(&'a [u8]),
+}
+
+impl<'a> Condition<'a> {
+    /// Makes an [`Op::Set`] conditional. If the condition fails it answers nil, or the value with [`Flags::GET`].
+    #[must_use]
+    pub fn set(self, set: &Command<'_>) -> Encoded {
+        self.around(set)
+    }
+
+    /// Builds a command that deletes `key` if the condition holds, and answers 1 or 0.
+    #[must_use]
+    pub fn delete(self, key: &[u8]) -> Encoded {
+        let mut keys = Vec::new();
+        push_item(&mut keys, key);
+        self.around(&Command { value: &keys, ..Command::new(Op::Delete, b"") })
+    }
+
+    fn around(self, write: &Command<'_>) -> Encoded {
+        match self {
+            Self::Equal(value) => Encoded::around([MODULE, IF_EQUAL], value, write),
+            Self::NotEqual(value) => Encoded::around([MODULE, IF_NOT_EQUAL], value, write),
+        }
+    }
+
+    /// Returns the condition of a conditional write.
+    #[must_use]
+    pub fn of(extension: &Extension<'a>) -> Option<Self> {
+        match (extension.module, extension.subcommand) {
+            (MODULE, IF_EQUAL) => Some(Self::Equal(extension.arguments())),
+            (MODULE, IF_NOT_EQUAL) => Some(Self::NotEqual(extension.arguments())),
+            _ => None,
+        }
+    }
+}
+
+pub(super) struct Conditionals;
+
+impl Module for Conditionals {
+    fn access(&self, subcommand: u8) -> Option<Access> {
+        matches!(subcommand, IF_EQUAL | IF_NOT_EQUAL).then_some(Access::Write)
+    }
+
+    fn is_valid(&self, extension: &Extension<'_>) -> bool {
+        let write = extension.only_command();
+        write.is_some_and(|write| write.op == Op::Set || (write.op == Op::Delete && items(write.value).count() == 1))
+    }
+
+    fn apply(
+        &self,
+        kv: &mut Kv,
+        (slot, moment): (Slot, Moment),
+        extension: &Extension<'_>,
+        answer: &mut AnswerSink<'_>,
+    ) {
+        let Some(write) = extension.only_command() else { return answer.error(UNKNOWN) };
+        let item = kv.item(extension.command.key);
+        match strings::with_text(item, |text| text.map(|text| text == Some(extension.arguments()))) {
+            Err(()) => answer.error(WRONG_TYPE),
+            Ok(is_equal) if is_equal == (extension.subcommand == IF_EQUAL) => kv.apply_in(slot, moment, &write, answer),
+            Ok(_) if write.op == Op::Delete => answer.int(0),
+            Ok(_) if write.flags.has(Flags::GET) => strings::get(kv, &write, answer),
+            Ok(_) => answer.nil(),
+        }
+    }
+}

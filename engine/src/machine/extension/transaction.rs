@@ -1,0 +1,202 @@
+//! Transactions: commands on the keys of one slot, executed by one log entry.
+//!
+//! The answer is an array with one answer per command, or nil if a watched key has changed. As in Redis, a command that
+//! fails on the data (`WRONGTYPE`) does not undo the others. A transaction that neither writes nor watches is a read.
+//!
+//! The leader checks the watched keys before it appends and records its verdict in the entry. Replicas cannot check
+//! them at apply: one that is installing a snapshot may hold the written key but not yet the watched one. An aborted
+//! transaction is logged too, so that the retry of a committed one finds its stored answer.
+//!
+//! ```text
+//!  arguments  items: epoch (8 bytes), index (8 bytes), watched key
+//!  time       set by the leader: -1 if aborted, else the longest answer in bytes
+//!  key        the first key written, whose lease decides about staging
+//! ```
+
+use super::{Access, Encoded, Extension, Module, conditional, decimal, edit_each_plain, push_command};
+use crate::config::Settings;
+use crate::ids::{EntryId, Epoch, LogIndex, Slot};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, limit_at, push_item};
+use crate::machine::kv::{Kv, Moment};
+use crate::machine::staged::can_wait;
+use crate::machine::strings::STRING_BYTES_MAX;
+use crate::machine::table::numbers;
+
+pub(super) const MODULE: u8 = 1;
+const EXECUTE: u8 = 0;
+const READ: u8 = 1;
+const ABORTED: i64 = -1;
+
+/// Most commands in one transaction, and most watched keys: a replica does nothing else while it applies one.
+pub const COMMANDS_MAX: usize = 50_000;
+
+/// Builds a transaction.
+///
+/// ```
+/// use quorate_engine::machine::command::{Command, Op};
+/// use quorate_engine::machine::extension::transaction::Transaction;
+///
+/// let mut transfer = Transaction::default();
+/// transfer.push(&Command { number: -5, ..Command::new(Op::Increment, b"{bank}a") });
+/// transfer.push(&Command { number: 5, ..Command::new(Op::Increment, b"{bank}b") });
+/// assert!(transfer.build().command().validate().is_ok());
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Transaction {
+    watches: Vec<u8>,
+    commands: Vec<u8>,
+}
+
+impl Transaction {
+    /// Whether a transaction may contain `command`: a read or write of named strings or hashes.
+    #[must_use]
+    pub fn accepts(command: &Command<'_>) -> bool {
+        if let Some(extension) = Extension::of(command) {
+            return matches!(extension.module, conditional::MODULE | decimal::MODULE);
+        }
+        can_wait(command)
+            || command.op.reads_keys()
+            || matches!(command.op, Op::TimeToLive | Op::ExpireTime | Op::HashScan)
+    }
+
+    /// Aborts the transaction if `key` has changed after entry `seen`, the position in the reply to a read of it.
+    pub fn watch(&mut self, key: &[u8], seen: EntryId) {
+        push_item(&mut self.watches, &[&seen.epoch.0.to_le_bytes(), &seen.index.0.to_le_bytes(), key].concat());
+    }
+
+    /// Adds a command. The transaction is invalid unless it [accepts](Self::accepts) all of them.
+    pub fn push(&mut self, command: &Command<'_>) {
+        push_command(&mut self.commands, command);
+    }
+
+    /// Encodes the transaction.
+    #[must_use]
+    pub fn build(&self) -> Encoded {
+        let commands = || items(&self.commands).filter_map(|bytes| Command::decode(bytes).ok());
+        let logged = first_written(commands()).or_else(|| watches_in(&self.watches).next().map(|(key, _)| key));
+        let key = logged.or_else(|| commands().next().map(|read| read.routing_key())).unwrap_or_default();
+        Encoded::new([MODULE, if logged.is_some() { EXECUTE } else { READ }], key, &self.watches, &self.commands)
+    }
+}
+
+fn first_written<'a>(mut commands: impl Iterator<Item = Command<'a>>) -> Option<&'a [u8]> {
+    commands.find(|command| command.op.is_write()).map(|write| write.routing_key())
+}
+
+fn watches_in(list: &[u8]) -> impl Iterator<Item = (&[u8], EntryId)> {
+    let watches = items(list).map_while(numbers);
+    watches.map(|([epoch, index], key)| (key, EntryId { epoch: Epoch(epoch), index: LogIndex(index) }))
+}
+
+impl Extension<'_> {
+    /// Whether this is a transaction.
+    #[must_use]
+    pub fn is_transaction(&self) -> bool {
+        self.module == MODULE
+    }
+
+    /// Whether this is a transaction that the leader has aborted: it has no effect.
+    #[must_use]
+    pub fn is_aborted(&self) -> bool {
+        self.is_transaction() && self.command.time == ABORTED
+    }
+}
+
+/// Returns the transaction that `command` is, carries or settles.
+pub(crate) fn within<'a>(command: &Command<'a>) -> Option<Extension<'a>> {
+    Extension::of(&command.executed()).filter(Extension::is_transaction)
+}
+
+/// Returns the keys that a command watches, each with the entry at which it was read.
+pub fn watches<'a>(command: &Command<'a>) -> impl Iterator<Item = (&'a [u8], EntryId)> + use<'a> {
+    watches_in(within(command).map_or(&[], |transaction| transaction.arguments()))
+}
+
+/// What the leader has found out about the watched keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Commit,
+    Abort,
+}
+
+/// Encodes a transaction, carried or not, with the leader's verdict and limits.
+pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, settings: &Settings) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.encode_into(&mut bytes);
+    let envelope = &mut bytes[command.encoded_len() - command.executed().encoded_len()..];
+    let time = match verdict {
+        Verdict::Commit => i64::try_from(settings.answer_bytes_max).unwrap_or(i64::MAX),
+        Verdict::Abort => ABORTED,
+    };
+    envelope[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
+    edit_each_plain(envelope, &mut |plain| {
+        if let Some(at) = Command::decode(plain).ok().as_ref().and_then(limit_at) {
+            plain[at].copy_from_slice(&(settings.value_bytes_max as u64).to_le_bytes());
+        }
+    });
+    bytes
+}
+
+pub(super) struct Transactions;
+
+impl Module for Transactions {
+    fn access(&self, subcommand: u8) -> Option<Access> {
+        match subcommand {
+            EXECUTE => Some(Access::Write),
+            READ => Some(Access::Read),
+            _ => None,
+        }
+    }
+
+    fn is_valid(&self, extension: &Extension<'_>) -> bool {
+        let (watched, written) = (watches_in(extension.arguments()).count(), first_written(extension.commands()));
+        count_items(extension.arguments()) == Some(watched)
+            && watched.max(extension.commands().count()) <= COMMANDS_MAX
+            && extension.commands().all(|command| Transaction::accepts(&command))
+            && written.is_none_or(|key| key == extension.command.key)
+            && (extension.subcommand == EXECUTE) == (watched > 0 || written.is_some())
+    }
+
+    fn apply(&self, kv: &mut Kv, at: (Slot, Moment), extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
+        if extension.is_aborted() {
+            return answer.nil();
+        }
+        let bytes_max = usize::try_from(extension.command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
+        if !answer.try_within(bytes_max, |answer| execute(kv, at, extension, answer)) {
+            answer.error(
+                "EXECUTED the transaction was applied, but its reply is longer than limits.output_max; read less in \
+                 one transaction",
+            );
+        }
+    }
+
+    fn read(&self, kv: &Kv, moment: Moment, extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
+        answer.array(extension.commands().count());
+        for command in extension.commands() {
+            if answer.has_room() {
+                kv.read(moment, &command, answer);
+            }
+        }
+    }
+
+    /// Leaves out the watches: a retry on a new connection cannot repeat them.
+    fn request_digest(&self, extension: &Extension<'_>) -> u64 {
+        extension.digest_with(b"")
+    }
+}
+
+fn execute(kv: &mut Kv, (slot, moment): (Slot, Moment), extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
+    answer.array(extension.commands().count());
+    for (position, command) in extension.commands().enumerate() {
+        if command.op.is_write() {
+            let before = kv.change_count();
+            kv.apply_in(slot, moment, &command, answer);
+            if kv.change_count() == before {
+                kv.history_mut().record_idle_write(position);
+            }
+        } else if answer.has_room() {
+            kv.read(moment, &command, answer);
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! What a leader looks up before it accepts a command: overdue records, and changes to watched keys.
+
+use super::State;
+use crate::ids::{LogIndex, Slot};
+use crate::machine::command::{Change, Command, Flags, Op};
+use crate::machine::extension::{for_each_plain, transaction};
+use crate::machine::kv::{Moment, deadline_after};
+use crate::machine::lease::{self, LeaseVerb};
+use crate::machine::pending::{self, PendingVerb};
+use crate::machine::proposed;
+use crate::machine::staged::{self, Staged};
+use crate::machine::table::Record as _;
+use crate::slots::hash_tag;
+use crate::time::LogTime;
+
+impl State {
+    /// Returns an index at or after the last entry that this replica has applied to `key`.
+    pub(crate) fn changed_at(&self, key: &[u8]) -> LogIndex {
+        self.kv.changed_at(key)
+    }
+
+    /// Returns the positions of the writes that changed nothing, if the last command applied was a transaction.
+    #[inline]
+    pub(crate) fn idle_writes(&self) -> &[usize] {
+        self.kv.history().idle_writes()
+    }
+
+    /// Returns the writes of a slot that wait for the database.
+    pub(crate) fn proposals_in(&self, slot: Slot) -> impl Iterator<Item = Command<'_>> {
+        proposed::of_slot(&self.proposed, slot)
+    }
+
+    /// Whether any key has a deadline at or before `time`.
+    #[inline]
+    pub(crate) fn has_overdue_keys(&self, time: LogTime) -> bool {
+        self.kv.next_deadline().is_some_and(|deadline| deadline <= time)
+    }
+
+    /// Returns the deadline of `key` if it is at or before `time`.
+    pub(crate) fn overdue_key(&self, key: &[u8], time: LogTime) -> Option<LogTime> {
+        self.kv.item(key)?.deadline.filter(|deadline| *deadline <= time)
+    }
+
+    /// Returns the staged writes that take effect if `command` succeeds.
+    fn released_by(&self, slot: Slot, command: &Command<'_>) -> impl Iterator<Item = &Staged> + use<'_> {
+        let releases = command.op == Op::Lease && LeaseVerb::of(command) == Some(LeaseVerb::Release);
+        let writes = (releases && !self.staged.is_empty()).then(|| staged::of(&self.staged, slot, command.key));
+        writes.into_iter().flatten().map(|(_, write)| write)
+    }
+
+    /// Calls `visit` for each key that an [executed](Command::executed) command reads, writes or watches.
+    pub(crate) fn visit_keys(&self, slot: Slot, command: &Command<'_>, mut visit: impl FnMut(&[u8])) {
+        transaction::watches(command).for_each(|(key, _)| visit(key));
+        let mut visit_plain = |plain: &Command<'_>| {
+            if plain.op.is_write() {
+                plain.changes(|change| {
+                    if let Change::Key(key) = change {
+                        visit(key);
+                    }
+                });
+            } else if transaction::Transaction::accepts(plain) {
+                plain.read_keys().for_each(&mut visit);
+            }
+        };
+        for_each_plain(command, &mut visit_plain);
+        self.released_by(slot, command).for_each(|write| for_each_plain(&write.command(), &mut visit_plain));
+    }
+
+    /// Calls `visit` for each deadline that an executed command, logged at `time`, may give to a key.
+    pub(crate) fn visit_deadlines(
+        &self,
+        (slot, time): (Slot, LogTime),
+        command: &Command<'_>,
+        mut visit: impl FnMut(&[u8], LogTime),
+    ) {
+        let staged = self.released_by(slot, command).map(|write| (write.time, write.command()));
+        for (time, write) in staged.chain([(time, *command)]) {
+            for_each_plain(&write, &mut |plain| {
+                if (plain.op == Op::Expire || plain.flags.has(Flags::TTL)) && plain.time > 0 {
+                    visit(plain.key, deadline_after(Moment { time }, plain.time));
+                }
+            });
+        }
+    }
+
+    /// Calls `end` with the commands that end the overdue leases and pending requests an executed command depends on.
+    pub(crate) fn end_overdue_records(
+        &self,
+        (slot, time): (Slot, LogTime),
+        command: &Command<'_>,
+        mut end: impl FnMut(Slot, &Command<'_>),
+    ) {
+        if self.leases.next_due().is_some_and(|due| due <= time) {
+            let mut end_lease = |slot, resource: &[u8]| {
+                if let Some(until) = lease::overdue(&self.leases, &self.renewals, time, (slot, resource)) {
+                    end(slot, &lease_end(resource, until));
+                }
+            };
+            if command.op == Op::LeaseRenew {
+                self.leases.owned_by(command.value).for_each(|(slot, resource, _)| end_lease(slot, resource));
+            } else if command.op == Op::LeaseInfo || (command.op.is_write() && !command.op.is_keyless()) {
+                end_lease(slot, hash_tag(command.routing_key()));
+                self.visit_keys(slot, command, |key| end_lease(slot, hash_tag(key)));
+            }
+        }
+        if let Some(name) = pending::name_in(command)
+            && let Some(due) = self.waiting.get(slot, &name).and_then(|request| request.due())
+            && due <= time
+        {
+            end(slot, &request_end(command.key, &name, due));
+        }
+    }
+}
+
+fn ending(op: Op, key: &[u8], due: LogTime) -> Command<'_> {
+    Command { time: i64::try_from(due.0).unwrap_or(i64::MAX), ..Command::new(op, key) }
+}
+
+/// Returns the command that removes `key` unless its deadline has moved past `due`.
+pub(crate) fn key_end(key: &[u8], due: LogTime) -> Command<'_> {
+    ending(Op::Expired, key, due)
+}
+
+pub(super) fn lease_end(resource: &[u8], due: LogTime) -> Command<'_> {
+    Command { flags: Flags(LeaseVerb::End as u8), ..ending(Op::Lease, resource, due) }
+}
+
+pub(super) fn request_end<'a>(key: &'a [u8], name: &'a [u8], due: LogTime) -> Command<'a> {
+    Command { flags: Flags(PendingVerb::End as u8), value: name, ..ending(Op::Pending, key, due) }
+}

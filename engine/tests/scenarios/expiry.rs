@@ -1,0 +1,94 @@
+//! What has expired is gone for every command, however far behind the sweep is.
+
+use quorate_engine::config::{Config, EXPIRIES_PER_TURN};
+use quorate_engine::ids::NodeId;
+use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::lease::LeaseVerb;
+use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
+use quorate_engine::testing::cluster::Cluster;
+
+use crate::transactions::{get, increment, run, set, three};
+
+const TTL_NS: i64 = 10_000_000;
+const EXPIRING: Command<'_> = Command { flags: Flags::TTL, time: TTL_NS, value: b"5", ..Command::new(Op::Set, b"z") };
+
+/// Runs `create` on many keys and last on `z`, then lets them all become due. The sweep has only just begun.
+fn overdue(create: Command<'_>) -> Cluster {
+    let mut cluster = three(Config::default());
+    for number in 0..4 * EXPIRIES_PER_TURN {
+        cluster.submit(Command { key: format!("k{number}").as_bytes(), ..create });
+    }
+    cluster.run_for(1);
+    run(&mut cluster, create);
+    cluster.read_at(NodeId(2), b"z");
+    cluster.settle();
+    cluster.tick(15);
+    cluster
+}
+
+#[test]
+fn an_expired_key_is_gone_before_it_is_swept() {
+    for (command, answer, afterwards) in [
+        (get(b"z"), "nil", "nil"),
+        (Command::new(Op::TimeToLive, b"z"), "-2", "nil"),
+        (Command::new(Op::Persist, b"z"), "0", "nil"),
+        (Command { op: Op::Expire, time: 100 * TTL_NS, ..EXPIRING }, "0", "nil"),
+        (increment(b"z"), "1", "1"),
+        (Command { flags: Flags::IF_ABSENT, ..set(b"z", b"new") }, "OK", "new"),
+        (Command { flags: Flags::KEEP_TTL, ..set(b"z", b"new") }, "OK", "new"),
+    ] {
+        let mut cluster = overdue(EXPIRING);
+        assert_eq!(run(&mut cluster, command), answer, "{command:?}");
+        cluster.run_for(20);
+        assert_eq!(run(&mut cluster, get(b"z")), afterwards, "{command:?}");
+        cluster.check();
+    }
+}
+
+#[test]
+fn listings_and_followers_skip_expired_keys() {
+    let (mut cluster, [leader, follower]) = (overdue(EXPIRING), [1, 2].map(NodeId));
+    cluster.submit(Command::new(Op::Persist, b"other"));
+    cluster.end_turn(leader);
+    cluster.deliver_at_once(leader, follower);
+    cluster.deliver_at_once(follower, leader);
+    cluster.deliver_at_once(leader, follower);
+    assert_eq!(cluster.read_at(follower, b"z"), None);
+    for (op, answer) in [(Op::Count, "0"), (Op::Keys, "[]"), (Op::RandomKey, "nil"), (Op::Scan, "[0, 0, []]")] {
+        let token = cluster.submit(Command { time: 1000 << 16, ..Command::new(op, b"") });
+        assert_eq!(cluster.told(token), answer);
+    }
+}
+
+#[test]
+fn a_key_can_expire_before_its_write_is_committed() {
+    let mut cluster = three(Config::default());
+    cluster.submit(EXPIRING);
+    cluster.tick(15);
+    assert_eq!(run(&mut cluster, increment(b"z")), "1");
+    cluster.run_for(20);
+    assert_eq!(run(&mut cluster, get(b"z")), "1");
+}
+
+#[test]
+fn expired_leases_and_pending_requests_end_before_they_are_swept() {
+    let grant =
+        Command { flags: Flags(LeaseVerb::Grant as u8), number: TTL_NS, value: b"A", ..Command::new(Op::Lease, b"z") };
+    let mut terms = Vec::new();
+    Terms { id: b"r", payload: b"", need: 1, keep: 1 << 40, parties: b"", must: b"", matching: b"", fields: b"" }
+        .encode(&mut terms);
+    let submit = Command { time: TTL_NS, value: &terms, ..Command::new(Op::Pending, b"z") };
+    let about_request = |op, flags| Command { flags: Flags(flags), value: b"r", ..Command::new(op, b"z") };
+    for (create, command, answer) in [
+        (grant, Command { value: b"B", ..grant }, "{token:"),
+        (grant, set(b"{z}key", b"v"), "OK"),
+        (grant, Command::new(Op::LeaseInfo, b"z"), "nil"),
+        (grant, Command::new(Op::LeaseList, b""), "[]"),
+        (grant, Command { value: b"A", ..Command::new(Op::LeaseRenew, b"") }, "0"),
+        (submit, about_request(Op::Pending, PendingVerb::Cancel as u8), "{state: EXPIRED"),
+        (submit, about_request(Op::PendingInfo, PendingQuestion::Get as u8), "{state: EXPIRED"),
+    ] {
+        let told = run(&mut overdue(create), command);
+        assert!(told.starts_with(answer), "{command:?}: {told}");
+    }
+}

@@ -1,0 +1,190 @@
+//! Transactions: atomicity, watched keys, and the rules that every write is subject to.
+
+use quorate_engine::Level;
+use quorate_engine::changes::{ChangeId, Wanted};
+use quorate_engine::config::Config;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId};
+use quorate_engine::machine::carried::Carried;
+use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::extension::Encoded;
+use quorate_engine::machine::extension::conditional::Condition;
+use quorate_engine::machine::extension::transaction::Transaction;
+use quorate_engine::output::Refusal;
+use quorate_engine::testing::cluster::{Cluster, End};
+
+const G: GroupId = GroupId(0);
+const X: &[u8] = b"{t}x";
+const Y: &[u8] = b"{t}y";
+
+pub(crate) fn three(config: Config) -> Cluster {
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+    cluster.run_for(5);
+    cluster
+}
+
+pub(crate) fn run(cluster: &mut Cluster, command: Command<'_>) -> String {
+    let token = cluster.submit(command);
+    cluster.settle();
+    cluster.told(token)
+}
+
+pub(crate) fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Command<'a> {
+    Command { value, ..Command::new(Op::Set, key) }
+}
+
+pub(crate) fn increment(key: &[u8]) -> Command<'_> {
+    Command { number: 1, ..Command::new(Op::Increment, key) }
+}
+
+pub(crate) fn get(key: &[u8]) -> Command<'_> {
+    Command::new(Op::Get, key)
+}
+
+fn multi(commands: &[Command<'_>]) -> Encoded {
+    let mut transaction = Transaction::default();
+    commands.iter().for_each(|command| transaction.push(command));
+    transaction.build()
+}
+
+fn bytes_of(command: &Encoded) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.command().encode_into(&mut bytes);
+    bytes
+}
+
+/// Increments Y if X is unchanged since `seen`.
+fn guarded(seen: EntryId) -> Encoded {
+    let mut transaction = Transaction::default();
+    transaction.watch(X, seen);
+    transaction.push(&increment(Y));
+    transaction.build()
+}
+
+fn watch(cluster: &mut Cluster) -> EntryId {
+    let token = cluster.get(X);
+    cluster.settle();
+    let Some(End::Done(seen, _)) = cluster.end(token) else { panic!("the read failed") };
+    *seen
+}
+
+#[test]
+fn the_envelope_keeps_its_bytes_and_needs_version_2() {
+    let command = Condition::NotEqual(b"o").set(&set(b"k", b"v"));
+    let head = [&[51, 0x80, 0, 0, 1, 0, 0, 0, 43, 0, 0, 0, 0, 0, 0, 0, 1, 2][..], &[0; 14]].concat();
+    let bytes = bytes_of(&command);
+    assert_eq!(bytes, [&head[..], b"k\x01\0\0\0o\x22\0\0\0", &set(b"k", b"v").head(), b"kv"].concat());
+    for command in [command.command(), Carried { fence: None, request: Some(b"0-a") }.around(&bytes)] {
+        assert!(command.needs_upgrade(FeatureVersion::V1) && !command.needs_upgrade(FeatureVersion::V2));
+    }
+}
+
+#[test]
+fn malformed_envelopes_are_rejected() {
+    let write = multi(&[increment(X)]);
+    let good = write.command();
+    assert_eq!(good.validate(), Ok(()));
+    for bad in [
+        Command { op: Op::MachineInfo, ..good },
+        Command { op: Op::MachineInfo, number: 0x101, ..good },
+        Command { number: 0x7f00, ..good },
+        Command { key: Y, ..good },
+        Command { value: &good.value[..good.value.len() - 1], ..good },
+        multi(&[good]).command(),
+        multi(&[Command::new(Op::Flush, b"")]).command(),
+        multi(&[Command::new(Op::Expired, X)]).command(),
+    ] {
+        assert!(bad.validate().is_err(), "{bad:?}");
+    }
+    assert!(!multi(&[increment(X), get(b"elsewhere")]).command().is_together());
+}
+
+#[test]
+fn a_watch_sees_changes_that_were_undone_and_survives_failover() {
+    let delete = Command::new(Op::GetDelete, X);
+    let cases: [(_, &[Command<'_>], _); 6] = [
+        (set(X, b"a"), &[set(b"{t}other", b"b"), Command { flags: Flags::IF_ABSENT, ..set(X, b"b") }], "[1]"),
+        (delete, &[], "[1]"),
+        (set(X, b"a"), &[set(X, b"b"), set(X, b"a")], "nil"),
+        (delete, &[set(X, b"b"), delete], "nil"),
+        (set(X, b"a"), &[Command::new(Op::Flush, b"")], "nil"),
+        (Command { flags: Flags::TTL, time: 50_000_000, ..set(X, b"a") }, &[], "nil"),
+    ];
+    for (before, between, expected) in cases {
+        let mut cluster = three(Config::default());
+        run(&mut cluster, before);
+        let seen = watch(&mut cluster);
+        between.iter().for_each(|command| drop(run(&mut cluster, *command)));
+        cluster.take_over(G, NodeId(2));
+        cluster.run_for(250);
+        assert_eq!(run(&mut cluster, guarded(seen).command()), expected, "{between:?}");
+        assert_eq!(run(&mut cluster, get(Y)), if expected == "nil" { "nil" } else { "1" });
+        cluster.check();
+    }
+}
+
+#[test]
+fn a_watch_conflicts_with_writes_that_are_not_applied_yet() {
+    for (level, is_committed) in [(Level::Commit, false), (Level::Decided, false), (Level::Decided, true)] {
+        let mut cluster = three(Config::default());
+        let seen = watch(&mut cluster);
+        cluster.submit_at(set(X, b"a"), level, LogIndex(0));
+        if is_committed {
+            cluster.settle();
+        }
+        assert_eq!(run(&mut cluster, guarded(seen).command()), "nil", "{level:?}");
+    }
+}
+
+#[test]
+fn a_watch_from_another_history_aborts() {
+    let mut cluster = three(Config::default());
+    let seen = watch(&mut cluster);
+    for seen in [EntryId { epoch: Epoch(99), ..seen }, EntryId { index: LogIndex(u64::MAX), ..seen }] {
+        assert_eq!(run(&mut cluster, guarded(seen).command()), "nil");
+    }
+}
+
+#[test]
+fn a_retry_gets_the_stored_answer_though_its_watch_is_stale() {
+    let mut cluster = three(Config::default());
+    let bytes = bytes_of(&guarded(watch(&mut cluster)));
+    let id = Carried { fence: None, request: Some(b"0-a") };
+    assert_eq!(run(&mut cluster, id.around(&bytes)), "[1]");
+    run(&mut cluster, set(X, b"a"));
+    assert_eq!(run(&mut cluster, id.around(&bytes)), "[1]");
+    assert!(run(&mut cluster, id.around(&bytes_of(&multi(&[increment(X)])))).starts_with("DUPLICATE"));
+}
+
+#[test]
+fn limits_apply_to_the_commands_inside() {
+    let limits =
+        Config { value_bytes_max: 1000, memory_bytes_max: 2500, answer_bytes_max: 1 << 16, ..Config::default() };
+    let mut cluster = three(limits);
+    let large = cluster.submit(multi(&[increment(Y), set(X, &[0; 1001])]).command());
+    let many = cluster.submit(multi(&[set(Y, &[0; 1000]); 3]).command());
+    cluster.settle();
+    assert!(matches!(cluster.end(large), Some(End::Refused(Refusal::ValueTooLarge { .. }))));
+    assert!(matches!(cluster.end(many), Some(End::Refused(Refusal::OutOfMemory { .. }))));
+    let append = Command { value: &[0; 900], ..Command::new(Op::Append, X) };
+    assert!(run(&mut cluster, multi(&[append; 2]).command()).starts_with("[900, ERR value of 1800 bytes"));
+    let reads = [&[get(X); 100][..], &[increment(Y)]].concat();
+    assert!(run(&mut cluster, multi(&reads).command()).starts_with("EXECUTED"));
+    assert_eq!(run(&mut cluster, get(Y)), "1");
+    cluster.check();
+}
+
+#[test]
+fn readers_of_changes_see_only_the_writes_that_took_effect() {
+    let mut cluster = three(Config::default());
+    let [miss, hit] = [b"b", b"a"].map(|value| Condition::Equal(value).delete(X));
+    run(
+        &mut cluster,
+        multi(&[set(X, b"a"), increment(X), miss.command(), get(X), increment(Y), hit.command()]).command(),
+    );
+    cluster.run_for(10);
+    let mut events = Vec::new();
+    let wanted = Wanted::behind(ChangeId::START);
+    cluster.engine(NodeId(2)).changes(G, &wanted, |_, change| events.push(change.event)).unwrap();
+    assert_eq!(events, ["set", "incrby", "del"]);
+}
