@@ -18,6 +18,7 @@ use quorate::resp::table::{Argument, ArgumentKind, CommandId, CommandSpec};
 use quorate::resp::{Encoder, Limits, Outcome, Parsed, Parser, Protocol, Session, Trust};
 use quorate_engine::config::{Config, Placement};
 use quorate_engine::engine::{Engine, Input};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::resolve_absolute;
@@ -72,8 +73,17 @@ impl Node {
         let record = ClientRecord::new(9, "127.0.0.1:40009".to_owned(), "127.0.0.1:7400".to_owned(), server.now_us);
         let session = Session::new(record, &server);
         let now = Instant(1_000_000_000);
-        let mut node =
-            Self { engine, map, groups, now, session, server, parts: Parts::default(), requests: 0, reply_bytes: 0 };
+        let mut node = Self {
+            engine,
+            map,
+            groups,
+            now,
+            session,
+            server,
+            parts: Parts::for_version(FeatureVersion::LATEST),
+            requests: 0,
+            reply_bytes: 0,
+        };
         node.turn(&mut |_, _| {});
         if choice & 1 != 0 {
             node.run(&[b"HELLO", b"3"]);

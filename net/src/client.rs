@@ -45,6 +45,7 @@ use quorate_engine::ids::{Epoch, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op, items};
+use quorate_engine::machine::extension::Extension;
 use quorate_engine::time::Instant;
 use thiserror::Error;
 
@@ -128,6 +129,9 @@ impl ClientOptions {
             && let Some((_, inner)) = Carried::read(command)
         {
             return self.check_command(&inner);
+        }
+        if let Some(extension) = Extension::of(command) {
+            return extension.commands().try_for_each(|nested| self.check_command(&nested));
         }
         if command.key.len() > self.key_bytes_max {
             return too_large("key", command.key.len(), self.key_bytes_max);

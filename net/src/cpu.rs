@@ -60,6 +60,7 @@ mod streams;
 mod subscribe;
 mod token;
 mod tracking;
+mod transaction;
 mod view;
 mod written;
 

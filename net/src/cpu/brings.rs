@@ -35,6 +35,10 @@ impl Brings {
         self.request.take()
     }
 
+    pub(super) fn set_request(&mut self, id: Option<Vec<u8>>) {
+        self.request = id;
+    }
+
     /// Returns the token that a write brings by itself: that of the lease on the tag of its first key. Who asks for a lease has none.
     fn token_for(&self, command: &Command<'_>) -> Option<EntryId> {
         let asks = LeaseVerb::asks(command);
@@ -91,7 +95,7 @@ impl Cpu {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let done = if id == CommandId::LeaseUse {
             resp.brings.use_token(&args[1], &args[2])
-        } else if session_of(&args[1]).is_some() || source_of(&args[1]).is_some() {
+        } else if is_request_id(&args[1]) {
             resp.brings.request = Some(args[1].to_vec());
             Ok(())
         } else {
@@ -104,6 +108,10 @@ impl Cpu {
             Err(text) => out.error(&text),
         });
     }
+}
+
+pub(super) fn is_request_id(id: &[u8]) -> bool {
+    session_of(id).is_some() || source_of(id).is_some()
 }
 
 /// Why a command cannot have the id that it was given.

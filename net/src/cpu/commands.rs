@@ -6,6 +6,7 @@
 mod ordering;
 mod shards;
 mod upgrade;
+mod transactions;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -24,6 +25,7 @@ static FAMILIES: &[&dyn Family] = &[
     &ordering::Ordering,
     &upgrade::Upgrade,
     &shards::Shards,
+    &transactions::Transactions,
 ];
 
 /// Every command that a node serves.

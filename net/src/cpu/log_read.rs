@@ -11,6 +11,7 @@
 //! # Bounds
 //! A page has at most `COUNT_MAX` entries and about `PAGE_BYTES_MAX` bytes of them, but one entry in any case.
 
+mod extensions;
 mod records;
 
 use core::ops::ControlFlow;
@@ -22,8 +23,11 @@ use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op, items};
+use quorate_engine::machine::extension::Extension;
+use quorate_engine::machine::proposed::ACCEPTED;
 
 use crate::resp::Args;
+use crate::resp::plan::deadline_ms;
 use crate::transport::ConnId;
 
 use super::ending::Ending;
@@ -162,14 +166,24 @@ fn write_entry(entry: &Entry<'_>, sink: &mut AnswerSink<'_>) {
     let Some(command) = command else {
         return write_fields(entry, "view", 0, sink);
     };
-    if command.op == Op::Tick {
-        return write_fields(entry, "tick", 0, sink);
-    }
+    let command = match command.op {
+        Op::Tick => return write_fields(entry, "tick", 0, sink),
+        // A write to sync keys is shown where it takes effect.
+        Op::Propose => return write_fields(entry, "sink_proposed", 0, sink),
+        Op::Settle if !command.flags.has(ACCEPTED) => return write_fields(entry, "sink_refused", 0, sink),
+        Op::Settle => Command::decode(command.value).expect("entries hold checked commands"),
+        _ => command,
+    };
     let brought = if command.op == Op::Carry { Carried::read(&command) } else { None };
     let (carried, command) = brought.unwrap_or((Carried::default(), command));
     let brought = usize::from(carried.fence.is_some()) + usize::from(carried.request.is_some());
+    if let Some(transaction) = Extension::of(&command).filter(Extension::is_transaction) {
+        extensions::write_transaction(entry, &transaction, brought, sink);
+        return write_carried(&carried, sink);
+    }
     match super::commands::log_args(&command).or_else(|| words(&command)).or_else(|| records::words(&command)) {
         Some(words) => {
+            let command = Extension::of(&command).and_then(|extension| extension.commands().next()).unwrap_or(command);
             let has_end = command.flags.has(Flags::TTL);
             write_fields(entry, "command", brought + if has_end { 3 } else { 1 }, sink);
             sink.bulk(b"command");
@@ -181,14 +195,7 @@ fn write_entry(entry: &Entry<'_>, sink: &mut AnswerSink<'_>) {
                 sink.bulk(b"until_ns");
                 sink.int(command.number);
             }
-            if let Some(fence) = carried.fence {
-                sink.bulk(b"fence");
-                sink.bulk(fence.to_string().as_bytes());
-            }
-            if let Some(id) = carried.request {
-                sink.bulk(b"request");
-                sink.bulk(id);
-            }
+            write_carried(&carried, sink);
         }
         None if command.is_internal() => {
             write_fields(entry, records::end_of(&command), 2, sink);
@@ -199,6 +206,17 @@ fn write_entry(entry: &Entry<'_>, sink: &mut AnswerSink<'_>) {
         }
         // Every key of this group; a client can only say it of all groups.
         None => write_fields(entry, "flush", 0, sink),
+    }
+}
+
+fn write_carried(carried: &Carried<'_>, sink: &mut AnswerSink<'_>) {
+    if let Some(fence) = carried.fence {
+        sink.bulk(b"fence");
+        sink.bulk(fence.to_string().as_bytes());
+    }
+    if let Some(id) = carried.request {
+        sink.bulk(b"request");
+        sink.bulk(id);
     }
 }
 
@@ -219,6 +237,9 @@ fn field(sink: &mut AnswerSink<'_>, name: &str, value: u64) {
 
 /// Returns what a client would say for a command; `None` for what no client can say of one group.
 fn words<'a>(command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+    if let Some(extension) = Extension::of(command) {
+        return extensions::words(&extension);
+    }
     let flags = command.flags;
     let key = || Cow::Borrowed(command.key);
     let value = || Cow::Borrowed(command.value);
@@ -294,7 +315,7 @@ fn end<'a>(command: &Command<'_>) -> Vec<Cow<'a, [u8]>> {
     match command.number {
         // One that is over ends a key at once, as 0 would, but SET does not take that.
         0 => vec![text("PX"), text(command.time.div_euclid(MILLISECOND_NS).max(1).to_string())],
-        until => vec![text("PXAT"), text(until.div_euclid(MILLISECOND_NS).max(1).to_string())],
+        until => vec![text("PXAT"), text(deadline_ms(until).max(1).to_string())],
     }
 }
 

@@ -8,6 +8,7 @@ use quorate_engine::machine::command::{Command, Op};
 
 use crate::node::facts::Facts;
 use crate::node::greeting::{self, DoorKind, Objection};
+use crate::resp::plan::PlanError;
 use crate::transport::{Close, ConnId};
 use crate::wire::{
     About, Body, Certainty, DecodeError, Frame, FrameReader, Hello, Refusal, RefusalCode, Reject, RejectCode, Role,
@@ -165,6 +166,13 @@ impl Cpu {
                     message: *message,
                 };
                 self.on_message(envelope);
+                Next::Stay
+            }
+            // A peer has checked what it forwards, and may hear of a new version before this node does.
+            (Body::Request(request), Party::Client)
+                if request.command.needs_upgrade(self.front.shared.feature_version()) =>
+            {
+                self.refuse(conn, request.head.number, RefusalCode::NotBuilt, &PlanError::NeedsUpgrade.to_string());
                 Next::Stay
             }
             (Body::Request(request), Party::Client | Party::Peer { .. }) => {

@@ -12,6 +12,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use quorate_engine::ids::{GroupId, LogIndex};
 
@@ -19,6 +20,7 @@ use super::ending::{Ending, Failed};
 use super::meta::Meta;
 use super::requests::Effect;
 use super::server::Finish;
+use crate::resp::render::QueuedReply;
 use crate::wire::Certainty;
 
 /// See the module.
@@ -71,6 +73,8 @@ pub(super) struct Waiting {
     pub(super) is_lookup: bool,
     /// For scans: which names are wanted. Empty for all.
     pub(super) pattern: Box<[u8]>,
+    /// For `EXEC`: how each element of the reply is made.
+    pub(super) queued: Option<Arc<[QueuedReply]>>,
     pub(super) parts: Parts,
     /// Where in a log it stands, if the client wants to know.
     pub(super) meta: Meta,
@@ -90,6 +94,7 @@ impl Waiting {
             is_wanted: true,
             is_lookup: false,
             pattern: Box::default(),
+            queued: None,
             parts,
             meta: Meta::Unwanted,
             lease: None,

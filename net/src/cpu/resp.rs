@@ -22,6 +22,7 @@ use quorate_engine::machine::command::Command;
 use crate::clock;
 use crate::config::Door;
 use crate::resp::plan::{Context, Part, Plan};
+use crate::resp::render::write_exec;
 use crate::resp::session::{ClientRecord, Outcome, Session, Tracking};
 use crate::resp::table::CommandId;
 use crate::resp::table::{CommandSpec, Flags};
@@ -42,6 +43,7 @@ use super::server::Finish;
 use super::shard::{Narrowed, Scope};
 use super::sink::Outflow;
 use super::token::Seen;
+use super::transaction::{self, TransactionState};
 use super::view::View;
 use super::written::{Writes, Written};
 use super::{Cpu, Task, coherence};
@@ -81,6 +83,7 @@ pub(super) struct Resp {
     pub(super) subscriptions: Vec<(Kind, Vec<u8>)>,
     /// What its writes bring with them.
     pub(super) brings: Brings,
+    pub(super) transaction: TransactionState,
     /// Where its writes are in the logs.
     pub(super) writes: Writes,
     /// Whether it was answered before something was committed.
@@ -136,6 +139,7 @@ impl Front {
             has_ended: false,
             subscriptions: Vec::new(),
             brings: Brings::default(),
+            transaction: TransactionState::default(),
             writes: Writes::default(),
             has_accepted: false,
             seen: None,
@@ -214,6 +218,9 @@ impl Front {
                 }
             }
         }
+        if resp.transaction.is_watch_in_flight() {
+            resp.transaction.finish_watch(ending);
+        }
         if let Some(seen) = &mut resp.seen {
             seen.note(ending);
         }
@@ -290,7 +297,10 @@ fn write_reply(waiting: &Waiting, ending: &Ending<'_>, out: &mut Encoder<'_, Vec
         (ReplyParts::Many { error: Some(text), .. }, _) => out.error(text),
         (_, Ending::Accepted { .. }) => out.simple("ACCEPTED"),
         (ReplyParts::Many { answers, .. }, _) => waiting.finish.write_many(answers, &waiting.pattern, out),
-        (ReplyParts::One, Ending::Done { answer, .. }) => waiting.finish.write_one(answer, &waiting.pattern, out),
+        (ReplyParts::One, Ending::Done { answer, .. }) => match &waiting.queued {
+            None => waiting.finish.write_one(answer, &waiting.pattern, out),
+            Some(replies) => write_exec(replies, answer, clock::wall_clock_ns(), out),
+        },
         (ReplyParts::One, Ending::Failed(failed)) => out.error(&failed.text),
     }
 }
@@ -425,15 +435,24 @@ impl Cpu {
 
     fn handle_command(&mut self, conn: ConnId, args: Args<'_>) -> Step {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
-        if !resp.replies.is_empty() && (resp.is_ordered || changes_the_connection(args, resp.protocol)) {
+        if !resp.replies.is_empty()
+            && (resp.is_ordered || resp.transaction.is_watch_in_flight() || changes_the_connection(args, resp.protocol))
+        {
             return Step::Stall;
         }
         let is_trusted = resp.session.as_ref().is_some_and(|session| session.trust() == Trust::Authenticated);
-        if is_trusted && let Some(reply) = self.debug_command(args) {
+        let is_queueing = resp.transaction.is_open();
+        if is_trusted
+            && !is_queueing
+            && let Some(reply) = self.debug_command(args)
+        {
             self.front.reply_now(conn, |out| out.encoded(reply.as_bytes()));
             return Step::Handled;
         }
-        if is_trusted && let Some(text) = self.front.refuse_at_cache(args) {
+        if is_trusted
+            && !is_queueing
+            && let Some(text) = self.front.refuse_at_cache(args)
+        {
             self.front.reply_now(conn, |out| out.error(&text));
             return Step::Handled;
         }
@@ -442,6 +461,7 @@ impl Cpu {
         let mut reply = core::mem::take(&mut self.front.reply);
         reply.clear();
         let said = session.said();
+        session.set_queueing(is_queueing);
         let outcome = session.dispatch(args, &mut View::new(&self.front), &mut reply);
         match session.record().last_command {
             Some(CommandId::ClientTracking | CommandId::Hello | CommandId::Reset) => {
@@ -465,6 +485,7 @@ impl Cpu {
                 self.front.stop_watching(conn);
                 if let Some(resp) = self.front.conns.resp_mut(conn) {
                     resp.brings = Brings::default();
+                    resp.transaction = TransactionState::default();
                     resp.is_ordered = self.front.facts.settings.are_clients_ordered();
                 }
                 Step::Handled
@@ -502,6 +523,11 @@ impl Cpu {
         if self.front.is_held_back(conn, spec) {
             return Step::Stall;
         }
+        if transaction::is_control(spec)
+            || self.front.conns.resp_mut(conn).is_some_and(|resp| resp.transaction.is_open())
+        {
+            return self.transact(conn, spec, args, (is_wanted, is_tracked));
+        }
         if self.front.is_stopping {
             self.front.forget_request(conn);
             if is_wanted {
@@ -510,11 +536,7 @@ impl Cpu {
             }
             return Step::Handled;
         }
-        let context = Context {
-            map: self.front.facts.placement.slots(),
-            wall_now_ns: self.front.wall_now_ns,
-            random: self.front.random(),
-        };
+        let context = self.plan_context();
         let mut parts = core::mem::take(&mut self.parts);
         let step = match plan(spec, args, &context, &mut parts) {
             Ok(Plan::Elsewhere) => {
@@ -550,6 +572,17 @@ impl Cpu {
         step
     }
 
+    /// Prepares for planning a request.
+    #[inline]
+    pub(super) fn plan_context(&mut self) -> Context {
+        self.parts.set_version(self.front.shared.feature_version());
+        Context {
+            map: self.front.facts.placement.slots(),
+            wall_now_ns: self.front.wall_now_ns,
+            random: self.front.random(),
+        }
+    }
+
     /// Whether the request that is being handled is answered with nothing.
     pub(super) fn mute(&mut self, conn: ConnId, is_muted: bool) {
         if let Some(resp) = self.front.conns.resp_mut(conn) {
@@ -558,7 +591,7 @@ impl Cpu {
     }
 
     /// Whether a request must not begin before those of its connection that are under way are answered.
-    fn has_to_wait(&mut self, conn: ConnId, effect: Effect) -> bool {
+    pub(super) fn has_to_wait(&mut self, conn: ConnId, effect: Effect) -> bool {
         let delays_writes = self.outflow.as_ref().is_some_and(Outflow::delays_writes);
         let Some(resp) = self.front.conns.resp_mut(conn) else { return false };
         match effect {
@@ -568,7 +601,7 @@ impl Cpu {
         }
     }
 
-    fn run_plan(&mut self, conn: ConnId, wish: Wish<'_>, parts: &crate::resp::plan::Parts) -> Step {
+    pub(super) fn run_plan(&mut self, conn: ConnId, wish: Wish<'_>, parts: &crate::resp::plan::Parts) -> Step {
         let effect = if parts.has_writes() { Effect::Write } else { Effect::None };
         if self.has_to_wait(conn, effect) {
             return Step::Stall;
@@ -584,7 +617,7 @@ impl Cpu {
         }
         // What this node answers by itself must not overtake what others still answer.
         let reads_here = resp.reads_here || may_read_here;
-        let overtakes = reads_here && !resp.replies.is_empty();
+        let overtakes = reads_here && (!resp.replies.is_empty() || resp.transaction.has_watches());
         let has_to_see = effect == Effect::None && (resp.replies.has_writes() || overtakes);
         let after = if has_to_see { EVERYTHING } else { LogIndex(0) };
         let reads_alone = reads_here && effect == Effect::None && !has_to_see;
@@ -606,6 +639,7 @@ impl Cpu {
             is_spared: resp.spares_own && changes_keys(parts),
             is_wanted: wish.is_wanted,
             pattern: parts.pattern().into(),
+            queued: parts.queued().cloned(),
             is_lookup: wish.is_lookup,
             meta: Meta::begin(resp.has_meta),
             lease: wish.lease.map(Into::into),
@@ -626,7 +660,7 @@ impl Cpu {
             let after = if sees_own { self.front.written_by(conn, group) } else { after };
             let after = if reads_alone { after.max(self.front.seen_by(conn, group)) } else { after };
             let origin = Origin::Resp { conn, place, part };
-            if wish.is_tracked && effect == Effect::None {
+            if wish.is_tracked && (effect == Effect::None || parts.queued().is_some()) {
                 let read = Command::decode(command).expect("it was encoded here");
                 let keys = self.front.track(conn, &read);
                 if let Some(waiting) = self.front.conns.resp_mut(conn).and_then(|resp| resp.replies.waiting(place)) {
@@ -645,7 +679,7 @@ impl Cpu {
 /// Whether the reply to a request tells what keys hold.
 fn reads_keys(parts: &crate::resp::plan::Parts) -> bool {
     let reads = |part: Part<'_>| Command::decode(part.command).is_ok_and(|read| read.read_keys().next().is_some());
-    !parts.has_writes() && parts.iter().any(reads)
+    (!parts.has_writes() || parts.queued().is_some()) && parts.iter().any(reads)
 }
 
 /// Whether a request may change keys: what else it is answered with is the entry of somebody else.
@@ -679,7 +713,7 @@ const EVERYTHING: LogIndex = LogIndex(u64::MAX >> 2);
 
 /// A data command that is to be executed.
 #[derive(Clone, Copy)]
-struct Wish<'a> {
+pub(super) struct Wish<'a> {
     plan: Plan,
     is_wanted: bool,
     /// Whether copies are kept of what is read.
@@ -689,6 +723,12 @@ struct Wish<'a> {
     is_lookup: bool,
     /// The groups that a fan-out goes to; `None` for all.
     groups: Option<&'a [GroupId]>,
+}
+
+impl Wish<'_> {
+    pub(super) fn new(plan: Plan, (is_wanted, is_tracked): (bool, bool)) -> Self {
+        Self { plan, is_wanted, is_tracked, is_lookup: false, lease: None, groups: None }
+    }
 }
 
 /// Whether a request changes how later replies are written, so that those before it must have left.
@@ -714,9 +754,11 @@ impl Front {
     }
 
     /// Forgets the id that was given for the next command: that has come, and was none that is executed once.
+    /// Inside a transaction such a command was refused, which aborts the transaction.
     fn forget_request(&mut self, conn: ConnId) {
         if let Some(resp) = self.conns.resp_mut(conn) {
             resp.brings.take_request();
+            resp.transaction.record_refusal();
         }
     }
 
@@ -730,7 +772,7 @@ impl Front {
     }
 
     /// Whether `CLIENT PAUSE` holds a command back; the connection goes on when it ends.
-    fn is_held_back(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
+    pub(super) fn is_held_back(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
         let is_held = self.shared.pause_holds(spec.flags.contains(Flags::WRITE), self.wall_now_ns / 1000);
         if is_held {
             self.held_back.push(conn);
@@ -746,6 +788,10 @@ impl Resp {
         let Some(kept) = waiting.kept.iter().position(|(of, _)| *of == part) else { return };
         let (_, keys) = waiting.kept.swap_remove(kept);
         let at = match ending {
+            // A transaction may have overwritten what it read.
+            Ending::Done { about, index, .. } if waiting.effect == Effect::Write => {
+                Some((about.group, index.previous()))
+            }
             Ending::Done { about, index, .. } => Some((about.group, *index)),
             Ending::Accepted { .. } | Ending::Failed(_) => None,
         };

@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use quorate_engine::changes::event_of;
 use quorate_engine::engine::Engine;
-use quorate_engine::entry::EntryKind;
 use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{Change, Command};
 use quorate_engine::slots::{SlotRange, slot_of};
@@ -515,19 +514,17 @@ impl Cpu {
                 if entry.id().index > told {
                     return ControlFlow::Break(());
                 }
-                if entry.kind() != EntryKind::Command || !self.engine.may_have_changed(group, entry.id().index) {
-                    return ControlFlow::Continue(());
-                }
-                let command = Command::decode(entry.body()).expect("entries hold checked commands");
-                let event = event_of(&command.executed());
                 let here = SlotRange { first: slot, last: slot };
-                command.changes(|change| {
-                    let (slots, key) = match change {
-                        Change::Key(key) => (here, Some(key)),
-                        Change::Slot => (here, None),
-                        Change::Group => (front.facts.placement.slots().slots_of(group), None),
-                    };
-                    front.spread_change(&Changed { slots, key, at, event });
+                self.engine.visit_writes(group, entry, |write| {
+                    let event = event_of(write);
+                    write.changes(|change| {
+                        let (slots, key) = match change {
+                            Change::Key(key) => (here, Some(key)),
+                            Change::Slot => (here, None),
+                            Change::Group => (front.facts.placement.slots().slots_of(group), None),
+                        };
+                        front.spread_change(&Changed { slots, key, at, event });
+                    });
                 });
                 ControlFlow::Continue(())
             });

@@ -11,7 +11,7 @@
 //!
 //! # Time and units
 //! A relative expiry becomes nanoseconds to live, an absolute one nanoseconds since the Unix epoch, which the leader turns
-//! into a time to live. A deadline has to lie before the year 2262, where 64 bits of nanoseconds end.
+//! into a time to live. 64 bits of nanoseconds end in the year 2262; `expiry` encodes later deadlines.
 //!
 //! # Bounds
 //! A request makes at most as many parts as it has keys. [`Parts`] is used again from request to request and gives back what a
@@ -32,6 +32,7 @@ mod parts;
 mod requests;
 mod scan;
 mod strings;
+mod transaction;
 mod waitlist;
 mod words;
 
@@ -44,7 +45,10 @@ pub use error::{PlanError, RejectedWord};
 pub use parts::{Part, Parts};
 
 pub(super) use cursor::ScanCursor;
+pub(crate) use expiry::deadline_ms;
+pub(crate) use keys::{delete_if, delete_if_equal};
 pub(crate) use number::token;
+pub(crate) use transaction::{Scope, watch};
 
 use super::Args;
 use super::render::Shape;

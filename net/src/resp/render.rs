@@ -14,14 +14,16 @@
 //! # Bounds
 //! Nothing is allocated; nesting is limited to [`DEPTH_MAX`].
 
+mod transaction;
 mod walk;
 
 use quorate_engine::ids::Slot;
 use quorate_engine::machine::answer::{Answer, DEPTH_MAX};
 use quorate_engine::machine::staged::QUEUED;
 
-use super::plan::ScanCursor;
+use super::plan::{ScanCursor, deadline_ms};
 use super::{Encoder, ReplyBuffer, glob};
+pub(crate) use transaction::{QueuedReply, write_exec};
 use walk::{bulks, split, write_answer, write_members};
 
 /// How answers become a reply. Kept with a request while it waits.
@@ -43,7 +45,7 @@ pub enum Shape {
     List,
     /// The names in all lists as one list.
     Keys(Filter),
-    /// One step of a scan over keys: a cursor and names.
+    /// One step of a scan over keys, or over fields without their values: a cursor and names.
     Scan {
         /// The first slot of the next group; 0 behind the last one.
         next_group: Slot,
@@ -256,10 +258,7 @@ fn write_good<B: ReplyBuffer + ?Sized>(
             Answer::Nil => out.integer(0),
             _ => return Err(Malformed),
         },
-        Shape::Remaining(unit) => {
-            let remaining = remaining(answers.one()?)?;
-            out.integer(remaining.map_or_else(|code| code, |ns| in_unit(ns / MILLISECOND_NS, unit)));
-        }
+        Shape::Remaining(unit) => out.integer(time_to_live(answers.one()?, unit)?),
         Shape::Deadline(unit) => out.integer(deadline(answers.one()?, wall_now_ns, unit)?),
         Shape::Sum => out.integer(answers.sum()?),
         Shape::List => {
@@ -267,8 +266,11 @@ fn write_good<B: ReplyBuffer + ?Sized>(
             answers.iter().for_each(|list| write_members(list, out));
         }
         Shape::Keys(_) => write_keys(answers, names, out)?,
+        Shape::Scan { .. } if matches!(answers.one()?, Answer::Array { count: 2, .. }) => {
+            write_hash_scan(answers, names, 1, out)?
+        }
         Shape::Scan { next_group, .. } => write_scan(answers, next_group, names, out)?,
-        Shape::HashScan(_) => write_hash_scan(answers, names, out)?,
+        Shape::HashScan(_) => write_hash_scan(answers, names, 2, out)?,
     }
     Ok(())
 }
@@ -283,20 +285,32 @@ fn remaining(answer: Answer<'_>) -> Result<Result<u64, i64>, Malformed> {
     }
 }
 
+/// Reads the answer to an `Op::ExpireTime` on a key that expires: nanoseconds left, and the stored deadline.
+fn expiry(answer: Answer<'_>) -> Option<(u64, i64)> {
+    let Answer::Array { count: 2, rest } = answer else { return None };
+    let (Answer::Int(left_ns), rest) = Answer::read(rest)? else { return None };
+    let (Answer::Int(name), _) = Answer::read(rest)? else { return None };
+    Some((left_ns.try_into().ok()?, name))
+}
+
+/// Returns a time to live, or the number that stands for none.
+fn time_to_live(answer: Answer<'_>, unit: TimeUnit) -> Result<i64, Malformed> {
+    let Some((left_ns, name)) = expiry(answer) else {
+        return Ok(remaining(answer)?.map_or_else(|code| code, |ns| in_unit(ns / MILLISECOND_NS, unit)));
+    };
+    // Zero but for far deadlines, which are later than they are stored.
+    let beyond_ms = deadline_ms(name).abs_diff(name.div_euclid(MILLISECOND_NS.cast_signed()));
+    Ok(in_unit(left_ns / MILLISECOND_NS + beyond_ms, unit))
+}
+
 /// Returns when a time to live ends, or the number that stands for none: as it was named when it was set. If it was not, as
 /// by a native client that said nothing of it, it is what is left from now on; the leader's clock and ours were read at
 /// different moments, so the nearest millisecond is more often the right one than the one below.
 fn deadline(answer: Answer<'_>, wall_now_ns: u64, unit: TimeUnit) -> Result<i64, Malformed> {
-    let Answer::Array { count: 2, rest } = answer else {
-        return remaining(answer)?.err().ok_or(Malformed);
-    };
-    let (left, rest) = Answer::read(rest).ok_or(Malformed)?;
-    let (Ok(left_ns), Some((Answer::Int(name), _))) = (remaining(left)?, Answer::read(rest)) else {
-        return Err(Malformed);
-    };
-    let milliseconds = match u64::try_from(name) {
-        Ok(name @ 1..) => name / MILLISECOND_NS,
-        Ok(0) | Err(_) => wall_now_ns.saturating_add(left_ns).saturating_add(MILLISECOND_NS / 2) / MILLISECOND_NS,
+    let Some((left_ns, name)) = expiry(answer) else { return remaining(answer)?.err().ok_or(Malformed) };
+    let milliseconds = match name {
+        1.. => deadline_ms(name).unsigned_abs(),
+        _ => wall_now_ns.saturating_add(left_ns).saturating_add(MILLISECOND_NS / 2) / MILLISECOND_NS,
     };
     Ok(in_unit(milliseconds, unit))
 }
@@ -344,10 +358,11 @@ fn write_scan<B: ReplyBuffer + ?Sized>(
     Ok(())
 }
 
-/// Writes the cursor to go on from, and the fields whose names are included with their values.
+/// Writes the cursor to go on from, and the fields whose names are included: with their values if `width` is 2.
 fn write_hash_scan<B: ReplyBuffer + ?Sized>(
     answers: &Answers<'_>,
     names: Names<'_>,
+    width: usize,
     out: &mut Encoder<'_, B>,
 ) -> Result<(), Malformed> {
     let Answer::Array { count: 2, rest } = answers.one()? else { return Err(Malformed) };
@@ -357,7 +372,7 @@ fn write_hash_scan<B: ReplyBuffer + ?Sized>(
     let mut checked = bulks(fields).ok_or(Malformed)?;
     while let Some(field) = checked.next() {
         let (Some(field), Some(Some(_))) = (field, checked.next()) else { return Err(Malformed) };
-        count += usize::from(names.include(field)) * 2;
+        count += usize::from(names.include(field)) * width;
     }
     out.array(2);
     out.bulk_integer(cursor);
@@ -365,8 +380,7 @@ fn write_hash_scan<B: ReplyBuffer + ?Sized>(
     let mut list = bulks(fields).into_iter().flatten().flatten();
     while let (Some(field), Some(value)) = (list.next(), list.next()) {
         if names.include(field) {
-            out.bulk(field);
-            out.bulk(value);
+            [field, value][..width].iter().for_each(|item| out.bulk(item));
         }
     }
     Ok(())

@@ -46,6 +46,8 @@ pub struct Session {
     record: ClientRecord,
     catalog: &'static Catalog,
     is_authenticated: bool,
+    /// After `MULTI`: every command but `QUIT` and `RESET` is forwarded, to be queued.
+    is_queueing: bool,
     replies: Replies,
 }
 
@@ -104,7 +106,13 @@ impl Session {
 
     /// Starts a session that also accepts the commands registered in `catalog`, and forwards them.
     pub(crate) fn with_catalog(record: ClientRecord, view: &dyn ServerView, catalog: &'static Catalog) -> Self {
-        Self { record, catalog, is_authenticated: view.password().is_none(), replies: Replies::Wanted }
+        Self {
+            record,
+            catalog,
+            is_authenticated: view.password().is_none(),
+            is_queueing: false,
+            replies: Replies::Wanted,
+        }
     }
 
     /// Handles one request: answers it into `out`, or says who has to. `args` may be empty: such a request is ignored.
@@ -139,11 +147,19 @@ impl Session {
             return Outcome::Answered;
         }
         let is_tracked = self.record.tracking.as_ref().is_some_and(Tracking::keeps_reads);
+        if self.is_queueing && !matches!(spec.id, CommandId::Quit | CommandId::Reset) {
+            self.record.last_command = None;
+            return Outcome::Forward { spec, is_reply_wanted, is_tracked };
+        }
         let outcome = self.answer(spec, Request { args, view }, &mut reply);
         if let Some(tracking) = self.record.tracking.as_mut().filter(|_| spec.id != CommandId::ClientCaching) {
             tracking.forget_caching();
         }
         outcome.unwrap_or(Outcome::Forward { spec, is_reply_wanted, is_tracked })
+    }
+
+    pub(crate) fn set_queueing(&mut self, is_queueing: bool) {
+        self.is_queueing = is_queueing;
     }
 
     /// What is known about the connection.

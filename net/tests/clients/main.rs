@@ -28,3 +28,4 @@ mod redis_rs;
 mod same_as_redis;
 mod servers;
 mod tools;
+mod transactions;

@@ -42,5 +42,6 @@ mod starting;
 mod streams;
 mod takeover;
 mod tracking;
+mod transactions;
 mod unix_sockets;
 mod upgrade;

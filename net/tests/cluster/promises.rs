@@ -106,7 +106,6 @@ fn what_is_not_built_is_refused_by_name() {
         ("EVAL x 0", "ERR EVAL is not supported: there are no scripts"),
         ("LPUSH l x", "ERR LPUSH is not supported: there are no lists"),
         ("ZADD z 1 x", "ERR ZADD is not supported: there are no sorted sets"),
-        ("MULTI", "ERR MULTI is not supported: transactions are not built yet"),
         ("XADD s * f v", "ERR XADD is not supported: the only streams are those of what has changed"),
         ("SELECT 1", "ERR"),
         ("DEBUG CORRUPT k", "ERR unknown command 'DEBUG'"),
@@ -120,7 +119,7 @@ fn what_is_not_built_is_refused_by_name() {
 
 fn assert_not_announced(resp: &mut Resp) {
     let Reply::Array(commands) = resp.ask(&["COMMAND", "LIST"]) else { panic!("COMMAND LIST gives an array") };
-    for name in ["eval", "lpush", "multi", "debug", "event.add"] {
+    for name in ["eval", "lpush", "debug", "event.add"] {
         assert!(!commands.contains(&Reply::bulk(name)), "{name} is announced");
     }
     assert!(commands.contains(&Reply::bulk("cache.peek")));

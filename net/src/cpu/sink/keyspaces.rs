@@ -1,6 +1,7 @@
 //! Which keys the database gets, and what a write to them waits for.
 
 use quorate_engine::machine::command::{Change, Command};
+use quorate_engine::machine::extension::transaction::watches;
 use quorate_engine::sink::Wanted;
 
 use crate::config::{SinkMode, SinkSettings};
@@ -45,6 +46,8 @@ impl Keyspaces {
             strictest = strictest.max(mode);
             has_others |= mode != Some(SinkMode::Sync);
         });
+        // Only writes to sync keys queue behind a transaction that waits for the database.
+        has_others |= watches(command).any(|(key, _)| self.mode_of_key(key) != Some(SinkMode::Sync));
         if has_others && strictest == Some(SinkMode::Sync) { Err(Mixed) } else { Ok(strictest) }
     }
 

@@ -9,8 +9,18 @@ pub struct Args<'a> {
 
 impl<'a> Args<'a> {
     /// `ranges`: one for each argument, half open, inside `bytes`.
-    pub(super) fn new(bytes: &'a [u8], ranges: &'a [(u32, u32)]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8], ranges: &'a [(u32, u32)]) -> Self {
         Self { bytes, ranges }
+    }
+
+    /// Copies the arguments, in the form that [`Args::new`] takes.
+    pub(crate) fn copy(self) -> (Vec<u8>, Vec<(u32, u32)>) {
+        let ranges = self.ranges.iter().scan(0, |next, (start, end)| {
+            let at = *next;
+            *next += end - start;
+            Some((at, *next))
+        });
+        (self.iter().collect::<Vec<_>>().concat(), ranges.collect())
     }
 
     /// How many there are, the name included.

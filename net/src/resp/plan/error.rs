@@ -106,6 +106,32 @@ pub enum PlanError {
         /// What is wrong with them.
         fault: &'static str,
     },
+    /// An extension command before the upgrade is finalized.
+    #[error(
+        "ERR this command or transaction needs cluster feature version 2; upgrade every node, then run `quorate upgrade finalize`"
+    )]
+    NeedsUpgrade,
+    /// The keys of a transaction lie in different slots.
+    #[error(
+        "CROSSSLOT Keys in request don't hash to the same slot; give all keys of a transaction one hash tag, as in \
+         {{user1}}:name, or use a pipeline without MULTI"
+    )]
+    TransactionSlots,
+    /// A command that a transaction cannot contain.
+    #[error("ERR '{command}' is not allowed in a transaction; send it before MULTI or after EXEC")]
+    NotInTransaction {
+        /// The name of the command.
+        command: &'static str,
+    },
+    /// Commands of one transaction give different values for an option.
+    #[error("ERR conflicting {option} values in one transaction; give one, which applies to all its commands")]
+    TransactionOption {
+        /// The name of the option.
+        option: &'static str,
+    },
+    /// A transaction or other extension command exceeds a fixed limit.
+    #[error("ERR transaction or command exceeds 16 MiB, 50000 commands or 50000 watched keys; split it")]
+    TooLarge,
 }
 
 /// The beginning of a word of a client, for an error text.

@@ -62,8 +62,7 @@ impl TimeForm {
         Ok(value.saturating_mul(self.unit_ns))
     }
 
-    /// Turns a positive value into nanoseconds, if the deadline can be told in milliseconds since the Unix epoch: whatever Redis takes. Where that is
-    /// too late to be told in nanoseconds, it is the last moment that can be, in the year 2262: many say "never" like that.
+    /// Turns a positive value into nanoseconds. Like Redis, takes any deadline that fits 64 bits of milliseconds.
     fn scale(self, value: i64, request: &Request<'_>) -> Result<i64, PlanError> {
         let base_ns = match self.flag {
             Flags::TTL => i64::try_from(request.context.wall_now_ns).unwrap_or(i64::MAX),
@@ -71,10 +70,28 @@ impl TimeForm {
         };
         let time_ms = value.checked_mul(self.unit_ns / MILLISECOND_NS);
         let time_ms = time_ms.filter(|&time| time <= i64::MAX - base_ns / MILLISECOND_NS);
-        let time_ns = |time_ms: i64| time_ms.saturating_mul(MILLISECOND_NS).min(i64::MAX - base_ns);
+        let time_ns = |time_ms: i64| match time_ms + base_ns / MILLISECOND_NS - FAR_START_MS {
+            ..0 => time_ms * MILLISECOND_NS,
+            beyond_ms @ 0..FAR_LEN => FAR_START_MS * MILLISECOND_NS + beyond_ms - base_ns,
+            _ => i64::MAX - base_ns,
+        };
         time_ms.map(time_ns).ok_or_else(|| out_of_range(request))
     }
 }
+
+/// Returns a stored deadline in milliseconds since the Unix epoch.
+pub(crate) fn deadline_ms(stored: i64) -> i64 {
+    match stored.saturating_sub(FAR_START_MS * MILLISECOND_NS) {
+        beyond_ms @ 0..FAR_LEN => FAR_START_MS + beyond_ms,
+        _ => stored.div_euclid(MILLISECOND_NS),
+    }
+}
+
+/// Deadlines are stored as 64 bits of nanoseconds, which end in April 2262. From 2262-01-01 on, one unit stands for a
+/// millisecond instead, so that far deadlines are reported as given without a change of format.
+const FAR_START_MS: i64 = 9_214_646_400_000;
+/// About 276,000 years. Ends short of `i64::MAX`, which stands for any later deadline.
+const FAR_LEN: i64 = 8_725_000_000_000_000;
 
 fn out_of_range(request: &Request<'_>) -> PlanError {
     PlanError::ExpireTime { command: request.spec.name }

@@ -1,6 +1,6 @@
 //! Commands on hashes.
 
-use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 
 use super::number::{check_float, integer};
 use super::{Parts, Plan, PlanError, Request, commit};
@@ -63,7 +63,10 @@ pub(super) fn increment(request: &Request<'_>, parts: &mut Parts) -> Result<Plan
 
 pub(super) fn increment_float(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     check_float(request.arg(3), PlanError::FieldNotFinite)?;
-    request.one_with_items(request.command(Op::HashIncrementFloat), request.args.skip(2).iter(), parts)
+    let mut value = Vec::new();
+    request.args.skip(2).iter().for_each(|item| push_item(&mut value, item));
+    parts.push_float(&Command { value: &value, ..request.command(Op::HashIncrementFloat) });
+    Ok(commit(Shape::Reply))
 }
 
 /// Plans a read of the field that is the second argument.

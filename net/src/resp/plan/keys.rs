@@ -3,6 +3,7 @@
 use quorate_engine::Level;
 use quorate_engine::ids::Slot;
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::extension::conditional::Condition;
 use quorate_engine::slots::SLOT_COUNT;
 
 use super::error::RejectedWord;
@@ -22,6 +23,23 @@ pub(super) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
 pub(super) fn unlink(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     request.many(Op::Delete, request.args, parts);
     Ok(commit(Shape::Sum))
+}
+
+/// `DELIFEQ key value`.
+pub(crate) fn delete_if_equal(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    parts.push_extension(&Condition::Equal(request.arg(2)).delete(request.key()))?;
+    Ok(commit(Shape::Reply))
+}
+
+/// `DELEX key [IFEQ value | IFNE value]`.
+pub(crate) fn delete_if(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let condition = match request.args.len() {
+        2 => return unlink(request, parts),
+        4 => super::strings::condition(request.arg(2), request.args.get(3))?,
+        _ => return Err(request.arity()),
+    };
+    parts.push_extension(&condition.delete(request.key()))?;
+    Ok(commit(Shape::Reply))
 }
 
 pub(super) fn exists(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
@@ -81,11 +99,11 @@ fn expire_conditions(request: &Request<'_>) -> Result<Flags, PlanError> {
 }
 
 pub(super) fn remaining_seconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::TimeToLive), Shape::Remaining(TimeUnit::Seconds), parts)
+    request.one(request.command(Op::ExpireTime), Shape::Remaining(TimeUnit::Seconds), parts)
 }
 
 pub(super) fn remaining_milliseconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::TimeToLive), Shape::Remaining(TimeUnit::Milliseconds), parts)
+    request.one(request.command(Op::ExpireTime), Shape::Remaining(TimeUnit::Milliseconds), parts)
 }
 
 pub(super) fn deadline_seconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {

@@ -1,7 +1,15 @@
 //! The encoded engine commands of one request.
 
+use std::sync::Arc;
+
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{EntryId, Slot};
 use quorate_engine::machine::command::{Command, HEAD_BYTES, push_item};
+use quorate_engine::machine::extension::{Encoded, decimal};
+use quorate_engine::slots::slot_of;
+
+use super::PlanError;
+use crate::resp::render::QueuedReply;
 
 /// Encoded engine commands of one request, used again from request to request.
 ///
@@ -18,6 +26,9 @@ pub struct Parts {
     has_illegal: bool,
     fence: Option<EntryId>,
     request: Vec<u8>,
+    /// For `EXEC`: how each element of the reply is made.
+    queued: Option<Arc<[QueuedReply]>>,
+    version: FeatureVersion,
 }
 
 /// One engine command, for the keys of one slot.
@@ -30,6 +41,16 @@ pub struct Part<'a> {
 }
 
 impl Parts {
+    /// Creates parts that may hold the commands of this feature version. The default is version 1.
+    #[must_use]
+    pub fn for_version(version: FeatureVersion) -> Self {
+        Self { version, ..Self::default() }
+    }
+
+    pub(crate) fn set_version(&mut self, version: FeatureVersion) {
+        self.version = version;
+    }
+
     /// Forgets the request.
     pub fn clear(&mut self) {
         self.bytes.clear();
@@ -42,6 +63,7 @@ impl Parts {
         self.has_illegal = false;
         self.fence = None;
         self.request.clear();
+        self.queued = None;
     }
 
     /// How many parts there are.
@@ -100,6 +122,37 @@ impl Parts {
         self.request = id.to_vec();
     }
 
+    pub(crate) fn queued(&self) -> Option<&Arc<[QueuedReply]>> {
+        self.queued.as_ref()
+    }
+
+    pub(super) fn set_queued(&mut self, replies: Vec<QueuedReply>) {
+        self.queued = Some(replies.into());
+    }
+
+    /// Checks that every node understands extension commands.
+    pub(crate) fn check_extensions(&self) -> Result<(), PlanError> {
+        if self.version >= FeatureVersion::V2 { Ok(()) } else { Err(PlanError::NeedsUpgrade) }
+    }
+
+    /// Appends an extension command. Planners add them only this way, so that the feature version is checked.
+    pub(crate) fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
+        self.check_extensions()?;
+        let command = extension.command();
+        if command.encoded_len() > EXTENSION_BYTES_MAX {
+            return Err(PlanError::TooLarge);
+        }
+        self.push(slot_of(command.key), &command);
+        Ok(())
+    }
+
+    /// Appends a floating-point increment, in decimal arithmetic if the feature version allows.
+    pub(super) fn push_float(&mut self, increment: &Command<'_>) {
+        if self.push_extension(&decimal::exact(increment)).is_err() {
+            self.push(slot_of(increment.key), increment);
+        }
+    }
+
     pub(super) fn set_fence(&mut self, token: EntryId) {
         self.fence = Some(token);
     }
@@ -146,3 +199,5 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// Parts for which there is room from one request to the next.
 const KEPT_PARTS_MAX: usize = 4096;
+/// The largest command that one node can forward to another.
+const EXTENSION_BYTES_MAX: usize = 16 << 20;

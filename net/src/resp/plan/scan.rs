@@ -31,7 +31,8 @@ pub(super) fn hash_scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan
     let options = Options::read(request, 3, Scanned::Fields)?;
     let filter = options.pattern.map_or(Filter::All, |pattern| filter(pattern, parts));
     let command = Command { number: cursor, time: options.count, ..request.command(Op::HashScan) };
-    request.one(command, Shape::HashScan(filter), parts)
+    let shape = if options.has_values { Shape::HashScan(filter) } else { Shape::Scan { next_group: Slot(0), filter } };
+    request.one(command, shape, parts)
 }
 
 /// What a scan walks over.
@@ -45,14 +46,19 @@ enum Scanned {
 struct Options<'a> {
     pattern: Option<&'a [u8]>,
     count: i64,
+    has_values: bool,
     type_name: Option<&'a [u8]>,
 }
 
 impl<'a> Options<'a> {
     fn read(request: &Request<'a>, first: usize, scanned: Scanned) -> Result<Self, PlanError> {
-        let mut options = Self { pattern: None, count: COUNT_DEFAULT, type_name: None };
+        let mut options = Self { pattern: None, count: COUNT_DEFAULT, has_values: true, type_name: None };
         let mut args = request.args.skip(first).iter();
         while let Some(word) = args.next() {
+            if scanned == Scanned::Fields && word.eq_ignore_ascii_case(b"NOVALUES") {
+                options.has_values = false;
+                continue;
+            }
             let value = args.next().ok_or(PlanError::Syntax)?;
             match Word::new(word).as_bytes() {
                 b"MATCH" => options.pattern = Some(value),

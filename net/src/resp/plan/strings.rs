@@ -3,6 +3,7 @@
 use quorate_engine::Level;
 use quorate_engine::ids::EntryId;
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::extension::conditional::Condition;
 use quorate_engine::slots::slot_of;
 
 use super::expiry::TimeForm;
@@ -19,7 +20,10 @@ pub(super) fn set(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Plan
     let options = SetOptions::read(request)?;
     let command = options.expiry.put_into(request.command(Op::Set), request)?;
     let command = Command { flags: command.flags.with(options.flags), value: request.arg(2), ..command };
-    parts.push(slot_of(command.key), &command);
+    match options.condition {
+        None => parts.push(slot_of(command.key), &command),
+        Some(condition) => parts.push_extension(&condition.set(&command))?,
+    }
     if let Some(token) = options.fence {
         parts.set_fence(token);
     }
@@ -138,7 +142,17 @@ fn add(number: i64, request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
 
 pub(super) fn increment_by_float(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     check_float(request.arg(2), PlanError::NotFinite)?;
-    request.one(Command { value: request.arg(2), ..request.command(Op::IncrementFloat) }, Shape::Reply, parts)
+    parts.push_float(&Command { value: request.arg(2), ..request.command(Op::IncrementFloat) });
+    Ok(commit(Shape::Reply))
+}
+
+/// Reads `IFEQ value` or `IFNE value`.
+pub(super) fn condition<'a>(word: &[u8], value: Option<&'a [u8]>) -> Result<Condition<'a>, PlanError> {
+    match (Word::new(word).as_bytes(), value) {
+        (b"IFEQ", Some(value)) => Ok(Condition::Equal(value)),
+        (b"IFNE", Some(value)) => Ok(Condition::NotEqual(value)),
+        _ => Err(PlanError::Syntax),
+    }
 }
 
 /// Finds the level behind `ACK`.
@@ -191,17 +205,22 @@ struct SetOptions<'a> {
     expiry: Expiry<'a>,
     level: Level,
     fence: Option<EntryId>,
+    condition: Option<Condition<'a>>,
 }
 
 impl<'a> SetOptions<'a> {
     fn read(request: &Request<'a>) -> Result<Self, PlanError> {
-        let mut options = Self { flags: Flags::default(), expiry: Expiry::None, level: Level::Commit, fence: None };
+        let mut options =
+            Self { flags: Flags::default(), expiry: Expiry::None, level: Level::Commit, fence: None, condition: None };
         let mut args = request.args.skip(3).iter();
         while let Some(word) = args.next() {
             let word = Word::new(word);
             match word.as_bytes() {
                 b"NX" if !options.flags.has(Flags::IF_PRESENT) => options.add(Flags::IF_ABSENT),
                 b"XX" if !options.flags.has(Flags::IF_ABSENT) => options.add(Flags::IF_PRESENT),
+                b"IFEQ" | b"IFNE" if options.condition.is_none() => {
+                    options.condition = Some(condition(word.as_bytes(), args.next())?)
+                }
                 b"GET" => options.add(Flags::GET),
                 b"KEEPTTL" => options.expiry = options.expiry.replaced_by(Expiry::Keep)?,
                 b"ACK" => options.level = acknowledgement(args.next().ok_or(PlanError::Syntax)?)?,
@@ -213,7 +232,13 @@ impl<'a> SetOptions<'a> {
                 }
             }
         }
-        if options.level == Level::Accepted && (options.flags != Flags::default() || options.fence.is_some()) {
+        let compares = options.condition.is_some();
+        if compares && (options.flags.has(Flags::IF_ABSENT) || options.flags.has(Flags::IF_PRESENT)) {
+            return Err(PlanError::Syntax);
+        }
+        if options.level == Level::Accepted
+            && (options.flags != Flags::default() || options.fence.is_some() || compares)
+        {
             return Err(PlanError::AckAccepted);
         }
         Ok(options)

@@ -75,8 +75,8 @@ fn reads_of_one_key_are_planned() {
     check("STRLEN k", reply, key(Op::Length));
     check("GETRANGE k 0 -1", reply, Command { number: 0, time: -1, ..key(Op::GetRange) });
     check("TYPE k", reply, key(Op::Type));
-    check("TTL k", Shape::Remaining(TimeUnit::Seconds), key(Op::TimeToLive));
-    check("PTTL k", Shape::Remaining(TimeUnit::Milliseconds), key(Op::TimeToLive));
+    check("TTL k", Shape::Remaining(TimeUnit::Seconds), key(Op::ExpireTime));
+    check("PTTL k", Shape::Remaining(TimeUnit::Milliseconds), key(Op::ExpireTime));
     check("EXPIRETIME k", Shape::Deadline(TimeUnit::Seconds), key(Op::ExpireTime));
     check("PEXPIRETIME k", Shape::Deadline(TimeUnit::Milliseconds), key(Op::ExpireTime));
     check("HGET k f", reply, value(Op::HashGet, b"f"));

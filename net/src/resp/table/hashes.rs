@@ -40,7 +40,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
             "O(1) a call, O(N) in the hash until the cursor is 0 again",
             "Iterates over fields and values, a few a call.",
         )
-        .args(&[KEY, Argument::integer("cursor"), MATCH, COUNT])
+        .args(&[KEY, Argument::integer("cursor"), MATCH, COUNT, Argument::word("novalues", "NOVALUES").optional()])
         .tips(&[tips::NONDETERMINISTIC]),
     row(CommandId::Hdel, "hdel", -3, &[Flags::WRITE, Flags::FAST])
         .one_key(&[KeyFlags::RW, KeyFlags::DELETE])

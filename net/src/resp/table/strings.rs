@@ -106,8 +106,17 @@ const fn counter(id: CommandId, name: &'static str, arity: i16) -> CommandSpec {
 
 const VALUE: Argument = Argument::string("value");
 
-const SET_CONDITION: Argument =
-    Argument::one_of("condition", &[Argument::word("nx", "NX"), Argument::word("xx", "XX")]).optional().since("2.6.12");
+const SET_CONDITION: Argument = Argument::one_of(
+    "condition",
+    &[
+        Argument::word("nx", "NX"),
+        Argument::word("xx", "XX"),
+        Argument::string("ifeq-value").token("IFEQ"),
+        Argument::string("ifne-value").token("IFNE"),
+    ],
+)
+.optional()
+.since("2.6.12");
 
 const SET_GET: Argument = Argument::word("get", "GET").optional().since("6.2.0");
 

@@ -60,8 +60,6 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     row("GEOADD g 1 1 m", "-ERR GEOADD is not supported: ", REFUSED_WITH_ADVICE),
     row("PFADD p v", "-ERR PFADD is not supported: ", REFUSED_WITH_ADVICE),
     row("EVAL \"return 1\" 0", "-ERR EVAL is not supported: there are no scripts; ", REFUSED_WITH_ADVICE),
-    row("MULTI", "-ERR MULTI is not ", REFUSED_WITH_ADVICE),
-    row("DISCARD", "-ERR DISCARD is not ", REFUSED_WITH_ADVICE),
     row("RENAME k k2", "-ERR RENAME is not supported: keys do not move; ", REFUSED_WITH_ADVICE),
     row("COPY k k2", "-ERR COPY is not supported: keys do not move; ", REFUSED_WITH_ADVICE),
     row("OBJECT ENCODING k2", "-ERR OBJECT is not supported: use TYPE", REFUSED_WITH_ADVICE),
