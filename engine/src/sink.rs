@@ -17,6 +17,10 @@
 //! Whoever writes a group *claims* it first, in its epoch, and learns the mark. The database counts the claims. Each batch names
 //! the claim it belongs to, so nothing counts any more that comes from a leader that was deposed, or over a connection that was given up.
 //!
+//! A database can lose commits: it is restored from a backup, or fails over to a standby that lags. Each batch therefore
+//! has a [`Guard`] with the mark that it builds on, and [`Sink::verify`] covers idle groups. On a mismatch the group is
+//! claimed again, and everything after the database's mark is rewritten.
+//!
 //! # Invariants
 //! I1. What has changed behind `since` is in the database as it is now, or named in `changed` or in the round.
 //! I2. One question about a group is under way at a time.
@@ -29,6 +33,7 @@
 //! size, so that no turn takes long.
 
 mod changed;
+mod guard;
 mod kept;
 mod proposals;
 mod stream;
@@ -44,6 +49,7 @@ use crate::machine::stored::Stored;
 use crate::slots::SlotRange;
 use crate::time::Instant;
 
+pub use guard::Guard;
 pub use kept::Kept;
 pub use proposals::Settled;
 use stream::{Next, Stream};
@@ -347,6 +353,27 @@ impl Sink {
             }
         }
         None
+    }
+
+    /// Returns the conditions for the batch that [`Sink::next`] has just returned; see [`Kept::write_guarded`].
+    #[must_use]
+    pub fn guard(&self, ask: &Ask) -> Guard {
+        let stream = self.streams.get(&ask.group).filter(|stream| stream.waits_for(ask.number));
+        stream.map(Stream::guard).unwrap_or_default()
+    }
+
+    /// Claims every idle group again whose record in the database is missing or not as this writer left it.
+    ///
+    /// The host calls this periodically, in order with [`Sink::hear`]. Commits can be lost without a change of the mark,
+    /// so after a reconnect the host omits a group's record, and fails its batches, until the group is claimed again.
+    pub fn verify(&mut self, now: Instant, records: &BTreeMap<GroupId, Kept>) {
+        for group in self.groups().collect::<Vec<_>>() {
+            let stream = self.streams.get_mut(&group).expect("just listed");
+            if stream.is_contradicted_by(records.get(&group)) {
+                stream.unclaim(&self.settings);
+                self.look_at(now, group);
+            }
+        }
     }
 
     fn has_room(&self) -> bool {

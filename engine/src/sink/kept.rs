@@ -1,6 +1,6 @@
 //! What a database keeps of each group beside its rows, and what follows from that for whoever asks.
 
-use super::{Answer, Ask, Batch, Mark};
+use super::{Answer, Ask, Batch, Guard, Mark};
 use crate::ids::Epoch;
 
 /// See the module. All databases decide by this; what is behind it is to be written in the same transaction as the rows.
@@ -32,13 +32,26 @@ impl Kept {
         Answer::Claimed { term: self.term, mark }
     }
 
+    /// As [`Kept::write`], but also fences a batch that builds on commits which the database has lost.
+    pub fn write_guarded(&mut self, ask: &Ask, batch: &Batch, guard: &Guard) -> Answer {
+        // A database that went back in time hands out terms again, so the term alone does not identify the writer.
+        let is_expected = (self.loss_gen, self.epoch, self.mark) == (ask.loss_gen, ask.epoch, guard.previous);
+        if is_expected { self.write(batch) } else { Answer::Fenced }
+    }
+
     /// Answers a batch: its rows may be written, or nothing.
     pub fn write(&mut self, batch: &Batch) -> Answer {
         if batch.term != self.term {
             return Answer::Fenced;
         }
-        let through = batch.mark.or(self.mark.map(|mark| mark.through));
-        self.mark = through.map(|through| Mark { through, latest: batch.at });
+        self.mark = batch.mark_after(self.mark);
         Answer::Written
+    }
+}
+
+impl Batch {
+    /// Returns the mark of a database that has written this batch.
+    pub(super) fn mark_after(&self, previous: Option<Mark>) -> Option<Mark> {
+        self.mark.or(previous.map(|mark| mark.through)).map(|through| Mark { through, latest: self.at })
     }
 }

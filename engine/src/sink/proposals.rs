@@ -81,11 +81,19 @@ impl Proposals {
         self.doubted.insert(key.into());
     }
 
-    /// The same for all keys of a slot of which the database may hold what the group does not show yet.
-    pub(super) fn doubt_slot(&mut self, slot: Slot) {
+    /// The same for all keys of some slots of which the database may hold what the group does not show yet.
+    /// Returns those keys.
+    pub(super) fn doubt_slots(&mut self, is_meant: impl Fn(Slot) -> bool) -> Vec<Box<[u8]>> {
         let held = self.sent.iter().chain(&self.settling).filter_map(|index| self.waiting.get(index));
-        let keys = held.filter(|proposal| proposal.slot == slot).flat_map(|proposal| &proposal.keys);
-        self.doubted.extend(keys.cloned());
+        let keys = held.filter(|proposal| is_meant(proposal.slot)).flat_map(|proposal| &proposal.keys);
+        let keys: Vec<Box<[u8]>> = keys.cloned().collect();
+        self.doubted.extend(keys.iter().cloned());
+        keys
+    }
+
+    /// Returns the row count of each write in the batch in flight.
+    pub(super) fn sent_lens(&self) -> Vec<usize> {
+        self.sent.iter().map(|index| self.waiting[index].effects.len()).collect()
     }
 
     /// Whether the database can be asked about one of them.

@@ -1,10 +1,11 @@
 //! One group on its way into the database.
 
 use core::ops::ControlFlow;
+use std::collections::BTreeSet;
 
 use super::changed::Changed;
 use super::proposals::{Proposals, Settled};
-use super::{Answer, Ask, Batch, Mark, Progress, Question, RETRY, Refused, Right, Row, Settings, State};
+use super::{Answer, Ask, Batch, Guard, Kept, Mark, Progress, Question, RETRY, Refused, Right, Row, Settings, State};
 use crate::engine::Engine;
 use crate::entry::{Entry, EntryKind};
 use crate::ids::{EntryId, GroupId, LogIndex, Slot};
@@ -32,6 +33,10 @@ pub(super) struct Stream {
     seen: LogIndex,
     /// See the invariants of [`super`].
     since: LogIndex,
+    /// Changes through this entry may have left `changed` before a mark covered them.
+    written: LogIndex,
+    /// For the batch in flight. Its mark is the database's, as of the last answer.
+    guard: Guard,
     pub(super) changed: Changed,
     proposals: Proposals,
     stage: Stage,
@@ -49,6 +54,8 @@ struct Asked {
     row_count: usize,
     /// Through which entry the database has everything with it, if no round says that.
     through: Option<LogIndex>,
+    /// The mark of the database once it has written the batch.
+    mark: Option<Mark>,
 }
 
 #[derive(Debug)]
@@ -78,6 +85,8 @@ struct Round {
     after: Option<Box<[u8]>>,
     /// What the batch under way has.
     sent: Changed,
+    /// See [`Guard::spared`]; only keys of the slots in progress are kept.
+    spared: BTreeSet<Box<[u8]>>,
 }
 
 impl Stream {
@@ -87,6 +96,8 @@ impl Stream {
             right,
             seen: applied,
             since: applied,
+            written: applied,
+            guard: Guard::default(),
             changed: Changed::default(),
             proposals: proposals_of(engine, group, right),
             stage: Stage::Unclaimed { may_overwrite: false },
@@ -101,6 +112,23 @@ impl Stream {
     pub(super) fn is_early(&self, engine: &Engine) -> bool {
         let Some(Ask { what: Question::Write(batch), .. }) = &self.held else { return false };
         engine.told(self.group).is_some_and(|told| told < batch.at)
+    }
+
+    pub(super) fn guard(&self) -> Guard {
+        self.guard.clone()
+    }
+
+    /// Whether the database's record differs from what the last answer left. A batch in flight has its own guard.
+    pub(super) fn is_contradicted_by(&self, record: Option<&Kept>) -> bool {
+        let (Stage::Claimed { term, .. }, Right { epoch, loss_gen, .. }) = (&self.stage, self.right) else {
+            return false;
+        };
+        self.asked.is_none() && record != Some(&Kept { loss_gen, epoch, term: *term, mark: self.guard.previous })
+    }
+
+    pub(super) fn unclaim(&mut self, settings: &Settings) {
+        self.put_back(settings);
+        self.stage = Stage::Unclaimed { may_overwrite: false };
     }
 
     pub(super) fn is_by(&self, right: Right) -> bool {
@@ -196,6 +224,7 @@ impl Stream {
                 }
                 Some(Proposal::Settled(id, outcome)) => match (proposals.remove(engine, self.group, id), outcome) {
                     (Some(keys), _) => {
+                        self.written = self.written.max(entry.id().index);
                         let wanted = keys.iter().filter(|key| settings.wanted.has(key));
                         wanted.for_each(|key| changed.add_key(settings, key));
                         return ControlFlow::Continue(());
@@ -237,7 +266,7 @@ impl Stream {
             return None;
         }
         let (slots, is_behind) = (self.slots(engine), self.is_behind());
-        let mut through = None;
+        let (mut through, mut mark_after) = (None, None);
         let what = match &mut self.stage {
             Stage::Unclaimed { may_overwrite } => Question::Claim { slots, may_overwrite: *may_overwrite },
             Stage::Claimed { term, round } => {
@@ -246,7 +275,13 @@ impl Stream {
                 self.proposals.fill((settings, engine, self.group, now), settled, |row| writer.add(row));
                 if round.is_none() && is_behind {
                     let left = core::mem::take(&mut self.changed);
-                    let begun = Round { through: self.seen, left, after: None, sent: Changed::default() };
+                    let begun = Round {
+                        through: self.seen,
+                        left,
+                        after: None,
+                        sent: Changed::default(),
+                        spared: BTreeSet::new(),
+                    };
                     *round = Some(Box::new(begun));
                 }
                 let mark;
@@ -266,13 +301,18 @@ impl Stream {
                     through = Some(self.seen);
                     mark = through;
                 }
-                Question::Write(Batch { term: *term, at: self.seen, rows: writer.rows, whole, fresh, mark })
+                let batch = Batch { term: *term, at: self.seen, rows: writer.rows, whole, fresh, mark };
+                let sweeping = round.iter().filter(|_| !batch.whole.is_empty());
+                self.guard.spared = sweeping.flat_map(|round| &round.spared).cloned().collect();
+                self.guard.write_lens = self.proposals.sent_lens();
+                mark_after = batch.mark_after(self.guard.previous);
+                Question::Write(batch)
             }
             Stage::Foreign => return None,
         };
         let Right { epoch, loss_gen, .. } = self.right;
         let ask = Ask { group: self.group, number, epoch, loss_gen, what };
-        self.asked = Some(Asked { number, row_count: ask.row_count(), through });
+        self.asked = Some(Asked { number, row_count: ask.row_count(), through, mark: mark_after });
         Some(ask)
     }
 
@@ -284,7 +324,7 @@ impl Stream {
         (answer, refused, now): (Answer, &[Refused], Instant),
         settled: &mut Vec<Settled>,
     ) -> Next {
-        let through = self.asked.take().and_then(|asked| asked.through);
+        let (through, mark) = self.asked.take().map_or((None, None), |asked| (asked.through, asked.mark));
         match answer {
             Answer::Written => self.proposals.on_written(self.group, refused, now, settled),
             Answer::Claimed { .. } | Answer::Fenced | Answer::Foreign | Answer::Failed => self.proposals.on_failed(),
@@ -293,7 +333,8 @@ impl Stream {
             Answer::Claimed { term, mark } => self.on_claimed(settings, engine, term, mark),
             Answer::Written => {
                 self.since = through.unwrap_or(self.since);
-                self.on_written()
+                self.guard.previous = mark;
+                self.on_written(refused)
             }
             Answer::Fenced | Answer::Failed => {
                 self.put_back(settings);
@@ -311,6 +352,9 @@ impl Stream {
     }
 
     fn on_claimed(&mut self, settings: &Settings, engine: &Engine, term: u64, mark: Option<Mark>) -> Next {
+        self.guard.previous = mark;
+        // The database may have lost writes that it agreed to and that are not in the state yet.
+        self.proposals.doubt_slots(|_| true);
         let Some(mark) = mark else {
             self.changed.add_range(self.slots(engine));
             self.since = LogIndex(0);
@@ -321,6 +365,8 @@ impl Stream {
             // This replica is to come to that yet.
             return Next::Later;
         }
+        // Only what the mark covers is certain to be there.
+        self.since = self.since.max(self.written).min(self.seen);
         if mark.through < self.since {
             self.note_changes(settings, engine, mark.through.next(), self.since);
         }
@@ -329,7 +375,7 @@ impl Stream {
         if self.changed.is_empty() { Next::WhenChanged } else { Next::AtOnce }
     }
 
-    fn on_written(&mut self) -> Next {
+    fn on_written(&mut self, refused: &[Refused]) -> Next {
         let Stage::Claimed { round: round @ Some(_), .. } = &mut self.stage else { return Next::WhenChanged };
         let writing = round.as_mut().expect("just seen");
         writing.sent = Changed::default();
@@ -338,6 +384,9 @@ impl Stream {
             *round = None;
             return Next::WhenChanged;
         }
+        self.written = self.written.max(writing.through);
+        writing.spared.extend(refused.iter().map(|row| row.key.as_slice().into()));
+        writing.spared.retain(|key| Some(slot_of(key)) == writing.left.first_slot());
         Next::AtOnce
     }
 
@@ -380,7 +429,12 @@ impl Round {
     fn fill(&mut self, writer: &mut Writer<'_>, proposals: &mut Proposals) -> (Vec<Slot>, Option<LogIndex>) {
         let (settings, engine, group) = (writer.settings, writer.engine, writer.group);
         let mut push = |writer: &mut Writer<'_>, key: &[u8]| {
-            if proposals.holds(key) { proposals.doubt(key) } else { writer.push(key) }
+            if proposals.holds(key) {
+                proposals.doubt(key);
+                self.spared.insert(key.into());
+            } else {
+                writer.push(key);
+            }
         };
         while writer.has_room()
             && let Some(key) = self.left.take_key()
@@ -415,8 +469,9 @@ impl Round {
                 self.after = None;
             }
         }
-        // What was agreed and does not show yet may go with the old rows of its slot.
-        whole.iter().for_each(|slot| proposals.doubt_slot(*slot));
+        // Rows that the database agreed to, but that are not in the state yet, look stale.
+        let is_in_progress = |slot| whole.contains(&slot) || self.left.first_slot() == Some(slot);
+        self.spared.extend(proposals.doubt_slots(is_in_progress));
         let is_over = self.left.is_empty() || planted::is(36);
         (whole, is_over.then_some(self.through))
     }

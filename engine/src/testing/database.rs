@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{GroupId, LogIndex, Slot};
 use crate::machine::stored::{Stored, StoredValue};
-use crate::sink::{Answer, Ask, Batch, Kept, Question, Refused, Row};
+use crate::sink::{Answer, Ask, Batch, Guard, Kept, Question, Refused, Row};
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
@@ -37,25 +37,39 @@ impl Database {
     /// # Panics
     /// If a row were to become older.
     pub fn answer(&mut self, ask: &Ask) -> Answer {
+        self.answer_guarded(ask, None)
+    }
+
+    /// As [`Database::answer`], under the conditions of `guard`.
+    pub fn answer_guarded(&mut self, ask: &Ask, guard: Option<&Guard>) -> Answer {
         match &ask.what {
             Question::Claim { may_overwrite, .. } => {
                 self.groups.entry(ask.group).or_default().claim(ask, *may_overwrite, false)
             }
-            Question::Write(batch) => self.write(ask, batch),
+            Question::Write(batch) => self.write(ask, batch, guard),
         }
     }
 
-    fn write(&mut self, ask: &Ask, batch: &Batch) -> Answer {
+    fn write(&mut self, ask: &Ask, batch: &Batch, guard: Option<&Guard>) -> Answer {
         let Ask { group, loss_gen, .. } = *ask;
-        let answer = self.groups.entry(group).or_default().write(batch);
+        let kept = self.groups.entry(group).or_default();
+        let answer = match guard {
+            Some(guard) => kept.write_guarded(ask, batch, guard),
+            None => kept.write(batch),
+        };
         if answer != Answer::Written {
             return answer;
         }
-        for Row { slot, key, stored } in &batch.rows {
-            if stored.is_some() && self.barred.contains(key) {
-                self.refused.push(Refused { key: key.clone(), why: String::from("it is barred") });
-                continue;
-            }
+        let unguarded = Guard::default();
+        let guard = guard.unwrap_or(&unguarded);
+        let is_barred = |row: &Row| row.stored.is_some() && self.barred.contains(&row.key);
+        let (refused, accepted): (Vec<_>, Vec<_>) = guard.units(batch).partition(|unit| unit.iter().any(is_barred));
+        let mut spared: BTreeSet<&[u8]> = guard.spared().collect();
+        for Row { key, .. } in refused.into_iter().flatten() {
+            self.refused.push(Refused { key: key.clone(), why: String::from("it is barred") });
+            spared.insert(key);
+        }
+        for Row { slot, key, stored } in accepted.into_iter().flatten() {
             if let Some(kept) = self.rows.get(key) {
                 assert!((kept.loss_gen, kept.at) <= (loss_gen, batch.at), "an older {} is written", key.escape_ascii());
             }
@@ -70,9 +84,15 @@ impl Database {
             }
         }
         let is_fresh = |kept: &Held| (kept.loss_gen, kept.at) >= (loss_gen, batch.fresh);
-        self.rows.retain(|_, kept| !batch.whole.contains(&kept.slot) || is_fresh(kept));
+        self.rows.retain(|key, kept| !batch.whole.contains(&kept.slot) || is_fresh(kept) || spared.contains(&key[..]));
         self.writes += 1;
         Answer::Written
+    }
+
+    /// Returns the record of each group, for [`Sink::verify`](crate::sink::Sink::verify).
+    #[must_use]
+    pub fn records(&self) -> &BTreeMap<GroupId, Kept> {
+        &self.groups
     }
 
     /// Has it refuse rows of a key from now on.

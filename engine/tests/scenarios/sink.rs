@@ -11,7 +11,7 @@ use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::output::Token;
-use quorate_engine::sink::{Answer, Ask, Question, Right, Settings, Settled, Sink, State, Wanted};
+use quorate_engine::sink::{Answer, Ask, Kept, Question, Right, Settings, Settled, Sink, State, Wanted};
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::database::Database;
 use quorate_engine::time::Instant;
@@ -100,9 +100,18 @@ impl Stage {
     /// Has the database do what a node asks, until that wants nothing more.
     fn write(&mut self, node: NodeId) {
         while let Some(ask) = self.ask(node) {
-            let answer = self.database.answer(&ask);
-            self.tell(node, &ask, answer);
+            self.answer(node, &ask);
         }
+    }
+
+    fn answer(&mut self, node: NodeId, ask: &Ask) -> Answer {
+        let answer = self.database.answer_guarded(ask, Some(&self.sinks[&node].guard(ask)));
+        self.tell(node, ask, answer);
+        answer
+    }
+
+    fn verify(&mut self, records: &BTreeMap<GroupId, Kept>) {
+        self.sinks.get_mut(&A).expect("one of three").verify(self.now, records);
     }
 
     fn state(&self, node: NodeId) -> State {
@@ -497,4 +506,79 @@ fn what_was_agreed_is_not_deleted_with_the_old_rows_of_its_slot() {
     stage.write(A);
     stage.assert_equal(A);
     assert_eq!(stage.database.rows().count(), 1);
+}
+
+#[test]
+fn lost_commits_are_noticed_by_the_next_batch_or_by_verification() {
+    for is_idle in [false, true] {
+        let mut stage = Stage::new();
+        stage.set("deleted", "1");
+        stage.write(A);
+        let backup = stage.database.clone();
+        stage.delete("deleted");
+        stage.set("added", "1");
+        stage.write(A);
+        stage.verify(&stage.database.records().clone());
+        assert_eq!(stage.ask(A), None, "a current record changes nothing");
+        stage.database = backup.clone();
+        if is_idle {
+            stage.verify(backup.records());
+        } else {
+            stage.set("other", "1");
+            let ask = stage.ask(A).expect("a batch");
+            assert_eq!(stage.answer(A, &ask), Answer::Fenced);
+        }
+        stage.write(A);
+        stage.assert_equal(A);
+    }
+}
+
+#[test]
+fn the_database_converges_whenever_it_is_restored() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut stage = Stage::with(Settings { batch_rows_max: 2, ..Settings::default() }, Config::default());
+        stage.write(A);
+        let mut backups = vec![stage.database.clone()];
+        for step in 0..40 {
+            let key = format!("key:{}", rng.u8(..16));
+            match rng.u8(..12) {
+                0..4 => stage.set(&key, &step.to_string()),
+                4 => stage.delete(&key),
+                5 => _ = stage.propose(Command { value: b"1", ..Command::new(Op::Set, &[step]) }),
+                6 => _ = stage.settle(A),
+                7 => {
+                    backups.truncate(rng.usize(1..=backups.len()));
+                    stage.database = backups.last().expect("the first one stays").clone();
+                    stage.verify(&BTreeMap::new());
+                }
+                _ => {
+                    let Some(ask) = stage.ask(A) else { continue };
+                    stage.answer(A, &ask);
+                    backups.push(stage.database.clone());
+                }
+            }
+        }
+        stage.write(A);
+        stage.settle(A);
+        stage.write(A);
+        stage.assert_equal(A);
+    }
+}
+
+#[test]
+fn rewriting_a_slot_spares_refused_and_unsettled_rows() {
+    let mut stage = Stage::with(Settings { batch_rows_max: 1, ..Settings::default() }, Config::default());
+    ["{s}refused", "{s}unsettled", "{s}z"].into_iter().for_each(|key| stage.set(key, "old"));
+    stage.write(A);
+    stage.database.bar(b"{s}refused");
+    for key in ["{s}new", "{s}unsettled"] {
+        stage.propose(Command { value: b"new", ..Command::new(Op::Set, key.as_bytes()) });
+    }
+    stage.write(A);
+    stage.set("{s}refused", "new");
+    stage.sinks.get_mut(&A).expect("one of three").overwrite(stage.now, stage.cluster.engine(A), None);
+    stage.write(A);
+    let values: Vec<Stored> = stage.database.rows().map(|(_, stored)| stored.clone()).collect();
+    assert_eq!(values, ["new", "old", "new", "old"].map(text));
 }

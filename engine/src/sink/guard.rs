@@ -1,0 +1,29 @@
+//! The conditions under which a database applies a batch.
+
+use super::{Batch, Mark, Row};
+
+/// Accompanies a [`Batch`]; see [`Sink::guard`](super::Sink::guard).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Guard {
+    /// The mark that the previous claim or batch left in the database.
+    pub(super) previous: Option<Mark>,
+    /// The row count of each proposed write. These rows come first in the batch.
+    pub(super) write_lens: Vec<usize>,
+    pub(super) spared: Vec<Box<[u8]>>,
+}
+
+impl Guard {
+    /// Splits the rows of `batch` into units that the database must accept or refuse as a whole.
+    ///
+    /// The rows of one proposed write form a unit. Every other row is a unit of its own.
+    pub fn units<'a>(&self, batch: &'a Batch) -> impl Iterator<Item = &'a [Row]> {
+        let mut rest = batch.rows.as_slice();
+        self.write_lens.iter().copied().chain(core::iter::repeat(1)).map_while(move |len| rest.split_off(..len))
+    }
+
+    /// Returns the keys whose rows must survive the sweep of [`Batch::whole`] although they were not rewritten: the
+    /// database refused the new value, or a proposed write to the key is not settled yet.
+    pub fn spared(&self) -> impl Iterator<Item = &[u8]> {
+        self.spared.iter().map(|key| &**key)
+    }
+}
