@@ -21,6 +21,7 @@
 
 pub mod error;
 pub mod keys;
+mod postgres_url;
 pub mod print;
 pub mod settings;
 pub mod source;

@@ -1,12 +1,15 @@
 //! `quorate dev`: a cluster on this machine until it is told to stop.
 
+use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::builder::TypedValueParser;
+use clap::error::ErrorKind;
+use clap::{Arg, Args, Command, ValueEnum};
 use serde_json::Value;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -28,10 +31,10 @@ const SAME_WISH: Duration = Duration::from_millis(200);
 /// Arguments of `quorate dev`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Start one more node that holds nothing and keeps copies of keys like 'match:*'; can be given several times
+    /// Add a cache node for keys that match a pattern such as 'match:*'; repeatable
     #[arg(long, value_name = "PATTERN")]
     cache: Vec<String>,
-    /// Have every node answer for keys like 'match:*' without a word of the clients; can be given several times
+    /// Serve reads of keys such as 'match:*' on every node, without READONLY; repeatable
     #[arg(long, value_name = "PATTERN")]
     reads_any: Vec<String>,
     #[command(flatten)]
@@ -41,27 +44,38 @@ pub struct Arguments {
 /// What every verb that starts nodes on this machine takes.
 #[derive(Debug, Args)]
 pub struct LocalArguments {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
-    /// Threads of each node that serve data
+    /// Data threads per node
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(CPUS_MAX)))]
     cpus: u16,
-    /// What moves data
+    /// Network I/O backend
     #[arg(long, value_enum, value_name = "WORD", default_value = "auto")]
     io: IoName,
-    /// The RESP port of the first node, or any: the others follow 20 apart, native doors 100, peer doors 200, admin doors 300 above
+    /// The RESP port of the first node, or any: further nodes add 20 each; native, peer and admin ports add 100, 200 and 300
     /// [default: 7400 if it is free, else any]
     #[arg(long, value_name = "PORT")]
     port_base: Option<PortBase>,
-    /// A PostgreSQL database that gets what is written, like postgresql://USER:PASSWORD@HOST/NAME [default: none]
-    #[arg(long, value_name = "URL", value_parser = database, hide_env_values = true, env = "QUORATE_SINK__DATABASE")]
+    /// Write data to this PostgreSQL database: postgresql://USER:PASSWORD@HOST/NAME [default: none]
+    #[arg(long, value_name = "URL", value_parser = DatabaseParser, hide_env_values = true, env = "QUORATE_SINK__DATABASE")]
     database: Option<String>,
 }
 
-/// Checks the address of a database before nodes are started that would refuse it.
-fn database(text: &str) -> Result<String, String> {
-    DatabaseAddress::parse(text).map(|_| text.to_owned())
+/// Checks a database URL. With a plain function as the parser, clap would quote the URL and its password in errors.
+#[derive(Clone)]
+struct DatabaseParser;
+
+impl TypedValueParser for DatabaseParser {
+    type Value = String;
+
+    fn parse_ref(&self, command: &Command, _: Option<&Arg>, value: &OsStr) -> Result<String, clap::Error> {
+        let text = value.to_str().ok_or_else(|| String::from("it is not UTF-8"));
+        text.and_then(|text| DatabaseAddress::parse(text).map(|_| text.to_owned())).map_err(|why| {
+            let message = format!("invalid --database or QUORATE_SINK__DATABASE: {why}\n");
+            clap::Error::raw(ErrorKind::ValueValidation, message).with_cmd(command)
+        })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -110,12 +124,12 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let reads_any = arguments.reads_any.clone();
     let options = LocalOptions { is_interrupted: is_interrupted_too, cache, reads_any, ..arguments.local.options() };
     if !options.cache.is_empty() && options.nodes == NODES_MAX {
-        let text = format!("--cache is one of {NODES_MAX} nodes at most: take --nodes {}", NODES_MAX - 1);
+        let text = format!("--cache adds a node, and the limit is {NODES_MAX} nodes; use --nodes {}", NODES_MAX - 1);
         return Err(Failure::new(Exit::Usage, anyhow::anyhow!(text)));
     }
     if has_rows(&options)? {
-        let text = "the database has rows of another cluster, and keeps them: nothing is written there until you say, at each of these nodes, \
-                    SINK LOAD (this cluster takes them) or SINK OVERWRITE (they go)";
+        let text = "the database holds rows of another cluster; nothing is written to it until you restore them with \
+                    `quorate sink load`, or discard them with SINK OVERWRITE on every node";
         write_output(&format!("{} {text}\n\n", Paint::of(Stream::Output).text(Tone::Note, "note:")))?;
     }
     let mut cluster = match LocalCluster::start(&options) {
@@ -143,7 +157,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if !left.is_empty() {
         let nodes: Vec<String> = left.iter().map(u16::to_string).collect();
         let nodes = nodes.join(", ");
-        write_output(&format!("started by hand, and still running: {nodes}; their files stay in {folder}\n"))?;
+        write_output(&format!("manually started nodes are still running: {nodes}; their files stay in {folder}\n"))?;
     }
     write_output("stopped\n")?;
     Ok(Exit::Done)
@@ -217,7 +231,7 @@ fn introduction(cluster: &LocalCluster, paint: Paint) -> String {
     let first = &nodes[0];
     let (port, own) = (first.resp_address().rsplit(':').next().unwrap_or_default().to_owned(), own_name());
     let mut out = format!(
-        "cluster {}: {} nodes on this machine, each write held by {} of them before it is acknowledged\n\n",
+        "cluster {}: {} nodes on this machine, write quorum {}\n\n",
         cluster.name(),
         nodes.len(),
         nodes.iter().filter(|node| !node.is_cache()).count() / 2 + 1
@@ -226,11 +240,11 @@ fn introduction(cluster: &LocalCluster, paint: Paint) -> String {
     // Writing to a string cannot fail.
     let _ = write!(
         out,
-        "\n  transport  {}\n  files      {}  (configuration and logs; removed at the end)\n\n\
-         {} after {} ms; all this ends with Ctrl-C. Try next:\n\n  \
+        "\n  transport  {}\n  files      {}  (configuration and logs; removed on exit)\n\n\
+         {} after {} ms; press Ctrl-C to stop. Try next:\n\n  \
          redis-cli -p {port} set greeting hello\n  \
          {own} status --connect {}\n  \
-         kill -9 {}   # and see the status again\n",
+         kill -9 {}   # then check the status again\n",
         cluster.io(),
         cluster.folder().display(),
         paint.text(Tone::Good, "ready"),
@@ -282,7 +296,7 @@ fn told(line: &Line, paint: Paint) -> String {
 
 fn obituary(node: &LocalNode, ended: &str, paint: Paint) -> String {
     format!(
-        "{} node {} has ended ({ended}); its log ends with:\n{}to start it again: {} start --config {}\n",
+        "{} node {} exited ({ended}); its log ends with:\n{}to start it again: {} start --config {}\n",
         paint.text(Tone::Note, "note:"),
         node.id(),
         node.log_tail(),

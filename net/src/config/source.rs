@@ -88,10 +88,16 @@ impl SourceText {
 
 /// Returns the part of a line that cannot hold a password.
 fn showable(line: &str) -> Option<&str> {
+    let is_plain = |c: char| c.is_alphanumeric() || c.is_whitespace() || "._-".contains(c);
+    // A URL may stand anywhere: in a comment, under the wrong key, or on a line of its own.
+    let has_credentials = line.contains('@') || line.contains("://");
     let Some((name, _)) = line.split_once('=') else {
-        return line.trim_start().starts_with('[').then_some(line);
+        return (line.trim_start().starts_with('[') && !has_credentials).then_some(line);
     };
-    let is_public = |key: &Key| key.name == name.trim() && !matches!(key.kind, Kind::Secret { .. });
+    if has_credentials {
+        return name.chars().all(is_plain).then(|| name.trim_end());
+    }
+    let is_public = |key: &Key| key.name == name.trim() && !matches!(key.kind, Kind::Secret { .. } | Kind::Database);
     if super::registry::all().any(is_public) { Some(line) } else { Some(name.trim_end()) }
 }
 

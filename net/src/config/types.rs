@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use super::postgres_url;
+
 /// A password. It compares in constant time and never shows itself, in logs or anywhere else.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Box<str>);
@@ -166,42 +168,19 @@ impl DatabaseAddress {
             let is_path = !path.is_empty() && !path.contains('\0');
             return is_path.then(|| Self::Redb(path.into())).ok_or_else(|| String::from("it names no file"));
         }
-        if !["postgresql://", "postgres://"].iter().any(|scheme| text.starts_with(scheme)) {
-            return Err(String::from("it begins neither with postgresql:// nor with redb"));
-        }
-        let config: tokio_postgres::Config = text.parse().map_err(|error: tokio_postgres::Error| {
-            let why = std::error::Error::source(&error).map(ToString::to_string);
-            why.unwrap_or_else(|| error.to_string())
-        })?;
-        if config.get_hosts().is_empty() {
-            return Err(String::from("it names no host"));
-        }
-        Ok(Self::Postgres(Box::new(config)))
+        let url = ["postgresql://", "postgres://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+        let url = url.ok_or("it does not start with postgresql:// or redb")?;
+        Ok(Self::Postgres(Box::new(postgres_url::parse(url)?)))
     }
 }
 
 impl fmt::Display for DatabaseAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let config = match self {
-            Self::Postgres(config) => config,
-            Self::Redb(path) if path.as_os_str().is_empty() => return f.write_str("redb"),
-            Self::Redb(path) => return write!(f, "redb:{}", path.display()),
-        };
-        f.write_str("postgresql://")?;
-        if let Some(user) = config.get_user() {
-            write!(f, "{user}@")?;
+        match self {
+            Self::Postgres(config) => postgres_url::write(config, f),
+            Self::Redb(path) if path.as_os_str().is_empty() => f.write_str("redb"),
+            Self::Redb(path) => write!(f, "redb:{}", path.display()),
         }
-        for (place, host) in config.get_hosts().iter().enumerate() {
-            let between = if place == 0 { "" } else { "," };
-            match host {
-                tokio_postgres::config::Host::Tcp(name) => write!(f, "{between}{name}")?,
-                tokio_postgres::config::Host::Unix(path) => write!(f, "{between}{}", path.display())?,
-            }
-            if let Some(port) = config.get_ports().get(place) {
-                write!(f, ":{port}")?;
-            }
-        }
-        write!(f, "/{}", config.get_dbname().unwrap_or_default())
     }
 }
 
@@ -323,7 +302,7 @@ mod tests {
     fn the_address_of_a_database_is_shown_without_its_password() {
         let shown = |text: &str| DatabaseAddress::parse(text).map(|address| address.to_string());
         let full = shown("postgresql://prices:hunter2@db-1:5433,db-2:5434/scores?connect_timeout=3");
-        assert_eq!(full.as_deref(), Ok("postgresql://prices@db-1:5433,db-2:5434/scores"));
+        assert_eq!(full.as_deref(), Ok("postgresql://prices@db-1:5433,db-2:5434/scores?connect_timeout=3"));
         for text in ["", "hunter2", "mysql://a:hunter2@b/c", "postgresql://", "postgresql://a:hunter2@b:x/c"] {
             let why = shown(text).expect_err("refused");
             assert!(!why.contains("hunter2"), "{why}");

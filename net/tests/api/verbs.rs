@@ -232,7 +232,7 @@ fn dev_goes_on_when_all_its_nodes_have_been_started_again_by_hand() {
     dev.signal(Signal::SIGTERM);
     let ended = dev.end();
     assert_eq!((ended.code, ended.errors.as_str()), (Some(0), ""), "{}", ended.output);
-    let told = format!("started by hand, and still running: 1, 2, 3; their files stay in {}", folder.display());
+    let told = format!("manually started nodes are still running: 1, 2, 3; their files stay in {}", folder.display());
     assert!(ended.output.contains(&told), "{}", ended.output);
     status_when_whole(&nodes[0].1, |_| true);
     drop(by_hand);
