@@ -17,6 +17,7 @@ pub mod happenings;
 pub mod ingest;
 pub mod replay;
 pub mod replay_options;
+mod sink;
 pub mod start;
 pub mod start_flags;
 pub mod status;
@@ -62,6 +63,9 @@ enum Verb {
     Replay(replay::Arguments),
     /// Write messages from NATS JetStream, MQTT or standard input to a cluster, skipping duplicates
     Ingest(ingest::Arguments),
+    /// Restore the cluster from its database
+    #[command(subcommand)]
+    Sink(sink::Command),
     /// Check, print or describe the configuration
     Config(config::Arguments),
     /// Show or finalize a rolling upgrade
@@ -197,6 +201,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Verb::Core(arguments) => core::run(&arguments),
         Verb::Replay(arguments) => replay::run(&arguments),
         Verb::Ingest(arguments) => ingest::run(&arguments),
+        Verb::Sink(command) => sink::run(&command),
         Verb::Config(arguments) => config::run(&arguments),
         Verb::Upgrade(command) => upgrade::run(&command),
         Verb::Version(arguments) => version::run(&arguments),

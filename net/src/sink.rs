@@ -16,6 +16,7 @@
 mod copies;
 mod postgres;
 mod redb;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, mpsc};
@@ -25,7 +26,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId};
-use quorate_engine::sink::{self, Answer, Ask, Progress, Question, Row};
+use quorate_engine::sink::{self, Answer, Ask, Batch, Guard, Kept, Progress, Question, Row};
 use quorate_engine::slots::SlotRange;
 use quorate_engine::time::Instant;
 
@@ -36,8 +37,9 @@ use crate::control::store::draw;
 use crate::node::Shared;
 
 use self::redb::Redb;
-use copies::{Age, Bundle, Copies, Verdict};
+use copies::Age;
 use postgres::Postgres;
+pub(crate) use restore::{Halt, RestoreProgress};
 
 /// How long a look at the database may take before its connection is given up.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -56,8 +58,8 @@ const REFUSED_MAX: usize = 64 << 10;
 const RETRY_AFTER: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
 /// The key of the consistent core that tells this cluster from all others, and from itself before it was created anew.
 const HISTORY_KEY: &str = "quorate:sink";
-/// What keys begin with that tell of copies.
-const COPIES_KEY: &str = "quorate:copies:";
+/// How often the marks are read back, to notice lost commits and a broken connection while groups are idle.
+const VERIFY_EVERY: Duration = Duration::from_secs(1);
 
 /// Where CPUs leave what is to be written, and anybody sees how that goes.
 #[derive(Debug)]
@@ -65,16 +67,44 @@ pub(crate) struct Outlet {
     wishes: mpsc::Sender<Wish>,
     board: Mutex<Board>,
     /// How far the groups of each CPU are, as it has said last.
-    progress: Vec<Mutex<Vec<Progress>>>,
+    progress: Vec<Mutex<CpuProgress>>,
+    /// Why loads have stopped since they were last started.
+    halts: Mutex<BTreeMap<GroupId, Halt>>,
     /// Rung when a pause is over, or the node ends.
     changed: Condvar,
+}
+
+/// What one CPU reports about its groups.
+#[derive(Debug)]
+pub(crate) struct CpuProgress {
+    pub(crate) groups: Vec<Progress>,
+    /// Groups for which the database may hold rows that this node has yet to load.
+    pub(crate) unrestored: u64,
+    /// Writes of loads that have added data.
+    pub(crate) loaded: u64,
+    /// Batches written for groups that are being copied to the database in full.
+    pub(crate) rewritten: u64,
+}
+
+/// A claim or a batch.
+#[derive(Debug)]
+pub(crate) struct Request {
+    cpu: CpuId,
+    ask: Ask,
+    guard: Guard,
+}
+
+impl Request {
+    fn batch(&self) -> Option<&Batch> {
+        if let Question::Write(batch) = &self.ask.what { Some(batch) } else { None }
+    }
 }
 
 /// What a CPU wants of the database.
 #[derive(Debug)]
 pub(crate) enum Wish {
     /// An answer to this.
-    Ask(CpuId, Ask),
+    Ask(Request),
     /// Rows of a group.
     Read(CpuId, Page),
 }
@@ -139,16 +169,19 @@ pub(crate) struct Refused {
 /// One kind of database.
 trait Database {
     /// Connects, and makes what is needed there.
-    fn open(&mut self, history: &str) -> Result<(), String>;
+    fn open(&mut self, history: u64) -> Result<(), String>;
 
     /// Answers all questions in one transaction. After an error nobody knows what was done, and it has to be opened again.
-    fn answer(&mut self, asks: &[Ask]) -> Result<Done, String>;
+    fn answer(&mut self, requests: &[Request]) -> Result<Done, String>;
+
+    /// Returns the records of these groups.
+    fn records(&mut self, groups: &BTreeSet<GroupId>) -> Result<BTreeMap<GroupId, Kept>, String>;
 
     /// Returns up to [`PAGE_ROWS_MAX`] rows of some slots behind `after`, in the order of slot and key.
     fn read(&mut self, slots: SlotRange, after: Option<&Row>) -> Result<Vec<Row>, String>;
 
     /// Returns how old the rows of a group are, if other nodes have copies of their own; `None`: all write to this one.
-    fn age(&self, group: GroupId) -> Result<Option<Age>, String>;
+    fn age(&self, group: GroupId, slots: SlotRange) -> Result<Option<Age>, String>;
 }
 
 /// What came of a transaction.
@@ -157,9 +190,11 @@ struct Done {
     /// In the order of the questions.
     answers: Vec<Answer>,
     rows: u64,
-    /// Place of the question, key, and why.
-    refused: Vec<(usize, Vec<u8>, String)>,
+    refused: Vec<RefusedRow>,
 }
+
+/// The index of the request, the key, and the database's reason.
+type RefusedRow = (usize, Vec<u8>, String);
 
 impl Outlet {
     /// Makes the place where questions are left; they wait there for [`Outlet::run`].
@@ -175,14 +210,16 @@ impl Outlet {
             refused: VecDeque::new(),
             refused_count: 0,
         };
-        let progress = (0..cpu_count).map(|_| Mutex::default()).collect();
-        (Self { wishes, board: Mutex::new(board), progress, changed: Condvar::new() }, wished)
+        // A CPU that has not reported yet must not look finished.
+        let unknown = |_| Mutex::new(CpuProgress { groups: Vec::new(), unrestored: 1, loaded: 0, rewritten: 0 });
+        let (progress, halts) = ((0..cpu_count).map(unknown).collect(), Mutex::default());
+        (Self { wishes, board: Mutex::new(board), progress, halts, changed: Condvar::new() }, wished)
     }
 
     /// Has the database asked.
-    pub(crate) fn ask(&self, cpu: CpuId, ask: Ask) {
+    pub(crate) fn ask(&self, cpu: CpuId, ask: Ask, guard: Guard) {
         // The thread is there for as long as CPUs are.
-        let _ = self.wishes.send(Wish::Ask(cpu, ask));
+        let _ = self.wishes.send(Wish::Ask(Request { cpu, ask, guard }));
     }
 
     /// Has rows read.
@@ -197,11 +234,31 @@ impl Outlet {
 
     /// Returns how far the database is with the groups that are written from this node, as of some milliseconds ago.
     pub(crate) fn progress(&self) -> Vec<Progress> {
-        self.progress.iter().flat_map(|of_cpu| of_cpu.lock().clone()).collect()
+        self.progress.iter().flat_map(|of_cpu| of_cpu.lock().groups.clone()).collect()
+    }
+
+    /// Sums a figure over all CPUs.
+    pub(crate) fn sum(&self, figure: fn(&CpuProgress) -> u64) -> u64 {
+        self.progress.iter().map(|of_cpu| figure(&of_cpu.lock())).sum()
+    }
+
+    pub(crate) fn record_halt(&self, group: GroupId, halt: Halt) {
+        self.halts.lock().insert(group, halt);
+    }
+
+    pub(crate) fn clear_halts(&self) {
+        self.halts.lock().clear();
+    }
+
+    /// Returns why a load has stopped, failures first.
+    pub(crate) fn halt(&self) -> Option<(GroupId, Halt)> {
+        let halts = self.halts.lock();
+        let worst = halts.iter().min_by_key(|(_, halt)| matches!(halt, Halt::Retry(_)));
+        worst.map(|(group, halt)| (*group, halt.clone()))
     }
 
     /// Says how far the groups of a CPU are.
-    pub(crate) fn set_progress(&self, cpu: CpuId, progress: Vec<Progress>) {
+    pub(crate) fn set_progress(&self, cpu: CpuId, progress: CpuProgress) {
         *self.progress[usize::from(cpu.0)].lock() = progress;
     }
 
@@ -232,9 +289,9 @@ impl Outlet {
     pub(crate) fn reason(&self) -> String {
         let board = self.board.lock();
         match &board.state {
-            _ if board.is_paused => String::from("writing to it is paused; SINK RESUME lets it go on"),
+            _ if board.is_paused => String::from("the sink is paused; run SINK RESUME"),
             State::Failing { why, .. } => why.clone(),
-            State::Idle | State::Connected => String::from("it has not answered yet"),
+            State::Idle | State::Connected => String::from("the database has not answered yet"),
         }
     }
 }
@@ -257,7 +314,9 @@ pub(crate) fn is_taken(address: &str) -> Result<bool, String> {
 pub(crate) fn values(address: &str, keys: &[&str]) -> Result<BTreeMap<String, String>, String> {
     match DatabaseAddress::parse(address)? {
         DatabaseAddress::Postgres(address) => Postgres::new(*address, String::new(), Vec::new()).values(keys),
-        DatabaseAddress::Redb(path) => Err(format!("{} belongs to the node that writes it", path.display())),
+        DatabaseAddress::Redb(path) => {
+            Err(format!("{} is locked by its node; use a PostgreSQL database", path.display()))
+        }
     }
 }
 
@@ -274,7 +333,15 @@ pub(crate) fn start(
     tables.iter().for_each(|table| wanted.push_str(&format!("; {table}")));
     std::thread::Builder::new().name(String::from("sink")).spawn(move || {
         give_way();
-        let writer = Writer { shared: &shared, shown, wished, failures_in_a_row: 0 };
+        let writer = Writer {
+            shared: &shared,
+            shown,
+            wished,
+            failures_in_a_row: 0,
+            is_open: false,
+            claimed: BTreeSet::new(),
+            verify_at: None,
+        };
         match address {
             DatabaseAddress::Postgres(address) => writer.run(&mut Postgres::new(*address, wanted, tables)),
             DatabaseAddress::Redb(path) => writer.run(&mut Redb::new(path, wanted)),
@@ -287,7 +354,7 @@ pub(crate) fn start(
 fn give_way() {
     // Counted by thread on Linux.
     if let Err(error) = rustix::process::nice(19) {
-        tracing::warn!(%error, "what is written to the database takes processors from requests");
+        tracing::warn!(%error, "cannot lower the priority of the sink thread; it may delay requests");
     }
 }
 
@@ -297,86 +364,97 @@ struct Writer<'a> {
     shown: String,
     wished: mpsc::Receiver<Wish>,
     failures_in_a_row: u32,
+    is_open: bool,
+    /// Groups claimed on this connection. Earlier claims are void: the database may have lost commits in between.
+    claimed: BTreeSet<GroupId>,
+    /// When to read the marks back; `None` before the first connection.
+    verify_at: Option<Instant>,
 }
 
 impl Writer<'_> {
     fn run(mut self, database: &mut impl Database) {
         let mut history = None;
-        let mut is_open = false;
         while let Some(wishes) = self.next_wishes() {
-            while !is_open {
-                let opened = self.history(&mut history).and_then(|history| database.open(history));
-                is_open = opened.is_ok();
-                match opened {
-                    Ok(()) => {}
+            while !self.is_open {
+                match self.history(&mut history).and_then(|history| database.open(history)) {
+                    Ok(()) => (self.is_open, self.verify_at) = (true, Some(clock::now())),
                     Err(why) => self.note_failure(why),
                 }
-                if self.is_over() {
+                if !self.wait_while_paused() {
                     return;
                 }
             }
-            let (mut cpus, mut asks) = (Vec::new(), Vec::new());
+            let is_idle = wishes.is_empty();
+            let (mut requests, mut pages) = (Vec::new(), Vec::new());
             for wish in wishes {
                 match wish {
-                    Wish::Ask(cpu, ask) => {
-                        cpus.push(cpu);
-                        asks.push(ask);
+                    Wish::Ask(request) if request.batch().is_some() && !self.claimed.contains(&request.ask.group) => {
+                        self.post(&request, Answer::Failed, Vec::new());
                     }
-                    Wish::Read(_, page) if !page.is_old => {
-                        if let Err(why) = self.note_copy(&page, |copies| copies.add(page.node, Age::default())) {
-                            tracing::warn!(
-                                group = page.group.0,
-                                why,
-                                "others are not told that nothing is to be loaded from here"
-                            );
-                        }
-                    }
-                    Wish::Read(cpu, page) => {
-                        let rows = self.read(database, &page).and_then(|rows| {
-                            is_open &= rows.is_ok();
-                            rows.inspect_err(|why| self.note_failure(why.clone()))
-                        });
-                        self.shared.exchange.post_database(cpu, FromDatabase::Rows { group: page.group, rows });
-                        self.shared.exchange.wake_cpus();
+                    Wish::Ask(request) => requests.push(request),
+                    Wish::Read(cpu, page) => pages.push((cpu, page)),
+                }
+            }
+            if !requests.is_empty() {
+                match database.answer(&requests) {
+                    Ok(done) => self.tell(&requests, done),
+                    Err(why) => {
+                        self.note_failure(why);
+                        requests.iter().for_each(|request| self.post(request, Answer::Failed, Vec::new()));
                     }
                 }
             }
-            if asks.is_empty() {
-                continue;
+            self.shared.exchange.wake_cpus();
+            self.read_pages(database, &pages);
+            if self.is_open && self.is_verification_due() {
+                self.verify(database);
             }
-            match database.answer(&asks) {
-                Ok(done) => self.tell(&cpus, &asks, done),
-                Err(why) => {
-                    is_open = false;
-                    let answers = vec![Answer::Failed; asks.len()];
-                    self.note_failure(why);
-                    let refused = asks.iter().map(|_| Vec::new()).collect();
-                    self.post(&cpus, &asks, &answers, refused);
-                }
+            // A node with nothing to write has no other way to learn that the database is back.
+            if self.is_open && is_idle {
+                self.note_success();
             }
         }
     }
 
-    /// Returns what is to be asked next, once it may be; `None` when the node ends.
+    fn is_verification_due(&self) -> bool {
+        self.verify_at.is_some_and(|at| at <= clock::now())
+    }
+
+    /// Sends the database's records to the CPUs, which claim a group again if its record is not as they left it.
+    fn verify(&mut self, database: &mut impl Database) {
+        let records = match database.records(&self.claimed) {
+            Ok(records) => Arc::new(records),
+            Err(why) => return self.note_failure(why),
+        };
+        self.verify_at = Some(clock::now().saturating_add(VERIFY_EVERY));
+        for cpu in (0..).map(CpuId).take(self.outlet().progress.len()) {
+            self.shared.exchange.post_database(cpu, FromDatabase::Records(Arc::clone(&records)));
+        }
+        self.shared.exchange.wake_cpus();
+    }
+
+    /// Returns the next requests, or none if only a verification is due; `None` when the node stops.
     fn next_wishes(&mut self) -> Option<Vec<Wish>> {
         let first = loop {
             self.try_refused_again();
             match self.wished.recv_timeout(LOOK_EVERY) {
-                Ok(wish) => break wish,
+                Ok(wish) => break Some(wish),
+                Err(mpsc::RecvTimeoutError::Timeout) if self.is_verification_due() => break None,
                 Err(mpsc::RecvTimeoutError::Timeout) if !self.is_over() => {}
                 Err(_) => return None,
             }
         };
+        self.wait_while_paused().then(|| first.into_iter().chain(self.wished.try_iter()).take(ASKS_MAX).collect())
+    }
+
+    /// Returns whether the node is still running.
+    fn wait_while_paused(&self) -> bool {
         let outlet = self.outlet();
         let mut board = outlet.board.lock();
         while board.is_paused && !board.is_over {
             outlet.changed.wait(&mut board);
         }
-        if board.is_over {
-            return None;
-        }
-        drop(board);
-        Some([first].into_iter().chain(self.wished.try_iter().take(ASKS_MAX - 1)).collect())
+        !board.is_over
     }
 
     /// Has refused rows written again whose time has come.
@@ -394,79 +472,40 @@ impl Writer<'_> {
         }
     }
 
-    /// Reads rows that are to be loaded, if they are; what fails inside is the database.
-    fn read(&self, database: &mut impl Database, page: &Page) -> Result<Result<Vec<Row>, String>, String> {
-        let Page { group, slots, after, node, members, .. } = page;
-        let age = match database.age(*group) {
-            Ok(age) => age,
-            Err(why) => return Ok(Err(why)),
-        };
-        if let Some(age) = age.filter(|_| after.is_none()) {
-            match self.note_copy(page, |copies| copies.add(*node, age))?.judge(*node, members) {
-                Verdict::Load => {}
-                Verdict::Replace => return Ok(Ok(Vec::new())),
-                Verdict::Wait(why) => return Err(why),
-            }
-        }
-        let rows = database.read(*slots, after.as_ref());
-        if age.is_some() && rows.as_ref().is_ok_and(Vec::is_empty) {
-            self.note_copy(page, |copies| copies.note_loaded(*node))?;
-        }
-        Ok(rows)
-    }
-
-    /// Changes what the core knows of the copies of a group; returns that.
-    fn note_copy(&self, page: &Page, change: impl Fn(&mut Copies)) -> Result<Copies, String> {
-        let key = format!("{COPIES_KEY}{}", page.group.0 / copies::BUNDLE);
+    /// Returns the id that tells this cluster's rows from others; the first node that needs one draws it.
+    fn history(&self, known: &mut Option<u64>) -> Result<u64, String> {
         loop {
-            let known = match self.ask_core(Operation::Get { key: key.clone() })? {
-                Outcome::Value(known) => known,
-                other => return Err(format!("the consistent core does not say which copies there are: {other:?}")),
-            };
-            let (value, version) = known.map_or((Vec::new(), 0), |stored| (stored.value, stored.version));
-            let mut bundle: Bundle = serde_json::from_slice(&value).unwrap_or_default();
-            let copies = bundle.entry(page.group.0).or_default();
-            let before = copies.clone();
-            copies.begin(page.loss_gen);
-            change(copies);
-            let copies = copies.clone();
-            if copies == before {
-                return Ok(copies);
+            if let Some(history) = *known {
+                return Ok(history);
             }
-            let value = serde_json::to_vec(&bundle).expect("numbers and their names");
-            match self.ask_core(Operation::Set { key: key.clone(), value, version: Some(version) })? {
-                // Another node was faster.
-                Outcome::Refused(refusal) if refusal.to_string().starts_with("CONFLICT") => {}
-                Outcome::Refused(refusal) => return Err(refusal.to_string()),
-                _ => return Ok(copies),
+            if let Some((value, _)) = self.core_value(HISTORY_KEY)? {
+                let history = str::from_utf8(&value).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
+                let remedy = "set it to 16 hexadecimal digits with `quorate core set`";
+                *known = Some(history.ok_or_else(|| format!("the core key {HISTORY_KEY} is unreadable; {remedy}"))?);
+                continue;
+            }
+            let value = format!("{:016x}", draw().map_err(|error| error.to_string())?).into_bytes();
+            // On a conflict another node was faster, and its id counts.
+            if let Outcome::Refused(refusal) =
+                self.ask_core(Operation::Set { key: HISTORY_KEY.into(), value, version: Some(0) })?
+                && !refusal.to_string().starts_with("CONFLICT")
+            {
+                return Err(format!("cannot write the core key {HISTORY_KEY}: {refusal}"));
             }
         }
     }
 
-    /// Returns the name that tells this cluster from others; the first node that wants one draws it.
-    fn history<'h>(&self, known: &'h mut Option<String>) -> Result<&'h str, String> {
-        while known.is_none() {
-            let key = || String::from(HISTORY_KEY);
-            if let Outcome::Value(Some(stored)) = self.ask_core(Operation::Get { key: key() })? {
-                *known = Some(String::from_utf8_lossy(&stored.value).into_owned());
-            } else {
-                let name = format!("{:016x}", draw().map_err(|error| error.to_string())?);
-                let named = Operation::Set { key: key(), value: name.into_bytes(), version: Some(0) };
-                if let Outcome::Refused(refusal) = self.ask_core(named)? {
-                    let why = refusal.to_string();
-                    // If another node is faster, it is that one's name.
-                    if !why.starts_with("CONFLICT") {
-                        return Err(format!("the consistent core keeps no name for its rows: {why}"));
-                    }
-                }
-            }
+    /// Returns a value of the consistent core, and its version.
+    fn core_value(&self, key: &str) -> Result<Option<(Vec<u8>, u64)>, String> {
+        match self.ask_core(Operation::Get { key: key.to_owned() })? {
+            Outcome::Value(stored) => Ok(stored.map(|stored| (stored.value, stored.version))),
+            other => Err(format!("cannot read the core key {key}: {other:?}")),
         }
-        Ok(known.as_deref().unwrap_or_default())
     }
 
     fn ask_core(&self, operation: Operation) -> Result<Outcome, String> {
         let outcome = self.shared.exchange.ask_core(operation, clock::now().saturating_add(ANSWER_WITHIN));
-        let unreachable = "the consistent core does not answer, which knows whose rows are whose";
+        let unreachable = "the consistent core does not answer; start a majority of its nodes";
         outcome.recv_timeout(ANSWER_WITHIN).map_err(|_| String::from(unreachable))
     }
 
@@ -480,13 +519,15 @@ impl Writer<'_> {
 
     /// Says that it has failed, and waits before the next attempt.
     fn note_failure(&mut self, why: String) {
+        self.is_open = false;
+        self.claimed.clear();
         let [first, last] = RETRY_AFTER;
         let wait = first.saturating_mul(1 << self.failures_in_a_row.min(16)).min(last);
         if self.failures_in_a_row == 0 {
             tracing::warn!(
                 database = self.shown,
                 why,
-                "cannot write to the database; what has changed is kept and written later"
+                "cannot write to the database; changes are kept and will be retried"
             );
         }
         self.failures_in_a_row += 1;
@@ -500,59 +541,63 @@ impl Writer<'_> {
         }
     }
 
-    fn tell(&mut self, cpus: &[CpuId], asks: &[Ask], done: Done) {
-        if self.failures_in_a_row > 0 {
-            tracing::info!(database = self.shown, "the database can be written to again");
+    fn note_success(&mut self) {
+        if core::mem::take(&mut self.failures_in_a_row) > 0 {
+            tracing::info!(database = self.shown, "the database is available again");
         }
-        self.failures_in_a_row = 0;
-        let mut refused: Vec<Vec<sink::Refused>> = asks.iter().map(|_| Vec::new()).collect();
+        self.outlet().board.lock().state = State::Connected;
+    }
+
+    fn tell(&mut self, requests: &[Request], done: Done) {
+        // Claims can succeed while every write fails, so they do not end the backoff.
+        if self.failures_in_a_row == 0 || done.rows > 0 || !done.refused.is_empty() {
+            self.note_success();
+        }
+        let mut refused: Vec<Vec<sink::Refused>> = requests.iter().map(|_| Vec::new()).collect();
         let mut board = self.outlet().board.lock();
         board.state = State::Connected;
         board.transactions += 1;
         board.rows += done.rows;
-        let mut known = forget_written(&mut board.refused, asks);
+        let mut known = forget_written(&mut board.refused, requests);
         for (place, key, why) in done.refused {
             let tries = known.remove(&key).map_or(0, |tries| tries + 1);
             if tries == 0 {
-                tracing::warn!(key = %key.escape_ascii(), why, "the database refuses a row");
+                tracing::warn!(key = %key.escape_ascii(), why, "the database refused a row");
                 board.refused_count += 1;
             }
             if board.refused.len() == REFUSED_MAX
                 && let Some(forgotten) = board.refused.pop_front()
             {
                 let key = forgotten.key.escape_ascii();
-                tracing::warn!(%key, "too many rows are refused: this one is written again when it changes, or with SINK OVERWRITE");
+                tracing::warn!(%key, "too many refused rows to retry; write this key again, or run SINK OVERWRITE");
             }
             refused[place].push(sink::Refused { key: key.clone(), why: why.clone() });
             let again_at = TRY_AGAIN_AFTER.get(tries).map(|after| clock::now().saturating_add(*after));
-            let (cpu, group) = (cpus[place], asks[place].group);
+            let (cpu, group) = (requests[place].cpu, requests[place].ask.group);
             board.refused.push_back(Refused { cpu, group, key, why, tries, again_at, is_tried: false });
         }
         drop(board);
-        self.post(cpus, asks, &done.answers, refused);
+        for ((request, answer), refused) in requests.iter().zip(done.answers).zip(refused) {
+            if let Answer::Claimed { .. } = answer {
+                self.claimed.insert(request.ask.group);
+            }
+            self.post(request, answer, refused);
+        }
     }
 
-    fn post(&self, cpus: &[CpuId], asks: &[Ask], answers: &[Answer], refused: Vec<Vec<sink::Refused>>) {
-        for (((cpu, ask), answer), refused) in cpus.iter().zip(asks).zip(answers).zip(refused) {
-            let word = FromDatabase::Answer {
-                group: ask.group,
-                number: ask.number,
-                answer: *answer,
-                refused,
-                at: read_at(ask),
-            };
-            self.shared.exchange.post_database(*cpu, word);
-        }
-        self.shared.exchange.wake_cpus();
+    fn post(&self, request: &Request, answer: Answer, refused: Vec<sink::Refused>) {
+        let Ask { group, number, .. } = request.ask;
+        let at = request.batch().map_or(LogIndex(0), |batch| batch.at);
+        self.shared.exchange.post_database(request.cpu, FromDatabase::Answer { group, number, answer, refused, at });
     }
 }
 
 /// Takes the refused rows that were written once more; returns how often those were tried that have not changed since.
-fn forget_written(refused: &mut VecDeque<Refused>, asks: &[Ask]) -> BTreeMap<Vec<u8>, usize> {
+fn forget_written(refused: &mut VecDeque<Refused>, requests: &[Request]) -> BTreeMap<Vec<u8>, usize> {
     if refused.is_empty() {
         return BTreeMap::new();
     }
-    let batches = asks.iter().filter_map(|ask| if let Question::Write(batch) = &ask.what { Some(batch) } else { None });
+    let batches = requests.iter().filter_map(Request::batch);
     let written: BTreeSet<&[u8]> = batches.flat_map(|batch| &batch.rows).map(|row| &row.key[..]).collect();
     let mut known = BTreeMap::new();
     refused.retain(|row| {
@@ -563,14 +608,6 @@ fn forget_written(refused: &mut VecDeque<Refused>, asks: &[Ask]) -> BTreeMap<Vec
         !is_written
     });
     known
-}
-
-/// Returns the entry at which the rows of a question were read.
-fn read_at(ask: &Ask) -> LogIndex {
-    match &ask.what {
-        Question::Write(batch) => batch.at,
-        Question::Claim { .. } => LogIndex(0),
-    }
 }
 
 /// How often the thread looks whether the node ends, while it has nothing to do.

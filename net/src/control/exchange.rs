@@ -22,13 +22,14 @@ use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::state::REPORTS_MAX;
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
-use quorate_engine::sink::{Answer, Refused, Row};
+use quorate_engine::sink::{Answer, Kept, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
 
 use super::tally::{NodeRun, Tally};
 use crate::cpu::{Bell, Census, Key};
 use crate::node::members::Members;
+use crate::sink::Halt;
 use crate::transport::Waker;
 
 /// See the module.
@@ -159,7 +160,9 @@ pub(crate) enum FromDatabase {
     /// What it has and the cluster has not is to be loaded.
     Load,
     /// Rows of a group that is being loaded, none behind the last one; or why it is not loaded.
-    Rows { group: GroupId, rows: Result<Vec<Row>, String> },
+    Rows { group: GroupId, rows: Result<Vec<Row>, Halt> },
+    /// Its records of the groups that were claimed on the current connection.
+    Records(Arc<BTreeMap<GroupId, Kept>>),
 }
 
 /// What is wanted of the core.

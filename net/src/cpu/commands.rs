@@ -5,8 +5,8 @@
 
 mod ordering;
 mod shards;
-mod upgrade;
 mod transactions;
+mod upgrade;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -26,6 +26,7 @@ static FAMILIES: &[&dyn Family] = &[
     &upgrade::Upgrade,
     &shards::Shards,
     &transactions::Transactions,
+    &super::sink::SinkProgress,
 ];
 
 /// Every command that a node serves.

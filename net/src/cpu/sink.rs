@@ -13,8 +13,9 @@
 mod commands;
 mod keyspaces;
 mod loading;
+mod progress;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_engine::Level;
 use quorate_engine::engine::Input;
@@ -23,14 +24,15 @@ use quorate_engine::machine::command::{Change, Command, Op};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::proposed;
 use quorate_engine::output::Token;
-use quorate_engine::sink::{Progress, Refused, Right, Settings, Settled, Sink};
+use quorate_engine::sink::{Answer, Progress, Refused, Right, Settings, Settled, Sink, State};
 use quorate_engine::time::Instant;
 
 use crate::config::{DatabaseAddress, SinkMode, SinkSettings};
 use crate::control::exchange::FromDatabase;
-use crate::sink::Outlet;
+use crate::sink::{CpuProgress, Outlet};
 use crate::wire::{About, Audience, Certainty, Publish, RefusalCode};
 
+use super::directory::Route;
 use super::ending::{Ending, Failed};
 use super::front::{Front, overload};
 use super::requests::{Effect, Executor, Key, Origin, Underway};
@@ -38,9 +40,11 @@ use super::{Cpu, EngineRequest, Task};
 
 use keyspaces::{Keyspaces, Mixed};
 pub(super) use loading::Loading;
+pub(super) use progress::SinkProgress;
 
 /// The channel on which refused rows are told.
 const REFUSED_CHANNEL: &[u8] = b"sink:refused";
+const NO_DATABASE: &str = "ERR no database is configured on this node; set sink.database";
 /// Rows that are read from the state in one turn, but for one batch: who has sent a request meanwhile waits for that.
 const ROWS_PER_TURN: usize = 512;
 
@@ -51,6 +55,8 @@ pub(super) struct Outflow {
     keyspaces: Keyspaces,
     /// Whether every node has a database of its own, for all that it holds.
     is_own: bool,
+    /// See [`CpuProgress::rewritten`].
+    rewritten: u64,
 }
 
 /// What an answer waits for.
@@ -99,7 +105,7 @@ impl Outflow {
     pub(super) fn new(settings: &SinkSettings) -> Self {
         let (keyspaces, interval) = (Keyspaces::new(settings), settings.interval);
         let sink = Sink::new(Settings { wanted: keyspaces.wanted.clone(), interval, ..Settings::default() });
-        Self { sink, keyspaces, is_own: matches!(settings.database, DatabaseAddress::Redb(_)) }
+        Self { sink, keyspaces, rewritten: 0, is_own: matches!(settings.database, DatabaseAddress::Redb(_)) }
     }
 
     /// Returns when there is something to ask next.
@@ -110,6 +116,24 @@ impl Outflow {
     /// Whether reads of a connection have to wait for its writes: those take effect later than they stand in the log.
     pub(super) fn delays_writes(&self) -> bool {
         self.keyspaces.strictest() == SinkMode::Sync
+    }
+}
+
+impl Drop for Outflow {
+    fn drop(&mut self) {
+        let groups = self.sink.progress().filter(is_behind).count();
+        if groups > 0 {
+            tracing::warn!(groups, "stopped before the database caught up; recent writes may be only on other nodes");
+        }
+    }
+}
+
+/// Whether the database may lack changes that it can get without an operator.
+fn is_behind(progress: &Progress) -> bool {
+    match progress.state {
+        State::Claiming => true,
+        State::Following | State::Copying => progress.waiting > 0,
+        State::Foreign => false,
     }
 }
 
@@ -200,8 +224,7 @@ impl Front {
         let places = self.awaiting.written.held.range(through).filter(waits).map(|(place, _)| *place);
         for place in places.collect::<Vec<_>>() {
             let Some(held) = self.awaiting.written.held.remove(&place) else { continue };
-            let text =
-                format!("SINKREFUSED the write has taken effect, and the database does not take it: {}", row.why);
+            let text = format!("SINKREFUSED the write has taken effect, but the database refused it: {}", row.why);
             self.finish_underway(&held.underway, &Ending::Failed(Failed::unknown(RefusalCode::Unavailable, text)));
         }
     }
@@ -222,21 +245,21 @@ impl Front {
     /// Gives up on the database for those who have waited too long, and for all of a group that is led from elsewhere.
     fn give_up_writing(&mut self, left: Option<GroupId>) {
         let why = |front: &Self| match (left, &front.shared.outlet) {
-            (Some(_), _) | (_, None) => String::from("this node leads the group no more, and cannot tell"),
+            (Some(_), _) | (_, None) => String::from("this node is no longer the leader"),
             (None, Some(outlet)) => outlet.reason(),
         };
         for ((group, index, _), held) in self.awaiting.written.take_late(self.now, left) {
             let text = format!(
-                "SINKUNAVAILABLE entry {index} of group {group} is held by a quorum and has taken effect, but the database was not seen to \
-                 have it: {}; it gets it when it can be written to; SINK STATUS tells more",
+                "SINKUNAVAILABLE entry {index} of group {group} has taken effect, but the database has not confirmed \
+                 it: {}; it will be written when the database is available; see SINK STATUS",
                 why(self)
             );
             self.finish_underway(&held.underway, &Ending::Failed(Failed::unknown(RefusalCode::Timeout, text)));
         }
         for ((group, index, _), held) in self.awaiting.settled.take_late(self.now, left) {
             let text = format!(
-                "SINKUNAVAILABLE entry {index} of group {group} waits for the database to agree: {}; nobody sees it before, and it takes \
-                 effect or is refused when the database answers; SINK STATUS tells more",
+                "SINKUNAVAILABLE entry {index} of group {group} is waiting for the database: {}; it stays invisible \
+                 until the database accepts or refuses it; see SINK STATUS",
                 why(self)
             );
             self.finish_underway(&held.underway, &Ending::Failed(Failed::unknown(RefusalCode::Timeout, text)));
@@ -268,7 +291,7 @@ impl Cpu {
             if is_asked_for { Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text)) } else { Ok(None) }
         };
         let Some(outflow) = &self.outflow else {
-            let text = "ERR this node writes to no database: see sink.database";
+            let text = NO_DATABASE;
             // Another one that leads the group one day may.
             return if is_asked_for { Err(Failed::never(RefusalCode::Unavailable, [0; 2], text)) } else { Ok(None) };
         };
@@ -280,21 +303,22 @@ impl Cpu {
         }
         let command = Command::decode(task.command).expect("checked where it entered");
         if outflow.delays_writes() && stages(&command.executed()) {
-            let text = "ERR with keys that are sync (sink.mode, sink.sync) there are no PREFIX leases: what is written under one would be seen before the database agrees";
+            let text = "ERR no PREFIX leases can be granted while any key is in sync mode (sink.mode, sink.sync); \
+                        use a lease without PREFIX";
             return Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text));
         }
         let mode = match outflow.keyspaces.mode_of(&command) {
-            Ok(None) => return refuse("ERR the database does not get this key: see sink.keys"),
+            Ok(None) => return refuse("ERR this key is not written to the database; add it to sink.keys"),
             Ok(Some(SinkMode::Behind)) if !is_asked_for => return Ok(None),
             Ok(Some(mode)) => mode,
             Err(Mixed) => {
-                let text = "ERR some of these keys are sync (sink.mode, sink.sync) and others are not: write them with two commands";
+                let text = "ERR the write mixes keys in sync mode (sink.mode, sink.sync) with others; use two commands";
                 return Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text));
             }
         };
         let limit = self.front.facts.settings.limits().waiters_len_max;
         if self.front.awaiting.len() >= limit || outflow.sink.is_crowded(limit) {
-            return Err(overload("the list of those who wait for the database"));
+            return Err(overload("the database write queue"));
         }
         let is_settled = mode == SinkMode::Sync && proposed::is_apt(&command);
         Ok(Some(if is_settled { Until::Settled } else { Until::Written }))
@@ -312,7 +336,8 @@ impl Cpu {
             && let Some(ask) = outflow.sink.next(front.now, engine)
         {
             rows += ask.row_count();
-            outlet.ask(front.id, ask);
+            let guard = outflow.sink.guard(&ask);
+            outlet.ask(front.id, ask, guard);
         }
         let settled = outflow.sink.take_settled();
         if !front.awaiting.written.held.is_empty() {
@@ -348,16 +373,17 @@ impl Cpu {
     /// Whether the database still lacks something that is led here, and can be told.
     pub(super) fn has_unwritten(&self) -> bool {
         let is_stuck = self.front.shared.outlet.as_ref().is_some_and(Outlet::is_stuck);
-        let is_waiting = |outflow: &Outflow| outflow.sink.progress().any(|progress| progress.waiting > 0);
+        let is_waiting = |outflow: &Outflow| outflow.sink.progress().any(|progress| is_behind(&progress));
         !is_stuck && self.outflow.as_ref().is_some_and(is_waiting)
     }
 
     /// The database has answered, or an operator has said something about it.
     pub(super) fn hear_database(&mut self, words: Vec<FromDatabase>) {
         for word in words {
-            let Self { outflow: Some(Outflow { sink, .. }), engine, front, .. } = self else { return };
+            let Self { outflow: Some(Outflow { sink, rewritten, .. }), engine, front, .. } = self else { return };
             match word {
                 FromDatabase::Answer { group, number, answer, refused, at } => {
+                    *rewritten += u64::from(answer == Answer::Written && sink.through(group) == Some(LogIndex(0)));
                     sink.hear(front.now, engine, (group, number), (answer, &refused));
                     for row in &refused {
                         front.publish_refused(&row.key, &row.why);
@@ -366,6 +392,7 @@ impl Cpu {
                 }
                 FromDatabase::Again { group, key } => sink.write_again(front.now, group, &key),
                 FromDatabase::Overwrite => sink.overwrite(front.now, engine, None),
+                FromDatabase::Records(records) => sink.verify(front.now, &records),
                 FromDatabase::Load => self.load(),
                 FromDatabase::Rows { group, rows } => self.take_page(group, rows),
             }
@@ -374,10 +401,12 @@ impl Cpu {
 
     /// Writes from here what is led here, and nothing else; gives up on the database where that is due.
     pub(super) fn follow_leaders(&mut self) {
-        let Self { outflow: Some(Outflow { sink, is_own, .. }), engine, front, .. } = self else { return };
-        for group in front.facts.groups().filter(|group| front.facts.home_of(*group) == front.id).collect::<Vec<_>>() {
-            // A copy for oneself is written by whoever counts: others are still to get what there is.
-            let own = front.directory.active(group).filter(|config| *is_own && config.has_node(front.facts.node));
+        let Self { outflow: Some(Outflow { sink, is_own, rewritten, .. }), engine, front, .. } = self else { return };
+        let groups: Vec<_> = front.facts.groups().filter(|group| front.facts.home_of(*group) == front.id).collect();
+        for &group in &groups {
+            // Only a member writes its own file. A restarted node is empty, and must not act for its last incarnation.
+            let own = front.directory.active(group);
+            let own = own.filter(|config| *is_own && front.run.is_some_and(|run| config.counts(run)));
             let served = engine.serves(group);
             match served.or(own.map(|config| config.epoch)) {
                 Some(epoch) => {
@@ -393,7 +422,19 @@ impl Cpu {
         }
         front.give_up_writing(None);
         if let Some(outlet) = &front.shared.outlet {
-            outlet.set_progress(front.id, sink.progress().collect::<Vec<Progress>>());
+            let claimed = sink.progress().filter(|one| matches!(one.state, State::Following | State::Copying));
+            let claimed: BTreeSet<GroupId> = claimed.map(|one| one.group).collect();
+            // Until a claim succeeds, nobody knows what the database holds. Every new epoch starts with a claim.
+            let unrestored = groups.into_iter().filter(|group| match front.directory.route(*group) {
+                Route::Unformed | Route::Lost(_) => true,
+                Route::Led(_) if claimed.contains(group) => false,
+                Route::Led(leader) => leader == front.facts.node || (*is_own && front.holds(*group)),
+            });
+            let (unrestored, loaded) = (unrestored.count() as u64, front.loading.loaded());
+            outlet.set_progress(
+                front.id,
+                CpuProgress { groups: sink.progress().collect(), unrestored, loaded, rewritten: *rewritten },
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use quorate_engine::ids::{LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// How far a copy is: the loss generation, the entry through which it has everything, and that of its last rows. One that is not whole is older than
-/// any other.
+/// any other, and has one more than its row count in the last place. All zeros: there is nothing to load.
 pub(super) type Age = (u64, LogIndex, LogIndex);
 
 /// Groups whose copies the core knows of by one key: a value there has 4096 bytes at most, and there are 1024 keys.
@@ -35,8 +35,10 @@ pub(super) enum Verdict {
     Load,
     /// The group has what a newer one had.
     Replace,
-    /// Nothing yet, and what an operator can do.
+    /// Nothing yet, for this reason.
     Wait(String),
+    /// It is newer than the one that was loaded without it.
+    TooLate,
 }
 
 impl Copies {
@@ -53,7 +55,7 @@ impl Copies {
 
     /// The copy of a node is loaded.
     pub(super) fn note_loaded(&mut self, node: NodeId) {
-        self.loaded = self.ages.get(&node.0).copied();
+        self.loaded = self.ages.get(&node.0).copied().or(self.loaded);
         self.ages.clear();
     }
 
@@ -61,18 +63,15 @@ impl Copies {
     pub(super) fn judge(&self, node: NodeId, members: &[NodeId]) -> Verdict {
         if let Some(loaded) = self.loaded {
             let is_newer = self.ages.get(&node.0).is_some_and(|age| *age > loaded);
-            let why = "this copy came too late and is newer than the one that was loaded: SINK OVERWRITE gives it up";
-            return if is_newer { Verdict::Wait(why.to_owned()) } else { Verdict::Replace };
+            return if is_newer { Verdict::TooLate } else { Verdict::Replace };
         }
         if let Some(missing) = members.iter().find(|member| !self.ages.contains_key(&member.0)) {
-            return Verdict::Wait(format!(
-                "the copy of node {missing} may be newer: say SINK LOAD there too, and then here again"
-            ));
+            return Verdict::Wait(format!("waiting for node {missing}, whose file may be newer"));
         }
         let newest = members.iter().max_by_key(|member| (self.ages[&member.0], core::cmp::Reverse(member.0)));
         match newest {
             Some(newest) if *newest != node => {
-                Verdict::Wait(format!("the copy of node {newest} is newer: say SINK LOAD there, and then here again"))
+                Verdict::Wait(format!("the file of node {newest} is newer; waiting for that node to load it"))
             }
             Some(_) | None => Verdict::Load,
         }
@@ -113,7 +112,7 @@ mod tests {
         copies.note_loaded(members[1]);
         assert_eq!(copies.judge(members[0], &members), Verdict::Replace);
         copies.add(members[0], age(9, 11));
-        assert!(matches!(copies.judge(members[0], &members), Verdict::Wait(why) if why.contains("too late")));
+        assert_eq!(copies.judge(members[0], &members), Verdict::TooLate);
         copies.begin(2);
         assert_eq!(copies, Copies { loss_gen: 2, ..Copies::default() });
     }

@@ -4,22 +4,36 @@
 //! |---|---|---|
 //! | `keys` | slot (2 bytes, big-endian) and name | loss generation, entry, end in nanoseconds since the Unix epoch or 0 (8 bytes each, little-endian), 0 or 1, then a string as it is, or the fields of a hash, each with its value, each behind its length (4 bytes, little-endian) |
 //! | `groups` | number | loss generation, epoch, claims, mark or 0, latest entry (8 bytes each, little-endian), then the history, a space and the patterns of the keys in UTF-8 |
+//! | `about` | `format` | the format version; a file without it has format 1 |
 //!
-//! Both change in one transaction, which is on disk when it is answered.
+//! Keys and groups change in one transaction, which is on disk when it is answered.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Permissions};
+use std::io::ErrorKind;
 use std::ops::Bound;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{items, push_item};
 use quorate_engine::machine::stored::{Stored, StoredValue};
-use quorate_engine::sink::{Answer, Ask, Batch, Kept, Mark, Question, Row};
+use quorate_engine::sink::{Answer, Batch, Guard, Kept, Mark, Question, Row};
 use quorate_engine::slots::SlotRange;
+use redb::backends::FileBackend;
 use redb::{Database as File, ReadableDatabase as _, ReadableTable, Table, TableDefinition};
 
 use super::copies::Age;
-use super::{Database, Done, PAGE_ROWS_MAX};
+use super::{Database, Done, PAGE_ROWS_MAX, Request};
 
+/// The layout that this release reads and writes.
+const FORMAT: u32 = 1;
+/// The page cache is not counted in `node.memory_max`, and redb's default is 1 GiB.
+const CACHE_BYTES: usize = 16 << 20;
+/// The file holds all values, so only its owner may read it.
+const MODE: u32 = 0o600;
+
+const ABOUT: TableDefinition<'static, &'static str, u32> = TableDefinition::new("about");
 const KEYS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("keys");
 const GROUPS: TableDefinition<'static, u32, &'static [u8]> = TableDefinition::new("groups");
 
@@ -41,24 +55,58 @@ impl Redb {
         Self { path, wanted, file: None, history: String::new() }
     }
 
-    fn open_file(&self) -> Result<File, redb::Error> {
+    /// Returns the file and its format. The tables of an unknown format are not touched.
+    fn open_file(&self) -> Result<(File, u32), redb::Error> {
         if let Some(folder) = self.path.parent() {
-            std::fs::create_dir_all(folder).map_err(redb::StorageError::from)?;
+            fs::create_dir_all(folder)?;
         }
-        let file = File::create(&self.path)?;
+        let file =
+            fs::File::options().read(true).write(true).create(true).truncate(false).mode(MODE).open(&self.path)?;
+        // Earlier releases created it world-readable.
+        if file.metadata()?.permissions().mode() & 0o007 != 0
+            && let Err(error) = file.set_permissions(Permissions::from_mode(MODE))
+        {
+            tracing::warn!(path = ?self.path, %error, "cannot make the sink file private; set its mode to 0600");
+        }
+        // By default redb verifies checksums only after a crash.
+        let file = File::builder()
+            .set_cache_size(CACHE_BYTES)
+            .set_check_integrity_on_open(true)
+            .create_with_backend(FileBackend::new(file)?)?;
         let transaction = file.begin_write()?;
-        transaction.open_table(KEYS)?;
-        transaction.open_table(GROUPS)?;
-        transaction.commit()?;
-        Ok(file)
+        let format = transaction.open_table(ABOUT)?.get("format")?.map_or(1, |format| format.value());
+        if format == FORMAT {
+            transaction.open_table(ABOUT)?.insert("format", FORMAT)?;
+            transaction.open_table(KEYS)?;
+            transaction.open_table(GROUPS)?;
+            transaction.commit()?;
+        }
+        Ok((file, format))
     }
 
-    fn write(&self, file: &File, asks: &[Ask]) -> Result<Done, redb::Error> {
+    fn with_file<T>(&self, work: impl FnOnce(&File) -> Result<T, redb::Error>) -> Result<T, String> {
+        work(self.file.as_ref().ok_or("the file is not open")?).map_err(|error| self.describe(&error))
+    }
+
+    fn describe(&self, error: &redb::Error) -> String {
+        let path = self.path.display();
+        let is_damaged = match error {
+            redb::Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
+            other => matches!(other, redb::Error::Corrupted(_)),
+        };
+        if is_damaged {
+            format!("{path} is damaged ({error}); restore it from a backup, or move it away to start a new file")
+        } else {
+            format!("{path}: {error}")
+        }
+    }
+
+    fn write(&self, file: &File, requests: &[Request]) -> Result<Done, redb::Error> {
         let transaction = file.begin_write()?;
-        let (mut answers, mut rows) = (Vec::with_capacity(asks.len()), 0);
+        let (mut answers, mut rows) = (Vec::with_capacity(requests.len()), 0);
         {
             let (mut keys, mut groups) = (transaction.open_table(KEYS)?, transaction.open_table(GROUPS)?);
-            for ask in asks {
+            for Request { ask, guard, .. } in requests {
                 let (name, mut kept) = read_group(&groups, ask.group.0)?;
                 let (history, wanted) = name.split_once(' ').unwrap_or((&name, ""));
                 // With other patterns, keys are missing or too many.
@@ -71,14 +119,14 @@ impl Redb {
                         let answer = kept.claim(ask, *may_overwrite, has_others);
                         if has_others && matches!(answer, Answer::Claimed { .. }) {
                             // They would look as new as those of this cluster.
-                            delete_old(&mut keys, *slots, |_| false)?;
+                            delete_old(&mut keys, *slots, |_, _| false)?;
                         }
                         answer
                     }
                     Question::Write(batch) => {
-                        let answer = kept.write(batch);
+                        let answer = kept.write_guarded(ask, batch, guard);
                         if answer == Answer::Written {
-                            write_batch(&mut keys, ask.loss_gen, batch)?;
+                            write_batch(&mut keys, ask.loss_gen, batch, guard)?;
                             rows += batch.rows.len() as u64;
                         }
                         answer
@@ -94,9 +142,16 @@ impl Redb {
         Ok(Done { answers, rows, refused: Vec::new() })
     }
 
-    fn age_in(file: &File, group: GroupId) -> Result<Age, redb::Error> {
-        let (_, kept) = read_group(&file.begin_read()?.open_table(GROUPS)?, group.0)?;
-        Ok(kept.mark.map_or_else(Age::default, |mark| (kept.loss_gen, mark.through, mark.latest)))
+    fn age_in(file: &File, group: GroupId, slots: SlotRange) -> Result<Age, redb::Error> {
+        let transaction = file.begin_read()?;
+        let (_, kept) = read_group(&transaction.open_table(GROUPS)?, group.0)?;
+        if let Some(mark) = kept.mark {
+            return Ok((kept.loss_gen, mark.through, mark.latest));
+        }
+        let [start, end] = [slots.first, Slot(slots.last.0 + 1)].map(|slot| place(slot, b""));
+        let keys = transaction.open_table(KEYS)?;
+        let rank = keys.range::<&[u8]>(&*start..&*end)?.try_fold(1, |count, row| row.map(|_| count + 1))?;
+        Ok((0, LogIndex(0), LogIndex(rank)))
     }
 
     fn page(file: &File, slots: SlotRange, after: Option<&Row>) -> Result<Vec<Row>, redb::Error> {
@@ -110,8 +165,8 @@ impl Redb {
         let range = (as_slice(&first), as_slice(&last));
         let rows = keys.range::<&[u8]>(range)?.take(PAGE_ROWS_MAX).map(|entry| {
             let (key, value) = entry?;
-            let (slot, name) = key.value().split_at(2);
-            let slot = Slot(u16::from_be_bytes([slot[0], slot[1]]));
+            let (slot, name) = key.value().split_first_chunk().ok_or_else(|| unreadable("a key"))?;
+            let slot = Slot(u16::from_be_bytes(*slot));
             Ok(Row { slot, key: name.to_vec(), stored: decode(value.value()) })
         });
         rows.collect::<Result<Vec<Row>, redb::StorageError>>().map_err(Into::into)
@@ -119,29 +174,40 @@ impl Redb {
 }
 
 impl Database for Redb {
-    fn open(&mut self, history: &str) -> Result<(), String> {
-        // The one before has to let go of it first.
+    fn open(&mut self, history: u64) -> Result<(), String> {
+        // Releases the file lock.
         self.file = None;
-        self.file = Some(self.open_file().map_err(|error| format!("{}: {error}", self.path.display()))?);
-        history.clone_into(&mut self.history);
+        let (file, format) = self.open_file().map_err(|error| self.describe(&error))?;
+        if format != FORMAT {
+            let path = self.path.display();
+            return Err(format!("{path} has format {format} but this release supports {FORMAT}; upgrade Quorate"));
+        }
+        (self.file, self.history) = (Some(file), format!("{history:016x}"));
         Ok(())
     }
 
-    fn answer(&mut self, asks: &[Ask]) -> Result<Done, String> {
-        let file = self.file.as_ref().ok_or("it is not open")?;
-        self.write(file, asks).map_err(|error| format!("{}: {error}", self.path.display()))
+    fn answer(&mut self, requests: &[Request]) -> Result<Done, String> {
+        self.with_file(|file| self.write(file, requests))
+    }
+
+    fn records(&mut self, groups: &BTreeSet<GroupId>) -> Result<BTreeMap<GroupId, Kept>, String> {
+        self.with_file(|file| {
+            let table = file.begin_read()?.open_table(GROUPS)?;
+            groups.iter().map(|group| Ok((*group, read_group(&table, group.0)?.1))).collect()
+        })
     }
 
     fn read(&mut self, slots: SlotRange, after: Option<&Row>) -> Result<Vec<Row>, String> {
-        let file = self.file.as_ref().ok_or("it is not open")?;
-        Self::page(file, slots, after).map_err(|error| format!("{}: {error}", self.path.display()))
+        self.with_file(|file| Self::page(file, slots, after))
     }
 
-    fn age(&self, group: GroupId) -> Result<Option<Age>, String> {
-        let file = self.file.as_ref().ok_or("it is not open")?;
-        let age = Self::age_in(file, group).map_err(|error| format!("{}: {error}", self.path.display()))?;
-        Ok(Some(age))
+    fn age(&self, group: GroupId, slots: SlotRange) -> Result<Option<Age>, String> {
+        self.with_file(|file| Self::age_in(file, group, slots)).map(Some)
     }
+}
+
+fn unreadable(what: &str) -> redb::StorageError {
+    redb::StorageError::Corrupted(format!("{what} is unreadable"))
 }
 
 fn as_slice(bound: &Bound<Vec<u8>>) -> Bound<&[u8]> {
@@ -156,7 +222,7 @@ fn place(slot: Slot, key: &[u8]) -> Vec<u8> {
     [&slot.0.to_be_bytes(), key].concat()
 }
 
-fn write_batch(keys: &mut Keys<'_>, loss_gen: u64, batch: &Batch) -> Result<(), redb::StorageError> {
+fn write_batch(keys: &mut Keys<'_>, loss_gen: u64, batch: &Batch, guard: &Guard) -> Result<(), redb::StorageError> {
     for Row { slot, key, stored } in &batch.rows {
         let place = place(*slot, key);
         match stored {
@@ -164,21 +230,28 @@ fn write_batch(keys: &mut Keys<'_>, loss_gen: u64, batch: &Batch) -> Result<(), 
             None => drop(keys.remove(&*place)?),
         }
     }
+    let spared: BTreeSet<&[u8]> = guard.spared().collect();
     for slot in &batch.whole {
-        delete_old(keys, SlotRange { first: *slot, last: *slot }, |value| {
-            let [of, at] = [0, 8].map(|from| number(value, from));
-            of == loss_gen && at >= batch.fresh.0
+        delete_old(keys, SlotRange { first: *slot, last: *slot }, |place, value| {
+            numbers(value).is_some_and(|([of, at], _)| of == loss_gen && at >= batch.fresh.0)
+                || place.get(2..).is_some_and(|key| spared.contains(key))
         })?;
     }
     Ok(())
 }
 
 /// Deletes the keys of some slots but those whose value stays.
-fn delete_old(keys: &mut Keys<'_>, slots: SlotRange, stays: impl Fn(&[u8]) -> bool) -> Result<(), redb::StorageError> {
+fn delete_old(
+    keys: &mut Keys<'_>,
+    slots: SlotRange,
+    stays: impl Fn(&[u8], &[u8]) -> bool,
+) -> Result<(), redb::StorageError> {
     let first = place(slots.first, b"");
     match slots.last.0.checked_add(1) {
-        Some(behind) => keys.retain_in::<&[u8], _>(&*first..&*place(Slot(behind), b""), |_, value| stays(value)),
-        None => keys.retain_in::<&[u8], _>(&*first.., |_, value| stays(value)),
+        Some(behind) => {
+            keys.retain_in::<&[u8], _>(&*first..&*place(Slot(behind), b""), |place, value| stays(place, value))
+        }
+        None => keys.retain_in::<&[u8], _>(&*first.., |place, value| stays(place, value)),
     }
 }
 
@@ -193,10 +266,10 @@ fn read_group(
     group: u32,
 ) -> Result<(String, Kept), redb::StorageError> {
     let Some(value) = groups.get(group)? else { return Ok((String::new(), Kept::default())) };
-    let value = value.value();
-    let [loss_gen, epoch, term, through, latest] = [0, 8, 16, 24, 32].map(|from| number(value, from));
+    let damaged = || unreadable(&format!("the record of group {group}"));
+    let ([loss_gen, epoch, term, through, latest], history) = numbers(value.value()).ok_or_else(damaged)?;
     let mark = (through > 0).then_some(Mark { through: LogIndex(through), latest: LogIndex(latest) });
-    let history = String::from_utf8_lossy(value.get(40..).unwrap_or_default()).into_owned();
+    let history = String::from_utf8(history.to_vec()).map_err(|_| damaged())?;
     Ok((history, Kept { loss_gen, epoch: Epoch(epoch), term, mark }))
 }
 
@@ -225,24 +298,29 @@ fn encode(loss_gen: u64, at: LogIndex, stored: &Stored) -> Vec<u8> {
     value
 }
 
-/// Returns what a value says; `None` if it is none.
+/// Returns `None` for an unreadable value, which fails the load with the name of its key.
 fn decode(value: &[u8]) -> Option<Stored> {
-    let (tag, content) = value.get(24..)?.split_first()?;
-    let ends_at_ns = Some(number(value, 16).cast_signed()).filter(|at| *at != 0);
-    let value = if *tag == 0 {
-        StoredValue::Text(content.to_vec())
-    } else {
-        let all: Vec<&[u8]> = items(content).collect();
-        let (pairs, _) = all.as_chunks::<2>();
-        StoredValue::Hash(pairs.iter().map(|[field, of]| (field.to_vec(), of.to_vec())).collect())
+    let ([_, _, ends_at_ns], rest) = numbers(value)?;
+    let value = match rest.split_first()? {
+        (0, text) => StoredValue::Text(text.to_vec()),
+        (1, content) => {
+            let all: Vec<&[u8]> = items(content).collect();
+            let (pairs, _) = all.as_chunks::<2>();
+            let read_bytes: usize = pairs.as_flattened().iter().map(|item| size_of::<u32>() + item.len()).sum();
+            if pairs.is_empty() || read_bytes != content.len() {
+                return None;
+            }
+            StoredValue::Hash(pairs.iter().map(|[field, of]| (field.to_vec(), of.to_vec())).collect())
+        }
+        _ => return None,
     };
-    Some(Stored { value, ends_at_ns })
+    Some(Stored { value, ends_at_ns: Some(ends_at_ns.cast_signed()).filter(|at| *at != 0) })
 }
 
-/// Returns the number that stands at `from`; 0 behind the end.
-fn number(value: &[u8], from: usize) -> u64 {
-    let bytes = value.get(from..from + 8).and_then(|bytes| bytes.try_into().ok());
-    bytes.map_or(0, u64::from_le_bytes)
+/// Splits `N` numbers off the front of a record.
+fn numbers<const N: usize>(record: &[u8]) -> Option<([u64; N], &[u8])> {
+    let numbers = record.as_chunks::<8>().0.first_chunk::<N>()?;
+    Some((numbers.map(u64::from_le_bytes), &record[8 * N..]))
 }
 
 #[cfg(test)]
@@ -259,5 +337,14 @@ mod tests {
             }
         }
         assert_eq!(decode(b"short"), None);
+    }
+
+    #[test]
+    fn a_truncated_hash_or_an_unknown_type_is_unreadable() {
+        let value = StoredValue::Hash(vec![(b"city".to_vec(), b"Rome".to_vec())]);
+        let mut record = encode(1, LogIndex(2), &Stored { value, ends_at_ns: None });
+        (0..record.len()).for_each(|len| assert_eq!(decode(&record[..len]), None, "{len} bytes"));
+        record[24] = 2;
+        assert_eq!(decode(&record), None);
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Database {
     /// Has the port, at another address, for as long as nobody else shall take it.
     _claim: TcpListener,
     server: Option<Child>,
+    /// PgBouncer, its port and the claim on that.
+    pooler: Option<(Child, u16, TcpListener)>,
 }
 
 impl Database {
@@ -46,7 +48,7 @@ impl Database {
         }
         fs::set_permissions(&folder, fs::Permissions::from_mode(0o700)).expect("a folder of our own");
         let (port, claim) = PORTS.into_iter().find_map(claim).expect("one of them is free");
-        let database = Self { programs, folder, port, _claim: claim, server: None };
+        let database = Self { programs, folder, port, _claim: claim, server: None, pooler: None };
         let made =
             database.command("initdb").args(["-A", "trust", "-U", "prices", "--no-sync", "-D"]).arg("data").output();
         let made = made.expect("it is installed");
@@ -79,6 +81,7 @@ impl Database {
         let port = self.port.to_string();
         // It is killed on purpose, and its disk never is.
         command.args(["-D", "data", "-p", &port, "-k", ".", "-c", "listen_addresses=127.0.0.1", "-c", "fsync=off"]);
+        command.args(["-c", "max_prepared_transactions=1"]);
         let log =
             fs::File::options().create(true).append(true).open(self.folder.join("log")).expect("a file of our own");
         self.server = Some(command.stdout(Stdio::null()).stderr(log).spawn().expect("it is installed"));
@@ -93,9 +96,46 @@ impl Database {
         server.wait().expect("it is ours");
     }
 
+    /// Takes a base backup.
+    pub(crate) fn back_up(&self) {
+        let arguments = ["-D", "backup", "--checkpoint=fast", "--no-sync", "-d", &self.address()];
+        let made = self.command("pg_basebackup").args(arguments).output().expect("it is installed");
+        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    }
+
+    /// Restarts the server from its base backup.
+    pub(crate) fn restore(&mut self) {
+        self.crash();
+        fs::remove_dir_all(self.folder.join("data")).expect("our folder");
+        fs::rename(self.folder.join("backup"), self.folder.join("data")).expect("a backup was taken");
+        self.run();
+    }
+
+    /// Routes all later connections through PgBouncer, in transaction mode over one server connection. Returns whether
+    /// it is installed.
+    pub(crate) fn start_pooler(&mut self) -> bool {
+        const PROGRAM: &str = "/usr/sbin/pgbouncer";
+        if !fs::exists(PROGRAM).unwrap_or(false) {
+            eprintln!("SKIPPED: PgBouncer is not installed");
+            return false;
+        }
+        let (port, claim) = PORTS.into_iter().find_map(claim).expect("one of them is free");
+        let settings = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={} user=prices\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
+             listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n",
+            self.port
+        );
+        fs::write(self.folder.join("pgbouncer.ini"), settings).expect("our file");
+        let pooler = self.command(PROGRAM).args(["-q", "pgbouncer.ini"]).spawn().expect("it is installed");
+        self.pooler = Some((pooler, port, claim));
+        until("the pooler answers", || self.try_ask("SELECT 1").ok());
+        true
+    }
+
     /// Returns what nodes are told.
     pub(crate) fn address(&self) -> String {
-        format!("postgresql://prices@127.0.0.1:{}/postgres", self.port)
+        let port = self.pooler.as_ref().map_or(self.port, |(_, port, _)| *port);
+        format!("postgresql://prices@127.0.0.1:{port}/postgres")
     }
 
     /// Returns the rows that a statement gives, as text.
@@ -140,6 +180,10 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
+        if let Some((mut pooler, ..)) = self.pooler.take() {
+            let _ = pooler.kill();
+            let _ = pooler.wait();
+        }
         if self.server.is_some() {
             self.crash();
         }

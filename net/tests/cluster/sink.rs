@@ -1,5 +1,10 @@
 //! A real database beside a real cluster: it gets what was acknowledged, in order and from nobody else, whatever becomes of either.
 
+mod connections;
+mod formats;
+mod refusals;
+mod restore;
+
 use std::time::Instant;
 
 use quorate::client::blocking::Client;
@@ -9,9 +14,55 @@ use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::lease::LeaseVerb;
 
 use super::coherence::leader_of;
-use super::daemons::{Cluster, Shape, until};
+use super::daemons::{Cluster, Shape, quorate, until};
 use super::database::Database;
 use super::resp::{Reply, Resp};
+
+const RECONNECT: &str =
+    "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = 'quorate'";
+
+/// One node that waits long for its database.
+fn alone(address: &str) -> Shape {
+    Shape::one().set_text("sink", "database", address).set_text("limits", "request_timeout", "30 s")
+}
+
+/// Writes `count` keys, each with its name as its value.
+fn fill(client: &mut Resp, count: usize) {
+    let keys: Vec<String> = (0..count).map(|number| format!("key:{number}")).collect();
+    for reply in client.pipeline(keys.iter().map(|key| vec!["SET", key, key])) {
+        assert_eq!(reply, Reply::ok());
+    }
+}
+
+/// Returns the exit code and all output.
+fn run(command: &mut std::process::Command) -> (i32, String) {
+    let output = command.output().expect("the binary was built");
+    (output.status.code().expect("it exits"), String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into())
+}
+
+fn load(cluster: &Cluster, timeout: &str) -> (i32, String) {
+    run(quorate().args(["sink", "load", "--connect", &cluster.resp(1), "--timeout", timeout]))
+}
+
+#[track_caller]
+fn assert_loads(cluster: &Cluster, key_count: i64) {
+    let (code, output) = load(cluster, "60");
+    assert!(code == 0 && output.ends_with(&format!("holds {key_count} keys\n")), "{output}");
+    assert_eq!(cluster.connect(1).ask(&["DBSIZE"]), Reply::Int(key_count));
+}
+
+#[track_caller]
+fn assert_load_fails(cluster: &Cluster, timeout: &str, why: &str) {
+    let (code, output) = load(cluster, timeout);
+    assert!(code != 0 && output.contains(why), "{output}");
+}
+
+fn wait_for_state(cluster: &Cluster, text: &str) {
+    until(text, || {
+        let Reply::Bulk(state) = status(cluster, 1, "state") else { return None };
+        String::from_utf8_lossy(&state).contains(text).then_some(())
+    });
+}
 
 fn beside(database: &Database) -> Shape {
     Shape::three().set_text("sink", "database", &database.address())
@@ -129,8 +180,6 @@ fn no_writes_are_staged_beside_keys_that_are_sync_however_that_is_asked_for() {
 
 #[test]
 fn a_database_that_is_read_only_full_changed_or_late_is_told_of_and_gets_everything_afterwards() {
-    const RECONNECT: &str =
-        "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = 'quorate'";
     let Some(database) = Database::start() else { return };
     let cluster = Cluster::start(&beside(&database).set_text("limits", "request_timeout", "1 s"));
     let mut client = cluster.connect(1);
@@ -295,7 +344,7 @@ fn take_over_under_load(count: u64) {
 
 fn has_tables(database: &Database) -> bool {
     let found = database.ask("SELECT count(*) FROM pg_tables WHERE schemaname = 'quorate'");
-    found == [["3"]]
+    found == [["4"]]
 }
 
 #[test]

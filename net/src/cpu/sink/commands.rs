@@ -12,6 +12,8 @@ use crate::resp::table::CommandId;
 use crate::sink::{Board, Outlet, State};
 use crate::transport::ConnId;
 
+use super::NO_DATABASE;
+
 /// Refused rows that are told.
 const TOLD_MAX: usize = 16;
 
@@ -21,7 +23,7 @@ impl Front {
         let facts = std::sync::Arc::clone(&self.facts);
         let shared = std::sync::Arc::clone(&self.shared);
         let (Some(settings), Some(outlet)) = (facts.settings.sink(), &shared.outlet) else {
-            return self.reply_now(conn, |out| out.error("ERR this node writes to no database: see sink.database"));
+            return self.reply_now(conn, |out| out.error(NO_DATABASE));
         };
         match id {
             CommandId::SinkPause | CommandId::SinkResume => {
@@ -38,12 +40,15 @@ impl Front {
                 self.reply_now(conn, |out| out.count(count));
             }
             CommandId::SinkLoad | CommandId::SinkOverwrite => {
-                let is_meant = |one: &&Progress| id == CommandId::SinkOverwrite || one.state == Stage::Foreign;
-                let count = outlet.progress().iter().filter(is_meant).count();
-                let word = if id == CommandId::SinkLoad { FromDatabase::Load } else { FromDatabase::Overwrite };
+                let (word, count) = if id == CommandId::SinkLoad {
+                    (FromDatabase::Load, outlet.sum(|cpu| cpu.unrestored))
+                } else {
+                    (FromDatabase::Overwrite, outlet.progress().len() as u64)
+                };
+                outlet.clear_halts();
                 (0..facts.cpu_count).map(CpuId).for_each(|cpu| shared.exchange.post_database(cpu, word.clone()));
                 shared.exchange.wake_cpus();
-                self.reply_now(conn, |out| out.count(count as u64));
+                self.reply_now(conn, |out| out.count(count));
             }
             _ => self.reply_now(conn, |out| write_status(settings, outlet, out)),
         }
@@ -93,9 +98,7 @@ fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, 
     for group in behind {
         let Progress { group, state, through, seen, waiting } = group;
         let doing = word(*state);
-        out.text(&format!(
-            "group {group}: {doing}, has everything through entry {through} of {seen}, {waiting} to write"
-        ));
+        out.text(&format!("group {group}: {doing}, written through entry {through} of {seen}, {waiting} to write"));
     }
 }
 
@@ -103,13 +106,13 @@ fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, 
 fn state_of(board: &Board, groups: &[Progress]) -> String {
     let foreign = groups.iter().filter(|group| group.state == Stage::Foreign).count();
     match &board.state {
-        _ if board.is_paused => String::from("paused: SINK RESUME lets it go on"),
+        _ if board.is_paused => String::from("paused: run SINK RESUME to continue"),
         State::Failing { since, why } => {
             format!("failing for {} s: {why}", clock::now().since(*since).as_secs())
         }
         _ if foreign > 0 => format!(
-            "holds rows of {foreign} groups that this cluster has lost, or never had: SINK LOAD takes them back, SINK OVERWRITE \
-             replaces them by what the cluster holds"
+            "holds rows of {foreign} groups that this cluster has lost or never had: restore them with `quorate sink \
+             load`, or discard them with SINK OVERWRITE"
         ),
         State::Idle => String::from("idle"),
         State::Connected => String::from("connected"),
@@ -118,9 +121,9 @@ fn state_of(board: &Board, groups: &[Progress]) -> String {
 
 fn word(state: Stage) -> &'static str {
     match state {
-        Stage::Claiming => "asks how far it is",
-        Stage::Following => "follows",
-        Stage::Copying => "copies",
-        Stage::Foreign => "waits for an operator",
+        Stage::Claiming => "claiming",
+        Stage::Following => "following",
+        Stage::Copying => "copying",
+        Stage::Foreign => "waiting for SINK LOAD or SINK OVERWRITE",
     }
 }

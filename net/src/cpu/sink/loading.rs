@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use quorate_engine::Level;
 use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item, resolve_absolute};
 use quorate_engine::machine::stored::{Stored, StoredValue};
 use quorate_engine::sink::{Row, State};
@@ -24,7 +25,8 @@ use crate::cpu::ending::Ending;
 use crate::cpu::front::Front;
 use crate::cpu::requests::{Effect, Origin};
 use crate::cpu::{Cpu, Task};
-use crate::sink::Page;
+use crate::sink::{Halt, Page};
+use crate::wire::RefusalCode;
 
 /// Writes of one group that are under way.
 const UNDER_WAY_MAX: usize = 32;
@@ -39,10 +41,14 @@ pub(in crate::cpu) struct Loading {
     groups: BTreeMap<GroupId, Load>,
     /// Groups of which this node has nothing to load, and when others were told that last.
     told: BTreeMap<GroupId, Instant>,
+    /// Writes that have added data.
+    loaded: u64,
 }
 
 #[derive(Debug, Default)]
 struct Load {
+    /// The loss generation of the group when the load began. A further loss takes the loaded pages with it.
+    loss_gen: u64,
     /// Whether the database was asked for a page.
     is_reading: bool,
     /// The last row that it gave.
@@ -51,17 +57,36 @@ struct Load {
     writes: VecDeque<Vec<u8>>,
     under_way: usize,
     /// Why not all can be loaded.
-    refused: Option<String>,
+    halt: Option<Halt>,
 }
 
 impl Loading {
+    pub(super) fn loaded(&self) -> u64 {
+        self.loaded
+    }
+
     /// A write has ended.
     pub(in crate::cpu) fn note(&mut self, group: GroupId, ending: &Ending<'_>) {
         let Some(load) = self.groups.get_mut(&group) else { return };
         load.under_way = load.under_way.saturating_sub(1);
-        if let Ending::Failed(failed) = ending {
-            load.refused.get_or_insert_with(|| failed.text.clone());
-        }
+        let halt = match ending {
+            Ending::Failed(failed) if matches!(failed.code, RefusalCode::OutOfMemory | RefusalCode::TooLarge) => {
+                Halt::Failed(failed.text.clone())
+            }
+            Ending::Failed(failed) => Halt::Retry(failed.text.clone()),
+            Ending::Done { answer, .. } => match Answer::read(answer) {
+                // WRONGTYPE: the key was written since the loss, and that write wins.
+                Some((Answer::Error(text), _)) if !text.starts_with(b"WRONGTYPE") => {
+                    Halt::Failed(String::from_utf8_lossy(text).into_owned())
+                }
+                answer => {
+                    self.loaded += u64::from(matches!(answer, Some((Answer::Ok | Answer::Int(1..), _))));
+                    return;
+                }
+            },
+            Ending::Accepted { .. } => return,
+        };
+        load.halt.get_or_insert(halt);
     }
 }
 
@@ -71,7 +96,10 @@ impl Cpu {
         let Some(outflow) = &self.outflow else { return };
         for progress in outflow.sink.progress() {
             match progress.state {
-                State::Foreign => _ = self.front.loading.groups.entry(progress.group).or_default(),
+                State::Foreign => {
+                    let load = Load { loss_gen: self.front.directory.loss_gen(progress.group), ..Load::default() };
+                    self.front.loading.groups.entry(progress.group).or_insert(load);
+                }
                 // Others are to know that there is nothing older than the loss in it.
                 State::Following | State::Copying if outflow.is_own => {
                     let (group, now) = (progress.group, self.front.now);
@@ -88,19 +116,21 @@ impl Cpu {
     }
 
     /// Takes a page of rows, or why there is none.
-    pub(super) fn take_page(&mut self, group: GroupId, rows: Result<Vec<Row>, String>) {
+    pub(super) fn take_page(&mut self, group: GroupId, rows: Result<Vec<Row>, Halt>) {
         let Some(load) = self.front.loading.groups.get_mut(&group) else { return };
         load.is_reading = false;
         let rows = match rows {
+            // `go_on_loading` ends it.
+            Ok(_) if load.loss_gen != self.front.directory.loss_gen(group) => return,
             Ok(rows) => rows,
-            Err(why) => {
-                load.refused = Some(why);
+            Err(halt) => {
+                load.halt = Some(halt);
                 return;
             }
         };
         if rows.is_empty() {
             self.front.loading.groups.remove(&group);
-            tracing::info!(group = group.0, "loaded from the database what was lost");
+            tracing::info!(group = group.0, "restored the group from the database");
             if let Some(outflow) = &mut self.outflow {
                 outflow.sink.overwrite(self.front.now, &self.engine, Some(group));
             }
@@ -109,7 +139,8 @@ impl Cpu {
         load.last = rows.last().cloned();
         for Row { key, stored, .. } in rows {
             let Some(stored) = stored else {
-                load.refused = Some(format!("the row of {} holds nothing that can be loaded", key.escape_ascii()));
+                let why = format!("the stored value of key {} is unreadable; correct or delete it", key.escape_ascii());
+                load.halt = Some(Halt::Failed(why));
                 return;
             };
             if !is_over(&stored) {
@@ -122,7 +153,7 @@ impl Cpu {
     pub(super) fn go_on_loading(&mut self) {
         for group in self.front.loading.groups.keys().copied().collect::<Vec<_>>() {
             while let Some(load) = self.front.loading.groups.get_mut(&group)
-                && load.refused.is_none()
+                && load.halt.is_none()
                 && load.under_way < UNDER_WAY_MAX
                 && let Some(write) = load.writes.pop_front()
             {
@@ -133,13 +164,16 @@ impl Cpu {
             if load.under_way > 0 || load.is_reading {
                 continue;
             }
-            if let Some(why) = load.refused.take() {
+            if load.loss_gen != self.front.directory.loss_gen(group) {
+                load.halt = Some(Halt::Retry(String::from("the group lost data again during the load")));
+            }
+            if let Some(halt) = load.halt.take() {
                 self.front.loading.groups.remove(&group);
-                tracing::warn!(
-                    group = group.0,
-                    why,
-                    "cannot load all from the database; SINK LOAD goes on with the rest"
-                );
+                match &halt {
+                    Halt::Retry(why) => tracing::debug!(group = group.0, why, "the load must be repeated"),
+                    Halt::Failed(why) => tracing::warn!(group = group.0, why, "cannot restore the group"),
+                }
+                self.front.shared.outlet.iter().for_each(|outlet| outlet.record_halt(group, halt.clone()));
                 continue;
             }
             load.is_reading = true;
@@ -166,7 +200,13 @@ impl Cpu {
 
 impl Front {
     fn page(&self, group: GroupId, after: Option<Row>) -> Page {
-        let members = self.directory.active(group).map(|config| &config.members[..]).unwrap_or_default();
+        // Nodes that are about to become members have files too.
+        let mut members = Vec::new();
+        if let Some(news) = self.directory.news(group) {
+            let configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
+            members.extend(configs.flat_map(|config| &config.members).map(|member| member.node));
+            members.extend(news.learners.iter().map(|learner| learner.node));
+        }
         Page {
             group,
             slots: self.facts.placement.slots().slots_of(group),
@@ -174,7 +214,7 @@ impl Front {
             is_old: true,
             node: self.facts.node,
             loss_gen: self.directory.loss_gen(group),
-            members: members.iter().map(|member| member.node).collect(),
+            members,
         }
     }
 }

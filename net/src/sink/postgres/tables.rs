@@ -3,99 +3,155 @@
 //! So all that holds for the rows of that table holds for theirs: they are written in order, once, by nobody who was deposed, and one that the
 //! database refuses is refused as a whole. The columns have what types they like: the database reads texts as it does in an import.
 
-use tokio_postgres::{Error, Transaction};
+use tokio_postgres::types::Type;
+use tokio_postgres::{Client, Error};
 
 use crate::config::table_map::{Piece, TableMap};
 
-const SETUP: &str = "CREATE TABLE IF NOT EXISTS quorate.maps (place integer PRIMARY KEY, map text NOT NULL)";
+/// The output function identifies the base type of a column, through any domains.
+const COLUMN_TYPES: &str = "SELECT attname::text, typoutput::text FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
+    WHERE attrelid = to_regclass($1)";
+/// Returns no row unless a trigger calls the function.
+const SOURCE: &str = "SELECT prosrc FROM pg_proc p
+    WHERE p.oid = to_regprocedure($1) AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = p.oid)";
+/// A function takes at most 100 arguments.
+const PAIRS_MAX: usize = 50;
 
-const DOCUMENTS: &str = "SELECT attname::text FROM pg_attribute
-    WHERE attrelid = to_regclass($1) AND atttypid IN ('json'::regtype, 'jsonb'::regtype)";
+/// A mapped column that is not part of the key.
+struct Column<'a> {
+    name: &'a String,
+    is_json: bool,
+    is_binary: bool,
+}
 
-/// Makes the triggers, unless they are there already.
-pub(super) async fn set_up(transaction: &Transaction<'_>, maps: &[TableMap]) -> Result<(), Error> {
-    transaction.batch_execute(SETUP).await?;
-    let known = transaction.query("SELECT map FROM quorate.maps ORDER BY place", &[]).await?;
+/// Installs the triggers. Runs no DDL if they are current.
+///
+/// Older nodes compare only `quorate.maps`, so they keep using the function bodies that are installed here.
+pub(super) async fn set_up(client: &Client, maps: &[TableMap]) -> Result<(), Error> {
+    let known = client.query_typed("SELECT map FROM quorate.maps ORDER BY place", &[]).await?;
+    let known = known.iter().map(|row| row.try_get(0)).collect::<Result<Vec<String>, _>>()?;
     let wanted: Vec<String> = maps.iter().map(ToString::to_string).collect();
-    if known.iter().map(|row| row.get::<_, String>(0)).eq(wanted.iter().cloned()) {
-        return Ok(());
+    if known != wanted {
+        for place in 0..known.len() {
+            let functions = format!("quorate.map_{place}(), quorate.map_{place}_delete()");
+            client.batch_execute(&format!("DROP FUNCTION IF EXISTS {functions} CASCADE")).await?;
+        }
+        client.batch_execute("DELETE FROM quorate.maps").await?;
+        let insert = "INSERT INTO quorate.maps SELECT place - 1, map FROM unnest($1) WITH ORDINALITY AS m(map, place)";
+        client.execute_typed(insert, &[(&wanted, Type::TEXT_ARRAY)]).await?;
     }
-    for place in 0..known.len() {
-        let functions = format!("quorate.map_{place}(), quorate.map_{place}_delete()");
-        transaction.batch_execute(&format!("DROP FUNCTION IF EXISTS {functions} CASCADE")).await?;
-    }
-    transaction.batch_execute("DELETE FROM quorate.maps").await?;
-    for (place, (map, text)) in maps.iter().zip(&wanted).enumerate() {
-        let place = i32::try_from(place).expect("a few");
-        let documents = transaction.query(DOCUMENTS, &[&table(map)]).await?;
-        let documents: Vec<String> = documents.iter().map(|row| row.get(0)).collect();
-        // Says at once if there is no such table, or none that fits.
-        let nothing = put(map, &documents, "(SELECT * FROM quorate.keys WHERE false) AS came");
-        transaction.batch_execute(&nothing).await?;
-        transaction.batch_execute(&trigger(map, &documents, place)).await?;
-        transaction.execute("INSERT INTO quorate.maps VALUES ($1, $2)", &[&place, text]).await?;
+    for (place, map) in maps.iter().enumerate() {
+        install(client, map, place).await?;
     }
     Ok(())
 }
 
-fn trigger(map: &TableMap, documents: &[String], place: i32) -> String {
-    let (put, delete, pattern) = (put(map, documents, "came"), delete(map), pattern(map));
-    let name = format!("quorate.map_{place}");
-    // A key that no column could hold has no row there, and may have been here before there was a map.
+async fn install(client: &Client, map: &TableMap, place: usize) -> Result<(), Error> {
+    let types = client.query_typed(COLUMN_TYPES, &[(&table(map), Type::TEXT)]).await?;
+    let others = map.columns.iter().filter(|name| !map.key_columns().any(|key| key == *name));
+    let columns = others.map(|name| {
+        let output = types.iter().find(|row| row.get::<_, &str>(0) == name).map_or("", |row| row.get(1));
+        Column { name, is_json: matches!(output, "json_out" | "jsonb_out"), is_binary: output == "byteaout" }
+    });
+    let columns: Vec<Column<'_>> = columns.collect();
+    let per_statement = "REFERENCING NEW TABLE AS came FOR EACH STATEMENT";
+    for (function, body, events, scope) in [
+        (format!("quorate.map_{place}()"), put_body(map, &columns), &["insert", "update"][..], per_statement),
+        (format!("quorate.map_{place}_delete()"), delete_body(map), &["delete"], "FOR EACH ROW"),
+    ] {
+        let installed = client.query_typed_opt(SOURCE, &[(&function, Type::TEXT)]).await?;
+        if installed.as_ref().is_some_and(|row| row.get::<_, &str>(0) == body) {
+            continue;
+        }
+        // Fails at once if the table is missing or does not fit.
+        client.batch_execute(&put(map, &columns, "(SELECT * FROM quorate.keys WHERE false) AS came")).await?;
+        let create = format!("CREATE OR REPLACE FUNCTION {function} RETURNS trigger LANGUAGE plpgsql");
+        client.batch_execute(&format!("{create} AS {}", literal(&body))).await?;
+        for event in events.iter().filter(|_| installed.is_none()) {
+            let create = format!("CREATE TRIGGER map_{place}_{event} AFTER {event} ON quorate.keys");
+            client.batch_execute(&format!("{create} {scope} EXECUTE FUNCTION {function}")).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the trigger body that upserts rows, and refuses those that the table cannot represent.
+fn put_body(map: &TableMap, columns: &[Column<'_>]) -> String {
+    let unstorable = match columns {
+        [] | [Column { is_binary: true, .. }] => "",
+        [_] => "WHEN came.bytes IS NOT NULL THEN 'the value is not UTF-8 or contains NUL; map it to a bytea column'",
+        _ => "WHEN came.fields IS NULL THEN 'a string cannot fill several mapped columns; write a hash'",
+    };
+    let (put, key, pattern) = (put(map, columns, "came"), row(map, "came", std::iter::empty()), pattern(map));
+    let is_canonical = is_spelled_as(map, "made", "came");
+    // The variable's name cannot be that of a mapped column. The check shares a statement with the insert so that it
+    // is planned again when the table is altered.
     format!(
-        "CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS $map$ BEGIN {put}; RETURN NULL; END $map$;
-        CREATE FUNCTION {name}_delete() RETURNS trigger LANGUAGE plpgsql AS $map$ BEGIN
-            IF old.key ~ {pattern} THEN BEGIN {delete}; EXCEPTION WHEN data_exception THEN NULL; END; END IF;
-            RETURN NULL; END $map$;
-        CREATE TRIGGER map_{place}_insert AFTER INSERT ON quorate.keys REFERENCING NEW TABLE AS came
-            FOR EACH STATEMENT EXECUTE FUNCTION {name}();
-        CREATE TRIGGER map_{place}_update AFTER UPDATE ON quorate.keys REFERENCING NEW TABLE AS came
-            FOR EACH STATEMENT EXECUTE FUNCTION {name}();
-        CREATE TRIGGER map_{place}_delete AFTER DELETE ON quorate.keys
-            FOR EACH ROW EXECUTE FUNCTION {name}_delete()"
+        r#"DECLARE "first fault" text; BEGIN
+        WITH put AS ({put})
+        SELECT min(CASE {unstorable} WHEN NOT ({is_canonical})
+            THEN 'the key changes when cast to its column; spell it as PostgreSQL prints it, such as 7 for 007' END)
+            INTO "first fault" FROM came, LATERAL {key} AS made WHERE came.key ~ {pattern};
+        IF "first fault" IS NOT NULL THEN RAISE data_exception USING MESSAGE = "first fault"; END IF;
+        RETURN NULL; END"#
     )
 }
 
-/// Returns the statement that writes what has come. `documents`: columns that hold JSON, and not a text that looks like it.
-fn put(map: &TableMap, documents: &[String], came: &str) -> String {
+/// Returns the statement that upserts the rows of `came`.
+fn put(map: &TableMap, others: &[Column<'_>], came: &str) -> String {
     let (table, columns, keys) = (table(map), listed(map.columns.iter()), listed(map.key_columns()));
-    let others: Vec<&String> = map.columns.iter().filter(|name| !map.key_columns().any(|key| key == *name)).collect();
-    let sources = others.iter().map(|name| {
+    let sources = others.iter().map(|Column { name, is_json, is_binary }| {
         let field = format!("came.fields->>{}", literal(name));
-        let source = if others.len() == 1 { format!("coalesce({field}, came.value)") } else { field };
-        (*name, if documents.contains(name) { format!("({source})::jsonb") } else { source })
+        let hex = r"E'\\x' || encode(coalesce(came.bytes, convert_to(came.value, 'UTF8')), 'hex')";
+        let string = if *is_binary { hex } else { "came.value" };
+        let source = if others.len() == 1 { format!("coalesce({field}, {string})") } else { field };
+        (*name, if *is_json { format!("({source})::jsonb") } else { source })
     });
     let row = row(map, "came", sources);
-    let then = match others.as_slice() {
-        [] => "NOTHING".to_owned(),
-        others => {
-            let set: Vec<String> = others.iter().map(|name| format!("{0} = excluded.{0}", quoted(name))).collect();
-            format!("UPDATE SET {}", set.join(", "))
-        }
-    };
+    let set: Vec<String> = others.iter().map(|column| format!("{0} = excluded.{0}", quoted(column.name))).collect();
+    let then = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {}", set.join(", ")) };
     let values: Vec<String> = map.columns.iter().map(|name| format!("made.{}", quoted(name))).collect();
-    let values = values.join(", ");
-    let pattern = pattern(map);
+    let (values, pattern) = (values.join(", "), pattern(map));
     format!(
-        "INSERT INTO {table} ({columns}) SELECT {values} FROM {came}, LATERAL {row} AS made
+        "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {came}, LATERAL {row} AS made
             WHERE came.key ~ {pattern} ON CONFLICT ({keys}) DO {then}"
     )
 }
 
-fn delete(map: &TableMap) -> String {
-    let (table, row) = (table(map), row(map, "old", std::iter::empty()));
-    let is_it: Vec<String> = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name))).collect();
-    let is_it = is_it.join(" AND ");
-    format!("DELETE FROM {table} AS held USING {row} AS made WHERE {is_it}")
+/// Returns the trigger body that deletes a row. A key that predates the map may not fit the columns; it has no row.
+fn delete_body(map: &TableMap) -> String {
+    let (table, row, pattern) = (table(map), row(map, "old", std::iter::empty()), pattern(map));
+    let is_it = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name)));
+    let is_it = is_it.chain([is_spelled_as(map, "held", "old")]).collect::<Vec<_>>().join(" AND ");
+    format!(
+        "BEGIN IF old.key !~ {pattern} THEN RETURN NULL; END IF;
+        BEGIN PERFORM FROM {table} AS held, {row} AS made WHERE {is_it};
+            EXCEPTION WHEN data_exception OR check_violation THEN RETURN NULL; END;
+        IF FOUND THEN DELETE FROM {table} AS held USING {row} AS made WHERE {is_it}; END IF;
+        RETURN NULL; END"
+    )
+}
+
+/// Returns the condition that the key columns of `row` print exactly as they stand in the key of `from`.
+fn is_spelled_as(map: &TableMap, row: &str, from: &str) -> String {
+    let parts = key_parts(map, from).map(|(name, part)| format!("{row}.{}::text COLLATE \"C\" = {part}", quoted(name)));
+    parts.collect::<Vec<_>>().join(" AND ")
+}
+
+/// Returns each key column with the expression for its part of the key.
+fn key_parts<'a>(map: &'a TableMap, from: &str) -> impl Iterator<Item = (&'a String, String)> {
+    let parts = format!("(regexp_match({from}.key, {}))", pattern(map));
+    (1..).zip(map.key_columns()).map(move |(number, name)| (name, format!("{parts}[{number}]")))
 }
 
 /// Returns an expression that is a row of the table, with the types of its columns.
 fn row<'a>(map: &'a TableMap, from: &str, others: impl Iterator<Item = (&'a String, String)>) -> String {
-    let pattern = pattern(map);
-    let keys = (1..).zip(map.key_columns());
-    let keys = keys.map(|(number, name)| (name, format!("(regexp_match({from}.key, {pattern}))[{number}]")));
-    let pairs: Vec<String> = keys.chain(others).map(|(name, source)| format!("{}, {source}", literal(name))).collect();
-    format!("jsonb_populate_record(NULL::{}, jsonb_build_object({}))", table(map), pairs.join(", "))
+    let pairs = key_parts(map, from).chain(others).map(|(name, source)| format!("{}, {source}", literal(name)));
+    let pairs: Vec<String> = pairs.collect();
+    let objects = pairs.chunks(PAIRS_MAX).map(|pairs| format!("jsonb_build_object({})", pairs.join(", ")));
+    let (table, object) = (table(map), objects.collect::<Vec<_>>().join(" || "));
+    // With NULL as the base, instead of a row of NULLs, absent columns would be checked against their domains.
+    format!("jsonb_populate_record(ROW((NULL::{table}).*)::{table}, {object})")
 }
 
 /// Returns a regular expression for the keys, with a group for each column.

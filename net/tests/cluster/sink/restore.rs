@@ -1,0 +1,91 @@
+//! `quorate sink load` succeeds only when everything is back.
+
+use nix::sys::signal::Signal;
+
+use super::*;
+
+fn stop_all(cluster: &mut Cluster) {
+    (1..=3).for_each(|node| cluster.node(node).signal(Signal::SIGTERM));
+    (1..=3).for_each(|node| assert!(cluster.node_mut(node).end().success()));
+}
+
+fn start_all(cluster: &mut Cluster) {
+    (1..=3).for_each(|node| cluster.node_mut(node).start());
+    for node in 1..=3 {
+        until("all groups are lost", || cluster.try_status(node)?.groups.iter().all(|one| one.is_lost()).then_some(()));
+    }
+}
+
+fn accept_loss(cluster: &Cluster) {
+    let accept = || cluster.connect(1).ask(&["CORE", "ACCEPTLOSS", "ALL"]);
+    until("the loss is accepted", || matches!(accept(), Reply::Array(_)).then_some(()));
+}
+
+#[test]
+fn one_command_restores_a_cluster_that_was_stopped_all_at_once() {
+    let database = Database::start();
+    for address in database.iter().map(Database::address).chain([String::from("redb")]) {
+        let shape = Shape::three().cpus(&[2, 1, 1]).partitions(20).set_text("sink", "database", &address);
+        let mut cluster = Cluster::start(&shape);
+        // More than one page in one slot.
+        let keys: Vec<String> = (0..600).map(|number| format!("{{tag}}{number}")).collect();
+        cluster.connect(1).pipeline(keys.iter().map(|key| vec!["SET", key, "1"]));
+        fill(&mut cluster.connect(1), 2000);
+        stop_all(&mut cluster);
+        start_all(&mut cluster);
+        assert_ne!(cluster.connect(1).ask(&["SINK", "LOAD"]), Reply::Int(0));
+        assert_load_fails(&cluster, "1", "accept-loss --all");
+        accept_loss(&cluster);
+        assert_loads(&cluster, 2600);
+        assert_eq!(cluster.connect(2).ask(&["GET", "key:1999"]), Reply::bulk("key:1999"));
+        (1..=3).for_each(|node| assert_eq!(cluster.connect(node).ask(&["SINK", "LOAD"]), Reply::Int(0)));
+    }
+}
+
+#[test]
+fn a_load_is_not_finished_while_the_only_file_is_unavailable() {
+    let mut cluster = Cluster::start(&Shape::three().set_text("sink", "database", "redb"));
+    fill(&mut cluster.connect(1), 10);
+    cluster.assert_equal(&[1, 2, 3]);
+    stop_all(&mut cluster);
+    for node in [1, 2] {
+        std::fs::remove_file(cluster.folder().join(format!("data-{node}/keys.redb"))).expect("it was written");
+    }
+    start_all(&mut cluster);
+    assert_eq!(cluster.connect(3).ask(&["SINK", "PAUSE"]), Reply::ok());
+    accept_loss(&cluster);
+    until("the group serves", || (cluster.connect(3).ask(&["DBSIZE"]) == Reply::Int(0)).then_some(()));
+    assert_load_fails(&cluster, "1", "node 3: the sink is paused");
+    assert_eq!(cluster.connect(3).ask(&["SINK", "LOAD"]), Reply::Int(1), "its claim is not answered yet");
+    assert_eq!(cluster.connect(3).ask(&["SINK", "RESUME"]), Reply::ok());
+    assert_loads(&cluster, 10);
+}
+
+#[test]
+fn a_load_that_does_not_fit_fails_and_leaves_the_database_alone() {
+    let Some(database) = Database::start() else { return };
+    let shape = alone(&database.address()).set_text("sink", "mode", "group");
+    let before = Cluster::start(&shape);
+    (0..40).for_each(|number| set(&mut before.connect(1), &number.to_string(), &"x".repeat(64 << 10)));
+    drop(before);
+    assert_load_fails(&Cluster::start(&shape.clone().set_text("node", "memory_max", "1 MiB")), "60", "OOM");
+    assert_loads(&Cluster::start(&shape), 40);
+}
+
+#[test]
+fn a_load_needs_a_database() {
+    assert_load_fails(&Cluster::start(&Shape::one()), "60", "set sink.database");
+}
+
+#[test]
+#[ignore = "writes 400 MB"]
+fn the_file_adds_little_to_resident_memory() {
+    let with_file = alone("redb").set_text("sink", "mode", "group").set_text("sink", "interval", "1 ms");
+    let [without, with] = [Shape::one(), with_file].map(|shape| {
+        let cluster = Cluster::start(&shape);
+        let (mut client, value) = (cluster.connect(1), "x".repeat(200_000));
+        (0..1000).for_each(|number| set(&mut client, &number.to_string(), &value));
+        cluster.node(1).memory_bytes("VmRSS")
+    });
+    assert!(with < without + (100 << 20), "{with} bytes with the file, {without} without");
+}
