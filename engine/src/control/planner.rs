@@ -21,7 +21,8 @@
 //! # Time and units
 //! The core node's monotonic clock. A change is in time for as long as the planner's patience says, counted from when this
 //! planner first saw it; twice as long if one before it, from the same active configuration, was late, and so on. A change
-//! is never superseded by its like: that would only have it begin anew.
+//! is never superseded by its like: that would only have it begin anew. While its leader reports that it is sending a snapshot to a
+//! member, the time does not run. After a slow change, the new leader has the same time again before a report of no quorum counts.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -68,6 +69,10 @@ struct Seen {
     /// The configuration it starts from.
     active: Epoch,
     epoch: Epoch,
+    /// When it was first and last seen pending.
+    first_at: Instant,
+    last_at: Instant,
+    /// When it last made progress.
     at: Instant,
     is_late: bool,
     /// How many before it started from there, and were late.
@@ -110,9 +115,15 @@ impl Planner {
             if record.is_uncertain() && record.pending().is_none() {
                 continue;
             }
-            let is_unable = |run: ReplicaId| detector.is_unable(run, group, &off);
+            let is_settling = self.is_settling(record, now);
+            let is_unable = |run: ReplicaId| {
+                if is_settling { off.contains_key(&run) } else { detector.is_unable(run, group, &off) }
+            };
             let is_expected = |run: ReplicaId| state.is_current(run) && detector.is_expected(run, now);
             let view = View { state, record, is_well: &is_well, is_unable: &is_unable, is_expected: &is_expected };
+            if let Some(seen) = self.seen.get_mut(&group).filter(|_| view.is_copying(asked)) {
+                seen.at = now;
+            }
             let is_stuck = record.pending().is_some_and(|change| {
                 self.is_late(record, change.config.epoch, now) || !change.config.leader_replica().is_some_and(is_well)
             });
@@ -203,15 +214,24 @@ impl Planner {
         self.behind.get(&(group, node)).is_some_and(|behind| now < behind.until)
     }
 
+    /// Whether a slow change has just become active. Its leader had no quorum while it was pending, and heartbeats still say so.
+    fn is_settling(&self, record: &Record, now: Instant) -> bool {
+        self.seen.get(&record.active().group).is_some_and(|seen| {
+            let was_slow = seen.last_at.since(seen.first_at) > self.patience / 3;
+            seen.epoch == record.active().epoch && was_slow && now.since(seen.last_at) <= self.patience
+        })
+    }
+
     /// Whether the change to `epoch`, which is pending, has had its time. It is noted when it is first seen.
     fn is_late(&mut self, record: &Record, epoch: Epoch, now: Instant) -> bool {
         let GroupConfig { group, epoch: active, .. } = *record.active();
         let before = self.seen.get(&group).copied().filter(|seen| seen.active == active);
         let late_count = before.map_or(0, |seen| seen.late_count + u32::from(seen.is_late));
-        let first = Seen { active, epoch, at: now, is_late: false, late_count };
+        let first = Seen { active, epoch, first_at: now, last_at: now, at: now, is_late: false, late_count };
         let mut seen = before.filter(|seen| seen.epoch == epoch).unwrap_or(first);
         let patience = self.patience.saturating_mul(1 << seen.late_count.min(DOUBLINGS_MAX));
         seen.is_late = now.since(seen.at) > patience;
+        seen.last_at = now;
         self.seen.insert(group, seen);
         seen.is_late
     }
@@ -228,15 +248,15 @@ pub enum NotLost {
         group: GroupId,
     },
     /// It can go on without that.
-    #[error("ERR group {group} is not lost: its leader is well, or enough of its members are; nothing was changed")]
+    #[error("ERR group {group} is not lost: its leader or enough of its members are up; nothing was changed")]
     Led {
         /// Which one.
         group: GroupId,
     },
     /// Nothing can be written after it either.
     #[error(
-        "UNAVAILABLE group {group} needs {need} nodes that are up to hold a write, and {have} of those that shall hold it are; start \
-         more of them first; nothing was changed"
+        "UNAVAILABLE group {group} needs {need} nodes for a write quorum but has {have} up; start more nodes first; \
+         nothing was changed"
     )]
     TooFew {
         /// Which one.
@@ -332,6 +352,19 @@ impl View<'_> {
 
     fn write_quorum(&self) -> usize {
         self.state.birth().write_quorum
+    }
+
+    /// Whether the leader of the pending change reports a snapshot transfer that any other leader would have to repeat. If a
+    /// member has come back with its data, a new change that includes it is quicker.
+    fn is_copying(&self, asked: Option<(ReplicaId, Ask)>) -> bool {
+        let (Some((from, Ask::Promote { epoch, learner })), Some(Change { config, .. })) =
+            (asked, self.record.pending())
+        else {
+            return false;
+        };
+        (config.epoch, config.leader_replica()) == (epoch, Some(from))
+            && (self.is_well)(learner)
+            && self.well().iter().all(|member| config.members.contains(member))
     }
 
     /// Whether this is what is pending already.

@@ -91,8 +91,10 @@ pub enum Ask {
         epoch: Epoch,
     },
     /// A learner has caught up: count it, instead of any other run of its node.
+    ///
+    /// With the epoch of a pending takeover, it only reports that its leader is still sending that member a snapshot.
     Promote {
-        /// The epoch that is active and led by whoever asks.
+        /// The epoch that the sender leads.
         epoch: Epoch,
         /// Which one.
         learner: ReplicaId,

@@ -101,7 +101,7 @@ impl Leading<'_> {
         let group = self.config.group;
         if let Status::Adopted { view, wait_until, .. } = self.leader.status {
             if (self.held(self.config.write_quorum) < view && !planted::is(13)) || !self.may_activate_with_renewals() {
-                return false;
+                return self.report_snapshot(shared);
             }
             if now < wait_until && !planted::is(rule::WAIT_BEFORE_ACTIVE) {
                 self.leader.ask_at = Some(wait_until);
@@ -128,6 +128,22 @@ impl Leading<'_> {
         change.state = ChangeState::Asked;
         shared.outputs.ask(group, Ask::Activate { epoch: change.config.epoch });
         true
+    }
+
+    /// Tells the core that the takeover waits for a snapshot transfer, so that it is not superseded for being slow. Returns whether
+    /// a transfer is in progress.
+    fn report_snapshot(&self, shared: &mut Shared) -> bool {
+        let mut is_sending = false;
+        for peer in self.leader.peers.iter().filter(|peer| peer.is_voter_present()) {
+            let (Progress::Snapshot(send), Some(learner)) = (&peer.progress, peer.replica()) else { continue };
+            is_sending = true;
+            // With nothing matched, a transfer begins only on the peer's answer, and ends when the peer falls silent.
+            if send.acked > 0 || peer.matched == LogIndex(0) {
+                shared.outputs.ask(self.config.group, Ask::Promote { epoch: self.config.epoch, learner });
+                break;
+            }
+        }
+        is_sending
     }
 
     /// Asks to count learners that hold all but the end of the log.

@@ -13,6 +13,7 @@ use crate::replication::progress::Progress;
 use crate::time::Instant;
 
 use super::divergence::OwnFault;
+use super::leader::Status;
 use super::{Leading, Shared, Timer};
 
 impl Leading<'_> {
@@ -131,6 +132,10 @@ impl Leading<'_> {
         if self.leader.stuck().is_some() {
             // Whoever copied a state that may be wrong would agree with it.
             return;
+        }
+        if let Status::Adopted { .. } = self.leader.status {
+            // The alarm reports the transfer to the core.
+            self.leader.ask_at.get_or_insert(now.saturating_add(shared.settings.ask_again));
         }
         let (stream, next, sent) = (send.stream, send.next, send.sent);
         // The first chunk starts the log at the other end: entries can only follow it.

@@ -415,3 +415,42 @@ fn groups_of_a_dead_node_are_divided_among_the_others() {
     };
     assert_eq!((led(2), led(3)), (2, 2), "of the four that node 1 has led");
 }
+
+/// Node 2 takes over from node 1, and reports for 11 s that it is sending node 3 a snapshot.
+fn copying_takeover() -> Stage {
+    let mut stage = Stage::new();
+    assert_eq!(stage.pass(151, &[2, 3]).expect("a takeover").leader, NodeId(2));
+    for _ in 0..110 {
+        report_snapshot(&mut stage);
+        assert_eq!(stage.pass(100, &[2, 3]), None);
+    }
+    stage
+}
+
+fn report_snapshot(stage: &mut Stage) {
+    let epoch = stage.state.group(G).and_then(Record::pending).expect("a change").config.epoch;
+    stage.planner.note(stage.run(2), G, Ask::Promote { epoch, learner: stage.run(3) });
+}
+
+#[test]
+fn a_takeover_is_superseded_only_after_its_snapshot_transfer_stalls() {
+    assert_eq!(copying_takeover().pass(301, &[2, 3]).expect("another takeover").leader, NodeId(3));
+}
+
+#[test]
+fn a_member_that_returns_with_its_data_cuts_a_snapshot_transfer_short() {
+    let mut stage = copying_takeover();
+    report_snapshot(&mut stage);
+    assert_eq!(stage.pass(301, &[1, 2, 3]).expect("a change").leader, NodeId(1));
+}
+
+#[test]
+fn a_heartbeat_from_during_a_slow_takeover_does_not_depose_its_leader() {
+    let mut stage = copying_takeover();
+    stage.hear(2, vec![G]);
+    stage.activate();
+    assert_eq!(stage.pass(5, &[3]), None);
+    assert_eq!(stage.pass(300, &[2, 3]), None);
+    stage.hear(2, vec![G]);
+    assert_eq!(stage.plan().expect("a later report counts").leader, NodeId(3));
+}

@@ -2,6 +2,7 @@
 
 use quorate_engine::GroupState;
 use quorate_engine::config::Config;
+use quorate_engine::control::record::Ask;
 use quorate_engine::engine::Input;
 use quorate_engine::ids::{EntryId, Epoch, LogIndex};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
@@ -115,4 +116,28 @@ fn a_snapshot_that_ends_inside_the_log_leaves_what_follows() {
     cluster.engine_mut(C).handle(Instant(2_000_000_000), Input::Message(envelope)).for_each(drop);
     let status = cluster.status(C, G);
     assert_eq!((status.last, status.commit), (LogIndex(4), LogIndex(2)));
+}
+
+#[test]
+fn a_takeover_that_waits_for_a_snapshot_reports_it_to_the_core() {
+    let mut cluster = three();
+    cluster.pause(C);
+    for number in 0..120_u8 {
+        write(&mut cluster, &[b'k', number], &[b'v'; 900]);
+    }
+    cluster.drop_messages(A, C);
+    cluster.crash(A);
+    cluster.resume(C);
+    cluster.take_over(G, B);
+    cluster.end_turn(B);
+    while !cluster.keep(B, C, |message| matches!(message, Message::Chunk(_))) {
+        assert!(cluster.deliver(B, C) | cluster.deliver(C, B), "no snapshot begins");
+    }
+    cluster.tick(21);
+    cluster.end_turn(B);
+    let epoch = cluster.record(G).pending().expect("the takeover").config.epoch;
+    assert_eq!(cluster.asks(), [(B, Ask::Promote { epoch, learner: replica(&cluster, C) })]);
+    cluster.run_for(500);
+    assert_leads(&cluster, B);
+    cluster.check();
 }
