@@ -217,13 +217,16 @@ impl Ring {
 
     /// As [`enter`](Self::enter), and waits for a completion, at most for `timeout`.
     pub(super) fn park(&mut self, timeout: Option<Duration>) {
+        // Without NO_IOWAIT (Linux 6.15), an idle node is accounted as blocked on I/O.
+        let mut flags = EnterFlags::GETEVENTS;
+        flags.set(EnterFlags::NO_IOWAIT, self.ring.params().is_feature_no_iowait());
         let Some(timeout) = timeout else {
-            return self.call(1, EnterFlags::GETEVENTS, std::ptr::null(), 0);
+            return self.call(1, flags, std::ptr::null(), 0);
         };
         let timespec = Timespec::from(timeout);
         let args = SubmitArgs::new().timespec(&timespec);
         let size = std::mem::size_of_val(&args);
-        self.call(1, EnterFlags::GETEVENTS | EnterFlags::EXT_ARG, (&raw const args).cast(), size);
+        self.call(1, flags | EnterFlags::EXT_ARG, (&raw const args).cast(), size);
     }
 
     /// `io_uring_enter`. The crate's own does not remember the registered descriptor.
