@@ -2,12 +2,14 @@
 
 mod status;
 
+use std::io::IsTerminal as _;
+
 use clap::{Args, Subcommand};
 
 use super::door::Door;
 use super::status::ask::{AskError, Reply};
 use super::status::failure;
-use super::terminal::write_output;
+use super::terminal::{escaped, write_output};
 use super::{Exit, Failure};
 
 /// Arguments of `quorate core`.
@@ -132,6 +134,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
             }
             reply => {
                 let (value, version) = (text_of(&field(&reply, "value")), text_of(&field(&reply, "version")));
+                // Scripts get the value as stored.
+                let value = if std::io::stdout().is_terminal() { escaped(&value) } else { value };
                 format!("{value}\nversion {version}")
             }
         },

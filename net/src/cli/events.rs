@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::door::Door;
 use super::status::ask::{Asker, Reply};
 use super::status::failure;
+use super::terminal::escaped;
 use super::{Exit, Failure};
 
 /// Arguments of `quorate events`.
@@ -16,10 +17,10 @@ use super::{Exit, Failure};
 pub struct Arguments {
     #[command(flatten)]
     door: Door,
-    /// Begin with the event of this index; the latest 4096 are kept
+    /// Start at this event index; the latest 4096 are kept
     #[arg(long, value_name = "INDEX", default_value_t = 1)]
     from: u64,
-    /// Go on with what happens from now on, until interrupted
+    /// Keep printing new events until interrupted
     #[arg(long)]
     follow: bool,
     /// Print each event as a line of JSON
@@ -42,7 +43,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
             if index > next && next > 1 {
                 writeln!(out, "{}", gap(next, index - 1, arguments.json))?;
             }
-            writeln!(out, "{}", if arguments.json { event.to_string() } else { line(event) })?;
+            writeln!(out, "{}", if arguments.json { escaped(&event.to_string()) } else { line(event) })?;
             next = index + 1;
         }
         out.flush()?;
@@ -84,7 +85,7 @@ fn gap(first: u64, last: u64, is_json: bool) -> String {
     if is_json {
         serde_json::json!({ "event": "gap", "first": first, "last": last }).to_string()
     } else {
-        format!("{first} to {last} are not kept any more")
+        format!("events {first} to {last} are no longer retained")
     }
 }
 
@@ -101,7 +102,7 @@ fn line(event: &Value) -> String {
             push_field(&mut text, name, value);
         }
     }
-    text
+    escaped(&text)
 }
 
 fn push_field(text: &mut String, name: &str, value: &Value) {
@@ -116,6 +117,8 @@ fn push_field(text: &mut String, name: &str, value: &Value) {
             let items: Vec<&str> = items.iter().filter_map(Value::as_str).collect();
             write!(text, " {name}={}", items.join(","))
         }
+        // Quoted, so that it cannot pass for further fields.
+        Value::String(string) if string.contains([' ', '"', '\\']) => write!(text, " {name}={value}"),
         Value::String(value) => write!(text, " {name}={value}"),
         other => match name.strip_suffix("_us") {
             Some(name) => write!(text, " {name}={:.1}ms", other.as_f64().unwrap_or_default() / 1e3),
@@ -135,6 +138,13 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_cannot_forge_a_line_or_a_field_or_control_the_terminal() {
+        let shown = |key: &str| line(&serde_json::json!({ "event": "stored", "key": key }));
+        assert!(shown("ü\n\x1b[2J\u{9b}\u{202e}").ends_with(r"key=ü\n\u001b[2J\u009b\u202e"));
+        assert!(shown("a version=9").ends_with(r#"key="a version=9""#));
+    }
 
     #[test]
     fn an_event_is_a_line_with_its_steps_in_milliseconds() {

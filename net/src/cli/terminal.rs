@@ -91,6 +91,22 @@ impl fmt::Display for Painted<'_> {
     }
 }
 
+/// Escapes characters that could forge a line, control the terminal or reorder text. The escapes are those of JSON, so compact
+/// JSON keeps its meaning.
+pub(crate) fn escaped(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '\n' => out.push_str("\\n"),
+            '\0'..='\x1f' | '\x7f'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                out.push_str(&format!("\\u{:04x}", u32::from(character)));
+            }
+            _ => out.push(character),
+        }
+    }
+    out
+}
+
 /// Writes `text` to standard output, whole, with a line end if it has none.
 ///
 /// # Errors

@@ -338,9 +338,7 @@ fn status_of_something_else_says_so() {
     let ended = quorate(&["status", "--connect", &address]);
     other.join().expect("it only writes");
     assert_eq!(ended.code, Some(3));
-    assert!(
-        ended.errors.contains("does not speak RESP (\"HTTP/1.1 400 Bad Request\"); the door to ask is listen.resp")
-    );
+    assert!(ended.errors.contains("does not speak RESP (\"HTTP/1.1 400 Bad Request\"); connect to listen.resp"));
 }
 
 #[test]

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use crate::cli::terminal::escaped;
+
 /// A connection to the RESP door of one node.
 #[derive(Debug)]
 pub struct Asker {
@@ -79,9 +81,7 @@ pub enum AskError {
         timeout: Duration,
     },
     /// What came is no reply.
-    #[error(
-        "{address}: what answers there does not speak RESP ({found}); the door to ask is listen.resp, by default port 7400"
-    )]
+    #[error("{address}: the server does not speak RESP ({found}); connect to listen.resp, by default port 7400")]
     NotResp {
         /// As given.
         address: String,
@@ -89,7 +89,7 @@ pub enum AskError {
         found: String,
     },
     /// The node answered with an error.
-    #[error("{address}: {text}{}", advice(.text))]
+    #[error("{address}: {}{}", escaped(.text), advice(.text))]
     Refused {
         /// As given.
         address: String,
