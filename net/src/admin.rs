@@ -14,7 +14,7 @@
 //! have come after `HEAD_TIME_MAX`; a CPU has `ANSWER_TIME_MAX` for an answer.
 //!
 //! # Bounds
-//! `CONNECTIONS_MAX` at a time; one more is answered 503 and closed. A request has at most `HEAD_BYTES_MAX` bytes and
+//! `CONNECTIONS_MAX` at a time; one more closes the oldest. A request has at most `HEAD_BYTES_MAX` bytes and
 //! `HEADERS_MAX` headers; a body is not read. One census is under way at a time.
 //!
 //! # Threads
@@ -23,8 +23,10 @@
 mod health;
 mod metrics;
 
+use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -38,7 +40,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate_engine::ids::CpuId;
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Mutex, oneshot};
 
 use crate::cpu::Census;
 use crate::node::Shared;
@@ -49,6 +51,7 @@ const CONNECTIONS_MAX: usize = 32;
 /// The smallest buffer that the HTTP library works with.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
+const ACCEPT_RETRY: Duration = Duration::from_millis(5);
 const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// Enough for a slow reader of some hundred kilobytes.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
@@ -70,7 +73,7 @@ impl Admin {
     pub(crate) fn start(listener: TcpListener, facts: Arc<Facts>, shared: Arc<Shared>) -> Result<Self, std::io::Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
         let (end, ended) = oneshot::channel();
-        let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()) });
+        let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
         let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
             runtime.spawn(serve(listener, node));
             // What is still being answered ends with the runtime. The other end is never dropped unsaid.
@@ -109,34 +112,33 @@ async fn serve(listener: TcpListener, node: Arc<NodeView>) {
         .fallback(elsewhere)
         .method_not_allowed_fallback(only_get)
         .with_state(node);
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut connections: VecDeque<tokio::task::JoinHandle<()>> = VecDeque::new();
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => match Arc::clone(&places).try_acquire_owned() {
-                Ok(place) => drop(tokio::spawn(answer(stream, router.clone(), place))),
-                Err(_) => refuse(&stream),
-            },
-            // No more file descriptors, most likely: somebody has to close some first.
-            Err(_) => tokio::time::sleep(HEAD_TIME_MAX).await,
+        let Ok((stream, _)) = listener.accept().await else {
+            // Most likely a burst of clients holds all file descriptors until they are refused.
+            tokio::time::sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        connections.retain(|connection| !connection.is_finished());
+        // Idle connections must not lock out a health check.
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = connections.pop_front()
+        {
+            oldest.abort();
+            let _ = oldest.await;
         }
+        connections.push_back(tokio::spawn(answer(stream, router.clone())));
     }
 }
 
 /// Answers the one request of a connection.
-async fn answer(stream: TcpStream, router: Router, _place: OwnedSemaphorePermit) {
+async fn answer(stream: TcpStream, router: Router) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX);
     http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX).keep_alive(false);
     let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     // A client that asks wrongly, too slowly or not at all has had its answer, or none.
     let _ = tokio::time::timeout(CONNECTION_TIME_MAX, connection).await;
-}
-
-/// Says that there are too many; a client that has just come has room for these bytes.
-fn refuse(stream: &TcpStream) {
-    let text = format!("this door answers {CONNECTIONS_MAX} connections at a time; try again\n");
-    let head = "HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\nconnection: close\r\n";
-    let _ = stream.try_write(format!("{head}content-length: {}\r\n\r\n{text}", text.len()).as_bytes());
 }
 
 async fn metrics(State(node): State<Arc<NodeView>>) -> Response {
@@ -149,13 +151,19 @@ async fn metrics(State(node): State<Arc<NodeView>>) -> Response {
 
 async fn healthz(State(node): State<Arc<NodeView>>) -> Response {
     let stuck = health::stuck_cpus(&node.shared, ANSWER_TIME_MAX).await;
-    let lines = stuck.iter().map(|cpu| format!("cpu {} has not turned for {ANSWER_TIME_MAX:?}", cpu.0));
+    let lines = stuck.iter().map(|cpu| format!("cpu {} has been unresponsive for {ANSWER_TIME_MAX:?}", cpu.0));
     verdict(lines.collect())
 }
 
 async fn readyz(State(node): State<Arc<NodeView>>) -> Response {
     let census = node.census().await;
-    verdict(health::obstacles(&node.facts, &node.shared, &census))
+    let mut reasons = health::obstacles(&node.facts, &node.shared, &census);
+    // Only at first: later, losing one follower would take all other nodes out of service.
+    if reasons.is_empty() && !node.was_ready.load(Ordering::Relaxed) {
+        reasons = health::unconnected_members(&node.shared, &census);
+        node.was_ready.store(reasons.is_empty(), Ordering::Relaxed);
+    }
+    verdict(reasons)
 }
 
 /// Answers that all is well, or what is not, one reason a line.
@@ -167,20 +175,22 @@ fn verdict(reasons: Vec<String>) -> Response {
 }
 
 async fn elsewhere(uri: Uri) -> Response {
-    let text = format!("there is nothing at {}: this door serves /metrics, /healthz and /readyz\n", uri.path());
+    let text = format!("{} not found; the admin listener serves /metrics, /healthz and /readyz\n", uri.path());
     (StatusCode::NOT_FOUND, text).into_response()
 }
 
 async fn only_get() -> Response {
-    (StatusCode::METHOD_NOT_ALLOWED, "this door is for reading: use GET\n").into_response()
+    (StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET\n").into_response()
 }
 
 /// The node, as far as it can be seen from here.
 struct NodeView {
     facts: Arc<Facts>,
     shared: Arc<Shared>,
-    /// Held while one census is under way: a second one would take the place of the first.
+    /// Held while one census is under way, which bounds the work of the CPUs.
     census: Mutex<()>,
+    /// Whether `/readyz` has answered 200 before. Relaxed: only this thread uses it.
+    was_ready: AtomicBool,
 }
 
 impl NodeView {

@@ -17,6 +17,7 @@ pub mod happenings;
 pub mod ingest;
 pub mod replay;
 pub mod replay_options;
+mod safe_to_stop;
 mod sink;
 pub mod start;
 pub mod start_flags;
@@ -57,6 +58,8 @@ enum Verb {
     Events(events::Arguments),
     /// Move all leaderships and replicas off a node
     Drain(drain::Arguments),
+    /// Check that a node can be stopped without losing data or a quorum; exits with 4 if not
+    SafeToStop(safe_to_stop::Arguments),
     /// Administer the consistent core: recover groups, replace or remove nodes, store metadata
     Core(core::Arguments),
     /// Load a CSV, NDJSON or ITCH file into a cluster, at its recorded pace or faster
@@ -198,6 +201,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Verb::Status(arguments) => status::run(&arguments),
         Verb::Events(arguments) => events::run(&arguments),
         Verb::Drain(arguments) => drain::run(&arguments),
+        Verb::SafeToStop(arguments) => safe_to_stop::run(&arguments),
         Verb::Core(arguments) => core::run(&arguments),
         Verb::Replay(arguments) => replay::run(&arguments),
         Verb::Ingest(arguments) => ingest::run(&arguments),

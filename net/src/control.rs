@@ -30,6 +30,7 @@
 //! # Threads
 //! One, named `control`. It meets the CPUs in the exchange only.
 
+mod declines;
 pub(crate) mod exchange;
 mod links;
 pub mod meeting;
@@ -38,6 +39,7 @@ mod restoring;
 mod run;
 mod standing;
 pub mod store;
+mod suspension;
 mod tally;
 mod telling;
 pub(crate) mod upgrade;
@@ -177,6 +179,7 @@ impl Control {
         let dial_at = self.links.iter().filter(|link| matches!(link.state, LinkState::Down)).map(|link| link.retry_at);
         let register_at = self.is_registering().then_some(self.register_at);
         let core_at = self.core().map(Core::wake_at);
+        let resume_at = if let Part::Suspended { retry_at } = self.part { Some(retry_at) } else { None };
         let wish_at = self.wish.as_ref().map(|wish| wish.say_at);
         [self.beat_due()]
             .into_iter()
@@ -184,6 +187,7 @@ impl Control {
             .chain(dial_at)
             .chain(register_at)
             .chain(core_at)
+            .chain(resume_at)
             .chain(self.probe_deadline())
             .chain(self.events_due())
             .min()
@@ -199,6 +203,7 @@ impl Control {
 
     fn do_what_is_due(&mut self) {
         let now = self.now;
+        self.try_resume();
         for index in 0..self.links.len() {
             if matches!(self.links[index].state, LinkState::Down) && self.links[index].retry_at <= now {
                 self.dial(index);
@@ -212,7 +217,7 @@ impl Control {
         }
         // Others wait for this word: a node is suspected when enough say that it is silent.
         let has_news = self.core().is_some_and(|core| core.silent(now) != self.said_silent);
-        if has_news || self.beat_due() <= now {
+        if has_news || self.shared.exchange.declines.is_unsent() || self.beat_due() <= now {
             self.beat_at = now.saturating_add(self.facts.settings.replication().suspicion / 4);
             self.beat();
             self.close_silent_visitors();
@@ -233,12 +238,21 @@ impl Control {
             applied: core.applied() as u64,
             hears_majority: core.hears_majority(now),
         });
-        self.shared.exchange.set_core(CoreView { part: self.part.shown(), leader, log, said: self.said });
+        let reached = self.links.iter().filter_map(Link::up).count() + usize::from(self.core().is_some());
+        let reaches_majority = 2 * reached > self.facts.settings.core_nodes().len();
+        self.shared.exchange.set_core(CoreView {
+            part: self.part.shown(),
+            reaches_majority,
+            leader,
+            log,
+            said: self.said,
+        });
     }
 
     fn input(&mut self, input: CoreInput) {
         if let Part::Core(core, _) = &mut self.part {
             core.handle(self.now, input);
+            self.suspend_if_store_failed();
         }
     }
 

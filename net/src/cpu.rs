@@ -19,6 +19,7 @@
 //! # Threads
 //! Single owner. Other CPUs reach it through its links and its bell only, and read its [`lines`].
 
+mod admission;
 mod agreed;
 mod backlog;
 mod brings;
@@ -33,6 +34,7 @@ mod core_status;
 mod directory;
 mod ending;
 mod events;
+mod forwarding;
 mod front;
 mod info;
 mod key_counters;
@@ -253,7 +255,7 @@ impl Cpu {
         let next = [
             self.engine.wake_at(),
             self.front.requests.next_deadline(),
-            self.front.parked.next_deadline(),
+            (!self.front.parked.is_empty() || self.front.admission.has_refused()).then_some(self.chores_at),
             self.front.has_events_left.then_some(self.chores_at),
             self.front.run.and_then(|_| self.front.peers.next_dial(&self.front.facts, self.front.id)),
             self.outflow.as_ref().and_then(Outflow::wakes_at),
@@ -306,6 +308,7 @@ impl Cpu {
         }
         self.front.obey_kills();
         self.front.end_strangers(now);
+        self.front.close_refused(now);
         self.front.release_held_back();
         self.front.shared.huge_pages.allow_again(now);
     }
@@ -342,7 +345,9 @@ impl Cpu {
             return self.front.finish(origin, &Ending::Failed(failed));
         };
         // What waits for the same group came first; what another node has passed on has no place in that line.
-        let is_next = task.hops > 0 || !self.front.parked.has(task.group);
+        let is_next = task.hops > 0
+            || (!self.front.parked.has(task.group)
+                && self.front.requests.lanes().is_open(task.group, leader, self.front.now));
         let deadline = self.front.now.saturating_add(self.front.facts.settings.limits().request_timeout);
         let way = self.way_to(leader, task.group).filter(|way| match way {
             Way::Here => true,
@@ -410,32 +415,6 @@ impl Cpu {
         }
     }
 
-    /// Has those executed that wait for a leader, if there is one by now; gives up on those that have waited too long.
-    fn retry_parked(&mut self) {
-        for group in self.front.parked.groups() {
-            let (leader, is_hopeless) = match self.front.directory.route(group) {
-                Route::Led(leader) => (Some(leader), false),
-                Route::Unformed | Route::Lost(_) => (None, true),
-            };
-            let now = self.front.now;
-            loop {
-                // Looked at for each of them: what one sets off may have closed the connection.
-                let way = leader.and_then(|leader| self.way_to(leader, group));
-                let is_over = way.is_some() || is_hopeless;
-                let Some(parked) = self.front.parked.pop_if(group, |first| is_over || first.deadline <= now) else {
-                    break;
-                };
-                match way {
-                    Some(way) => self.execute_over(way, parked.origin, &parked.task(), parked.deadline),
-                    None => {
-                        let failed = self.front.unreachable(group);
-                        self.front.finish(parked.origin, &Ending::Failed(failed));
-                    }
-                }
-            }
-        }
-    }
-
     /// Tells the engine which peers have more queued than they take.
     #[cold]
     fn note_busy(&mut self, now: Instant) {
@@ -457,12 +436,16 @@ impl Cpu {
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, news) in mail.groups {
             let before = self.front.directory.active(group).map(|config| config.leader);
-            self.front.directory.hear(group, news);
+            self.front.directory.hear(group, news, self.front.run);
             self.front.note_hearing(&self.engine, [group].into_iter());
             let leader = self.front.directory.active(group).map(|config| config.leader);
             if let Some(before) = before.filter(|before| leader != Some(*before)) {
-                // It knows at once what has become of them, or it is lost.
-                let late = self.front.now.saturating_add(SUCCEEDED_GRACE);
+                // A former leader that is still a member was healthy when it stepped down, and will answer.
+                let is_healthy = self.front.directory.active(group).is_some_and(|config| config.has_node(before));
+                if !is_healthy {
+                    self.front.requests.abandon(group);
+                }
+                let late = self.front.now.saturating_add(if is_healthy { EXECUTOR_GRACE } else { SUCCEEDED_GRACE });
                 self.front.requests.hasten(Executor::Node(before), group, late);
             }
         }
@@ -496,7 +479,7 @@ impl Cpu {
         for (key, outcome) in &mail.outcomes {
             self.front.hear_outcome(*key, outcome);
         }
-        if let Some(asked) = mail.census {
+        for asked in mail.census {
             // Who asked may have given up.
             let _ = asked.send(self.census());
         }

@@ -57,11 +57,12 @@ impl Driver {
         loop {
             let has_worked = self.turn(stop_at.is_some());
             if self.shared.is_stopping.load(Ordering::Acquire) {
+                self.cpu.stop_accepting();
+                if self.shared.is_handing_over.load(Ordering::Acquire) {
+                    continue;
+                }
                 let limit = self.cpu.facts().settings.limits().request_timeout + STOP_GRACE;
-                let deadline = *stop_at.get_or_insert_with(|| {
-                    self.cpu.stop_accepting();
-                    clock::now().saturating_add(limit)
-                });
+                let deadline = *stop_at.get_or_insert_with(|| clock::now().saturating_add(limit));
                 let is_finished = !has_worked && self.cpu.is_finished();
                 if is_finished || clock::now() >= deadline {
                     return;

@@ -1,7 +1,9 @@
 //! A node: its CPUs, what they share, and its start and end.
 
+mod client_slots;
 pub mod facts;
 pub(crate) mod greeting;
+mod handover;
 mod huge_pages;
 pub(crate) mod members;
 mod names;
@@ -40,6 +42,7 @@ use crate::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, PortSharing, Remote, TransportSettings,
 };
 
+use client_slots::ClientSlots;
 use facts::{Facts, FactsError};
 use greeting::DoorKind;
 use huge_pages::HugePages;
@@ -69,6 +72,10 @@ pub(crate) struct Shared {
     is_pause_for_writes: AtomicBool,
     /// Set once, when the node is to stop.
     pub is_stopping: AtomicBool,
+    /// Set while leadership moves to other nodes. The CPUs keep running until it is cleared.
+    pub is_handing_over: AtomicBool,
+    /// The file descriptors that clients may use.
+    pub client_slots: ClientSlots,
     /// What moves data, and why; known once the first CPU runs.
     pub io: std::sync::OnceLock<Choice>,
     /// Where CPUs and the control thread meet.
@@ -157,8 +164,8 @@ pub enum StartError {
     Store(#[from] StoreError),
     /// The only node of the core, that is not to create a cluster and has nothing of one.
     #[error(
-        "node {node} is the only one of the consistent core, and {path} holds nothing that the core has agreed on; to create \
-         the cluster, start each node of the core once with --create; if the disk was lost, so is what the core knew"
+        "no cluster found: {path} does not exist and node {node} is the only core node; pass --create to create a \
+         cluster, or correct node.data_dir"
     )]
     NotCreated {
         /// The node.
@@ -167,17 +174,15 @@ pub enum StartError {
         path: PathBuf,
     },
     /// It is to restore the consistent core, and does not belong to it.
-    #[error(
-        "node {node} does not belong to the consistent core: --restore is for one of its nodes that still has its node.data_dir"
-    )]
+    #[error("node {node} is not a core node; use --restore on a core node that still has its node.data_dir")]
     RestoreElsewhere {
         /// The node.
         node: u16,
     },
     /// It is to restore the consistent core, and knows of nothing.
     #[error(
-        "cannot restore the consistent core from {path}: it knows of no cluster whose groups were formed; --restore is for a node of \
-         the core that still has its node.data_dir"
+        "cannot restore the consistent core from {path}: it holds no cluster; use --restore on a core node that \
+         still has its node.data_dir"
     )]
     NothingToRestore {
         /// Where the store is, or would be.
@@ -185,8 +190,8 @@ pub enum StartError {
     },
     /// The configuration says something else of the cluster than what it was created with.
     #[error(
-        "{what}: {configured} by the configuration of this node, and {agreed} in what the consistent core has agreed on; that stays as it was \
-         when the cluster was created: correct the configuration"
+        "{what}: configured as {configured}, but the cluster was created with {agreed}; this cannot be changed, so \
+         correct the configuration"
     )]
     OtherCluster {
         /// What differs.
@@ -276,6 +281,8 @@ impl Node {
             pause_until_us: AtomicU64::new(0),
             is_pause_for_writes: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
+            client_slots: ClientSlots::new(&facts),
             io: std::sync::OnceLock::new(),
             upgrade: UpgradeView::new(),
             exchange: Exchange::new(&bells),
@@ -302,12 +309,12 @@ impl Node {
         let mut node = Self { facts, shared, bells, threads: Vec::new(), control: None, sink: None, admin: None };
         for (cpu, links) in cpus.into_iter().zip(links) {
             if let Err(error) = node.start_cpu(cpu, links) {
-                node.stop();
+                node.shut_down();
                 return Err(error);
             }
         }
         if let Err(error) = node.start_others(birth).and_then(|()| node.start_sink(wished)) {
-            node.stop();
+            node.shut_down();
             return Err(error);
         }
         Ok(node)
@@ -386,10 +393,18 @@ impl Node {
         self.shared.io.get()
     }
 
-    /// Stops the node: no new connections and requests, what is under way is finished (for as long as a request may
-    /// take), then all threads end.
+    /// Stops the node. It hands the groups it leads to other nodes (for up to 5 s), refuses new connections and requests, finishes
+    /// those in flight (for up to the request timeout), and ends all threads.
     pub fn stop(self) {
+        // Release, here and below: pairs with the loads of the drivers.
+        self.shared.is_handing_over.store(true, Ordering::Release);
+        handover::run(&self.facts, &self.shared);
+        self.shut_down();
+    }
+
+    fn shut_down(self) {
         self.shared.is_stopping.store(true, Ordering::Release);
+        self.shared.is_handing_over.store(false, Ordering::Release);
         for bell in &self.bells {
             bell.wake();
         }
@@ -445,7 +460,7 @@ fn open_part(facts: &Facts, birth: Birth) -> Result<Part, StartError> {
 }
 
 /// Returns where a node of the core has its store, and whose it must be.
-fn store_of(facts: &Facts) -> (PathBuf, Identity) {
+pub(crate) fn store_of(facts: &Facts) -> (PathBuf, Identity) {
     let path = facts.settings.node().data_dir.join(STORE_FILE);
     (path, Identity { cluster: facts.settings.cluster().id.clone(), node: facts.node })
 }

@@ -104,6 +104,12 @@ pub const UP: &str = "up";
 pub const LEARNER: &str = "learner";
 /// It answers, and the leaders of its groups do not hear it: its peers cannot reach it, or it cannot reach them.
 pub const CUT_OFF: &str = "cut off";
+/// It is moving its groups to other nodes.
+pub(crate) const DRAINING: &str = "draining";
+/// It has moved all its groups to other nodes.
+pub(crate) const DRAINED: &str = "drained";
+/// How a node's note begins from the start of a drain. Its own `state` stays `up`, which older clients rely on.
+pub(crate) const DRAIN_NOTE: &str = "taken out of service by `quorate drain`";
 /// It does not answer.
 pub const UNREACHABLE: &str = "unreachable";
 
@@ -158,6 +164,9 @@ impl Report {
             let id = node.id;
             if is_heard_by_no_leader(id, &self.groups) {
                 CUT_OFF.clone_into(&mut node.state);
+            } else if node.note.as_ref().is_some_and(|note| note.starts_with(DRAIN_NOTE)) {
+                let is_member = self.groups.iter().any(|group| group.members.contains(&id));
+                node.state = if is_member { DRAINING } else { DRAINED }.to_owned();
             } else if self.groups.iter().any(|group| group.learners.contains(&id)) {
                 LEARNER.clone_into(&mut node.state);
             }

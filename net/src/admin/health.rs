@@ -1,10 +1,11 @@
 //! Whether a node lives, and whether it can be sent requests.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::GroupState;
-use quorate_engine::ids::{CpuId, NodeId};
+use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 
 use crate::control::exchange::CorePart;
 use crate::cpu::{Census, GroupCensus, Lead, run_names};
@@ -28,36 +29,61 @@ pub(super) async fn stuck_cpus(shared: &Shared, time: Duration) -> Vec<CpuId> {
     stuck().map(|(cpu, _)| cpu).collect()
 }
 
-/// Returns why requests should not be sent to this node; nothing if they should.
+/// Returns why the node is not ready; nothing if it is.
 pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
-    if shared.is_stopping.load(Ordering::Acquire) {
+    if shared.is_handing_over.load(Ordering::Acquire) || shared.is_stopping.load(Ordering::Acquire) {
         return vec!["the node is stopping".to_owned()];
     }
     let missing = (0..).map(CpuId).zip(census).filter(|(_, census)| census.is_none());
     let mut reasons: Vec<String> = missing.map(|(cpu, _)| format!("cpu {} does not answer", cpu.0)).collect();
-    let heard: Vec<&Census> = census.iter().flatten().collect();
-    if heard.iter().any(|census| census.run.is_none()) {
-        reasons.push(not_registered(shared.exchange.core().part));
+    let part = shared.exchange.core().part;
+    if census.iter().flatten().any(|census| census.run.is_none()) {
+        reasons.push(not_registered(part));
         return reasons;
     }
-    let down = shared.exchange.nodes();
-    let is_down = |node: NodeId| down.get(&node).is_some_and(|run| !run.is_up);
-    let groups = || heard.iter().flat_map(|census| &census.groups);
-    reasons.extend(groups().filter_map(|group| obstacle(facts.node, group, is_down)));
-    let is_learner_only = groups().any(|group| group.is_learner) && !groups().any(|group| group.is_member);
-    if is_learner_only {
-        reasons.push("the node is a member of no group yet: it copies those that it is to hold".to_owned());
+    if part == CorePart::Joining {
+        reasons
+            .push(format!("the node lost its core store and does not vote; run `quorate core replace {}`", facts.node));
+    }
+    let nodes = shared.exchange.nodes();
+    let is_down = |node: NodeId| nodes.get(&node).is_some_and(|run| !run.is_up);
+    reasons.extend(groups(census).filter_map(|group| obstacle(facts.node, group, is_down)));
+    let copying = groups(census).filter(|group| is_copying(group)).count();
+    if copying > 0 {
+        reasons.push(format!("the node is not a full member yet; groups left to copy: {copying}"));
     }
     reasons
 }
 
+/// Names the running members of this node's groups that it is not connected to. It would need them if the leader stopped next.
+pub(super) fn unconnected_members(shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    let nodes = shared.exchange.nodes();
+    let is_up = |member: &ReplicaId| {
+        nodes.get(&member.node).is_some_and(|run| run.is_up && run.incarnation == member.incarnation)
+    };
+    let members = groups(census).filter(|group| group.is_member).flat_map(|group| &group.other_members);
+    let unconnected = members.filter(|member| !member.is_connected && is_up(&member.replica));
+    let unconnected: BTreeSet<NodeId> = unconnected.map(|member| member.replica.node).collect();
+    unconnected.iter().map(|node| format!("the node is not connected to node {node} yet")).collect()
+}
+
+fn groups(census: &[Option<Census>]) -> impl Iterator<Item = &GroupCensus> {
+    census.iter().flatten().flat_map(|census| &census.groups)
+}
+
+/// A takeover with too few survivors makes a node a member before it has the data.
+fn is_copying(group: &GroupCensus) -> bool {
+    let lacks_data = group.held.as_ref().is_none_or(|status| {
+        status.last.0 == 0 || matches!(status.state, GroupState::Installing | GroupState::Diverged { why: None })
+    });
+    group.is_rejoining || (group.is_member && lacks_data)
+}
+
 fn not_registered(part: CorePart) -> String {
     let why = match part {
-        CorePart::Meeting => "it waits for all nodes of the consistent core: the cluster is new",
-        CorePart::Restoring => "it waits for all nodes of the consistent core, to restore it from what it knows",
-        CorePart::None | CorePart::Joining | CorePart::Voting(_) => {
-            "fewer than a majority of the consistent core can be reached"
-        }
+        CorePart::Meeting => "creating the cluster needs every core node; start the others",
+        CorePart::Restoring => "restoring the consistent core needs every core node; start the others",
+        _ => "no majority of the consistent core is reachable",
     };
     format!("the node has not been registered: {why}")
 }
@@ -65,20 +91,25 @@ fn not_registered(part: CorePart) -> String {
 /// Returns why a group cannot be reached through this node, if it cannot.
 fn obstacle(own: NodeId, census: &GroupCensus, is_down: impl Fn(NodeId) -> bool) -> Option<String> {
     let group = census.group;
+    let state = census.held.as_ref().map(|status| status.state);
     match &census.lead {
         Lead::Unformed => Some(format!("group {group} has not been formed")),
-        Lead::Lost(missing) => {
-            Some(format!("group {group} cannot be led without {}, which are gone", run_names(missing)))
+        Lead::Lost(missing) => Some(format!(
+            "group {group} is unavailable: replicas {} (node.incarnation) lost their data; `quorate core accept-loss {group}` \
+             recovers it from the remaining replicas",
+            run_names(missing)
+        )),
+        _ if matches!(state, Some(GroupState::Diverged { why: Some(_) })) => {
+            Some(format!("group {group} has diverged on this node; restart the node"))
         }
         Lead::Node { leader, .. } if *leader == own => {
-            let state = census.held.as_ref().map(|status| status.state);
-            (state != Some(GroupState::Serving)).then(|| format!("group {group} is led here and {}", why_not(state)))
+            (state != Some(GroupState::Serving)).then(|| format!("group {group} is led here but {}", why_not(state)))
         }
         Lead::Node { leader, .. } if is_down(*leader) => {
-            Some(format!("group {group} has no leader: node {leader} is down, and nobody has taken over yet"))
+            Some(format!("group {group} has no leader: node {leader} is down and failover has not finished"))
         }
         Lead::Node { leader, is_reached: false } => {
-            Some(format!("group {group} is led by node {leader}, which is not connected to this one"))
+            Some(format!("group {group} is led by node {leader}, which is not connected to this node"))
         }
         Lead::Node { .. } => None,
     }
@@ -87,9 +118,9 @@ fn obstacle(own: NodeId, census: &GroupCensus, is_down: impl Fn(NodeId) -> bool)
 /// Says why a group that is led here does not serve.
 fn why_not(state: Option<GroupState>) -> String {
     match state {
-        Some(GroupState::Waiting { have, need }) => format!("hears {have} of {need} replicas"),
-        Some(GroupState::Diverged { .. }) => "its state is wrong".to_owned(),
-        Some(GroupState::Unavailable { .. }) => "others follow another run of this node".to_owned(),
-        _ => "does not serve yet".to_owned(),
+        Some(GroupState::Waiting { have, need }) => format!("reaches only {have} of the {need} replicas it needs"),
+        Some(GroupState::Diverged { .. }) => "has diverged".to_owned(),
+        Some(GroupState::Unavailable { .. }) => "its replicas follow an earlier incarnation of this node".to_owned(),
+        _ => "is not serving yet".to_owned(),
     }
 }

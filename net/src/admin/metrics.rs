@@ -81,13 +81,13 @@ impl Page {
     fn node(&mut self, facts: &Facts, shared: &Shared) {
         let driver = shared.io.get().map_or_else(String::new, |choice| choice.driver.to_string());
         let build = vec![("version", VERSION.to_owned()), ("commit", COMMIT.to_owned()), ("io_driver", driver)];
-        self.gauge("build_info", "The build, and what moves its data", [(build, 1.0)]);
+        self.gauge("build_info", "Version, commit and I/O driver", [(build, 1.0)]);
         let uptime = clock::now().since(facts.started).as_secs_f64();
         self.one("uptime_seconds", "Time since the process started, on the monotonic clock", uptime);
         let clients = shared.clients.len();
         self.one("clients", "RESP clients that are connected", whole(clients as u64));
         let clients_max = facts.settings.limits().clients_len_max;
-        self.one("clients_max", "RESP clients that may be connected", whole(clients_max as u64));
+        self.one("clients_max", "Limit on RESP clients (limits.clients_max)", whole(clients_max as u64));
         let memory_max = facts.settings.node().memory_bytes_max;
         self.one("memory_max_bytes", "Bytes that keys and values may take (node.memory_max)", whole(memory_max));
         let log_bytes = facts.settings.node().log_bytes;
@@ -112,14 +112,14 @@ impl Page {
         self.counter("engine_replies", "Requests that the engine has answered", of_each(|c| &c.engine_replies));
         let reads = of_each(|counters| &counters.follower_reads);
         self.counter("follower_reads", "Reads answered from memory of groups that other nodes lead", reads);
-        self.counter("line_reads", "Reads answered from lines of other CPUs", of_each(|c| &c.line_reads));
+        self.counter("line_reads", "Reads served from another CPU's shared cache", of_each(|c| &c.line_reads));
         self.counter("connections", "Connections of RESP clients accepted", of_each(|c| &c.connections));
-        self.counter("turns", "Turns of the loop of a CPU", of_each(|counters| &counters.turns));
+        self.counter("turns", "Event loop iterations", of_each(|counters| &counters.turns));
         self.gauge("keys", "Keys held, brought up to date every 20 ms", of_each(|counters| &counters.keys));
         let used = of_each(|counters| &counters.used_bytes);
         self.gauge("memory_used_bytes", "Bytes of keys and values, with overhead", used);
         let under_way = of_each(|counters| &counters.under_way);
-        self.gauge("requests_under_way", "Requests that wait for an answer", under_way);
+        self.gauge("requests_under_way", "Requests in flight", under_way);
     }
 
     fn sink(&mut self, shared: &Shared) {
@@ -140,25 +140,29 @@ impl Page {
     }
 
     fn core(&mut self, shared: &Shared) {
-        let CoreView { part, leader, log, said } = shared.exchange.core();
+        let CoreView { part, leader, log, said, .. } = shared.exchange.core();
         self.gauge(
             "core_part",
-            "What the node has to do with the consistent core",
+            "The node's role in the consistent core",
             [(vec![("part", part.word().to_owned())], 1.0)],
         );
         if let CorePart::Voting(era) = part {
-            self.one("core_era", "The era of the core in which the node votes", f64::from(era));
+            self.one(
+                "core_era",
+                "Configuration number of the consistent core; grows with each replace or restore",
+                f64::from(era),
+            );
         }
         if let Some(CoreLog { round, applied, hears_majority }) = log {
-            let help = "The last round of its consensus that this node has promised to take part in: grows with every election";
+            let help = "Highest consensus round promised; grows with every election";
             self.one("core_round", help, f64::from(round));
-            let help = "Entries of the log of this era of the core that this node has applied";
+            let help = "Core log entries applied in this configuration";
             self.one("core_applied_index", help, whole(applied));
-            let help = "Whether this node of the core hears a majority of them; 0: what it says of nodes and groups may be old";
+            let help = "Whether this core node reaches a core majority; if 0, its view of the cluster may be stale";
             self.one("core_majority_heard", help, f64::from(u8::from(hears_majority)));
             let said = [("log", said.log), ("election", said.election), ("news", said.news), ("events", said.events)];
             let said = said.map(|(about, count)| (labelled("about", about), whole(count)));
-            let help = "Messages said as a node of the core: to others of it about the log and elections, and to nodes";
+            let help = "Messages sent as a core node, by subject";
             self.counter("core_messages", help, said);
         }
         if let Some(leader) = leader {
@@ -168,10 +172,10 @@ impl Page {
         self.one("core_events", "Index of the last event of the cluster that is known here", whole(events));
         let nodes = shared.exchange.nodes();
         let nodes = nodes.iter().map(|(node, run)| (labelled("node", node), if run.is_up { 1.0 } else { 0.0 }));
-        self.gauge("node_up", "Whether a node is up, as the consistent core has said last", nodes);
+        self.gauge("node_up", "Whether a node is up, according to the consistent core", nodes);
         let takeovers = shared.exchange.takeovers();
         let takeovers = takeovers.map(|(reason, count)| (vec![("reason", reason.to_owned())], whole(count)));
-        let help = "Takeovers in the cluster that have begun, as far as this process has heard";
+        let help = "Leader changes started in the cluster, as seen by this process";
         self.counter("takeovers", help, takeovers);
     }
 
@@ -181,9 +185,9 @@ impl Page {
         self.one("groups_held", "Groups of which there is a replica here", whole(held().count() as u64));
         self.one("groups_led", "Groups that are led here, and served", whole(led().count() as u64));
         let leases = led().map(|status| status.lease_count as u64).sum();
-        self.one("leases_held", "Leases that somebody holds, in groups led here", whole(leases));
+        self.one("leases_held", "Active leases in groups led by this node", whole(leases));
         let loss_gen = groups.iter().map(|group| group.loss_gen).max().unwrap_or(0);
-        let help = "How often it was accepted that acknowledged writes of a group are lost: the largest of all groups";
+        let help = "Highest number of accepted data losses of any group";
         self.one("loss_gen", help, whole(loss_gen));
         let waiting = held().map(|status| status.waiter_count as u64).sum();
         self.one("requests_waiting_for_quorum", "Requests at leaders here that wait for their quorum", whole(waiting));
@@ -212,7 +216,7 @@ impl Page {
         let members = led().flat_map(|status| status.members.iter().map(|member| member.node));
         let peers: BTreeSet<NodeId> = members.filter(|node| *node != facts.node).collect();
         let lags = peers.into_iter().filter_map(|peer| Some((labelled("peer", peer), whole(lag(peer)?))));
-        let help = "Entries that a replica is not known to hold, of the group led here in which it is furthest behind";
+        let help = "Largest replication lag of a peer over the groups led by this node";
         self.gauge("replica_lag_entries", help, lags);
     }
 }

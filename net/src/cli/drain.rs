@@ -13,19 +13,18 @@ use super::{Exit, Failure};
 
 /// Arguments of `quorate drain`.
 ///
-/// Somebody else leads first what the node leads, then those nodes that are to come copy what it holds, then it is counted no more. Without
-/// enough other nodes to hold a write it is refused; with fewer than `replicas` other nodes, groups have fewer replicas from then
-/// on. The node goes on serving as a way to the others. Started anew it is a node like any other, and groups that have too few
-/// replicas get it back.
+/// Leadership moves first, then other nodes copy the node's groups, and then it leaves them. The drain is refused if no write quorum
+/// would remain. With fewer than `replicas` other nodes, groups keep fewer replicas. A drained node still forwards requests;
+/// restarting it ends the drain.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// The node
+    /// The node to drain
     #[arg(value_name = "NODE")]
     node: u16,
-    /// Return when the node holds nothing
+    /// Wait until the node holds no groups
     #[arg(long)]
     wait: bool,
-    /// Have it hold groups again
+    /// Cancel the drain
     #[arg(long, conflicts_with = "wait")]
     cancel: bool,
     #[command(flatten)]
@@ -47,7 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if *cancel {
         question.push(b"OFF");
         ask(door, &question)?;
-        write_output(&format!("node {node} holds groups like any other"))?;
+        write_output(&format!("node {node} is no longer draining"))?;
         return Ok(Exit::Done);
     }
     let mut left = left(&ask(door, &question)?);
@@ -63,12 +62,13 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     write_output(&match left {
         [0, 0] => {
             format!(
-                "node {node} holds nothing: it can be stopped, and, unless it belongs to the consistent core, taken out with \
-                 `quorate core remove {node}`"
+                "node {node} is drained and can be stopped; unless it is a core node, `quorate core remove {node}` \
+                 removes it permanently"
             )
         }
         [led, held] => format!(
-            "node {node} is giving up what it holds: it leads {led} groups and is a member of {held}; --wait returns when it is done"
+            "node {node} is draining: it leads {led} groups and is a member of {held}; use --wait to wait for the \
+             end"
         ),
     })?;
     Ok(Exit::Done)

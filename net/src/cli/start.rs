@@ -4,10 +4,12 @@ use clap::Args;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt as _;
+use tracing_subscriber::fmt::format::debug_fn;
 
 use super::config::render_notes;
 use super::start_flags::StartFlags;
-use super::terminal::{Paint, Stream};
+use super::terminal::{Paint, Stream, escaped};
 use super::{Exit, Failure};
 use crate::config::Settings;
 use crate::node::{Birth, Node};
@@ -15,12 +17,12 @@ use crate::node::{Birth, Node};
 /// What `start` takes.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Creates the cluster: say it once on each node of the consistent core, at its first start, and never again
+    /// Create the cluster. Pass it to every core node on its first start only
     #[arg(long)]
     create: bool,
-    /// Restores the consistent core from what this node knows, when most of its nodes have lost their disks for good. All others
-    /// must run, those that lost theirs with an empty node.data_dir. What was decided behind what this node knows is lost, and
-    /// every group waits for `quorate core accept-loss`. Say it on one node, for one start
+    /// Restore the consistent core from this node's store after a majority of core nodes lost their disks. All other core nodes must
+    /// be running. Decisions missing from this store are lost, and every group needs `quorate core accept-loss`. Pass it to one
+    /// node, once
     #[arg(long, conflicts_with = "create")]
     restore: bool,
     #[command(flatten)]
@@ -38,10 +40,11 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if !notes.is_empty() {
         eprint!("{notes}");
     }
-    raise_file_limit(&settings);
+    raise_file_limit();
     // Before any thread is started, so that all of them inherit it: the signals come to `wait` alone.
     let signals = stop_signals();
-    signals.thread_block().map_err(|error| Failure::new(Exit::Failed, error))?;
+    // With SIGXFSZ blocked, a file size limit fails the write instead of killing the process.
+    (signals | Signal::SIGXFSZ).thread_block().map_err(|error| Failure::new(Exit::Failed, error))?;
     let birth = match (arguments.create, arguments.restore) {
         (true, _) => Birth::Create,
         (false, true) => Birth::Restore,
@@ -50,33 +53,20 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let node = Node::start(settings.clone(), birth).map_err(|error| Failure::new(Exit::Failed, error))?;
     announce(&node, &settings);
     let signal = signals.wait().map_err(|error| Failure::new(Exit::Failed, error))?;
-    tracing::info!(%signal, "stopping: finishing what is under way");
+    tracing::info!(%signal, "stopping: handing over leadership and finishing requests in flight");
     node.stop();
     tracing::info!("stopped");
     Ok(Exit::Done)
 }
 
-/// Lets the node open as many files as it is allowed to: each connection is one, and what shells and services set is meant for programs with few.
-fn raise_file_limit(settings: &Settings) {
-    let wanted = settings.limits().clients_len_max as u64 + FILES_BESIDE_CLIENTS;
-    let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
-        let limit = soft.max(wanted.min(hard));
-        setrlimit(Resource::RLIMIT_NOFILE, limit, hard).map(|()| limit)
-    });
-    match raised {
-        Ok(limit) if limit < wanted => tracing::warn!(
-            limit,
-            wanted,
-            "the system lets this process open fewer files than limits.clients_max needs: clients beyond that wait to be let in; raise the \
-             hard limit (ulimit -Hn, or LimitNOFILE= of the service)"
-        ),
-        Ok(_) => {}
-        Err(error) => tracing::warn!(%error, "cannot read or raise how many files this process may open"),
+/// Raises the soft limit on open files to the hard limit: every connection needs a descriptor.
+fn raise_file_limit() {
+    let raised =
+        getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    if let Err(error) = raised {
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }
-
-/// Files that a node opens beside the connections of clients, at most.
-const FILES_BESIDE_CLIENTS: u64 = 256;
 
 fn stop_signals() -> SigSet {
     let mut signals = SigSet::empty();
@@ -89,6 +79,14 @@ fn stop_signals() -> SigSet {
 fn start_logging() {
     let filter = EnvFilter::try_from_env("QUORATE_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
+    // Keys, names and errors from other systems must not forge log lines.
+    let fields = debug_fn(|out, field, value| {
+        let value = escaped(&format!("{value:?}"));
+        if field.name() == "message" { write!(out, "{value}") } else { write!(out, "{field}={value}") }
+    });
+    let log = log.fmt_fields(fields.delimited(" "));
+    // Reporting a failed write to standard error would panic if that is a file on a full disk.
+    let log = log.log_internal_errors(false);
     // Fails only if there is a logger already.
     let _ = log.with_ansi(Paint::of(Stream::Error).is_coloured()).try_init();
 }
@@ -109,7 +107,7 @@ fn announce(node: &Node, settings: &Settings) {
     tracing::info!(resp = %listen.resp, native = %listen.native, peer = %listen.peer, admin = %listen.admin, "listening");
     if !settings.peers().is_empty() {
         tracing::info!(
-            "waiting for the consistent core: a majority of nodes {core:?}; a new cluster serves once all its nodes were there; \
+            "waiting for the consistent core: a majority of nodes {core:?}, or every node if the cluster is new; \
              see `quorate status --connect {}`",
             listen.resp
         );

@@ -60,12 +60,12 @@ pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
     let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
     Report::parse(&text).map_err(|error| AskError::NotResp {
         address: asker.address().to_owned(),
-        found: format!("a state that this release cannot read: {error}"),
+        found: format!("a status that this release cannot read: {error}"),
     })
 }
 
 /// Asks the node at `address`, then at the same time all the nodes it knows, and puts the answers together.
-fn ask_cluster(address: &str, password: Option<&str>) -> Result<Report, AskError> {
+pub(super) fn ask_cluster(address: &str, password: Option<&str>) -> Result<Report, AskError> {
     let mut report = ask_node(&mut Asker::connect(address, password, TIMEOUT)?)?;
     let own = report.node;
     for node in &mut report.nodes {
@@ -78,9 +78,9 @@ fn ask_cluster(address: &str, password: Option<&str>) -> Result<Report, AskError
     let answers: BTreeMap<u16, Answer> = std::thread::scope(|scope| {
         let asked: Vec<_> =
             others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, password)))).collect();
-        let joined = asked.into_iter().map(|(id, thread)| {
-            (id, thread.join().unwrap_or_else(|_| Err("asking it failed; this is a defect".to_owned())))
-        });
+        let joined = asked
+            .into_iter()
+            .map(|(id, thread)| (id, thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()))));
         joined.collect()
     });
     Ok(report.join(&answers))

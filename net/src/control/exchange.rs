@@ -26,6 +26,7 @@ use quorate_engine::sink::{Answer, Kept, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
 
+use super::declines::Declines;
 use super::tally::{NodeRun, Tally};
 use crate::cpu::{Bell, Census, Key};
 use crate::node::members::Members;
@@ -45,6 +46,7 @@ pub(crate) struct Exchange {
     tally: Mutex<Tally>,
     /// What has happened at this node and the core has not been told yet.
     reports: Mutex<Vec<Event>>,
+    pub(crate) declines: Declines,
     /// Wakes the control thread, once it runs.
     pub(crate) waker: OnceLock<Waker>,
     /// What this node has to do with the core, for those who ask.
@@ -65,6 +67,8 @@ pub(crate) enum CorePart {
     Joining,
     /// Most others have lost what they had promised: it waits until it can restore the core.
     Restoring,
+    /// It cannot write its store, and does not vote until it can.
+    Suspended,
     /// It votes, in this era.
     Voting(u32),
 }
@@ -77,6 +81,7 @@ impl CorePart {
             Self::Meeting => "meeting",
             Self::Joining => "joining",
             Self::Restoring => "restoring",
+            Self::Suspended => "suspended",
             Self::Voting(_) => "voting",
         }
     }
@@ -86,6 +91,8 @@ impl CorePart {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CoreView {
     pub(crate) part: CorePart,
+    /// Whether it is connected to a majority of the core nodes, counting itself if it votes.
+    pub(crate) reaches_majority: bool,
     /// Which of its nodes leads it, as far as this one knows.
     pub(crate) leader: Option<NodeId>,
     /// What it takes part in, if it votes.
@@ -145,7 +152,7 @@ pub(crate) struct Mail {
     /// Whether there are new events.
     pub(crate) has_events: bool,
     /// Who wants to know how its groups are.
-    pub(crate) census: Option<oneshot::Sender<Census>>,
+    pub(crate) census: Vec<oneshot::Sender<Census>>,
 }
 
 /// What a CPU is told of the database.
@@ -215,6 +222,7 @@ impl Exchange {
             journal: Mutex::default(),
             tally: Mutex::default(),
             reports: Mutex::default(),
+            declines: Declines::default(),
             waker: OnceLock::new(),
             core: Mutex::default(),
             is_over: AtomicBool::new(false),
@@ -347,15 +355,29 @@ impl Exchange {
         self.tally.lock().takeovers()
     }
 
-    /// Asks a CPU how its groups are. Whoever asked before, and has no answer yet, gets none.
+    /// Asks a CPU how its groups are.
     pub(crate) fn ask_census(&self, cpu: CpuId) -> oneshot::Receiver<Census> {
         let (asked, answer) = oneshot::channel();
         let desk = self.desk(cpu);
-        desk.mail.lock().census = Some(asked);
+        let mut mail = desk.mail.lock();
+        mail.census.retain(|earlier| !earlier.is_closed());
+        mail.census.push(asked);
+        drop(mail);
         // Release: as where news are posted.
         desk.has_mail.store(true, Ordering::Release);
         self.wake_cpus();
         answer
+    }
+
+    /// Whether `node` is draining or drained.
+    pub(crate) fn is_draining(&self, node: NodeId) -> bool {
+        self.tally.lock().is_draining(node)
+    }
+
+    /// Sets the groups that this node declines to lead; a change is sent to the core at once.
+    pub(crate) fn decline(&self, groups: Vec<GroupId>) {
+        self.declines.set_own(groups.into_iter().collect());
+        self.wake_control();
     }
 
     /// Has the control thread end.
@@ -398,7 +420,7 @@ impl Exchange {
     pub(crate) fn report(&self, event: Event) {
         let mut reports = self.reports.lock();
         if reports.len() >= EVENTS_MAX {
-            tracing::warn!(?event, "too many events wait to be reported; dropped");
+            tracing::warn!(?event, "the event queue is full; dropping this event");
             return;
         }
         reports.push(event);

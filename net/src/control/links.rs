@@ -61,7 +61,7 @@ impl Control {
                 }
                 Ok(Next::Close) => is_over = true,
                 Err(error) => {
-                    tracing::warn!(node = self.links[index].node.0, %error, "a node of the core sent what is no frame");
+                    tracing::warn!(node = self.links[index].node.0, %error, "a core node sent a malformed frame");
                     is_over = true;
                 }
             }
@@ -96,7 +96,7 @@ impl Control {
                 Next::Enter
             }
             Body::Welcome(welcome) => {
-                self.say_refused(index, "another node than expected answers; check [[peers]]", welcome.node);
+                self.say_refused(index, "an unexpected node answered; check [[peers]]", welcome.node);
                 Next::Close
             }
             Body::Reject(Reject { text, .. }) => {
@@ -110,7 +110,7 @@ impl Control {
                     if is_unwanted { Next::Close } else { Next::Stay }
                 }
                 Err(error) => {
-                    tracing::warn!(node = node.0, %error, "a node of the core says what this one does not understand");
+                    tracing::warn!(node = node.0, %error, "cannot decode a message from a core node; check its version");
                     self.outbox.close(conn, Close::Now);
                     Next::Close
                 }
@@ -122,7 +122,7 @@ impl Control {
     fn say_refused(&mut self, index: usize, text: &str, by: NodeId) {
         let link = &mut self.links[index];
         if !core::mem::replace(&mut link.is_refusal_said, true) {
-            tracing::error!(node = by.0, text, "a node of the consistent core does not let this node in");
+            tracing::error!(node = by.0, text, "a core node rejected this node");
         }
     }
 

@@ -69,7 +69,7 @@ impl Control {
                 }
             }
             Prospect::None(why) => {
-                tracing::error!(node = self.facts.node.0, %why, "the consistent core is not restored: the node stops");
+                tracing::error!(node = self.facts.node.0, %why, "cannot restore the consistent core; exiting");
                 std::process::exit(1);
             }
             Prospect::Ready(stores) => {
@@ -89,7 +89,8 @@ impl Control {
             return;
         };
         store.set_pledge(pledge);
-        tracing::info!(node = self.facts.node.0, "waits for the consistent core to be restored");
+        self.suspend_if_store_failed();
+        tracing::info!(node = self.facts.node.0, "waiting for the consistent core to be restored");
         if let Some(standing) = self.standing() {
             self.say_to_core(&ToCore::Store(standing.into()));
         }
@@ -103,9 +104,7 @@ impl Control {
     }
 }
 
-const WAITING: &str = "to restore the consistent core, all of its nodes must be there: waits for these; those that lost their disks \
-                       are started with an empty node.data_dir and without --create";
-const RESTORED: &str = "restores the consistent core from what this node knows: what the lost nodes had decided behind that is lost; \
-                        processes that they had registered end; each group goes on as it is led, and is not taken over or \
-                        changed, until `quorate core accept-loss GROUP|--all --connect HOST:PORT` says that what nobody holds any more is \
-                        lost: whoever is not up then counts for dead";
+const WAITING: &str = "restoring the consistent core needs every core node; waiting for these; start those that lost their disks with \
+     an empty node.data_dir and without --create";
+const RESTORED: &str = "restoring the consistent core from this node's store; later decisions are lost and processes it does not know \
+     will exit; there is no failover until you start all surviving nodes and run `quorate core accept-loss --all`";

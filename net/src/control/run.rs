@@ -33,7 +33,9 @@ impl Control {
     pub(super) fn beat(&mut self) {
         let Some(from) = self.run else { return };
         let turns = self.shared.all_counters().map(|counters| counters.turns.load(Ordering::Relaxed)).collect();
-        let without_quorum = self.shared.exchange.unled();
+        let mut unable = self.shared.exchange.declines.for_heartbeat();
+        unable.extend(self.shared.exchange.unled());
+        let without_quorum = unable.into_iter().collect();
         let silent = self.core().map_or(Vec::new(), |core| core.silent(self.now));
         self.said_silent.clone_from(&silent);
         let heartbeat = Heartbeat { from, turns, without_quorum, silent, clock_ns: clock::now().0 };
@@ -69,9 +71,8 @@ impl Control {
                 node = own.node.0,
                 own = own.incarnation.0,
                 other = current.incarnation.0,
-                "this run of the node counts for nothing any more, and stops: another process has been registered as this node \
-                 (each needs a node.id of its own), an operator has declared this one dead with `core accept-loss`, or the \
-                 consistent core was restored by a node that knew nothing of it; started again, it is a new one"
+                "this incarnation has been superseded; exiting; either another process uses the same node.id (give \
+                 each its own), or `core accept-loss` or a core restore declared it dead (start it again)"
             );
             std::process::exit(1);
         }
@@ -86,15 +87,15 @@ impl Control {
             tracing::warn!(
                 node = self.facts.node.0,
                 by = by.0,
-                "the consistent core hears another process of this node, and this one has an empty node.data_dir: it waits until \
-                 the other one has ended"
+                "another process with this node.id is running and this one has an empty node.data_dir; waiting for \
+                 the other to exit"
             );
         }
     }
 
     /// Ends this process if its node does not belong to the cluster.
     pub(super) fn hear_unwelcome(&self, why: Unwelcome) -> ! {
-        tracing::error!(node = self.facts.node.0, "{why}; the process stops");
+        tracing::error!(node = self.facts.node.0, "{why}; exiting");
         std::process::exit(1);
     }
 
@@ -106,11 +107,11 @@ impl Control {
                 Event::ClockOff { run, ppm } if self.run == Some(*run) => tracing::error!(
                     node = run.node.0,
                     ppm,
-                    "the clock of this node goes too fast or too slow beside those of the others: leases cannot rest on it, so the \
-                     node leads nothing until it goes right; look at the time source of this machine"
+                    "this node's clock runs too fast or too slow for read leases, so it will not lead any group; \
+                     check the machine's time source"
                 ),
                 Event::ClockRight { run } if self.run == Some(*run) => {
-                    tracing::info!(node = run.node.0, "the clock of this node goes right again: it may lead");
+                    tracing::info!(node = run.node.0, "this node's clock rate is normal again; it may lead groups");
                 }
                 _ => {}
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_engine::control::core::{Core, CoreInput, CoreSettings, Era, EraStore as _, Place, Standing};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
+use quorate_engine::time::Instant;
 
 use super::Control;
 use super::exchange::CorePart;
@@ -29,28 +30,30 @@ pub(crate) enum Part {
     Joining(Box<Store>),
     /// It is to restore it from what it knows.
     Restoring(Box<Restoring>),
-    /// It belongs to it, with the store of this number.
-    Core(Box<Core<Store>>, u64),
+    /// It belongs to it, with this store.
+    Core(Box<Core<Store>>, Box<Store>),
+    /// It belongs to it, but cannot write its store.
+    Suspended { retry_at: Instant },
 }
 
 impl Control {
     pub(super) fn core(&self) -> Option<&Core<Store>> {
         match &self.part {
             Part::Core(core, _) => Some(core),
-            Part::None | Part::Meeting(..) | Part::Joining(_) | Part::Restoring(_) => None,
+            Part::None | Part::Meeting(..) | Part::Joining(_) | Part::Restoring(_) | Part::Suspended { .. } => None,
         }
     }
 
     /// Returns what this node shows to other nodes of the core.
     pub(super) fn standing(&self) -> Option<Standing> {
         let (number, place) = match &self.part {
-            Part::None => return None,
+            Part::None | Part::Suspended { .. } => return None,
             Part::Meeting(store, _) => (store.number(), Place::Founding(self.facts.founders())),
             Part::Joining(store) => {
                 (store.number(), store.pledge().map_or(Place::Joining, |pledge| Place::Pledged(pledge.to)))
             }
             Part::Restoring(restoring) => return Some(restoring.standing()),
-            Part::Core(core, number) => (*number, Place::In(core.era().id())),
+            Part::Core(core, store) => (store.number(), Place::In(core.era().id())),
         };
         Some(Standing { number, place })
     }
@@ -61,7 +64,7 @@ impl Control {
         let Some(link) = self.links.iter_mut().find(|link| link.node == node) else { return };
         let Standing { number, place } = standing;
         match &mut self.part {
-            Part::None => {}
+            Part::None | Part::Suspended { .. } => {}
             Part::Joining(_) => self.pledge(standing),
             Part::Restoring(_) => self.hear_while_restoring(node, standing),
             Part::Meeting(_, meeting) if matches!(place, Place::Founding(nodes) if nodes != self.facts.founders()) => {
@@ -69,8 +72,8 @@ impl Control {
                 if link.stranger_said.replace(number) != Some(number) {
                     tracing::error!(
                         node = node.0,
-                        "this node of the consistent core would create the cluster with other nodes: [[peers]], and the node itself, \
-                         must be the same nodes on all of them when the cluster is created; correct it and start that node again"
+                        "this core node would create the cluster with other nodes; list the same nodes in [[peers]] \
+                         everywhere and restart it"
                     );
                 }
             }
@@ -84,8 +87,8 @@ impl Control {
                 if place.era().number == 0 && link.stranger_said.replace(number) != Some(number) {
                     tracing::warn!(
                         node = node.0,
-                        "this node of the consistent core was started without --create and has nothing of a cluster; if the \
-                         cluster is new, start it again with --create"
+                        "this core node has no cluster and was started without --create; if the cluster is new, \
+                         restart it with --create"
                     );
                 }
             }
@@ -95,14 +98,15 @@ impl Control {
                 if !is_named && said != Some(number) && is_of_another {
                     tracing::error!(
                         node = node.0,
-                        "this node of the consistent core is in one that was restored from another store: stop it, empty its \
-                         node.data_dir, start it without --create, then `quorate core replace {node} --connect HOST:PORT`"
+                        "this core node belongs to a core that was restored from another store; stop it, empty its \
+                         node.data_dir, start it without --create, and run `quorate core replace {node} --connect \
+                         HOST:PORT`"
                     );
                 } else if !is_named && said != Some(number) {
                     tracing::error!(
                         node = node.0,
-                        "this node of the consistent core has another store than the core knows: it has lost its disk, and \
-                         does not vote until `quorate core replace {node} --connect HOST:PORT` takes it back"
+                        "this core node has lost its disk and does not vote; run `quorate core replace {node} \
+                         --connect HOST:PORT`"
                     );
                     self.say_if_majority_is_lost();
                 }
@@ -119,11 +123,9 @@ impl Control {
         if 2 * (node_count - lost.len()) <= node_count {
             tracing::error!(
                 ?lost,
-                "a majority of the nodes of the consistent core has lost its disk: what they had decided is known to nobody, so \
-                 nothing can be decided any more, and none of them can be taken back; what is led goes on; stop these nodes, and \
-                 start them with the disks that they had; if those are gone for good, start all of them with an empty \
-                 node.data_dir, and this node with --restore: the core goes on from what this node knows, what was decided behind \
-                 that is lost, and every group waits for `quorate core accept-loss`"
+                "a majority of core nodes lost their disks; groups keep serving but cannot fail over; restart those \
+                 nodes with their original disks, or, if the disks are gone, restart this node with --restore \
+                 (which may lose data)"
             );
         }
     }
@@ -176,7 +178,7 @@ impl Control {
             return;
         }
         match &mut self.part {
-            Part::None | Part::Restoring(_) => {}
+            Part::None | Part::Restoring(_) | Part::Suspended { .. } => {}
             Part::Meeting(_, meeting) => {
                 meeting.hear_era(node, era);
                 self.end_meeting();
@@ -201,15 +203,15 @@ impl Control {
                 store.set_usage(Use::Join);
                 tracing::error!(
                     node = self.facts.node.0,
-                    "the consistent core began with another store of this node, which is lost: this one has promised nothing, \
-                     so it must not vote; the node stops; start it without --create, and it says how it is taken back"
+                    "--create was given, but the cluster already exists and this node's core store is lost; \
+                     exiting; start it without --create and run `quorate core replace`"
                 );
                 std::process::exit(1);
             }
             Met::Agreed(era) => {
                 // A new cluster may start at the latest version, without a round of confirmations.
                 store.require(FeatureVersion::LATEST);
-                tracing::info!(node = self.facts.node.0, "all nodes of the consistent core have met");
+                tracing::info!(node = self.facts.node.0, "all core nodes are present; creating the cluster");
                 self.take_part(store, &era);
             }
         }
@@ -218,8 +220,9 @@ impl Control {
     /// Takes part in the core, in an era that names the store here.
     pub(super) fn take_part(&mut self, mut store: Store, era: &Era) {
         store.begin_era(era);
-        tracing::info!(node = self.facts.node.0, era = era.number, "takes part in the consistent core");
+        tracing::info!(node = self.facts.node.0, era = era.number, "joined the consistent core");
         self.part = Part::core(&self.facts, store, era.clone());
+        self.suspend_if_store_failed();
         // What was said before is lost, and both ends go by that.
         if let Some(standing) = self.standing() {
             self.say_to_core(&ToCore::Store(standing.into()));
@@ -247,11 +250,12 @@ impl Part {
             (None, Use::Join) => {
                 tracing::warn!(
                     node = facts.node.0,
-                    "this node belongs to the consistent core and has nothing of what that has agreed on: it works, and does not \
-                     vote; if it has lost its disk, `quorate core replace {} --connect HOST:PORT` takes it back; if the cluster \
-                     is new, start it again with --create",
+                    "this core node has an empty store, so it serves data but does not vote; if it lost its disk, \
+                     run `quorate core replace {} --connect HOST:PORT`; if the cluster is new, restart it with \
+                     --create",
                     facts.node
                 );
+                store.survive_write_failures();
                 Self::Joining(Box::new(store))
             }
         }
@@ -264,6 +268,7 @@ impl Part {
             Self::Meeting(..) => CorePart::Meeting,
             Self::Joining(_) => CorePart::Joining,
             Self::Restoring(_) => CorePart::Restoring,
+            Self::Suspended { .. } => CorePart::Suspended,
             Self::Core(core, _) => CorePart::Voting(core.era().number),
         }
     }
@@ -281,7 +286,7 @@ impl Part {
             // Elections of the core are over before anybody is suspected, however long that takes.
             round: (replication.suspicion * 4 / 15).min(ROUND_MAX),
         };
-        let number = store.number();
-        Self::Core(Box::new(Core::new(settings, store, clock::now())), number)
+        store.survive_write_failures();
+        Self::Core(Box::new(Core::new(settings, store.clone(), clock::now())), Box::new(store))
     }
 }

@@ -8,7 +8,8 @@
 //! is waited for takes it along.
 //!
 //! If a write or a read fails, the process ends, with a line in the log that names the file. A core node that goes on without knowing what
-//! it has promised could break what others were told.
+//! it has promised could break what others were told. A running node survives a failed write by leaving the core instead: see
+//! `backend`.
 //!
 //! # Format
 //! All values are JSON. A store has format 3 until its cluster is created at, or finalizes, feature version 2. Format 4 has
@@ -26,6 +27,8 @@
 //! # Limits
 //! A copy of the file, put back later, looks like the file: its promises are old ones. Nobody can tell from the file alone;
 //! the same holds for the one byte of it that says which of the last two commits counts.
+
+mod backend;
 
 use std::fmt;
 use std::fs;
@@ -46,6 +49,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
+use self::backend::{Backend, Fallback};
 use crate::cli::Exit;
 
 /// See the module. Clones are the same store.
@@ -54,6 +58,7 @@ pub struct Store {
     database: Arc<Database>,
     path: Arc<Path>,
     number: u64,
+    fallback: Arc<Fallback>,
 }
 
 /// What a new store may be used for.
@@ -79,13 +84,13 @@ pub struct Identity {
 #[non_exhaustive]
 pub enum StoreError {
     /// It was to be created, and is there.
-    #[error("{path} is there already: this core node has a cluster; start it without --create")]
+    #[error("{path} already exists, so this node has a cluster; start it without --create")]
     Exists {
         /// The file.
         path: PathBuf,
     },
     /// The file cannot be read or written.
-    #[error("cannot use {path}: {source}; node.data_dir must be a directory that this user may write to")]
+    #[error("cannot use {path}: {source}; {}", remedy(.source))]
     Io {
         /// The file.
         path: PathBuf,
@@ -132,9 +137,8 @@ pub enum StoreError {
     },
     /// It is truncated, or something else was written over a part of it.
     #[error(
-        "{path} is damaged: {source}; this core node no longer knows what it has promised, so no older copy may take \
-         its place: keep the other nodes of the core running, repair the disk, move the file away and start the node without \
-         --create; it says then how it is taken back"
+        "{path} is damaged: {source}; do not restore it from a backup; keep the other core nodes running, move the \
+         file away, start the node without --create, and run `quorate core replace`"
     )]
     Damaged {
         /// The file.
@@ -218,11 +222,16 @@ impl Store {
         if !fs::exists(path).map_err(|source| StoreError::Io { path: path.to_owned(), source })? {
             return Ok(None);
         }
+        let file = fs::File::options().read(true).write(true).open(path);
+        let file = file.map_err(|source| StoreError::Io { path: path.to_owned(), source })?;
+        let fallback = Arc::default();
+        let backend = Backend::new(file, Arc::clone(&fallback)).map_err(|error| failed(path, error.into()))?;
         // Without the check, redb trusts the file and may panic on one that was damaged.
         let mut builder = redb::Builder::new();
-        let database = builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).open(path);
+        let database =
+            builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(backend);
         let database = database.map_err(|error| failed(path, error.into()))?;
-        let mut store = Self { database: Arc::new(database), path: path.into(), number: 0 };
+        let mut store = Self { database: Arc::new(database), path: path.into(), number: 0, fallback };
         let damaged = |source| StoreError::Damaged { path: path.to_owned(), source };
         let format: u32 = store.about("format").map_err(damaged)?;
         if !(FORMAT..=FORMAT_V2).contains(&format) {
@@ -240,6 +249,16 @@ impl Store {
         store.number = store.about("number").map_err(damaged)?;
         store.check().map_err(damaged)?;
         Ok(Some(store))
+    }
+
+    /// From now on a failed write does not end the process. The caller must check [`Self::write_failure`] before it acts on a write.
+    pub(super) fn survive_write_failures(&self) {
+        self.fallback.enable();
+    }
+
+    /// Returns the error since which writes have not reached the disk.
+    pub(super) fn write_failure(&self) -> Option<&str> {
+        self.fallback.failure()
     }
 
     /// Returns what was drawn when the store was created: a node that comes back with another number has forgotten what
@@ -307,13 +326,13 @@ impl Store {
         };
         // An era that is not the first one begins with an image.
         if era.is_some_and(|era| era.start.is_some()) && image.is_none() {
-            Err(Damage::Contradiction { what: "the state with which its era of the core began is missing" })
+            Err(Damage::Contradiction { what: "its initial snapshot is missing" })
         } else if !begins {
-            Err(Damage::Contradiction { what: "the log does not begin with the birth of the cluster" })
+            Err(Damage::Contradiction { what: "the first log entry is missing" })
         } else if entries.len() as u64 != end - compacted {
             Err(Damage::Contradiction { what: "the log has gaps" })
         } else if !(compacted..=end).contains(&decided) {
-            Err(Damage::Contradiction { what: "more is decided than there is" })
+            Err(Damage::Contradiction { what: "the decided index is outside the log" })
         } else {
             Ok(())
         }
@@ -322,7 +341,7 @@ impl Store {
     // ---- reading ----
 
     fn about<T: DeserializeOwned>(&self, key: &'static str) -> Result<T, Damage> {
-        self.value(ABOUT, key)?.ok_or(Damage::Contradiction { what: "it does not say whose it is" })
+        self.value(ABOUT, key)?.ok_or(Damage::Contradiction { what: "its identity record is missing" })
     }
 
     fn register<T: DeserializeOwned>(&self, key: &'static str) -> Result<Option<T>, Damage> {
@@ -379,7 +398,7 @@ impl Store {
     /// or not, so nothing may be said or promised any more. When it starts again, the store is checked as a whole.
     fn end_process(&self, error: &dyn fmt::Display) -> ! {
         let path = self.path.display();
-        tracing::error!(%path, %error, "cannot use the store of the consistent core: this process ends");
+        tracing::error!(%path, %error, "cannot use the core store; exiting");
         std::process::exit(i32::from(Exit::Failed.code()))
     }
 }
@@ -579,6 +598,14 @@ fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 fn decode<T: DeserializeOwned>(what: impl FnOnce() -> String, bytes: &[u8]) -> Result<T, Damage> {
     serde_json::from_slice(bytes).map_err(|source| Damage::Value { what: what(), source })
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free space on the disk of node.data_dir",
+        io::ErrorKind::FileTooLarge => "raise the file size limit (ulimit -f)",
+        _ => "node.data_dir must be a directory that this user may write to",
+    }
 }
 
 /// Names the error of a database that cannot be opened or written.

@@ -3,7 +3,7 @@
 //! A node of the core is told by the core's state; any other adds up what it hears. What it did not hear, because those events
 //! are not kept any more, it does not know.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_engine::control::journal::{Event, Reason, Recorded};
 use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
@@ -12,6 +12,7 @@ use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     nodes: BTreeMap<NodeId, NodeRun>,
+    draining: BTreeSet<NodeId>,
     /// Takeovers that have begun, by why: leader gone, down, moved.
     takeovers: [u64; 3],
     /// The index of the event that would be heard next.
@@ -38,6 +39,8 @@ impl Tally {
             Event::NodeUp { run } | Event::NodeBack { run } => self.see(*run, true),
             Event::NodeDown { run } => self.see(*run, false),
             Event::TakeoverBegan { reason, .. } => self.takeovers[place(*reason)] += 1,
+            Event::DrainBegan { node } => drop(self.draining.insert(*node)),
+            Event::DrainEnded { node } | Event::NodeRemoved { node } => drop(self.draining.remove(node)),
             _ => {}
         }
     }
@@ -50,6 +53,10 @@ impl Tally {
     pub(crate) fn set_nodes(&mut self, runs: impl Iterator<Item = (ReplicaId, bool)>) {
         self.nodes.clear();
         runs.for_each(|(run, is_up)| self.see(run, is_up));
+    }
+
+    pub(crate) fn is_draining(&self, node: NodeId) -> bool {
+        self.draining.contains(&node)
     }
 
     pub(crate) fn nodes(&self) -> &BTreeMap<NodeId, NodeRun> {

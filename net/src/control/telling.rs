@@ -27,10 +27,13 @@ const OTHERS_TELL_EVERY: Duration = Duration::from_millis(200);
 impl Control {
     /// Performs what the core here wants done.
     pub(super) fn perform(&mut self) {
+        self.suspend_if_store_failed();
         // First, so that a node knows the version of a new cluster before it serves any group.
         self.advance_upgrade();
         let Part::Core(core, _) = &mut self.part else { return };
-        let outputs: Vec<CoreOutput> = core.drain_outputs().collect();
+        let mut outputs: Vec<CoreOutput> = core.drain_outputs().collect();
+        // A node learns its groups before its incarnation, or it would look ready with nothing to copy.
+        outputs.sort_by_key(|output| matches!(output, CoreOutput::Registered { .. }));
         for output in outputs {
             match output {
                 CoreOutput::Send { to, era, message } => {
@@ -129,8 +132,8 @@ impl Control {
     fn end_replaced(&self) -> ! {
         tracing::error!(
             node = self.facts.node.0,
-            "another store has taken the place of this one in the consistent core, and what this one says counts for nothing any \
-             more: the node stops; to take it back as it is now, empty its node.data_dir and start it without --create"
+            "this core store has been replaced; exiting; empty node.data_dir, start the node without --create, and \
+             run `quorate core replace`"
         );
         std::process::exit(1);
     }

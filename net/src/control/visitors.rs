@@ -144,6 +144,7 @@ impl Control {
             ToCore::Heartbeat(heartbeat) if heartbeat.from.node == from => {
                 // It may have come without a name after the core had given it one.
                 self.visitors[index].run = Some(heartbeat.from);
+                self.shared.exchange.declines.record(&heartbeat);
                 self.input(CoreInput::Heartbeat(heartbeat));
             }
             ToCore::Ask { from: run, group, ask } if run.node == from => {
@@ -160,7 +161,7 @@ impl Control {
             ToCore::Era(era) => self.hear_era(from, era),
             ToCore::Consensus { era, message } => self.input(CoreInput::Message { from, era, message }),
             ToCore::Heartbeat(_) | ToCore::Ask { .. } | ToCore::Operate { .. } => {
-                tracing::warn!(node = from.0, "a node speaks for another one; dropped");
+                tracing::warn!(node = from.0, "dropped a control message that names another node as its sender");
             }
         }
     }

@@ -57,8 +57,8 @@ impl Control {
         if doors.is_none() {
             tracing::warn!(
                 node = self.facts.node.0,
-                "a door listens on all addresses, and listen.advertise does not say under which one others reach this node: those \
-                 that do not list it under [[peers]] cannot"
+                "a listener is bound to all addresses and listen.advertise is not set, so only nodes that list this \
+                 one in [[peers]] can reach it; set listen.advertise"
             );
         }
         Some(own(Operation::Announce(doors?)))

@@ -13,6 +13,8 @@ pub(crate) struct Census {
     pub(crate) run: Option<ReplicaId>,
     /// All groups that live on this CPU, if the node holds them.
     pub(crate) groups: Vec<GroupCensus>,
+    /// Whether it refuses new requests and has answered, and written to the sink, all that it executes.
+    pub(crate) is_quiesced: bool,
 }
 
 /// A group, as one node sees it.
@@ -21,12 +23,22 @@ pub(crate) struct GroupCensus {
     pub(crate) group: GroupId,
     pub(crate) loss_gen: u64,
     pub(crate) lead: Lead,
-    /// Whether this node counts in its quorums.
+    /// Whether this incarnation counts in its quorums.
     pub(crate) is_member: bool,
-    /// Whether this node copies it, and does not count.
-    pub(crate) is_learner: bool,
+    /// Whether this node has yet to take up its membership, after starting or being dropped from the group.
+    pub(crate) is_rejoining: bool,
+    /// Whether this incarnation leads it or is taking it over.
+    pub(crate) is_led_here: bool,
+    pub(crate) other_members: Vec<OtherMember>,
     /// The replica here, if there is one.
     pub(crate) held: Option<GroupStatus>,
+}
+
+/// A member of a group on another node.
+#[derive(Debug)]
+pub(crate) struct OtherMember {
+    pub(crate) replica: ReplicaId,
+    pub(crate) is_connected: bool,
 }
 
 /// Who leads a group, as the core has said last.
@@ -63,13 +75,31 @@ impl Cpu {
             };
             let node = front.facts.node;
             let news = front.directory.news(group);
-            let is_member = news.is_some_and(|news| news.active.has_node(node));
-            let is_learner = news.is_some_and(|news| news.learners.iter().any(|learner| learner.node == node));
+            let is_member = news.zip(front.run).is_some_and(|(news, own)| news.active.counts(own));
+            let is_rejoining = front.holds(group) && !is_member && !front.directory.is_additional(group);
+            let is_led_here = news.zip(front.run).is_some_and(|(news, own)| {
+                let mut configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
+                configs.any(|config| config.leader_replica() == Some(own))
+            });
+            let members = news.iter().flat_map(|news| &news.active.members).filter_map(|member| member.replica());
+            let other = |replica| OtherMember { replica, is_connected: front.peers.conn_to(replica, group).is_some() };
+            let other_members = members.filter(|member| member.node != node).map(other).collect();
             let position = held.iter().position(|status| status.group == group).filter(|_| front.holds(group));
             let held = position.map(|position| held.swap_remove(position));
-            GroupCensus { group, loss_gen: front.directory.loss_gen(group), lead, is_member, is_learner, held }
+            GroupCensus {
+                group,
+                loss_gen: front.directory.loss_gen(group),
+                lead,
+                is_member,
+                is_rejoining,
+                is_led_here,
+                other_members,
+                held,
+            }
         });
         let groups = groups.collect();
-        Census { run: front.run, groups }
+        let is_quiesced =
+            front.is_stopping && !self.engine.has_waiters() && front.awaiting.is_empty() && !self.has_unwritten();
+        Census { run: front.run, groups, is_quiesced }
     }
 }

@@ -27,7 +27,7 @@ impl Front {
         let core = exchange.core();
         let era = match core.part {
             CorePart::Voting(era) => Some(era),
-            CorePart::None | CorePart::Meeting | CorePart::Joining | CorePart::Restoring => None,
+            CorePart::None | CorePart::Meeting | CorePart::Joining | CorePart::Restoring | CorePart::Suspended => None,
         };
         let runs = exchange.nodes();
         // Only who votes knows all there are; any other may have missed what was said before it came.

@@ -21,6 +21,7 @@ use crate::node::members::Members;
 use crate::transport::{Close, CloseReason, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
 use crate::wire::{self, About, FrameReader, Publish, RefusalCode, RequestHead, Stage};
 
+use super::admission::Admission;
 use super::backlog::Backlog;
 use super::census::run_names;
 use super::conns::{Conn, Conns};
@@ -31,7 +32,7 @@ use super::links::{Link, RecordKind};
 use super::native::{Native, Party};
 use super::notes::Takeover;
 use super::orphans::Orphans;
-use super::parked::Parked;
+use super::parked::{Parked, Resend};
 use super::peers::{Change, Peers};
 use super::pubsub::Subscriptions;
 use super::questions::Questions;
@@ -85,6 +86,7 @@ pub(super) struct Front {
     /// Native connections that have yet to say who they are, and until when.
     strangers: VecDeque<(Instant, ConnId)>,
     connections_max: usize,
+    pub(super) admission: Admission,
     pub(super) orphans: Orphans,
     /// RESP connections that a pause holds back.
     pub(super) held_back: Vec<ConnId>,
@@ -152,6 +154,7 @@ impl Front {
             newly_busy: Vec::new(),
             strangers: VecDeque::new(),
             connections_max: transport.connections_max as usize,
+            admission: Admission::default(),
             orphans: Orphans::default(),
             held_back: Vec::new(),
             reply: Vec::new(),
@@ -171,8 +174,13 @@ impl Front {
     pub(super) fn accept(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {
         let door = self.doors.iter().find(|(known, _)| *known == listener).map(|(_, door)| *door);
         let is_full = self.outbox.connection_count() + PLACES_FOR_NODES > self.connections_max;
+        if let Some(door) = door.filter(|door| *door != DoorKind::Peer)
+            && (is_full || !self.try_admit(conn))
+        {
+            return self.refuse_client(conn, door);
+        }
         match door {
-            _ if self.is_stopping || (is_full && door != Some(DoorKind::Peer)) => self.outbox.close(conn, Close::Now),
+            _ if self.is_stopping => self.outbox.close(conn, Close::Now),
             Some(DoorKind::Resp) => self.accept_resp(listener, conn, peer),
             Some(door @ (DoorKind::Native | DoorKind::Peer)) => {
                 let reader = FrameReader::new(Stage::Greeting, self.facts.body_limits());
@@ -221,6 +229,7 @@ impl Front {
     }
 
     pub(super) fn on_closed(&mut self, conn: ConnId, reason: CloseReason) -> Change {
+        self.release_slot(conn);
         match self.conns.remove(conn) {
             None => Change::None,
             Some(Conn::Resp(mut resp)) => {
@@ -369,19 +378,25 @@ impl Front {
         }
     }
 
-    /// Handles the answer of a node that it does not lead a group any more: the request never happened, and waits for
-    /// whoever leads now, or until it has waited too long. Not if its connection has sent others behind it, which may have been
-    /// executed by now.
+    /// Handles a node's answer that it does not lead a group. The request was not executed, so it waits for the next leader.
     pub(super) fn retry(&mut self, key: Key, ending: &Ending<'_>) {
+        let Some(group) = self.requests.group_of(key) else { return };
+        let backoff = if self.directory.is_moving(group) { RESEND_WHILE_MOVING } else { RESEND_AFTER };
+        let sequence = self.requests.record_refused(key, self.now.saturating_add(backoff));
         let Some((underway, kept)) = self.requests.take_kept(key) else { return };
         let is_alone = match underway.origin {
-            Origin::Resp { conn, .. } => self.conns.resp_mut(conn).is_some_and(|resp| resp.replies.len() == 1),
-            // They try again by themselves, or do not say what else is under way.
-            Origin::Native { .. } | Origin::Cpu { .. } | Origin::Settled { .. } | Origin::Loaded { .. } => false,
+            Origin::Resp { conn, .. } => self.conns.resp_mut(conn).map(|resp| resp.replies.len() == 1),
+            Origin::Cpu { .. } => Some(false),
+            // These retry by themselves.
+            Origin::Native { .. } | Origin::Settled { .. } | Origin::Loaded { .. } => None,
         };
-        match (kept.filter(|_| is_alone), underway.executor) {
+        match (kept.filter(|_| is_alone.is_some()), underway.executor) {
             (Some(kept), _) if kept.deadline > self.now => {
-                self.park(underway.origin, &kept.task(&underway), kept.deadline);
+                let is_ordered = underway.effect == Effect::Write && is_alone == Some(false);
+                let resend = sequence.map(|sequence| Resend { sequence, is_ordered });
+                if !self.parked.insert(underway.origin, &kept.task(&underway), kept.deadline, resend) {
+                    self.finish_underway(&underway, ending);
+                }
             }
             // It has waited for what is free one day, and nothing is wrong with the group.
             (Some(kept), _)
@@ -711,6 +726,10 @@ const REPLY_SMALL_BYTES: usize = 4096;
 const REFUSAL_BYTES: usize = 256;
 /// How long somebody at the native door may take to say who it is.
 const GREETING_MAX: Duration = Duration::from_secs(2);
+/// How soon a node that refused a request as not being the leader is tried again.
+const RESEND_AFTER: Duration = Duration::from_millis(5);
+/// The same while another node is taking over. The new leader is tried as soon as it is known.
+const RESEND_WHILE_MOVING: Duration = Duration::from_millis(100);
 /// So many connections are left for other nodes, whatever clients do.
 const PLACES_FOR_NODES: usize = 48;
 

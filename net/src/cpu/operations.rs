@@ -8,6 +8,7 @@ use quorate_engine::control::{keyspace, keyspace::KeyspaceError};
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 
+use crate::control::exchange::CorePart;
 use crate::resp::Args;
 use crate::resp::table::CommandId;
 use crate::transport::ConnId;
@@ -33,6 +34,11 @@ impl Cpu {
 impl Front {
     /// Has the consistent core do something; the answer comes to `origin`.
     pub(super) fn ask_of_core(&mut self, origin: Origin, operation: Operation) {
+        let core = self.shared.exchange.core();
+        if core.part == CorePart::Suspended && !core.reaches_majority {
+            let text = "UNAVAILABLE the core store cannot be written; free space in node.data_dir; nothing was changed";
+            return self.finish(origin, &Ending::Failed(Failed::never(RefusalCode::Unavailable, [0; 2], text)));
+        }
         let effect = if let Operation::Get { .. } = operation { Effect::None } else { Effect::Write };
         let underway = Underway { origin, executor: Executor::Core, effect, group: GroupId(0) };
         let Some(key) = self.add_request(underway) else { return };

@@ -18,6 +18,7 @@ use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, Slot};
 use quorate_engine::time::Instant;
 
 use super::Task;
+use super::forwarding::{Lanes, Ticket};
 use crate::transport::ConnId;
 
 /// Names a request under way.
@@ -86,6 +87,7 @@ pub(crate) struct Requests {
     patient_len: usize,
     /// Bytes of commands that are kept.
     kept_bytes: usize,
+    lanes: Lanes,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,8 @@ struct Row {
     kept: Kept,
     is_kept: bool,
     is_patient: bool,
+    /// Set if it was forwarded to the leader of its group.
+    ticket: Option<Ticket>,
 }
 
 /// A request passed on to another node, as it can be passed on again.
@@ -119,9 +123,9 @@ impl Kept {
     }
 }
 
-/// Commands above this length are not kept.
-const KEPT_COMMAND_BYTES_MAX: usize = 4096;
-/// Nor are those beyond so many bytes together, on one CPU.
+/// The buffer of a longer command is freed, not reused.
+const REUSED_BYTES_MAX: usize = 4096;
+/// Commands are not kept beyond so many bytes together, on one CPU.
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
 impl Requests {
@@ -135,6 +139,7 @@ impl Requests {
             elsewhere: 0,
             patient_len: 0,
             kept_bytes: 0,
+            lanes: Lanes::default(),
         }
     }
 
@@ -149,6 +154,7 @@ impl Requests {
                     kept: Kept::NOTHING,
                     is_kept: false,
                     is_patient: false,
+                    ticket: None,
                 });
                 u32::try_from(self.rows.len() - 1).expect("limits are far below 2^32")
             }
@@ -184,13 +190,17 @@ impl Requests {
         Some(key)
     }
 
-    /// Keeps the command of a request, if it is short and there is room.
+    /// Puts a forwarded request in its group's lane, and keeps its command if there is room.
     pub(super) fn keep(&mut self, key: Key, task: &Task<'_>, until: Instant) {
         let bytes = task.command.len();
-        if bytes > KEPT_COMMAND_BYTES_MAX || self.kept_bytes + bytes > KEPT_BYTES_MAX {
+        let row = &mut self.rows[index_of(key)];
+        row.ticket = match row.underway.map(|underway| underway.executor) {
+            Some(Executor::Node(node)) if !row.is_patient => Some(self.lanes.record_sent(task.group, node)),
+            _ => (task.effect == Effect::Write).then(|| self.lanes.record_blocking_write(task.group)),
+        };
+        if self.kept_bytes + bytes > KEPT_BYTES_MAX {
             return;
         }
-        let row = &mut self.rows[index_of(key)];
         let Kept { slot, level, after, command, deadline } = &mut row.kept;
         (*slot, *level, *after, *deadline) = (task.slot, task.level, task.after, until);
         command.clear();
@@ -208,10 +218,34 @@ impl Requests {
 
     /// As [`Requests::take`], with what was kept of it.
     pub(super) fn take_kept(&mut self, key: Key) -> Option<(Underway, Option<Kept>)> {
-        let is_kept = self.rows.get(index_of(key)).is_some_and(|row| row.is_kept);
-        let underway = self.take(key)?;
-        let kept = is_kept.then(|| std::mem::replace(&mut self.rows[index_of(key)].kept, Kept::NOTHING));
-        Some((underway, kept))
+        self.group_of(key)?;
+        let row = &mut self.rows[index_of(key)];
+        let kept = std::mem::take(&mut row.is_kept).then(|| std::mem::replace(&mut row.kept, Kept::NOTHING));
+        self.kept_bytes -= kept.as_ref().map_or(0, |kept| kept.command.len());
+        Some((self.take(key)?, kept))
+    }
+
+    /// Returns the group of a request that is in flight.
+    pub(super) fn group_of(&self, key: Key) -> Option<GroupId> {
+        let row = self.rows.get(index_of(key)).filter(|_| Self::is_live(&self.rows, key))?;
+        row.underway.map(|underway| underway.group)
+    }
+
+    /// Records that a forwarded request was refused by a node that does not lead its group. Returns its sequence number.
+    pub(super) fn record_refused(&mut self, key: Key, retry_at: Instant) -> Option<u64> {
+        let group = self.group_of(key)?;
+        let ticket = self.rows[index_of(key)].ticket.take()?;
+        self.lanes.record_refused(group, ticket, retry_at);
+        Some(ticket.sequence)
+    }
+
+    pub(super) fn lanes(&self) -> &Lanes {
+        &self.lanes
+    }
+
+    /// Lets new requests for a group overtake those in flight to its failed leader.
+    pub(super) fn abandon(&mut self, group: GroupId) {
+        self.lanes.abandon(group);
     }
 
     /// Takes a request that is answered; `None` if it was given up before.
@@ -223,6 +257,12 @@ impl Requests {
         let underway = row.underway.take()?;
         if std::mem::take(&mut row.is_kept) {
             self.kept_bytes -= row.kept.command.len();
+            if row.kept.command.len() > REUSED_BYTES_MAX {
+                row.kept = Kept::NOTHING;
+            }
+        }
+        if let Some(ticket) = row.ticket.take() {
+            self.lanes.record_ended(underway.group, ticket);
         }
         row.generation = row.generation.wrapping_add(1).max(1);
         self.vacant.push(u32::try_from(index_of(key)).expect("masked"));

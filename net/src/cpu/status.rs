@@ -5,7 +5,7 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::{GroupState, GroupStatus, MemberStatus, Standing};
 
 use crate::control::exchange::CorePart;
-use crate::report::{GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
+use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
 use crate::resp::Encoder;
 
 use super::Cpu;
@@ -41,7 +41,11 @@ impl Cpu {
         let cached = &facts.settings.node().cache;
         let cached = (!cached.is_empty())
             .then(|| format!("a cache: it holds no group, and keeps copies of {}", cached.join(" ")));
-        let own = NodeEntry { note: cached.or_else(|| note(front.shared.exchange.core().part, facts.node)), ..own };
+        let exchange = &front.shared.exchange;
+        let drain = exchange.is_draining(facts.node).then(|| DRAIN_NOTE.to_owned());
+        let notes: Vec<String> =
+            [drain, cached, note(exchange.core().part, facts.node)].into_iter().flatten().collect();
+        let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
         let others = front.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
         let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();
         nodes.sort_by_key(|node| node.id);
@@ -69,13 +73,16 @@ impl Cpu {
 fn note(part: CorePart, node: NodeId) -> Option<String> {
     match part {
         CorePart::None | CorePart::Voting(_) => None,
-        CorePart::Meeting => Some(String::from("waits for all nodes of the consistent core: the cluster is new")),
+        CorePart::Meeting => Some(String::from("waiting for all core nodes to create the cluster")),
         CorePart::Joining => Some(format!(
-            "does not vote in the consistent core, as it has lost its disk; `quorate core replace {node}` takes it back"
+            "does not vote in the consistent core, as it has lost its disk; run `quorate core replace {node}`"
         )),
-        CorePart::Restoring => Some(String::from(
-            "waits for all nodes of the consistent core, to restore it; its log says which are missing",
-        )),
+        CorePart::Suspended => {
+            Some(String::from("cannot write its core store and does not vote; free space in node.data_dir"))
+        }
+        CorePart::Restoring => {
+            Some(String::from("waiting for all core nodes to restore the core; its log names the missing ones"))
+        }
     }
 }
 

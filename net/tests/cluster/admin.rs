@@ -14,17 +14,17 @@ use super::resp::Reply;
 
 /// A response: its status, and what follows the head.
 #[derive(Debug)]
-struct Http {
-    status: u16,
+pub(super) struct Http {
+    pub(super) status: u16,
     head: String,
-    body: String,
+    pub(super) body: String,
 }
 
-fn get(address: &str, path: &str) -> Http {
+pub(super) fn get(address: &str, path: &str) -> Http {
     try_get(address, path).unwrap_or_else(|error| panic!("{address}{path}: {error}"))
 }
 
-fn try_get(address: &str, path: &str) -> std::io::Result<Http> {
+pub(super) fn try_get(address: &str, path: &str) -> std::io::Result<Http> {
     exchange(address, format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").as_bytes())
 }
 
@@ -88,8 +88,10 @@ fn takeovers(samples: &BTreeMap<String, f64>) -> f64 {
     ours.map(|(_, count)| count).sum()
 }
 
-fn wait_until_ready(cluster: &Cluster, id: u16) {
-    until(&format!("node {id} is ready"), || (get(&cluster.admin(id), "/readyz").status == 200).then_some(()));
+pub(super) fn wait_until_ready(cluster: &Cluster, id: u16) {
+    until(&format!("node {id} is ready"), || {
+        try_get(&cluster.admin(id), "/readyz").ok().filter(|http| http.status == 200)
+    });
 }
 
 #[test]
@@ -176,7 +178,7 @@ fn a_cpu_that_stands_still_is_named() {
     waitpid(thread, Some(WaitPidFlag::__WALL)).expect("it stops");
 
     let stuck = get(&cluster.admin(1), "/healthz");
-    assert_eq!((stuck.status, stuck.body.as_str()), (503, "cpu 1 has not turned for 1s\n"));
+    assert_eq!((stuck.status, stuck.body.as_str()), (503, "cpu 1 has been unresponsive for 1s\n"));
     let not_ready = get(&cluster.admin(1), "/readyz");
     assert_eq!(not_ready.status, 503);
     assert!(not_ready.body.lines().any(|line| line == "cpu 1 does not answer"), "{}", not_ready.body);
@@ -195,10 +197,10 @@ fn what_is_not_there_is_said_and_what_is_too_much_is_refused() {
     let address = cluster.admin(1);
     let missing = get(&address, "/v1/status");
     assert_eq!(missing.status, 404);
-    assert!(missing.body.contains("nothing at /v1/status: this door serves /metrics, /healthz and /readyz"));
+    assert!(missing.body.contains("/v1/status not found; the admin listener serves /metrics, /healthz and /readyz"));
     let posted =
         exchange(&address, b"POST /healthz HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n").expect("an answer");
-    assert_eq!((posted.status, posted.body.as_str()), (405, "this door is for reading: use GET\n"));
+    assert_eq!((posted.status, posted.body.as_str()), (405, "method not allowed; use GET\n"));
 
     let long = format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", "x".repeat(100_000));
     let refused = exchange(&address, long.as_bytes());
@@ -207,15 +209,14 @@ fn what_is_not_there_is_said_and_what_is_too_much_is_refused() {
     let refused = exchange(&address, format!("GET /healthz HTTP/1.1\r\n{headers}\r\n").as_bytes()).expect("an answer");
     assert_eq!(refused.status, 431);
 
-    // Clients that never finish what they ask take all places, and give them back.
+    // Clients that never finish their request do not lock out a health check, and are closed.
     let mut slow: Vec<TcpStream> = (0..32).map(|_| TcpStream::connect(&address).expect("the door is open")).collect();
     slow.iter_mut().for_each(|stream| stream.write_all(b"GET /healthz HTTP/1.1\r\n").expect("it takes some bytes"));
-    let full = until("all places are taken", || try_get(&address, "/healthz").ok().filter(|http| http.status == 503));
-    assert!(full.body.contains("32 connections at a time"), "{}", full.body);
-    until("they were let go", || try_get(&address, "/healthz").ok().filter(|http| http.status == 200));
+    assert_eq!(get(&address, "/healthz").status, 200);
     for mut stream in slow {
         let mut rest = Vec::new();
         stream.set_read_timeout(Some(DEADLINE)).expect("not zero");
-        assert!(stream.read_to_end(&mut rest).is_ok_and(|len| len == 0), "closed without a word");
+        let error = stream.read_to_end(&mut rest).err().map(|error| error.kind());
+        assert!(rest.is_empty() && matches!(error, None | Some(std::io::ErrorKind::ConnectionReset)), "{error:?}");
     }
 }

@@ -77,7 +77,7 @@ fn lse_6_leases_run_by_no_wall_clock_and_by_none_that_goes_wrong() {
         until("another one leads", || Some(cluster.try_status(2)?.groups[0].leader).filter(|leader| *leader != 1));
     cluster.node_mut(1).start();
     until("it says that its clock is wrong", || {
-        cluster.node(1).log().contains("the clock of this node goes too fast or too slow").then_some(())
+        cluster.node(1).log().contains("clock runs too fast or too slow").then_some(())
     });
     let mut resp = cluster.connect(leader);
     let granted = resp.ask(&["LEASE.GRANT", "job", "A", "PX", "600000"]);
@@ -103,9 +103,7 @@ fn a_node_whose_clock_goes_too_fast_says_so_and_leads_no_more() {
     cluster.node_mut(2).kill();
     disguise(&mut cluster, 2, &library, "+0 x1.2", false);
     cluster.node_mut(2).start();
-    until("it says so", || {
-        cluster.node(2).log().contains("the clock of this node goes too fast or too slow").then_some(())
-    });
+    until("it says so", || cluster.node(2).log().contains("clock runs too fast or too slow").then_some(()));
     until("it leads nothing", || {
         let led = |group: &&quorate::report::GroupEntry| group.leader == 2;
         (cluster.try_status(1)?.groups.iter().filter(led).count() == 0).then_some(())

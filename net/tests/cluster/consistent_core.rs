@@ -49,7 +49,7 @@ fn cor_5_a_node_of_the_core_that_lost_its_disk_does_not_create_another_one() {
     cluster.node_mut(2).start_with(&["--create"]);
     assert_eq!(cluster.node_mut(2).end().code(), Some(1));
     let log = cluster.node(2).log();
-    assert!(log.contains("the consistent core began with another store of this node, which is lost"), "{log}");
+    assert!(log.contains("the cluster already exists"), "{log}");
     assert_eq!(resp.ask(&["SET", "k", "2"]), Reply::ok());
     // The others are a majority: node 3 is registered again, and counts.
     cluster.node_mut(3).kill();
@@ -73,7 +73,7 @@ fn cor_5_a_node_of_the_core_that_lost_its_disk_does_not_vote() {
     cluster.node_mut(2).start_with(&[]);
     cluster.wait_for_member(1, 2);
     let log = cluster.node(2).log();
-    assert!(log.contains("`quorate core replace 2 --connect HOST:PORT` takes it back"), "{log}");
+    assert!(log.contains("`quorate core replace 2 --connect HOST:PORT`"), "{log}");
     // Of the core nodes 1 and 3 only one is left, and nothing can be decided.
     cluster.node_mut(1).kill();
     let mut resp = cluster.connect(2);
@@ -227,7 +227,7 @@ fn cor_5_a_majority_of_lost_disks_makes_no_new_core() {
         assert!(reply.is_error("NOQUORUM") || reply.is_error("UNAVAILABLE"), "at node {id}: {reply:?}");
     }
     until("node 1 says what can be done", || {
-        cluster.node(1).log().contains("a majority of the nodes of the consistent core has lost its disk").then_some(())
+        cluster.node(1).log().contains("a majority of core nodes lost their disks").then_some(())
     });
 }
 
@@ -285,7 +285,7 @@ fn a_second_process_that_waits_to_be_taken_back_is_not_heard() {
     load.advance(1_000);
     elsewhere.node_mut(1).start_with(&[]);
     until("it hears that there is another one", || {
-        elsewhere.node(1).log().contains("hears another process of this node").then_some(())
+        elsewhere.node(1).log().contains("another process with this node.id").then_some(())
     });
     load.advance(5_000);
     let written = load.stop();

@@ -201,6 +201,8 @@ pub(crate) struct Daemon {
     pub(crate) environment: Vec<(&'static str, String)>,
     /// Another build to start instead of this one.
     pub(crate) binary: Option<PathBuf>,
+    /// The hard limit on open files that it is started with.
+    pub(crate) open_files_max: Option<u32>,
     child: Option<Child>,
 }
 
@@ -236,6 +238,7 @@ impl Cluster {
                 ports: ports(base, id).collect(),
                 environment: Vec::new(),
                 binary: None,
+                open_files_max: None,
                 child: None,
             };
             if *is_started {
@@ -405,6 +408,11 @@ impl Daemon {
         let log = File::options().create(true).append(true).open(&self.log).expect("a file of our own");
         let errors = log.try_clone().expect("a file can be written twice");
         let mut command = self.binary.as_deref().map_or_else(quorate, isolated);
+        if let Some(limit) = self.open_files_max {
+            let binary = command.get_program().to_owned();
+            command = isolated(Path::new("/bin/sh"));
+            command.args(["-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")]).arg(binary);
+        }
         command.args(["start", "--config"]).arg(&self.config).args(arguments).stdout(log).stderr(errors);
         // So that it ends with this process if nothing here comes to dropping it.
         command.env("QUORATE_END_WITH", std::process::id().to_string());

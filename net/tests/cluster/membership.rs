@@ -44,7 +44,7 @@ fn a_node_that_has_joined_takes_the_place_of_one_that_drains() {
     let load = Load::start(cluster.client(4), 100);
     load.advance(2_000);
     let (code, text) = verb(&cluster, &["drain", "3", "--wait"], 4);
-    assert_eq!((code, text.contains("node 3 holds nothing")), (0, true), "{text}");
+    assert_eq!((code, text.contains("node 3 is drained")), (0, true), "{text}");
     load.advance(2_000);
     wait_for_groups(&cluster, 4, 6);
     let led: Vec<u16> = cluster.status(4).groups.iter().map(|group| group.leader).collect();

@@ -67,7 +67,7 @@ fn cor_5_a_core_whose_majority_is_lost_is_restored_from_the_node_that_is_left() 
 
     lose(&mut cluster, &[2, 3]);
     until("node 1 says what can be done", || {
-        cluster.node(1).log().contains("and this node with --restore").then_some(())
+        cluster.node(1).log().contains("restart this node with --restore").then_some(())
     });
     let refused = cluster.connect(4).ask(&["CORE.SET", "owner", "b"]);
     assert!(refused.is_error("UNKNOWN") || refused.is_error("UNAVAILABLE"), "nobody can decide: {refused:?}");
@@ -104,7 +104,7 @@ fn cor_5_a_core_whose_majority_is_lost_is_restored_from_the_node_that_is_left() 
     cluster.node_mut(late).start_with(&[]);
     assert_eq!(cluster.node_mut(late).end().code(), Some(1));
     let log = cluster.node(late).log();
-    assert!(log.contains("another store has taken the place of this one"), "{log}");
+    assert!(log.contains("this core store has been replaced"), "{log}");
 }
 
 /// It was registered by those who lost their disks, so the one that is left knows nothing of it.
@@ -118,11 +118,7 @@ fn cor_5_a_process_that_a_restored_core_knows_nothing_of_ends() {
     lose(&mut cluster, &[2, 3]);
     cluster.node_mut(1).start_with(&["--restore"]);
     assert_eq!(cluster.node_mut(5).end().code(), Some(1));
-    assert!(
-        cluster.node(5).log().contains("this run of the node counts for nothing any more"),
-        "{}",
-        cluster.node(5).log()
-    );
+    assert!(cluster.node(5).log().contains("this incarnation has been superseded"), "{}", cluster.node(5).log());
     cluster.node_mut(5).start();
     wait_for_registration(&cluster, 5, 3);
 }

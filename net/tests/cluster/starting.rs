@@ -60,13 +60,13 @@ fn what_was_agreed_on_when_the_cluster_was_created_stays() {
     for (changed, expected) in [
         (
             config.replace("partitions = 4", "partitions = 8"),
-            "cluster.partitions: 8 by the configuration of this node, and 4 in",
+            "cluster.partitions: configured as 8, but the cluster was created with 4",
         ),
         (
             format!(
                 "{config}[[peers]]\nid = 2\npeer = \"127.0.0.1:9600\"\n[[peers]]\nid = 3\npeer = \"127.0.0.1:9700\"\n"
             ),
-            "the nodes of the consistent core: 1, 2, 3 by the configuration of this node, and 1 in",
+            "the nodes of the consistent core: configured as 1, 2, 3, but the cluster was created with 1",
         ),
     ] {
         fs::write(&path, changed).expect("a file of our own");
@@ -179,8 +179,8 @@ fn the_only_node_of_the_core_without_a_store_says_how_a_cluster_is_created() {
     let doors = ["resp", "native", "peer", "admin"].into_iter().zip((9_050..).step_by(10));
     let doors: String = doors.map(|(door, port)| format!("{door} = \"{}\"\n", address(port))).collect();
     let said = refused_as(&format!("{ALONE}[listen]\n{doors}"), &[]);
-    assert!(said.contains("holds nothing that the core has agreed on"), "{said}");
-    assert!(said.contains("start each node of the core once with --create"), "{said}");
+    assert!(said.contains("no cluster found"), "{said}");
+    assert!(said.contains("pass --create"), "{said}");
 }
 
 #[test]

@@ -17,6 +17,7 @@ fn for_people(status: &Value) -> String {
     let part = match status["part"].as_str() {
         Some("voting") => "votes in the consistent core",
         Some("joining") => "is a core node but cannot vote because it lost its disk; run `quorate core replace NODE`",
+        Some("suspended") => "cannot write its core store and does not vote; free space in node.data_dir",
         Some("meeting") => "is waiting for the other core nodes to bootstrap the cluster",
         _ => "does not belong to the consistent core",
     };

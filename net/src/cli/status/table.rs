@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::cli::terminal::{Paint, Tone};
-use crate::report::{GroupEntry, NodeEntry, Report, UP};
+use crate::cli::terminal::{Paint, Tone, escaped};
+use crate::report::{DRAINED, DRAINING, GroupEntry, NodeEntry, Report, UP};
 
 /// Writes the table.
 #[must_use]
@@ -15,13 +15,16 @@ pub(super) fn render(report: &Report, paint: Paint) -> String {
     let _ = writeln!(
         out,
         "cluster {}, asked node {} ({io}), durability {}, loss generation {}\n",
-        report.cluster, report.node, report.durability, report.loss_gen
+        escaped(&report.cluster),
+        report.node,
+        report.durability,
+        report.loss_gen
     );
     let nodes = report.nodes.iter().map(|node| node_row(report, node));
     push_table(&mut out, &["NODE", "STATE", "LEADS", "ADDRESS", "INCARNATION"], nodes, paint);
     for node in &report.nodes {
         for text in node.error.iter().chain(&node.note) {
-            let _ = writeln!(out, "{}", paint.text(Tone::Faint, &format!("node {}: {text}", node.id)));
+            let _ = writeln!(out, "{}", paint.text(Tone::Faint, &format!("node {}: {}", node.id, escaped(text))));
         }
     }
     out.push('\n');
@@ -34,8 +37,8 @@ pub(super) fn render(report: &Report, paint: Paint) -> String {
 }
 
 /// What is said if a group is lost.
-const LOST: &str = "The runs that are missing (NODE.INCARNATION) held those groups and are gone with their memory. Nothing is served in \
-                    its place; `quorate core accept-loss GROUP`, or `--all`, has them go on with what is left.";
+const LOST: &str = "The missing replicas (NODE.INCARNATION) lost their data, so these groups are unavailable. `quorate core \
+     accept-loss GROUP`, or `--all`, recovers them from the remaining replicas and may lose acknowledged writes.";
 
 /// One line: its cells, and how its second cell, the state, is to be seen.
 struct Line {
@@ -47,7 +50,12 @@ fn node_row(report: &Report, node: &NodeEntry) -> Line {
     let leads = report.groups.iter().filter(|group| group.leader == node.id).count();
     let incarnation = node.incarnation.map_or_else(|| "-".to_owned(), |incarnation| incarnation.to_string());
     let cells = vec![node.id.to_string(), node.state.clone(), leads.to_string(), node.address.clone(), incarnation];
-    Line { cells, tone: if node.state == UP { Tone::Good } else { Tone::Bad } }
+    let tone = match node.state.as_str() {
+        UP => Tone::Good,
+        DRAINED | DRAINING => Tone::Note,
+        _ => Tone::Bad,
+    };
+    Line { cells, tone }
 }
 
 /// Groups with equal state.

@@ -1,0 +1,53 @@
+//! The groups that nodes decline to lead, shared between the control thread and a handover.
+//!
+//! Only core nodes receive heartbeats, so only they know what other nodes decline.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use quorate_engine::control::detector::Heartbeat;
+use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+
+/// One set of groups per node.
+#[derive(Debug, Default)]
+pub(crate) struct Declines(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    own: BTreeSet<GroupId>,
+    /// Whether `own` has changed since the last heartbeat.
+    is_unsent: bool,
+    others: BTreeMap<NodeId, (ReplicaId, BTreeSet<GroupId>)>,
+}
+
+impl Declines {
+    pub(super) fn set_own(&self, groups: BTreeSet<GroupId>) {
+        let mut inner = self.0.lock();
+        inner.is_unsent |= inner.own != groups;
+        inner.own = groups;
+    }
+
+    pub(super) fn is_unsent(&self) -> bool {
+        self.0.lock().is_unsent
+    }
+
+    /// Returns what the next heartbeat declines, and counts it as sent.
+    pub(super) fn for_heartbeat(&self) -> BTreeSet<GroupId> {
+        let mut inner = self.0.lock();
+        inner.is_unsent = false;
+        inner.own.clone()
+    }
+
+    pub(super) fn record(&self, heartbeat: &Heartbeat) {
+        let groups = heartbeat.without_quorum.iter().copied().collect();
+        self.0.lock().others.insert(heartbeat.from.node, (heartbeat.from, groups));
+    }
+
+    pub(crate) fn is_declined_by(&self, replica: ReplicaId, group: GroupId) -> bool {
+        self.0
+            .lock()
+            .others
+            .get(&replica.node)
+            .is_some_and(|(from, groups)| *from == replica && groups.contains(&group))
+    }
+}

@@ -1,0 +1,126 @@
+//! The file under the core store, with a fallback to memory when a write fails.
+//!
+//! OmniPaxos panics on a storage error, and ending the process would erase the node's data. So the first failed write
+//! freezes the file, as a crash would, and the call in progress finishes on a copy in memory. The caller must check
+//! [`Fallback::failure`] before it acts on any write, and discard the store if there is one.
+
+use std::fs::File;
+use std::io;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use redb::backends::{FileBackend, InMemoryBackend};
+use redb::{BackendError, DatabaseError, StorageBackend};
+
+/// Off until enabled: a failed write is then an ordinary error.
+#[derive(Debug, Default)]
+pub(super) struct Fallback {
+    /// Relaxed: one thread uses the store.
+    is_enabled: AtomicBool,
+    taken: OnceLock<(String, InMemoryBackend)>,
+}
+
+impl Fallback {
+    pub(super) fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the error since which writes have not reached the disk.
+    pub(super) fn failure(&self) -> Option<&str> {
+        self.taken.get().map(|(error, _)| error.as_str())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Backend {
+    file: FileBackend,
+    fallback: Arc<Fallback>,
+}
+
+impl Backend {
+    pub(super) fn new(file: File, fallback: Arc<Fallback>) -> Result<Self, DatabaseError> {
+        // Given a backend, redb would take an empty file for a new database.
+        if file.metadata()?.len() == 0 {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty").into());
+        }
+        Ok(Self { file: FileBackend::new(file)?, fallback })
+    }
+
+    fn current(&self) -> &dyn StorageBackend {
+        match self.fallback.taken.get() {
+            Some((_, memory)) => memory,
+            None => &self.file,
+        }
+    }
+
+    fn change(&self, change: impl Fn(&dyn StorageBackend) -> io::Result<()>) -> io::Result<()> {
+        match change(self.current()) {
+            Err(error) if self.fallback.is_enabled.load(Ordering::Relaxed) && self.fallback.failure().is_none() => {
+                let memory = self.copy()?;
+                change(&self.fallback.taken.get_or_init(|| (error.to_string(), memory)).1)
+            }
+            result => result,
+        }
+    }
+
+    fn copy(&self) -> io::Result<InMemoryBackend> {
+        let len = self.file.len()?;
+        let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+        self.file.read(0, &mut bytes)?;
+        let memory = InMemoryBackend::new();
+        memory.set_len(len)?;
+        StorageBackend::write(&memory, 0, &bytes)?;
+        Ok(memory)
+    }
+}
+
+impl StorageBackend for Backend {
+    fn len(&self) -> io::Result<u64> {
+        self.current().len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.current().read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(|storage| storage.set_len(len))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.change(|storage| storage.sync_data())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.change(|storage| storage.write(offset, data))
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.file.close()
+    }
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.file.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.file.try_lock_shared_range(start, end)
+    }
+
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.file.lock_range(start, end)
+    }
+
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.file.lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.file.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.file.query_lock_range(start, end)
+    }
+}

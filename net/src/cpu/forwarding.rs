@@ -1,0 +1,160 @@
+//! Keeps forwarded requests in order while the leader of their group changes.
+//!
+//! A leader that steps down refuses the requests that are still on their way to it. They can be sent again without the
+//! client noticing, provided that no later request is executed first. So each group has a lane, which numbers its
+//! requests and sends to one node at a time. A refusal or a new leader closes the lane until every request in flight
+//! has been answered; the refused ones then go out again, in their original order and ahead of new ones.
+//!
+//! # Bounds
+//! One lane per group. A lane stays closed no longer than its requests' deadlines.
+
+use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::time::Instant;
+
+/// The lanes of one CPU, indexed by group.
+#[derive(Debug, Default)]
+pub(super) struct Lanes(Vec<Lane>);
+
+#[derive(Clone, Debug, Default)]
+struct Lane {
+    /// Where the last request went.
+    node: Option<NodeId>,
+    in_flight: usize,
+    /// The sequence number of the last request.
+    last: u64,
+    /// Requests up to this one are no longer waited for.
+    abandoned: u64,
+    /// The latest request that may have been executed.
+    executed: u64,
+    /// Whether a request was refused since the lane was last empty.
+    is_draining: bool,
+    /// `node` has refused a request and gets no other before this time.
+    retry_at: Option<Instant>,
+}
+
+/// A request's position in its lane.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ticket {
+    pub(super) sequence: u64,
+    is_awaited: bool,
+}
+
+impl Lanes {
+    /// Whether a request for `group` may go to `leader` now. That may be this node.
+    #[inline]
+    pub(super) fn is_open(&self, group: GroupId, leader: NodeId, now: Instant) -> bool {
+        self.0.get(group.0 as usize).is_none_or(|lane| {
+            if lane.node == Some(leader) {
+                !lane.is_draining && lane.retry_at.is_none_or(|at| at <= now)
+            } else {
+                lane.in_flight == 0
+            }
+        })
+    }
+
+    /// Returns the latest request that may have been executed. Resending an earlier write would reorder the two.
+    pub(super) fn executed(&self, group: GroupId) -> u64 {
+        self.0.get(group.0 as usize).map_or(0, |lane| lane.executed)
+    }
+
+    pub(super) fn record_sent(&mut self, group: GroupId, node: NodeId) -> Ticket {
+        let lane = self.lane(group);
+        (lane.node, lane.retry_at) = (Some(node), None);
+        lane.in_flight += 1;
+        lane.last += 1;
+        Ticket { sequence: lane.last, is_awaited: true }
+    }
+
+    /// Records a blocking write. The lane cannot wait for it, so it counts as executed at once.
+    pub(super) fn record_blocking_write(&mut self, group: GroupId) -> Ticket {
+        let lane = self.lane(group);
+        lane.last += 1;
+        lane.executed = lane.last;
+        Ticket { sequence: lane.last, is_awaited: false }
+    }
+
+    /// Records that a request was answered or given up.
+    pub(super) fn record_ended(&mut self, group: GroupId, ticket: Ticket) {
+        let lane = self.lane(group);
+        lane.executed = lane.executed.max(ticket.sequence);
+        lane.release(ticket);
+    }
+
+    /// Records that a request was refused by a node that does not lead the group.
+    pub(super) fn record_refused(&mut self, group: GroupId, ticket: Ticket, retry_at: Instant) {
+        let lane = self.lane(group);
+        if lane.awaits(ticket) {
+            (lane.is_draining, lane.retry_at) = (true, Some(retry_at));
+            lane.release(ticket);
+        }
+    }
+
+    /// Stops waiting for a leader that has failed.
+    pub(super) fn abandon(&mut self, group: GroupId) {
+        let lane = self.lane(group);
+        if lane.in_flight > 0 {
+            *lane = Lane { last: lane.last, abandoned: lane.last, executed: lane.last, ..Lane::default() };
+        }
+    }
+
+    fn lane(&mut self, group: GroupId) -> &mut Lane {
+        let index = group.0 as usize;
+        if index >= self.0.len() {
+            self.0.resize(index + 1, Lane::default());
+        }
+        &mut self.0[index]
+    }
+}
+
+impl Lane {
+    fn awaits(&self, ticket: Ticket) -> bool {
+        ticket.is_awaited && ticket.sequence > self.abandoned
+    }
+
+    fn release(&mut self, ticket: Ticket) {
+        self.in_flight -= usize::from(self.awaits(ticket));
+        self.is_draining &= self.in_flight > 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const G: GroupId = GroupId(3);
+    const OLD: NodeId = NodeId(1);
+    const NEW: NodeId = NodeId(2);
+
+    #[test]
+    fn the_new_leader_gets_nothing_until_the_old_one_has_answered_everything() {
+        let mut lanes = Lanes::default();
+        let [first, second, third] = [(); 3].map(|()| lanes.record_sent(G, OLD));
+        assert!(lanes.is_open(G, OLD, Instant(0)) && !lanes.is_open(G, NEW, Instant(0)));
+        lanes.record_refused(G, second, Instant(5));
+        lanes.record_refused(G, third, Instant(5));
+        assert!(!lanes.is_open(G, OLD, Instant(9)) && !lanes.is_open(G, NEW, Instant(9)));
+        lanes.record_ended(G, first);
+        assert!(lanes.is_open(G, NEW, Instant(0)) && lanes.executed(G) < second.sequence);
+        assert!(!lanes.is_open(G, OLD, Instant(4)) && lanes.is_open(G, OLD, Instant(5)));
+    }
+
+    #[test]
+    fn a_refused_request_is_known_to_be_overtaken() {
+        let mut lanes = Lanes::default();
+        let [first, second] = [(); 2].map(|()| lanes.record_sent(G, OLD));
+        lanes.record_refused(G, first, Instant(0));
+        lanes.record_ended(G, second);
+        assert!(lanes.executed(G) > first.sequence);
+    }
+
+    #[test]
+    fn a_failed_leader_does_not_hold_up_its_successor() {
+        let mut lanes = Lanes::default();
+        let late = lanes.record_sent(G, OLD);
+        lanes.abandon(G);
+        assert!(lanes.is_open(G, NEW, Instant(0)));
+        lanes.record_sent(G, NEW);
+        lanes.record_refused(G, late, Instant(5));
+        assert!(lanes.is_open(G, NEW, Instant(0)) && lanes.executed(G) >= late.sequence);
+    }
+}
