@@ -11,6 +11,8 @@ mod driver;
 pub mod feed;
 pub mod ingest;
 pub mod local_cluster;
+#[cfg(test)]
+mod manual;
 pub mod node;
 pub mod report;
 pub mod resp;
