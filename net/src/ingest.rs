@@ -118,7 +118,7 @@ pub(crate) fn run_with(
     // Room for a gap before each unacknowledged message.
     let (events, received) = mpsc::sync_channel(2 * usize::from(AHEAD_MAX));
     let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
-    let setup = Setup { plan, cluster, marks: Marks::new(&mut client, is_over, tuning.retry_for), events };
+    let setup = Setup { plan, cluster, marks: Marks::new(&mut client, is_over, tuning.retry_for, notify), events };
     let mut link = match origin {
         Origin::Lines => open_standard_input(setup, tuning),
         Origin::Nats(server, stream) => nats::open(setup, server, stream)?,
@@ -287,3 +287,4 @@ fn spawn_reader(
 /// The pause before a failed write is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const CLOSE_TIME: Duration = Duration::from_secs(2);
+const STALL_REPORTED_AFTER: Duration = Duration::from_secs(5);

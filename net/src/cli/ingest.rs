@@ -9,11 +9,10 @@ use clap::{Args, ValueEnum};
 use super::dev::stop_flag;
 use super::replay::{WINDOW_DEFAULT, connect};
 use super::replay_options::{FormatName, TextOptions};
-use super::terminal::{Paint, Stream, Tone, write_output};
+use super::terminal::{Paint, Stream, Tone, escaped, write_output};
 use super::{Exit, Failure};
 use crate::client::ClientOptions;
 use crate::feed::WriteText;
-use crate::feed::error::escaped;
 use crate::ingest::{Notice, Origin, Plan, Tally, Tuning, parse_origin, run_with};
 use crate::wire::Level;
 

@@ -80,6 +80,9 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     watcher.progress().finish();
     warn(reader.take_warnings());
     let (finished, tally) = (finished?, sender.tally());
+    if finished == Finished::AllRows && tally.rows + tally.errors == 0 {
+        warn([format!("{} has no rows", arguments.file.display())]);
+    }
     if arguments.json {
         write_output(&tally.summary_json().to_string())?;
     } else {

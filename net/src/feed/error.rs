@@ -294,9 +294,5 @@ fn columns_are(columns: &[String]) -> String {
 
 /// Truncates text from a file or broker for a message, and escapes its control characters.
 pub(crate) fn shown(text: &str) -> String {
-    escaped(&text.chars().take(60).collect::<String>())
-}
-
-pub(crate) fn escaped(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
+    text.chars().take(60).map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use serde_json::value::RawValue;
 
-use super::error::{FeedError, RowProblem};
+use super::error::{FeedError, RowProblem, shown};
 use super::input::Lines;
 use super::mapping::Recognised;
 use super::{Dialect, Field, Mapping, Options, Row, Slot, Source};
@@ -117,8 +117,11 @@ impl NdjsonSource {
         if text.starts_with('[') {
             return Err(RowProblem::NotJson { message: "found an array".to_owned() });
         }
-        let object: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|error| RowProblem::NotJson {
-            message: format!("{} at column {}", reason(&error), object_start + error.column()),
+        let object: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|error| {
+            let near = shown(&text[text.floor_char_boundary(error.column().saturating_sub(1))..]);
+            RowProblem::NotJson {
+                message: format!("{} at column {}, near `{near}`", reason(&error), object_start + error.column()),
+            }
         })?;
         for (name, value) in object {
             // Both are slices of `line`, so the difference of their addresses is an offset in it.

@@ -144,7 +144,7 @@ impl Table {
         format!("{}:{}", self.lines.name(), self.line)
     }
 
-    /// Looks a column up by its exact name, then in any letter case.
+    /// Looks a column up by its exact name, then by [`same_name`].
     pub(super) fn find(&self, name: &str) -> Result<usize, MappingProblem> {
         for is_same in [<str as PartialEq>::eq, same_name] {
             let mut found = (0..self.named_len).filter(|index| is_same(&self.columns[*index], name));
@@ -187,7 +187,12 @@ impl Table {
             let mut len = self.buffer.len();
             loop {
                 match self.record.push_line(&self.buffer, self.delimiter) {
-                    Split::Complete if self.record.is_blank() => break,
+                    // The fence closes a table that was copied from Markdown.
+                    Split::Complete
+                        if self.record.is_blank() || (self.named_len > 1 && self.buffer.trim_ascii() == b"```") =>
+                    {
+                        break;
+                    }
                     Split::Complete => return Ok(true),
                     Split::InQuotes if len <= ROW_BYTES_MAX && self.lines.read(&mut self.buffer)? => {
                         len += self.buffer.len();
@@ -221,6 +226,8 @@ impl Table {
     }
 }
 
+/// Whether two names are equal apart from letter case, and spaces in place of underscores.
 fn same_name(one: &str, other: &str) -> bool {
-    one.chars().flat_map(char::to_lowercase).eq(other.chars().flat_map(char::to_lowercase))
+    let fold = |c: char| if c == ' ' { '_' } else { c }.to_lowercase();
+    one.chars().flat_map(fold).eq(other.chars().flat_map(fold))
 }

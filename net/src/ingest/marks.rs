@@ -17,7 +17,7 @@ use quorate_engine::machine::source::DUPLICATE;
 use quorate_engine::slots::slot_of;
 use sha2::{Digest as _, Sha256};
 
-use super::RETRY_PAUSE;
+use super::{Notice, RETRY_PAUSE, STALL_REPORTED_AFTER};
 use crate::client::Outcome;
 use crate::client::polling::Client;
 use crate::clock;
@@ -53,11 +53,17 @@ pub(super) struct Marks<'a> {
     client: &'a mut Client,
     is_over: &'a dyn Fn() -> bool,
     retry_for: Duration,
+    notify: &'a mut dyn FnMut(Notice<'_>),
 }
 
 impl<'a> Marks<'a> {
-    pub(super) fn new(client: &'a mut Client, is_over: &'a dyn Fn() -> bool, retry_for: Duration) -> Self {
-        Self { client, is_over, retry_for }
+    pub(super) fn new(
+        client: &'a mut Client,
+        is_over: &'a dyn Fn() -> bool,
+        retry_for: Duration,
+        notify: &'a mut dyn FnMut(Notice<'_>),
+    ) -> Self {
+        Self { client, is_over, retry_for, notify }
     }
 
     /// Raises a mark; `false` if it was that high already, possibly through a retry of this call.
@@ -83,6 +89,7 @@ impl<'a> Marks<'a> {
 
     fn is_duplicate(&mut self, command: &[u8]) -> Result<bool, String> {
         let (command, started) = (Command::decode(command).expect("it was encoded here"), clock::now());
+        let mut is_reported = false;
         loop {
             self.client.submit(&command).map_err(|error| error.to_string())?;
             let mut result = Ok(false);
@@ -90,8 +97,14 @@ impl<'a> Marks<'a> {
             while self.client.poll(|completion| result = verdict(completion.outcome)) == 0 {
                 self.client.wait(RETRY_PAUSE);
             }
-            if result.is_ok() || (self.is_over)() || clock::now().since(started) >= self.retry_for {
-                return result.map_err(|why| format!("cannot access the feed's position in the cluster: {why}"));
+            let Err(why) = result else { return result };
+            let (why, waited) =
+                (format!("cannot access the feed's position in the cluster: {why}"), clock::now().since(started));
+            if (self.is_over)() || waited >= self.retry_for {
+                return Err(why);
+            }
+            if waited >= STALL_REPORTED_AFTER && !std::mem::replace(&mut is_reported, true) {
+                (self.notify)(Notice::Warning(&format!("{why}; retrying")));
             }
             std::thread::sleep(RETRY_PAUSE);
         }

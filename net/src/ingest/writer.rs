@@ -11,7 +11,7 @@ use quorate_engine::time::Instant;
 use super::history::History;
 use super::lanes::{Job, Lanes, Verdict};
 use super::marks::{encode, probe};
-use super::{AHEAD_MAX, Event, Link, Message, Notice, Plan, Position, Retained, Tally};
+use super::{AHEAD_MAX, Event, Link, Message, Notice, Plan, Position, Retained, STALL_REPORTED_AFTER, Tally};
 use crate::client::polling::Client;
 use crate::clock;
 use crate::feed::{WRITES_MAX, Write};
@@ -287,6 +287,5 @@ impl<'a> Writer<'a> {
 const HELD_MAX: usize = 10;
 const IDLE_TIME: Duration = Duration::from_millis(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const STALL_REPORTED_AFTER: Duration = Duration::from_secs(5);
 /// How long the writes in flight may take after a request to stop.
 const DRAIN_TIME: Duration = Duration::from_secs(5);

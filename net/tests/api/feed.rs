@@ -148,7 +148,7 @@ fn a_bad_ndjson_line_says_where_and_the_next_one_is_read() {
         read("a.ndjson", &text, &mapped("id", Some("v:"), None)),
         [
             "- 1=v:",
-            "a.ndjson:2: expected a JSON object: expected value at column 7",
+            "a.ndjson:2: expected a JSON object: expected value at column 7, near `}`",
             "a.ndjson:3: expected a JSON object: found an array",
             "a.ndjson:4: field `id` is missing; use `{id?}` in a template to make it optional",
             "a.ndjson:5: expected a JSON object: invalid UTF-8 at byte 8; set --encoding",

@@ -101,7 +101,7 @@ impl Story {
     fn open(arguments: &Arguments) -> Result<Self, Failure> {
         let Some(path) = &arguments.file else {
             if arguments.options.is_about_a_file() {
-                let error = anyhow::anyhow!("--key, --value, --time and --format require --file");
+                let error = anyhow::anyhow!("--key, --value and the other input options require --file");
                 return Err(Failure::new(Exit::Usage, error));
             }
             return Ok(Self::generate(arguments));

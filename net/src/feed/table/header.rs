@@ -25,18 +25,30 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
     }
     let delimiters = if delimiter.is_some() { delimiter.as_slice() } else { DELIMITERS };
     let (mut above, mut header) = (Vec::new(), None);
+    // A title may be the very word that names the only wanted column, so a wider match just below it wins.
+    let mut named_caption = None;
     for index in 0..LINES_MAX {
         let Some(text) = lines.peek(index)?.map(<[u8]>::to_vec) else { break };
         let next = lines.peek(index + 1)?.unwrap_or_default();
         let splits = delimiters.iter().map(|delimiter| Candidate::new([&text, next], *delimiter, wanted));
         let line = splits.max_by_key(Candidate::rank).expect("there is at least one delimiter");
-        let is_named = !wanted.is_empty() && line.matches == wanted.len() && line.can_follow(&above, Evidence::Names);
+        let is_named = (named_caption.is_none() || line.filled > 1)
+            && !wanted.is_empty()
+            && line.matches == wanted.len()
+            && line.can_follow(&above, Evidence::Names);
         let is_first = header.is_none() && (line.filled > 0 || line.split != Split::Complete);
-        if is_named || is_first || (line.has_header_shape && line.can_follow(&above, Evidence::Shape)) {
+        let is_shaped = named_caption.is_none() && line.has_header_shape && line.can_follow(&above, Evidence::Shape);
+        if is_named || is_first || is_shaped {
             header = Some((index, Layout { delimiter: line.delimiter, has_title: !is_first }));
         }
+        let is_found = if is_named && line.is_caption {
+            named_caption = Some(index);
+            false
+        } else {
+            is_named || (named_caption.is_some() && line.filled > 0)
+        };
         // Lines inside quotes are not candidates.
-        if is_named || line.split == Split::InQuotes || (is_first && dialect.skip_lines.is_some()) {
+        if is_found || line.split == Split::InQuotes || (is_first && dialect.skip_lines.is_some()) {
             break;
         }
         above.push(line);

@@ -59,6 +59,8 @@ fn other_layouts_give_the_same_rows() {
         assert_eq!(read("f", text, &mapped("r:", None, None)), ["- r:=a,Müller", "- r:=b,2"], "{text:?}");
     }
     assert_eq!(read("f", format!("Exported,today\n\n{CLEAN}"), &pairs()), ROWS);
+    assert_eq!(read("f", format!("```csv\n{CLEAN}```\n"), &pairs()), ROWS);
+    assert_eq!(read("f", "Team Id\n\nTeam Id;n\na;1\n", &mapped("team_id", None, None)), ["- a=a,1"]);
     let text = format!("k:v\n{}", CLEAN.replace(',', ":"));
     assert_eq!(
         read_with(text, &pairs(), |dialect| (dialect.delimiter, dialect.skip_lines) = (Some(b':'), Some(1))),
@@ -69,6 +71,7 @@ fn other_layouts_give_the_same_rows() {
 #[test]
 fn a_data_row_is_not_taken_for_the_header() {
     assert!(read("f", "x,y\nk,v\na,1\n", &pairs())[0].starts_with("f: has no column `k`"));
+    assert_eq!(read("f", "k\na;b\nc;d\n", &mapped("k", None, None)), ["- a;b=a;b", "- c;d=c;d"]);
     for header in [",name", "#,name", "id,\"two\nlines\""] {
         assert_eq!(read("f", format!("{header}\na,b\nc,d\n"), &mapped("r:", None, None)), ["- r:=a,b", "- r:=c,d"]);
     }

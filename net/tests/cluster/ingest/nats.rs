@@ -140,6 +140,15 @@ fn messages_discarded_unread_are_reported_once() {
 }
 
 #[test]
+fn the_position_is_kept_when_every_write_waits_for_a_database() {
+    let Some(nats) = Nats::start(Config { max_messages: 5, ..Config::default() }) else { return };
+    let cluster = Cluster::start(&Shape::one().set_text("sink", "database", "redb").set_text("sink", "mode", "sync"));
+    nats.deliver(&cluster, 1..=3);
+    nats.publish(4..=10);
+    nats.ingest(&cluster).stop_at(&cluster, "a", 10).exits(1, &["lost 2 messages (4 to 5)", "errors: 1"]);
+}
+
+#[test]
 fn work_queues_and_single_consumer_streams_survive_a_restart() {
     let cluster = Cluster::start(&Shape::one());
     let queue = Config { retention: RetentionPolicy::WorkQueue, ..Config::default() };

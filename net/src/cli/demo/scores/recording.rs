@@ -91,6 +91,11 @@ impl Recording {
             let goal = match table.text(kind)?.to_lowercase().split_whitespace().collect::<Vec<_>>()[..] {
                 _ if tags.contains(&TAG_OWN_GOAL) => Some(Goal::Other),
                 ["shot"] | ["free", "kick"] if tags.contains(&TAG_GOAL) => Some(Goal::Own),
+                // The data set's other events are no goals, though the goalkeeper's carries the tag too.
+                ["save" | "duel" | "foul" | "goalkeeper" | "interruption" | "offside" | "others" | "pass", ..] => None,
+                _ if tags.contains(&TAG_GOAL) => {
+                    return Err(table.invalid(kind, "a known event such as Shot with the goal tag 101").into());
+                }
                 _ => None,
             };
             let (name, side) = (required(&table, of)?, required(&table, team)?);
@@ -106,6 +111,9 @@ impl Recording {
         rows.sort_by(|one, other| one.at.0.cmp(&other.at.0).then(one.at.1.total_cmp(&other.at.1)));
         let mut recording = Self::of(&rows);
         for side in recording.matches.iter_mut().flat_map(|played| &mut played.sides) {
+            if !names.is_empty() && !side.is_empty() && !names.contains_key(side) {
+                warn([format!("team {} is not in the --teams file", shown(side))]);
+            }
             *side = shown(names.get(side).unwrap_or(side));
         }
         Ok(recording)
@@ -172,7 +180,8 @@ pub(super) fn read_names(path: &Path, dialect: &Dialect) -> anyhow::Result<BTree
 fn required(table: &Table, column: usize) -> Result<String, FeedError> {
     match table.text(column)? {
         "" => Err(table.invalid(column, "a value")),
-        text => Ok(text.to_owned()),
+        // Data frames export the id 12 as 12.0.
+        text => Ok(text.strip_suffix(".0").filter(|id| id.parse::<u64>().is_ok()).unwrap_or(text).to_owned()),
     }
 }
 
@@ -218,6 +227,13 @@ mod tests {
     }
 
     #[test]
+    fn team_names_are_found_by_column_name_and_need_a_header() {
+        let names = |text| crate::feed::with_file(text, |path| read_names(path, &Dialect::default()));
+        assert_eq!(names("Name;Team Id\nSaltby;10.0\n"), Ok([("10".to_owned(), "Saltby".to_owned())].into()));
+        assert!(names("10,Saltby\n").is_err_and(|error| error.starts_with("FILE:1: expected a header")));
+    }
+
+    #[test]
     fn a_goal_is_counted_or_its_line_is_refused() {
         let score = |last: &str| {
             let text = format!("{}\n1,1H,1,x,Pass,\n1,1H,2,y,Pass,\n1,1H,3,{last}\n", COLUMNS.join(","));
@@ -228,8 +244,8 @@ mod tests {
         for last in ["x,Shot,101;402", "x,Shot,\"101,402\"", " x, free kick, \"[402, 101]\""] {
             assert_eq!(score(last), "x 1 : 0 y", "{last}");
         }
-        for last in ["x,Shot,goal", "x,Shot,\"1,101\"", "z,Shot,101", ",Shot,101"] {
-            assert!(score(last).starts_with("FILE:4: column `t"), "{}", score(last));
+        for last in ["x,Shot,goal", "x,Shot,\"1,101\"", "z,Shot,101", ",Shot,101", "x,Schuss,101"] {
+            assert!(score(last).starts_with("FILE:4: column `"), "{}", score(last));
         }
     }
 
