@@ -12,7 +12,7 @@
 //! `backend`.
 //!
 //! # Format
-//! All values are JSON. A store has format 3 until its cluster is created at, or finalizes, feature version 2. Format 4 has
+//! All values are JSON. A store has format 3 until this build founds a core with it or finalizes version 2. Format 4 has
 //! the same tables, adds `feature_version` to the state, and keeps older builds from opening the file.
 //!
 //! | table | key | value |
