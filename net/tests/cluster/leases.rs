@@ -16,13 +16,13 @@ fn suspicious() -> Shape {
 }
 
 /// Returns the value of a name in a map as RESP2 has it.
-fn field(reply: &Reply, name: &str) -> Reply {
+pub(crate) fn field(reply: &Reply, name: &str) -> Reply {
     let Reply::Array(items) = reply else { panic!("no map: {reply:?}") };
     let at = items.chunks(2).find(|pair| text(&pair[0]) == name).unwrap_or_else(|| panic!("no {name} in {reply:?}"));
     at[1].clone()
 }
 
-fn text(reply: &Reply) -> String {
+pub(crate) fn text(reply: &Reply) -> String {
     match reply {
         Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
         Reply::Word(text) => text.clone(),
@@ -30,7 +30,7 @@ fn text(reply: &Reply) -> String {
     }
 }
 
-fn granted(reply: &Reply) -> String {
+pub(crate) fn granted(reply: &Reply) -> String {
     text(&field(reply, "token"))
 }
 

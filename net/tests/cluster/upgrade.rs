@@ -10,6 +10,7 @@ use quorate::report::GroupEntry;
 use serde_json::{Value, json};
 
 use super::daemons::{Cluster, Shape, quorate, until};
+use super::leases::{field, granted, text};
 use super::load::Load;
 use super::resp::Reply;
 
@@ -106,8 +107,7 @@ fn released_cluster_is_upgraded_under_load() {
     let keys: Vec<String> = (0..10_000).map(|number| format!("key:{number}")).collect();
     let replies = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["SET", key, key, "EX", "3600"]));
     assert!(replies.iter().all(|reply| *reply == Reply::ok()));
-    let granted = ask(&cluster, "LEASE.GRANT line worker PX 600000");
-    let Some(Reply::Bulk(token)) = granted.field("token") else { panic!("{granted:?}") };
+    let token = granted(&ask(&cluster, "LEASE.GRANT line worker PX 600000"));
     ask(&cluster, "WAITLIST.SUBMIT trade t1 payload NEED 2 OF engine,clearing PX 600000");
     ask(&cluster, "WAITLIST.CONFIRM trade t1 engine");
     assert!(cli(&cluster, 1, &["upgrade", "status"]).unwrap_err().contains("feature version 1"));
@@ -130,9 +130,9 @@ fn released_cluster_is_upgraded_under_load() {
     assert!(keys.iter().map(Reply::bulk).eq(replies));
     assert_eq!(ask(&cluster, "DELIFEQ key:0 key:0"), Reply::Int(1));
     assert!(ask(&cluster, "SET line 1").is_error("LEASEREQUIRED"));
-    assert_eq!(ask(&cluster, &format!("SET line 1 FENCE {}", String::from_utf8_lossy(token))), Reply::ok());
+    assert_eq!(ask(&cluster, &format!("SET line 1 FENCE {token}")), Reply::ok());
     let confirmed = ask(&cluster, "WAITLIST.CONFIRM trade t1 clearing");
-    assert_eq!(confirmed.field("state"), Some(&Reply::bulk("APPROVED")));
+    assert_eq!(text(&field(&confirmed, "state")), "APPROVED");
 
     let file = cluster.folder().join("prices.csv");
     fs::write(&file, "k,v\nACME,100.25\n").unwrap();
