@@ -117,7 +117,7 @@ def waiting(r, p):
     check("lease release", ask("LEASE.RELEASE", p + "px", "FENCE", token), lambda reply: reply in (1, "OK"))
     ask("WAITLIST.SUBMIT", p + "t", "t1", "12 ACME", "NEED", 2, "OF", "a,b", "MATCH", "price", "PX", 60_000)
     check("first", field(ask("WAITLIST.CONFIRM", p + "t", "t1", "a", "FIELD", "price", 1), "state"), "PENDING")
-    check("why", ask("WAITLIST.WHY", p + "t", "t1"), lambda lines: any("a did" in line for line in lines))
+    check("why", ask("WAITLIST.WHY", p + "t", "t1"), lambda lines: any("confirmed by a" in line for line in lines))
     check("second", field(ask("WAITLIST.CONFIRM", p + "t", "t1", "b", "FIELD", "price", 2), "state"), "DISCREPANCY")
     ask("SM.DEFINE", p + "m", 'initial = "on"\n[[rule]]\nfrom = "on"\nevent = "press"\nto = "off"')
     check("state", field(ask("SM.APPLY", p + "m", "press"), "state"), "off")

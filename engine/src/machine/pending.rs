@@ -613,36 +613,44 @@ impl Pending {
         let confirmed: Vec<String> =
             self.said().filter(|said| said.refusal.is_none()).map(|said| shown(said.by)).collect();
         let mut lines = vec![(
-            format!("{} have to confirm", terms.need),
+            format!("confirmations needed ({})", terms.need),
             self.have() >= terms.need as usize,
-            if confirmed.is_empty() { "nobody has".to_owned() } else { format!("{} did", confirmed.join(", ")) },
+            if confirmed.is_empty() {
+                "none received".to_owned()
+            } else {
+                format!("confirmed by {}", confirmed.join(", "))
+            },
         )];
         for party in items(terms.must) {
             let said = self.said().find(|said| said.by == party);
             let detail = match said.map(|said| said.refusal) {
-                None => "has said nothing".to_owned(),
-                Some(None) => "did".to_owned(),
-                Some(Some(reason)) => format!("refuses: {}", shown(reason)),
+                None => "no response yet".to_owned(),
+                Some(None) => "confirmed".to_owned(),
+                Some(Some(reason)) => format!("rejected: {}", shown(reason)),
             };
-            lines.push((format!("{} has to", shown(party)), matches!(said, Some(Said { refusal: None, .. })), detail));
+            lines.push((
+                format!("{} must confirm", shown(party)),
+                matches!(said, Some(Said { refusal: None, .. })),
+                detail,
+            ));
         }
         for Said { by, refusal, .. } in self.said().filter(|said| !items(terms.must).any(|party| party == said.by)) {
             if let Some(reason) = refusal {
-                lines.push((format!("{} may confirm", shown(by)), false, format!("refuses: {}", shown(reason))));
+                lines.push((format!("{} may confirm", shown(by)), false, format!("rejected: {}", shown(reason))));
             }
         }
         for name in items(terms.matching) {
             let mut values: Vec<String> = field(terms.fields, name).into_iter().map(shown).collect();
             values.extend(self.said().filter_map(|said| said.field(name)).map(shown));
             values.dedup();
-            let detail = if values.is_empty() { "nobody has said".to_owned() } else { values.join(", ") };
-            lines.push((format!("{} is the same for all", shown(name)), values.len() <= 1, detail));
+            let detail = if values.is_empty() { "no value yet".to_owned() } else { values.join(", ") };
+            lines.push((format!("{} must match", shown(name)), values.len() <= 1, detail));
         }
         if let Some(until) = self.until.filter(|_| self.ended.is_none()) {
             let left_ms = until.0.saturating_sub(time.0) / 1_000_000;
-            lines.push(("it is not too late".to_owned(), left_ms > 0, format!("{left_ms} ms are left")));
+            lines.push(("within the deadline".to_owned(), left_ms > 0, format!("{left_ms} ms left")));
         } else if self.ended.as_ref().is_some_and(|ended| matches!(ended.outcome, Outcome::Expired)) {
-            lines.push(("it is not too late".to_owned(), false, "its time ran out".to_owned()));
+            lines.push(("within the deadline".to_owned(), false, "expired".to_owned()));
         }
         answer.array(1 + lines.len());
         answer.bulk(self.word().as_bytes());

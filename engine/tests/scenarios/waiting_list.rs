@@ -252,8 +252,8 @@ fn rwl_9_it_can_say_why_it_waits() {
     let why = question(&mut cluster, "1", PendingQuestion::Why, 0);
     assert_eq!(
         cluster.told(why),
-        "[PENDING, no  2 have to confirm: engine did, no  clearing has to: has said nothing, \
-         yes price is the same for all: 100, yes volume is the same for all: 5, yes it is not too late: 5000 ms are left]"
+        "[PENDING, no  confirmations needed (2): confirmed by engine, no  clearing must confirm: no response yet, \
+         yes price must match: 100, yes volume must match: 5, yes within the deadline: 5000 ms left]"
     );
 }
 

@@ -195,9 +195,9 @@ impl Client {
     fn execute_there(&mut self, submission: &Submission<'_>) -> Result<Response, RequestError> {
         let ticket = self.inner.submit_with(submission)?;
         self.wait_for(ticket, |outcome| match outcome {
-            Outcome::Done { token: _, answer: Answer::Error(text) } => {
-                Err(RequestError::Answer { text: String::from_utf8_lossy(text).into_owned() })
-            }
+            Outcome::Done { token: _, answer: Answer::Error(text) } => Err(RequestError::Answer {
+                text: String::from_utf8_lossy(&crate::resp::wording::reword(text)).into_owned(),
+            }),
             Outcome::Done { token, answer } => match Value::copy(answer, &[]) {
                 Some((value, _)) => Ok(Response { token, value: Some(value) }),
                 None => Err(RequestError::Unexpected),

@@ -79,7 +79,10 @@ impl Front {
         };
         let nodes: Vec<String> = self.facts.settings.core_nodes().iter().map(ToString::to_string).collect();
         let nodes = nodes.join(" or ");
-        Some(format!("ERR this node is a cache and does not hear of all changes: for {what} ask node {nodes}"))
+        Some(format!(
+            "ERR this node is a cache and does not receive every change; for {what} connect to node \
+                      {nodes}"
+        ))
     }
 }
 

@@ -81,7 +81,8 @@ impl Brings {
             None if self.tokens.len() < TOKENS_MAX => self.tokens.push((resource.to_vec(), token)),
             None => {
                 return Err(format!(
-                    "ERR a connection uses up to {TOKENS_MAX} leases at a time; end one: LEASE.USE resource OFF"
+                    "ERR this connection already uses {TOKENS_MAX} leases, which is the limit; drop one with \
+                     LEASE.USE resource OFF"
                 ));
             }
         }
@@ -124,7 +125,7 @@ pub(super) fn refuse_request(id: &[u8], parts: usize, command: &[u8]) -> Option<
         return Some("ERR REQUEST.ID is for commands on keys of one slot; nothing was done");
     }
     (command.op == Op::Lease).then_some(
-        "ERR leases are asked for without an id, as the answer says how long they run: whoever has one may ask again under the same \
-         name; nothing was done",
+        "ERR this lease command takes no request id, so nothing was done; send it without one, as the same holder \
+         can safely retry",
     )
 }

@@ -84,8 +84,7 @@ impl Cpu {
     fn watch(&mut self, conn: ConnId, from: u64, filter: Filter) {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         if resp.protocol == Protocol::V2 {
-            let text =
-                "ERR events are pushed in RESP3 only: say HELLO 3 first, or read them with CORE EVENTS FROM index";
+            let text = "ERR pushed events require RESP3; send HELLO 3 first, or poll with CORE EVENTS FROM index";
             return self.front.reply_now(conn, |out| out.error(text));
         }
         let next = from.max(1);

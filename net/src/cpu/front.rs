@@ -297,7 +297,7 @@ impl Front {
             patience => self.requests.add_patient(underway, deadline.saturating_add(Duration::from_nanos(patience))),
         };
         if key.is_none() {
-            self.finish(underway.origin, &Ending::Failed(overload("the table of requests under way")));
+            self.finish(underway.origin, &Ending::Failed(overload("the table of in-flight requests")));
         }
         key
     }
@@ -343,9 +343,9 @@ impl Front {
             Route::Lost(missing) => {
                 missing_count = missing.len() as u64;
                 format!(
-                    "UNAVAILABLE missing {}: these runs held group {group} and are gone with their memory; what they held \
-                     alone is lost, and nothing else is served in its place; `quorate core accept-loss {group}` has the group go \
-                     on without it",
+                    "UNAVAILABLE missing {}: group {group} lost these replicas (node.incarnation) and may have lost \
+                     acknowledged writes; run `quorate core accept-loss {group}`, or `--all` for every group, to \
+                     resume with the surviving data",
                     run_names(missing)
                 )
             }
@@ -354,17 +354,18 @@ impl Front {
                  see `quorate status`"
             ),
             Route::Unformed => format!(
-                "UNAVAILABLE group {group} has not been formed: that takes all nodes the cluster begins with, and, where the \
-                 consistent core was restored, `quorate core accept-loss {group}`; see `quorate status`"
+                "UNAVAILABLE group {group} has not been formed: start all initial nodes, or after a core restore \
+                 run `quorate core accept-loss {group}`; see `quorate status`"
             ),
             Route::Led(leader) if leader == own => {
                 format!(
-                    "UNAVAILABLE missing {own}: node {own} leads group {group} no more, and nobody has taken over yet"
+                    "UNAVAILABLE missing {own}: node {own} no longer leads group {group} and failover has not \
+                     finished; retry"
                 )
             }
             Route::Led(leader) => format!(
-                "UNAVAILABLE missing {leader}: node {leader} leads group {group} and is not connected to node {own}, and \
-                 nobody has taken over; see `quorate status`"
+                "UNAVAILABLE missing {leader}: node {leader} leads group {group} and is not connected to node \
+                 {own}; retry after failover, or see `quorate status`"
             ),
         };
         Failed::never(RefusalCode::Unavailable, [missing_count, 0], text)
@@ -459,12 +460,12 @@ impl Front {
                 Effect::None => Failed::never(
                     RefusalCode::Overload,
                     [1000, 0],
-                    "OVERLOAD 1000 retry after so many microseconds, or ask for less at a time: replies to whoever asked wait \
-                     to be read",
+                    "OVERLOAD 1000 output buffer full; read pending replies and retry in 1000 us",
                 ),
                 Effect::Write => Failed::unknown(
                     RefusalCode::Overload,
-                    "UNKNOWN the write has taken effect, but there was no room for its answer behind those not read yet",
+                    "UNKNOWN the write has taken effect, but its reply was dropped because the output buffer is \
+                     full; read pending replies",
                 ),
             };
             return self.finish(underway.origin, &Ending::Failed(failed));
@@ -579,8 +580,8 @@ impl Front {
                 return Failed::never(RefusalCode::Unavailable, [0; 2], text);
             }
             (Executor::Core, Effect::Write) => {
-                let text = "UNKNOWN the consistent core did not answer: fewer than a majority of its nodes can be reached from here; \
-                            what was asked may have been done, or be done later; look, and ask again";
+                let text = "UNKNOWN the consistent core did not answer: no majority is reachable, and the operation \
+                            may still take effect; check before retrying";
                 return Failed::unknown(RefusalCode::Timeout, text);
             }
         };
@@ -734,11 +735,7 @@ const RESEND_WHILE_MOVING: Duration = Duration::from_millis(100);
 const PLACES_FOR_NODES: usize = 48;
 
 pub(super) fn overload(what: &str) -> Failed {
-    Failed::never(
-        RefusalCode::Overload,
-        [1000, 0],
-        format!("OVERLOAD 1000 retry after so many microseconds: {what} is full"),
-    )
+    Failed::never(RefusalCode::Overload, [1000, 0], format!("OVERLOAD 1000 {what} is full; retry in 1000 us"))
 }
 
 fn about_of(task: &Task<'_>) -> About {

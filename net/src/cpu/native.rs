@@ -211,7 +211,7 @@ impl Cpu {
             (Body::Hello(hello), Party::Stranger { door }) => self.handle_hello(conn, hello, door),
             (Body::Welcome(welcome), Party::Dialled { node }) => self.handle_welcome(conn, welcome, node),
             (Body::Reject(reject), _) => {
-                tracing::warn!(cpu = self.front.id.0, code = ?reject.code, text = reject.text, "a node refused this one");
+                tracing::warn!(cpu = self.front.id.0, code = ?reject.code, text = reject.text, "peer rejected the handshake");
                 Next::Close
             }
             // The stage of the reader lets nothing else through.
@@ -244,7 +244,7 @@ impl Cpu {
             tracing::warn!(
                 expected = node.0,
                 found = welcome.node.0,
-                "another node than expected answers; check [[peers]]"
+                "peer identity or settings do not match; check [[peers]]"
             );
             return Next::Close;
         }
@@ -279,7 +279,7 @@ impl Cpu {
         let task = task_of(&self.front.facts, group, request);
         match objection(&self.front.facts, &task, &request.command) {
             None if self.front.is_stopping => {
-                let text = "UNAVAILABLE this node is going down; connect to another one";
+                let text = "UNAVAILABLE this node is shutting down; connect to another node";
                 self.refuse(conn, number, RefusalCode::Stopping, text);
             }
             None => {
@@ -304,16 +304,16 @@ fn objection(facts: &Facts, task: &Task<'_>, command: &Command<'_>) -> Option<(R
     let Task { group, slot, .. } = *task;
     let slots = facts.placement.slots();
     if group.0 >= slots.group_count() {
-        return Some((RefusalCode::NotLeader, "NOTLEADER there is no such group; ask for the map again"));
+        return Some((RefusalCode::NotLeader, "NOTLEADER there is no such group; refresh the slot map"));
     }
     if command.is_internal() {
-        return Some((RefusalCode::NotBuilt, "ERR keys are ended by the leader alone"));
+        return Some((RefusalCode::NotBuilt, "ERR this command is internal; only the leader may issue it"));
     }
     if command.op.is_keyless() {
         return None;
     }
     if slots.group_of(slot) != group {
-        return Some((RefusalCode::NotLeader, "NOTLEADER the key belongs to another group; ask for the map again"));
+        return Some((RefusalCode::NotLeader, "NOTLEADER the key belongs to another group; refresh the slot map"));
     }
     (!command.is_together())
         .then_some((RefusalCode::CrossSlot, "CROSSSLOT Keys in request don't hash to the same slot"))

@@ -36,7 +36,7 @@ impl Takeover {
             held_ms = ms(adopted_at, asked_at),
             activated_ms = ms(asked_at, now),
             all_ms = ms(self.began_at, now),
-            "this node has taken over the group"
+            "became group leader"
         );
         Steps {
             adopted_us: us(self.began_at, adopted_at),
@@ -65,19 +65,19 @@ impl Front {
             },
             Event::Deposed { group, epoch } => {
                 self.takeovers.remove(group);
-                tracing::info!(cpu, group = group.0, epoch = epoch.0, "this node leads the group no more");
+                tracing::info!(cpu, group = group.0, epoch = epoch.0, "stepped down as group leader");
             }
             Event::Unavailable { group, missing } => tracing::error!(
                 cpu,
                 group = group.0,
-                "group unavailable: others follow another run of this node, {missing:?}; it restarted without its memory, or \
-                 another process runs with its node.id"
+                "group unavailable: replicas follow another incarnation of this node, {missing:?}; unless it just \
+                 restarted, check for a duplicate node.id"
             ),
             Event::Learner { group, replica } => tracing::warn!(
                 cpu,
                 group = group.0,
                 node = replica.node.0,
-                "node came back without its memory: it copies the log and does not count"
+                "node restarted empty; it is catching up and does not vote yet"
             ),
             Event::SnapshotStarted { group, to } => {
                 tracing::info!(cpu, group = group.0, node = to.node.0, "replica is far behind: sending a snapshot");
@@ -86,7 +86,13 @@ impl Front {
                 tracing::info!(cpu, group = group.0, node = to.node.0, "replica has installed its snapshot");
             }
             Event::Malformed { group, from, what } => {
-                tracing::warn!(cpu, group = group.0, node = from.node.0, what, "a node broke the protocol");
+                tracing::warn!(
+                    cpu,
+                    group = group.0,
+                    node = from.node.0,
+                    what,
+                    "peer violated the replication protocol"
+                );
             }
             _ => self.note_lost_state(event),
         }
@@ -101,7 +107,7 @@ impl Front {
                     cpu,
                     group = group.0,
                     commit = commit.0,
-                    "this replica has given up what it held: an operator has accepted that it is lost, and the leader has not got it"
+                    "replica discarded entries that the leader lacks, following accept-loss"
                 );
                 let (group, commit) = (*group, *commit);
                 self.trackers.look_anew(group);
@@ -113,8 +119,8 @@ impl Front {
                     group = group.0,
                     first = window.first.0,
                     last = window.last.0,
-                    "replica_diverged: the state of this replica became wrong between these entries; it takes no part in \
-                     quorums and reads until it has copied another one"
+                    "replica_diverged: state diverged between these entries; the replica is excluded from quorums \
+                     and reads until resynchronised"
                 );
                 let (group, first, last) = (*group, window.first, window.last);
                 self.report(|replica| Happened::ReplicaDiverged { group, replica, first, last });
@@ -124,7 +130,7 @@ impl Front {
                     cpu,
                     group = group.0,
                     at = at.0,
-                    "replica_resynchronised: the replica has copied the state of its leader, and counts again"
+                    "replica_resynchronised: the replica copied the leader's state and votes again"
                 );
                 let (group, at) = (*group, *at);
                 self.report(|replica| Happened::ReplicaResynchronised { group, replica, at });

@@ -44,7 +44,7 @@ impl Front {
         let Some(key) = self.add_request(underway) else { return };
         let until = self.now.saturating_add(self.facts.settings.limits().request_timeout);
         if !self.shared.exchange.want(self.id, key, operation, until) {
-            let text = "OVERLOAD 100000 retry after so many microseconds: the queue of operations for the consistent core is full";
+            let text = "OVERLOAD 100000 the operation queue of the consistent core is full; retry in 100000 us";
             self.complete(key, &Ending::Failed(Failed::never(RefusalCode::Overload, [100_000, 0], text)));
         }
     }
@@ -107,12 +107,12 @@ fn operation(id: CommandId, args: Args<'_>, group_count: u32) -> Result<Operatio
         }
         let group = text(2).and_then(|text| text.parse().ok()).filter(|group| *group < group_count);
         let last = group_count - 1;
-        let group = group.ok_or(format!("ERR expected ALL, or a group, which are numbered 0 to {last}"))?;
+        let group = group.ok_or(format!("ERR invalid group; use ALL or 0 to {last}"))?;
         return Ok(Operation::AcceptLoss(Scope::Group(GroupId(group))));
     }
     if let CommandId::CoreReplace | CommandId::CoreDrain | CommandId::CoreRemove = id {
         let node = text(2).and_then(|text| text.parse().ok());
-        let node = NodeId(node.ok_or("ERR expected the number of a node; `quorate status` lists them")?);
+        let node = NodeId(node.ok_or("ERR invalid node id; `quorate status` lists the nodes")?);
         return match (id, args.len()) {
             (CommandId::CoreReplace, _) => Ok(Operation::ReplaceStore { node }),
             (CommandId::CoreRemove, _) => Ok(Operation::Remove { node }),
@@ -121,12 +121,12 @@ fn operation(id: CommandId, args: Args<'_>, group_count: u32) -> Result<Operatio
             _ => Err(String::from("ERR syntax error: CORE DRAIN node [OFF]")),
         };
     }
-    let key = text(1).ok_or("ERR keys of the consistent core are UTF-8")?.to_owned();
+    let key = text(1).ok_or("ERR keys of the consistent core must be UTF-8")?.to_owned();
     if id == CommandId::CoreGet {
         return Ok(Operation::Get { key });
     }
     if keyspace::is_own(&key) {
-        return Err(String::from("ERR keys that begin with quorate: are the cluster's own; use another name"));
+        return Err(String::from("ERR the key prefix quorate: is reserved; use another name"));
     }
     let is_deletion = id == CommandId::CoreDel;
     let names = if is_deletion { 2 } else { 3 };
@@ -134,10 +134,10 @@ fn operation(id: CommandId, args: Args<'_>, group_count: u32) -> Result<Operatio
         0 => None,
         2 if args[names].eq_ignore_ascii_case(b"if") => {
             let version = text(names + 1).and_then(|text| text.parse().ok());
-            Some(
-                version
-                    .ok_or("ERR the version behind IF is no integer, or out of range; 0 means: there is no such key")?,
-            )
+            Some(version.ok_or(
+                "ERR the IF version is not an integer or out of range; use 0 to require that the key \
+                            does not exist",
+            )?)
         }
         _ => return Err(String::from("ERR syntax error")),
     };

@@ -71,7 +71,7 @@ impl Cpu {
             return false;
         }
         if self.front.questions.count >= most {
-            self.front.finish(origin, &Ending::Failed(overload("the list of those who wait for a change")));
+            self.front.finish(origin, &Ending::Failed(overload("the queue of blocked readers")));
             return true;
         }
         let until = self.front.now.saturating_add(patience.min(limits.request_timeout));

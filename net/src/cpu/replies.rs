@@ -274,7 +274,7 @@ impl Replies {
             && waiting.effect == Effect::Write
             && let Some(text) = error.as_mut().filter(|text| !text.starts_with("UNKNOWN"))
         {
-            *text = format!("UNKNOWN some of it has happened, or may have; one part says: {text}");
+            *text = format!("UNKNOWN the command may have been partly applied; one part failed with: {text}");
         }
         Some(*missing == 0)
     }

@@ -531,7 +531,7 @@ impl Cpu {
         if self.front.is_stopping {
             self.front.forget_request(conn);
             if is_wanted {
-                let text = "UNAVAILABLE this node is going down; connect to another one";
+                let text = "UNAVAILABLE this node is shutting down; connect to another node";
                 self.front.reply_now(conn, |out| out.error(text));
             }
             return Step::Handled;

@@ -124,10 +124,10 @@ impl Front {
                 format!("ERR {untold}: ask node {}", nodes.join(" or "))
             }
             // Clients know this word, and try again.
-            Untold::Copying { .. } => format!("LOADING {untold}: ask another one, or again in a moment"),
-            Untold::Ahead { .. } => format!(
-                "LOADING {untold}: ask again in a moment; if that does not help, the id is of another cluster, and 0 begins anew"
-            ),
+            Untold::Copying { .. } => format!("LOADING {untold}; retry shortly or use another node"),
+            Untold::Ahead { .. } => {
+                format!("LOADING {untold}; retry shortly, or restart from id 0 if the id came from another cluster")
+            }
         };
         Failed::never(RefusalCode::Unavailable, [0; 2], text)
     }

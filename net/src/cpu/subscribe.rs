@@ -190,9 +190,9 @@ impl Front {
 #[cold]
 pub(super) fn drop_listener(outbox: &mut Outbox, conn: ConnId, refused: &Refused) {
     let Refused::Full { queued, limit } = *refused else { return };
-    tracing::warn!(queued, limit, "a client that does not read its messages is dropped; see limits.output_max");
-    let why = b"-DROPPED messages were not read in time, and later ones are lost: connect again and read anew what you keep; XREAD misses \
-                nothing. Requests without an answer may have taken effect\r\n";
+    tracing::warn!(queued, limit, "disconnected a slow subscriber: output buffer full; see limits.output_max");
+    let why = b"-DROPPED output buffer full: messages were lost and unanswered requests may have taken effect; \
+                reconnect and reload cached keys, or use XREAD\r\n";
     outbox.dismiss(conn, why);
 }
 

@@ -45,7 +45,7 @@ impl Seen {
 
     /// Adds what the words of a token say.
     fn read(&mut self, words: Args<'_>, group_count: u32) -> Result<(), String> {
-        let wrong = || String::from("ERR a token is what CLIENT TOKEN has answered: GROUP-EPOCH-INDEX, for each group");
+        let wrong = || String::from("ERR invalid token; pass the GROUP-EPOCH-INDEX values returned by CLIENT TOKEN");
         for word in
             words.iter().skip(2).flat_map(|text| text.split(u8::is_ascii_whitespace)).filter(|word| !word.is_empty())
         {

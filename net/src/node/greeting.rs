@@ -82,7 +82,7 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
             Some(format!("nodes connect to port {}", listen.peer.port()))
         }
         (Role::Peer, DoorKind::Control) => {
-            Some(format!("CPUs of nodes connect to port {} and those behind it", listen.peer.port().saturating_add(1)))
+            Some(format!("replication connections use port {} and above", listen.peer.port().saturating_add(1)))
         }
         (Role::Control, DoorKind::Peer) => {
             Some(format!("control threads of nodes connect to port {}", listen.peer.port()))
@@ -102,7 +102,7 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
     }
     if door == DoorKind::Peer && !members.contains(hello.node) {
         let text = format!(
-            "node {} does not belong to the cluster, as far as node {} knows: it has just joined, or was taken out",
+            "node {} is not in the member list of node {}: it is still joining or was removed",
             hello.node, facts.node
         );
         return Some((RejectCode::UnknownNode, [u64::from(hello.node.0), 0], text));

@@ -109,7 +109,7 @@ pub fn write_many<B: ReplyBuffer + ?Sized>(
 ) {
     let written = examine(answers, count).and_then(|verdict| match verdict {
         Verdict::Error(text) => {
-            out.error_bytes(&[text]);
+            out.error_bytes(&[&crate::resp::wording::reword(text)]);
             Ok(())
         }
         Verdict::Good => {

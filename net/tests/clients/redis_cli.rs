@@ -137,7 +137,7 @@ fn lse_3_a_holder_that_was_stopped_is_refused_when_it_goes_on() {
     let mut said = String::new();
     holder.stdout.take().expect("it is piped").read_to_string(&mut said).expect("text");
     assert!(holder.wait().expect("it is ours").success());
-    assert!(said.contains(&format!("FENCED the token {old} of px is over: {new} was granted since")), "{said}");
+    assert!(said.contains(&format!("FENCED the token {old} of px is stale: {new} was granted since")), "{said}");
     assert_eq!(ask("get px"), "95\n");
 }
 

@@ -127,7 +127,7 @@ fn a_subscriber_that_does_not_read_is_dropped_and_told_so_behind_its_last_messag
         };
         let missed = (0..400).find(|number| {
             publish(*number);
-            cluster.node(1).log().contains("does not read its messages")
+            cluster.node(1).log().contains("disconnected a slow subscriber")
         });
         let missed = missed.expect("it is dropped long before 100 MiB");
         publish(missed + 1);

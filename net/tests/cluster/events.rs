@@ -107,7 +107,7 @@ fn the_core_keeps_keys_for_who_compares_versions() {
     assert!(one.ask(&["CORE.SET", "k", "x", "IF", "y"]).is_error("ERR"));
     // What belongs to the cluster itself is not for clients to change.
     for request in [&["CORE.SET", "quorate:sink", "x"][..], &["CORE.DEL", "quorate:sink"]] {
-        assert!(one.ask(request).error().contains("the cluster's own"), "{request:?}");
+        assert!(one.ask(request).error().contains("is reserved"), "{request:?}");
     }
     assert!(one.ask(&["CORE.DEL", "owner/7", "IF", "1"]).is_error("CONFLICT"));
     assert_eq!(one.ask(&["CORE.DEL", "owner/7", "IF", "3"]), Reply::Int(1));

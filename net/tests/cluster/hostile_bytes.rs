@@ -454,7 +454,7 @@ fn send_frames_to_the_peer_door(io: &'static str) {
         (&[&client], "clients connect to port "),
         (&[&other], "this node belongs to cluster"),
         (&[&greet(1, right)], "this is node 1 itself: two nodes have the same node.id"),
-        (&[&greet(77, right)], "node 77 does not belong to the cluster, as far as node 1 knows"),
+        (&[&greet(77, right)], "node 77 is not in the member list of node 1"),
         (&[&greet(4, right ^ 1)], "cluster.partitions, replicas, write_quorum, which nodes are the core"),
         (&[&hello, &hello], "unexpected Hello frame at connection stage Peer"),
         (&[&hello, &with(append.clone(), CRC_AT, b"abcd")], "checksum mismatch in a Append frame"),
@@ -502,7 +502,7 @@ fn what_the_consistent_core_cannot_mean_is_refused_at_its_door() {
     let misunderstood = "a control frame that this version does not understand";
     let cases: [(&[&[u8]], &str); 10] = [
         (&[b"GET / HTTP/1.1\r\n"], "not the native protocol"),
-        (&[&peer], "CPUs of nodes connect to port "),
+        (&[&peer], "replication connections use port "),
         (&[&greet(1, right)], "this is node 1 itself: two nodes have the same node.id"),
         (&[&greet(4, right ^ 1)], "which nodes are the core"),
         (&[&hello, &hello], "unexpected Hello frame at connection stage Core"),

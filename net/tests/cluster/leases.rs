@@ -186,7 +186,7 @@ fn lse_2_an_unrenewed_lease_passes_to_whoever_waits_and_never_before_its_time() 
     let new = granted(&b.ask(&["LEASE.GRANT", "job", "B", "PX", "60000", "WAIT", "30000"]));
     assert!(asked.elapsed() >= Duration::from_millis(1_500), "{:?}", asked.elapsed());
     // The holder has stood still, and goes on.
-    assert!(a.ask(&["SET", "job", "late", "FENCE", &old]).error().ends_with(&format!("{new} was granted since")));
+    assert!(a.ask(&["SET", "job", "late", "FENCE", &old]).error().contains(&format!("{new} was granted since")));
     assert_eq!(b.ask(&["GET", "job"]), Reply::Nil);
     assert!(
         a.ask(&["LEASE.GRANT", "job", "A", "PX", "100", "WAIT", "50"])
@@ -297,7 +297,7 @@ fn rwl_1_a_trade_waits_for_its_confirmations_and_outlives_the_leader() {
     assert_eq!(text(&field(&confirm(&mut desk, "1", "engine", "100"), "state")), "PENDING");
     assert_eq!(text(&field(&confirm(&mut desk, "1", "settlement", "100"), "state")), "PENDING", "clearing is missing");
     let Reply::Array(why) = desk.ask(&["WAITLIST.WHY", "{T}", "1"]) else { panic!("no reasons") };
-    assert!(why.iter().any(|line| text(line) == "no  clearing has to: has said nothing"), "{why:?}");
+    assert!(why.iter().any(|line| text(line) == "no  clearing must confirm: no response yet"), "{why:?}");
     assert_eq!(text(&field(&confirm(&mut desk, "1", "clearing", "100"), "state")), "APPROVED");
     assert_eq!(text(&field(&end.join().expect("it does not fail"), "state")), "APPROVED");
 
@@ -377,7 +377,7 @@ fn cor_3_a_claim_is_approved_by_two_of_three_and_the_third_is_heard_later() {
     assert!(second.is_silent(Duration::from_millis(100)), "it waits");
     assert_eq!(text(&field(&first.ask(&["WAITLIST.CANCEL", "{claim:8}", "8"]), "state")), "CANCELLED");
     assert_eq!(text(&field(&second.receive(), "state")), "CANCELLED");
-    assert!(first.ask(&["WAITLIST.CANCEL", "{claim:8}", "9"]).error().starts_with("ERR no request 9 waits under"));
+    assert!(first.ask(&["WAITLIST.CANCEL", "{claim:8}", "9"]).error().starts_with("ERR no request 9 under"));
     cluster.assert_equal(&[1, 2, 3]);
 }
 

@@ -158,7 +158,7 @@ fn a_cluster_of_which_all_nodes_lost_their_memory_does_not_begin_empty() {
         assert!(matches!(reply, Reply::Error(_)), "{reply:?} from an empty store");
         reply.error().starts_with("UNAVAILABLE missing 1.").then_some(reply)
     });
-    assert!(reply.error().contains("are gone with their memory"), "{reply:?}");
+    assert!(reply.error().contains("may have lost acknowledged writes"), "{reply:?}");
     assert!(resp.ask(&["SET", "k", "new"]).is_error("UNAVAILABLE"));
     // With the operator's word it begins anew.
     accept_loss(&mut resp, "ALL");

@@ -106,7 +106,7 @@ fn what_is_not_built_is_refused_by_name() {
         ("EVAL x 0", "ERR EVAL is not supported: there are no scripts"),
         ("LPUSH l x", "ERR LPUSH is not supported: there are no lists"),
         ("ZADD z 1 x", "ERR ZADD is not supported: there are no sorted sets"),
-        ("XADD s * f v", "ERR XADD is not supported: the only streams are those of what has changed"),
+        ("XADD s * f v", "ERR XADD is not supported: streams are read-only change feeds"),
         ("SELECT 1", "ERR"),
         ("DEBUG CORRUPT k", "ERR unknown command 'DEBUG'"),
     ] {

@@ -312,7 +312,7 @@ fn clients_are_closed_by_filter() {
 #[test]
 fn what_a_client_keeps_copies_of_is_said_in_the_words_of_redis() {
     let mut connection = connected();
-    assert!(connection.say("CLIENT TRACKING ON OPTIN").starts_with("-ERR what has changed is told in RESP3 only"));
+    assert!(connection.say("CLIENT TRACKING ON OPTIN").starts_with("-ERR CLIENT TRACKING requires RESP3"));
     expect(
         &mut connection,
         &[
@@ -356,7 +356,7 @@ fn what_a_client_keeps_copies_of_is_said_in_the_words_of_redis() {
 #[test]
 fn replies_tell_their_places_in_the_third_version_only() {
     let mut connection = connected();
-    let refused = "-ERR replies have attributes in RESP3 only: say HELLO 3 first|";
+    let refused = "-ERR CLIENT META requires RESP3; send HELLO 3 first|";
     expect(&mut connection, &[("CLIENT META ON", refused), ("CLIENT META OFF", "+OK|")]);
     connection.say("HELLO 3");
     expect(&mut connection, &[("CLIENT META x", "-ERR syntax error|"), ("client meta on", "+OK|")]);

@@ -234,7 +234,7 @@ fn positive(text: &[u8]) -> Option<u64> {
 fn meta(session: &mut Session, args: Args<'_>, view: &mut dyn ServerView, out: &mut Reply<'_>) {
     let is_wanted = match args[2].to_ascii_lowercase().as_slice() {
         b"on" if session.protocol() == Protocol::V2 => {
-            return out.error("ERR replies have attributes in RESP3 only: say HELLO 3 first");
+            return out.error("ERR CLIENT META requires RESP3; send HELLO 3 first");
         }
         b"on" => true,
         b"off" => false,

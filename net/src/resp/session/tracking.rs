@@ -75,7 +75,7 @@ pub(super) fn switch(session: &mut Session, args: Args<'_>, out: &mut Reply<'_>)
             out.ok();
         }
         b"on" if session.protocol() == Protocol::V2 => {
-            out.error("ERR what has changed is told in RESP3 only: say HELLO 3 first");
+            out.error("ERR CLIENT TRACKING requires RESP3; send HELLO 3 first");
         }
         b"on" => match read(args).and_then(|words| begin(session.record.tracking.as_ref(), words)) {
             Ok(tracking) => {
@@ -100,7 +100,8 @@ fn read(args: Args<'_>) -> Result<Words, String> {
             b"noloop" => found.spares_own = true,
             b"redirect" => {
                 return Err(
-                    "ERR REDIRECT is not supported: in RESP3 changes are told on the connection itself".to_owned()
+                    "ERR REDIRECT is not supported: use RESP3, which pushes invalidations on the same connection"
+                        .to_owned(),
                 );
             }
             _ => return Err(SYNTAX_ERROR.to_owned()),

@@ -70,7 +70,7 @@ pub const REFUSED: &[RefusedFamily] = &[
             "hpttl",
             "httl",
         ],
-        instead: "fields do not end by themselves; give what ends a key of its own",
+        instead: "hash fields cannot expire; use a separate key with EXPIRE",
     },
     RefusedFamily {
         names: &[
@@ -159,7 +159,7 @@ pub const REFUSED: &[RefusedFamily] = &[
             "zunion",
             "zunionstore",
         ],
-        instead: "there are no sorted sets; keep scores in a hash (HINCRBY, HINCRBYFLOAT) and order them where they are shown",
+        instead: "there are no sorted sets; keep scores in a hash (HINCRBY, HINCRBYFLOAT) and sort in the client",
     },
     RefusedFamily {
         names: &[
@@ -182,7 +182,7 @@ pub const REFUSED: &[RefusedFamily] = &[
     },
     RefusedFamily {
         names: &["pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest"],
-        instead: "there are no estimated counts; count exactly with INCR, or keep the members as fields of a hash",
+        instead: "there is no HyperLogLog; count with INCR, or store the members as hash fields",
     },
     RefusedFamily {
         names: &[
@@ -200,18 +200,19 @@ pub const REFUSED: &[RefusedFamily] = &[
             "xsetid",
             "xtrim",
         ],
-        instead: "the only streams are those of what has changed: read them with XREAD and XRANGE, and write keys; for a queue use \
-                  numbered keys with a common {tag}",
+        instead: "streams are read-only change feeds (XREAD, XRANGE); for a queue use numbered keys with a common \
+                  {tag}",
     },
     RefusedFamily {
         names: &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function", "script"],
-        instead: "there are no scripts; every command is atomic, SET takes NX, XX and GET, MSET sets the keys of one slot at once",
+        instead: "there are no scripts; use MULTI/EXEC with WATCH, SET ... IFEQ, DELIFEQ or DELEX for \
+                  compare-and-set, and LEASE.GRANT / LEASE.RELEASE for locks",
     },
     RefusedFamily {
         names: &["multi", "exec", "discard", "watch", "unwatch"],
-        instead: "transactions are not built yet; every command is atomic, and MSET sets the keys of one slot at once",
+        instead: "this server has no transactions; use MSET to set the keys of one slot atomically",
     },
-    RefusedFamily { names: &["sort", "sort_ro"], instead: "nothing is sorted here; sort where the result is shown" },
+    RefusedFamily { names: &["sort", "sort_ro"], instead: "sort in the client" },
     RefusedFamily { names: &["move", "swapdb"], instead: "there is one database, 0; use prefixes of keys" },
     RefusedFamily {
         names: &["copy", "rename", "renamenx", "dump", "restore", "restore-asking", "migrate"],
@@ -220,8 +221,8 @@ pub const REFUSED: &[RefusedFamily] = &[
     RefusedFamily { names: &["hstrlen"], instead: "use HGET" },
     RefusedFamily { names: &["hrandfield"], instead: "use HKEYS or HSCAN" },
     RefusedFamily { names: &["substr"], instead: "use GETRANGE" },
-    RefusedFamily { names: &["msetnx"], instead: "use SET with NX on one key that decides for the others" },
-    RefusedFamily { names: &["lcs"], instead: "compare the values where they are used" },
+    RefusedFamily { names: &["msetnx"], instead: "use SET with NX, or WATCH and MULTI for several keys of one slot" },
+    RefusedFamily { names: &["lcs"], instead: "compare the values in the client" },
     RefusedFamily {
         names: &["waitaof"],
         instead: "data is held in the memory of a quorum; use WAIT for further replicas",
@@ -235,7 +236,10 @@ pub const REFUSED: &[RefusedFamily] = &[
         instead: "nodes replicate by quorum among the peers of their configuration file",
     },
     RefusedFamily { names: &["asking"], instead: "any node answers for every slot, also while it moves" },
-    RefusedFamily { names: &["monitor", "slowlog", "latency"], instead: "use INFO commandstats and quorate status" },
+    RefusedFamily {
+        names: &["monitor", "slowlog", "latency"],
+        instead: "use INFO stats, /metrics or `quorate status`",
+    },
     RefusedFamily { names: &["memory"], instead: "use INFO memory" },
     RefusedFamily { names: &["object"], instead: "use TYPE, STRLEN, HLEN and PTTL" },
     RefusedFamily { names: &["module"], instead: "there are no modules" },
