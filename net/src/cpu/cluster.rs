@@ -90,7 +90,11 @@ impl Map {
     /// Returns the places of a group, its leader first.
     fn places(&self, group: GroupId) -> Vec<Place> {
         let Some((leader, followers)) = self.holders[group.0 as usize].split_first() else { return Vec::new() };
-        let replicas = followers.iter().map(|node| Place { node: *node, cpu: None });
+        // The base port of a node whose CPUs are unknown stands in as a master.
+        let replicas = followers
+            .iter()
+            .filter(|node| self.cpu_count(**node).is_some())
+            .map(|node| Place { node: *node, cpu: None });
         [self.place(*leader, group)].into_iter().chain(replicas).collect()
     }
 

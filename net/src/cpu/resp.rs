@@ -59,6 +59,8 @@ pub(super) struct Resp {
     /// `None` while it handles a request.
     session: Option<Box<Session>>,
     pub(super) scope: Scope,
+    /// On a per-CPU port: the groups of the shard when its latest `SCAN` began.
+    pub(super) scan_groups: Vec<GroupId>,
     /// What it speaks.
     pub(super) protocol: Protocol,
     /// Whether its replies tell where they stand in the log.
@@ -126,6 +128,7 @@ impl Front {
             handled: 0,
             session: Some(Box::new(session)),
             scope,
+            scan_groups: Vec::new(),
             protocol: Protocol::V2,
             has_meta: false,
             reads_here: false,

@@ -3,7 +3,9 @@
 //! Cluster clients send these commands to every master and combine the replies, so each key must be reported by exactly
 //! one. The base port is never advertised as the master of a reachable node and answers for the whole cluster.
 
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Slot};
+use quorate_engine::machine::command::Command;
 
 use super::directory::Route;
 use super::front::Front;
@@ -59,19 +61,31 @@ impl Front {
     #[inline]
     pub(super) fn narrow(&mut self, conn: ConnId, id: CommandId, plan: Plan, parts: &Parts) -> Narrowed {
         if matches!(id, CommandId::Dbsize | CommandId::Keys | CommandId::Scan) && self.scope_of(conn) == Scope::Shard {
-            self.narrow_to_shard(id, plan, parts)
+            self.narrow_to_shard(conn, id, plan, parts)
         } else {
             Narrowed::Run(plan, None)
         }
     }
 
     #[cold]
-    fn narrow_to_shard(&self, id: CommandId, plan: Plan, parts: &Parts) -> Narrowed {
-        let groups: Vec<GroupId> = self.shard_groups().collect();
+    fn narrow_to_shard(&mut self, conn: ConnId, id: CommandId, plan: Plan, parts: &Parts) -> Narrowed {
+        // Version 1 nodes advertise a port in both roles, so a client that asked one may not know every master.
+        if self.shared.feature_version() == FeatureVersion::V1 {
+            return Narrowed::Run(plan, None);
+        }
+        let mut groups: Vec<GroupId> = self.shard_groups().collect();
         if let Plan::Parts { level, shape: Shape::Scan { filter, .. } } = plan {
             let slots = self.facts.placement.slots();
-            let current = slots.group_of(parts.get(0).slot);
-            let next = groups.iter().find(|group| **group > current);
+            let part = parts.get(0);
+            if let Some(resp) = self.conns.resp_mut(conn) {
+                if part.slot == Slot(0) && Command::decode(part.command).is_ok_and(|scan| scan.number == 0) {
+                    resp.scan_groups.clone_from(&groups);
+                }
+                // Keep groups that have moved away: the scan of their new leader may already be past them.
+                groups.extend_from_slice(&resp.scan_groups);
+            }
+            let current = slots.group_of(part.slot);
+            let next = groups.iter().filter(|group| **group > current).min();
             let next_group = next.map_or(Slot(0), |group| slots.slots_of(*group).first);
             if groups.contains(&current) {
                 return Narrowed::Run(Plan::Parts { level, shape: Shape::Scan { next_group, filter } }, None);

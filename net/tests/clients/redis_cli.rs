@@ -39,14 +39,21 @@ fn help_lists_the_commands_that_others_do_not_have() {
 
     let all = table::commands().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     let ours = all.filter(|spec| spec.group == Group::Quorate);
-    let expected: BTreeSet<String> = ours.map(|spec| spec.name.to_uppercase().replace('|', " ")).collect();
+    // Commands registered by name are not in the public table.
+    let names = type_in(&program, &["-p", &port, "COMMAND", "LIST"], "");
+    let registered = names.lines().filter(|name| {
+        table::find_full(name.as_bytes()).is_none()
+            && type_in(&program, &["-p", &port, "COMMAND", "DOCS", name], "").contains("\ngroup\nquorate\n")
+    });
+    let expected: BTreeSet<String> =
+        ours.map(|spec| spec.name).chain(registered).map(|name| name.to_uppercase().replace('|', " ")).collect();
     let mut listed = BTreeSet::new();
     for entry in help.split("\n\n").filter(|entry| !entry.trim().is_empty()) {
         // Names may begin alike; what follows is an argument or the end of the line.
         let is_named = |name: &&String| entry.trim_start().starts_with(&format!("{name} "));
         let name = expected.iter().filter(is_named).max_by_key(|name| name.len());
         listed.insert(name.unwrap_or_else(|| panic!("{entry} is none of ours")).clone());
-        assert!(entry.contains("\n  summary: ") && entry.contains("\n  since: 0.1.0"), "{entry}");
+        assert!(entry.contains("\n  summary: ") && entry.contains("\n  since: 0."), "{entry}");
     }
     assert_eq!(listed, expected, "{help}");
     assert!(listed.len() >= 8 && listed.contains("LOG DIGEST"), "{help}");

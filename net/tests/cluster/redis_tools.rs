@@ -1,9 +1,12 @@
 //! Behaviour that Redis clients and tools rely on: ordering, key enumeration, statistics, client management, passwords.
 
+use std::io::Write as _;
+use std::net::{Shutdown, TcpStream};
+
 use quorate::client::ClientOptions;
 use quorate::client::blocking::Client;
 
-use super::daemons::{Cluster, Shape, until};
+use super::daemons::{Cluster, DEADLINE, Shape, until};
 use super::resp::{Reply, Resp};
 
 fn ask(resp: &mut Resp, line: &str) -> Reply {
@@ -106,21 +109,25 @@ fn registered_commands_are_described_and_checked() {
     }
 }
 
-/// Returns the keys of one endpoint, on which `SCAN`, `KEYS` and `DBSIZE` must agree.
-fn enumerate(resp: &mut Resp) -> Vec<String> {
-    let (mut scanned, mut cursor) = (Vec::new(), "0".to_owned());
+/// Scans from `cursor` to the end and returns the keys, sorted.
+fn scan(resp: &mut Resp, mut cursor: String) -> Vec<String> {
+    let mut scanned = Vec::new();
     loop {
         let page = resp.ask(&["SCAN", &cursor]);
         scanned.extend(items(&items(&page)[1]).iter().map(text));
         cursor = text(&items(&page)[0]);
         if cursor == "0" {
-            break;
+            scanned.sort();
+            return scanned;
         }
     }
+}
+
+/// Returns the keys of one endpoint, on which `SCAN`, `KEYS` and `DBSIZE` must agree.
+fn enumerate(resp: &mut Resp) -> Vec<String> {
     let mut listed: Vec<String> = items(&ask(resp, "KEYS *")).iter().map(text).collect();
-    scanned.sort();
     listed.sort();
-    assert_eq!(scanned, listed);
+    assert_eq!(scan(resp, "0".to_owned()), listed);
     assert_eq!(text(&ask(resp, "DBSIZE")), listed.len().to_string());
     listed
 }
@@ -160,6 +167,32 @@ fn masters_report_each_key_once_and_the_base_port_reports_all() {
             let roles: Vec<bool> = items(range)[2..].iter().map(|node| masters.contains(&items(node)[1])).collect();
             assert_eq!(roles, [true, false, false], "an address has one role");
         }
+    }
+}
+
+#[test]
+fn a_scan_keeps_its_groups_when_leadership_moves() {
+    let cluster = Cluster::start(&Shape::three().partitions(6));
+    fill(&cluster);
+    let resp = &mut Resp::connect(&cluster.resp_of_cpu(2, 0));
+    let keys = enumerate(resp);
+    let first = ask(resp, "SCAN 0");
+    assert!(!keys.is_empty() && items(&items(&first)[1]).is_empty(), "group 0 is led elsewhere");
+    ask(&mut cluster.connect(1), "CORE DRAIN 2");
+    until("node 2 leads nothing", || (ask(resp, "DBSIZE") == Reply::Int(0)).then_some(()));
+    assert_eq!(scan(resp, text(&items(&first)[0])), keys);
+    assert!(enumerate(resp).is_empty());
+}
+
+#[test]
+fn a_half_closed_connection_still_publishes() {
+    for io in ["auto", "mio"] {
+        let cluster = Cluster::start(&Shape::three().io(&[io; 3]));
+        let mut stream = TcpStream::connect(cluster.resp(2)).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        stream.write_all(&b"SET k v\r\nPUBLISH ch m\r\n".repeat(3)).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(std::io::read_to_string(stream).unwrap(), "+OK\r\n:0\r\n".repeat(3), "{io}");
     }
 }
 
@@ -222,10 +255,10 @@ fn a_killed_client_is_gone_when_the_reply_arrives() {
 fn one_password_guards_all_client_ports_and_is_never_shown() {
     let cluster = Cluster::start(&Shape::one().password("sesame-1").set("security", "debug_commands", true));
     let admin = &mut cluster.connect(1);
-    for line in ["DEBUG DEAF no", "CLIENT ORDERED ON"] {
-        assert!(ask(admin, line).is_error("NOAUTH"), "{line}");
-    }
+    assert!(ask(admin, "CLIENT ORDERED ON").is_error("NOAUTH"));
+    assert!(ask(admin, "DEBUG DEAF no").error().starts_with("ERR unknown command"));
     ask(admin, "AUTH sesame-1");
+    assert_eq!(ask(admin, "DEBUG DEAF no"), Reply::ok());
     let native = |password: &str| Client::connect(ClientOptions { password: password.to_owned(), ..cluster.client(1) });
     for (change, current) in
         [("CONFIG SET requirepass sesame-2", "sesame-2"), ("ACL SETUSER default >sesame-3", "sesame-3")]

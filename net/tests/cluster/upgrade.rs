@@ -118,6 +118,8 @@ fn released_cluster_is_upgraded_under_load() {
     }
     assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
     assert!(ask(&cluster, "DELIFEQ key:0 key:0").error().contains("upgrade finalize"));
+    let mut per_cpu = super::resp::Resp::connect(&cluster.resp_of_cpu(2, 0));
+    assert_eq!(per_cpu.ask(&["KEYS", "key:*"]), ask(&cluster, "KEYS key:*"), "version 1 ports list every key");
     let transaction = [vec!["MULTI"], vec!["DEL", "key:1"], vec!["EXEC"]];
     assert!(cluster.connect(1).pipeline(transaction.into_iter())[2].is_error("EXECABORT"));
     replace_under_load(&mut cluster, 3, None);
