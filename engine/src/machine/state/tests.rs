@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::super::automaton::{Chart, Occurrence, Rule};
 use super::super::carried::Carried;
-use super::super::command::push_item;
+use super::super::command::{Flags, push_item};
 use super::super::lease::LEASE_TTL_MIN;
 use super::super::pending::{Said, Terms};
 use super::super::request::SESSION_NS;
