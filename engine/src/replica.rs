@@ -28,7 +28,7 @@ use crate::planted;
 use crate::replication::comparison::{Note, Notes};
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
-use crate::time::LogTime;
+use crate::time::{LogTime, nanos};
 
 use effects::Effects;
 
@@ -206,9 +206,8 @@ impl Replica {
 
     /// Whether expired keys are piling up. Caches and other threads cannot check deadlines, so they get no read lease
     /// meanwhile.
-    pub(crate) fn is_sweep_behind(&self) -> bool {
-        const LAG_NS_MAX: u64 = 5_000_000;
-        self.state.has_overdue_keys(LogTime(self.time.0.saturating_sub(LAG_NS_MAX)))
+    pub(crate) fn is_sweep_behind(&self, read_lease: core::time::Duration) -> bool {
+        self.state.has_overdue_keys(LogTime(self.time.0.saturating_sub(nanos(read_lease) / 2)))
     }
 
     /// Returns what to tell a leader of the state.

@@ -7,10 +7,13 @@
 //! Keys, leases and requests end by logged time; reads are answered under a read lease, on the leader's monotonic clock.
 
 use crate::config::EXPIRIES_PER_TURN;
+use crate::entry::Entry;
 use crate::ids::LogIndex;
 use crate::log::LogFull;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
+use crate::machine::extension::transaction;
+use crate::machine::state::State;
 use crate::planted::{self, coherence};
 use crate::replica::apply;
 use crate::time::Instant;
@@ -49,6 +52,7 @@ impl Leading<'_> {
     fn apply(&mut self, shared: &mut Shared, through: LogIndex) {
         let used_before = self.replica.state.used_bytes();
         let Leader { waiting, lines, uncommitted, coherence, .. } = &mut *self.leader;
+        let answer_bytes_max = shared.settings.answer_bytes_max;
         let has_readers = !self.readers.is_empty();
         let (group, at_all) = (self.config.group, &mut *shared);
         let Shared { pool, outputs, waiter_count, parked_count, used_bytes, reserved_bytes, timers, .. } = at_all;
@@ -58,9 +62,14 @@ impl Leading<'_> {
             let Some(token) = waiting.take_write(entry.id().index) else {
                 return apply(state, entry, &mut AnswerSink::discard());
             };
+            let is_crowded = outputs.answer_bytes() + coherence.held_bytes > answer_bytes_max;
+            let execute = |state: &mut State, out: &mut Vec<u8>| {
+                let answer = &mut AnswerSink::into(out);
+                if is_crowded { apply_briefly(state, entry, answer) } else { apply(state, entry, answer) }
+            };
             if waiting.take_coherent(entry.id().index) && has_readers && !planted::is(coherence::WRITERS_WAIT) {
                 let mut answer = Vec::new();
-                apply(state, entry, &mut AnswerSink::into(&mut answer));
+                execute(state, &mut answer);
                 return coherence.hold(HeldAnswer { token, id: entry.id(), is_write: true, answer });
             }
             *waiter_count -= 1;
@@ -73,7 +82,7 @@ impl Leading<'_> {
                 return lines.put_back(called, |deadline, number| timers.arm(deadline, Timer::Line(group, number)));
             }
             outputs.done(token, |out| {
-                apply(state, entry, &mut AnswerSink::into(out));
+                execute(state, out);
                 entry.id()
             });
         });
@@ -140,5 +149,17 @@ impl Leading<'_> {
             self.leader.expiring = self.leader.expiring.max(index);
         }
         Ok(())
+    }
+}
+
+/// Applies an entry while too many answers are queued. A short transaction can read any amount and, unlike a read,
+/// cannot wait for the next turn, so a long answer is dropped.
+#[cold]
+fn apply_briefly(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSink<'_>) {
+    const BRIEF_BYTES_MAX: usize = 4096;
+    let is_transaction = Command::decode(entry.body()).is_ok_and(|command| transaction::within(&command).is_some());
+    let bytes_max = if is_transaction { BRIEF_BYTES_MAX.max(entry.body().len()) } else { usize::MAX };
+    if !answer.try_within(bytes_max, |answer| apply(state, entry, answer)) {
+        answer.error(transaction::REPLY_DROPPED);
     }
 }

@@ -34,8 +34,12 @@ pub(super) type End = (Slot, Vec<u8>);
 #[derive(Debug, Default, Hash)]
 pub(super) struct Expiry {
     /// A short time to live can run out before its entry is applied.
-    deadlines: BTreeSet<Deadline>,
     deadlines_in_order: VecDeque<Deadline>,
+    /// Those with no earlier deadline behind them, so the front is the earliest.
+    minima: VecDeque<Deadline>,
+    /// The first `indexed` of them, by key. Filled only once one is overdue, which is rare.
+    deadlines: BTreeSet<Deadline>,
+    indexed: usize,
     ends: BTreeMap<End, LogIndex>,
     ends_in_order: VecDeque<(LogIndex, End)>,
 }
@@ -51,7 +55,8 @@ impl Expiry {
     pub(super) fn record_write(&mut self, state: &State, index: LogIndex, at: (Slot, LogTime), write: &Command<'_>) {
         state.visit_deadlines(at, &write.executed(), |key, deadline| {
             let deadline = (digest_of_key(key), deadline, index);
-            self.deadlines.insert(deadline);
+            while self.minima.pop_back_if(|last| last.1 >= deadline.1).is_some() {}
+            self.minima.push_back(deadline);
             self.deadlines_in_order.push_back(deadline);
         });
     }
@@ -60,10 +65,24 @@ impl Expiry {
     #[inline]
     pub(super) fn advance(&mut self, applied: LogIndex) {
         while let Some(deadline) = self.deadlines_in_order.pop_front_if(|(.., index)| *index <= applied) {
+            self.minima.pop_front_if(|first| *first == deadline);
             self.deadlines.remove(&deadline);
+            self.indexed = self.indexed.saturating_sub(1);
         }
         while let Some((_, end)) = self.ends_in_order.pop_front_if(|(index, _)| *index <= applied) {
             self.ends.remove(&end);
+        }
+    }
+
+    fn earliest(&self) -> Option<LogTime> {
+        self.minima.front().map(|(_, deadline, _)| *deadline)
+    }
+
+    /// Prepares for [`Expiry::overdue_key`] at `time`.
+    fn index_overdue(&mut self, time: LogTime) {
+        if self.earliest().is_some_and(|earliest| earliest <= time) {
+            self.deadlines.extend(self.deadlines_in_order.range(self.indexed..));
+            self.indexed = self.deadlines_in_order.len();
         }
     }
 
@@ -79,8 +98,9 @@ impl Leading<'_> {
     /// Whether anything in the group may be overdue.
     #[inline]
     pub(super) fn may_have_overdue(&self, now: Instant) -> bool {
-        !self.leader.expiry.deadlines.is_empty()
-            || self.replica.state.next_deadline().is_some_and(|due| due <= self.leader.log_time(now))
+        let is_overdue = |due: LogTime| due <= self.leader.log_time(now);
+        self.leader.expiry.earliest().is_some_and(is_overdue)
+            || self.replica.state.next_deadline().is_some_and(is_overdue)
     }
 
     /// Appends the end of everything overdue that `command` names. Returns the index that a read must wait for, or
@@ -93,6 +113,7 @@ impl Leading<'_> {
         (slot, command): (Slot, &Command<'_>),
     ) -> Result<Option<LogIndex>, Refusal> {
         let (state, time, command) = (&self.replica.state, self.leader.log_time(now), command.executed());
+        self.leader.expiry.index_overdue(time);
         let mut ends = Vec::new();
         let mut end = |slot, command: &Command<'_>| {
             let mut bytes = Vec::new();

@@ -115,7 +115,7 @@ impl Group {
         if self.diverged.is_some() || self.held_by_others(shared.me).is_some() {
             return None;
         }
-        if self.replica.is_sweep_behind() {
+        if self.replica.is_sweep_behind(shared.settings.read_lease) {
             return None;
         }
         let applied = self.replica.applied.index;

@@ -137,7 +137,7 @@ pub(super) struct Coherence {
     wishes: Vec<Wish>,
     /// Answers that wait until what they show is coherent, in that order.
     held: VecDeque<HeldAnswer>,
-    held_bytes: usize,
+    pub(super) held_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -278,10 +278,12 @@ impl Leading<'_> {
         let (group, epoch, last) = (self.config.group, self.epoch(), self.replica.log.last());
         let may_grant = (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_wishes();
         let (through, mut granted) = (self.leader.coherence.through, Vec::new());
-        if let Some(until) =
-            self.lease_for_readers(shared, now).filter(|_| may_grant && !self.replica.is_sweep_behind())
-        {
+        if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
             for Wish { from, asked, seen, .. } in core::mem::take(&mut self.leader.coherence.wishes) {
+                if seen.is_some() && self.replica.is_sweep_behind(shared.settings.read_lease) {
+                    // The cache asks again.
+                    continue;
+                }
                 let has_one = || self.readers.0.iter().any(|reader| reader.run == from);
                 let upto = match last {
                     _ if planted::is(coherence::UPTO) => LogIndex(0),

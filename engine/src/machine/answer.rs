@@ -143,7 +143,7 @@ impl<'a> AnswerSink<'a> {
     }
 
     /// Writes an answer of at most `bytes_max` bytes. If it is longer, writes nothing and returns `false`.
-    pub(super) fn try_within(&mut self, bytes_max: usize, write: impl FnOnce(&mut AnswerSink<'_>)) -> bool {
+    pub(crate) fn try_within(&mut self, bytes_max: usize, write: impl FnOnce(&mut AnswerSink<'_>)) -> bool {
         let start = self.out.as_ref().map_or(0, |out| out.len());
         let end_max = self.end_max.min(start.saturating_add(bytes_max));
         let mut part = AnswerSink { out: self.out.as_deref_mut(), end_max, is_over: self.is_over };

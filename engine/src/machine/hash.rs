@@ -260,7 +260,9 @@ fn list(op: Op, fields: Option<&Fields>, answer: &mut AnswerSink<'_>) {
 fn scan(fields: Option<&Fields>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let wanted = usize::try_from(command.time).unwrap_or(1);
     let names = fields.into_iter().flat_map(Fields::iter).map(|(field, _)| field);
-    let page = scan_page(names, fields.map_or(0, Fields::len), command.number, wanted);
+    let mut page = scan_page(names, fields.map_or(0, Fields::len), command.number, wanted);
+    // A transaction's stored answer enters the digest, so the order must not depend on the standard library.
+    page.names.sort_unstable_by_key(|(_, field)| *field);
     answer.array(2);
     answer.int(page.next);
     answer.array(page.names.len() * 2);

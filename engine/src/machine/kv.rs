@@ -23,7 +23,7 @@ mod listing;
 
 use core::hash::{Hash, Hasher};
 use core::hint::black_box;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
 
@@ -73,6 +73,8 @@ pub struct Kv {
     used_bytes: usize,
     scrub: ScrubCursor,
     history: History,
+    /// During [`Kv::batch`]: the keys that are settled at its end.
+    unsettled: Option<BTreeSet<Key>>,
 }
 
 /// What is kept under one key.
@@ -163,6 +165,7 @@ impl Kv {
             used_bytes: 0,
             scrub: ScrubCursor::default(),
             history: History::default(),
+            unsettled: None,
         }
     }
 
@@ -477,10 +480,25 @@ impl Kv {
         Some(item.value)
     }
 
+    /// Runs several writes, and digests each value that they change in place only once. Otherwise many appends to one
+    /// string would take quadratic time.
+    pub(super) fn batch(&mut self, writes: impl FnOnce(&mut Self)) {
+        self.unsettled = Some(BTreeSet::new());
+        writes(self);
+        for key in self.unsettled.take().unwrap_or_default() {
+            self.settle(key.as_bytes());
+        }
+    }
+
     /// Brings digest and tallies up to date after the value of `key` was changed in place.
     pub(crate) fn settle(&mut self, key: &[u8]) {
         let position = self.position(slot_of(key));
         let Some(item) = self.tables[position].get_mut(key) else { return };
+        if let Some(unsettled) = &mut self.unsettled {
+            unsettled.insert(Key::new(key));
+            self.changes = self.changes.wrapping_add(1);
+            return;
+        }
         let (digest, bytes) = (digest_of(item), KEY_OVERHEAD_BYTES + key.len() + item.value.len_bytes());
         let change = digest.wrapping_sub(item.digest);
         self.used_bytes = self.used_bytes - item.bytes + bytes;
@@ -634,6 +652,7 @@ impl Hash for Kv {
             deadline_sum_ns: _,
             expired_count: _,
             history: _,
+            unsettled: _,
         } = self;
         (slots, deadlines, coverage, digest, key_count, used_bytes).hash(state);
     }

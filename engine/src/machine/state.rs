@@ -44,6 +44,7 @@ use access::{lease_end, request_end};
 
 /// So many tables there are beside the keys.
 const TABLES: usize = 8;
+const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
     MULTI, and LEASE.RELEASE applies them atomically";
@@ -352,6 +353,9 @@ impl State {
                 self.execute(at, carried.fence, &inner, &mut AnswerSink::into(&mut given));
                 answer.whole(&given);
                 request::keep(&mut self.answered, (slot, id), name, &inner, &given);
+                // A transaction may have answered with megabytes.
+                given.clear();
+                given.shrink_to(SCRATCH_BYTES_MAX);
                 self.scratch = given;
             }
         }
@@ -378,6 +382,8 @@ impl State {
         if !matches!(Answer::read(&given), Some((Answer::Error(why), _)) if source::is_passing(why)) {
             source::note(&mut self.brought, at.slot, message, turn);
         }
+        given.clear();
+        given.shrink_to(SCRATCH_BYTES_MAX);
         self.scratch = given;
     }
 

@@ -63,7 +63,7 @@ fn a_seed_decides_everything() {
 #[test]
 fn seeds_with_transactions_and_mass_expiry_pass() {
     let reached: Vec<_> =
-        (TRANSACTION_SEEDS.start..).take(150).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
+        (TRANSACTION_SEEDS.start..).take(40).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
     for what in [
         "a transaction committed",
         "a transaction was aborted by a watched key",

@@ -91,6 +91,7 @@ fn malformed_envelopes_are_rejected() {
         Command { key: Y, ..good },
         Command { value: &good.value[..good.value.len() - 1], ..good },
         multi(&[good]).command(),
+        multi(&[Command::new(Op::HashScan, X); 17]).command(),
         multi(&[Command::new(Op::Flush, b"")]).command(),
         multi(&[Command::new(Op::Expired, X)]).command(),
     ] {
@@ -187,4 +188,24 @@ fn readers_of_changes_see_only_the_writes_that_took_effect() {
     let wanted = Wanted::behind(ChangeId::START);
     cluster.engine(NodeId(2)).changes(G, &wanted, |_, change| events.push(change.event)).unwrap();
     assert_eq!(events, ["set", "incrby", "del"]);
+}
+
+#[test]
+fn replies_of_transactions_that_commit_together_are_bounded() {
+    let mut cluster = three(Config { value_bytes_max: 10_000, answer_bytes_max: 1 << 16, ..Config::default() });
+    run(&mut cluster, set(X, &[b'x'; 10_000]));
+    let tokens = [0; 20].map(|_| cluster.submit(multi(&[increment(Y), get(X)]).command()));
+    cluster.settle();
+    assert!(cluster.told(tokens[0]).starts_with("[1, xxx"));
+    assert!(cluster.told(tokens[19]).starts_with("EXECUTED"));
+    assert_eq!(run(&mut cluster, get(Y)), "20");
+}
+
+#[test]
+fn digests_are_right_after_many_edits_of_long_values() {
+    let mut cluster = three(Config::default());
+    let [x, y] = [X, Y].map(|key| Command { value: &[b'x'; 2000], ..Command::new(Op::Append, key) });
+    run(&mut cluster, multi(&[x, x, y, y, set(X, b""), x, x, Command::new(Op::GetDelete, Y)]).command());
+    assert_eq!(run(&mut cluster, Command::new(Op::Length, X)), "4000");
+    cluster.engine(NodeId(1)).check();
 }

@@ -26,6 +26,8 @@ use crate::transport::ConnId;
 
 const BYTES_MAX: usize = 16 << 20;
 const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
+const WATCH_FAILED: &str =
+    "EXECABORT Transaction discarded because an earlier WATCH on this connection failed; retry it";
 
 /// The watched keys and the open transaction of one connection.
 #[derive(Debug, Default)]
@@ -41,7 +43,8 @@ pub(super) struct TransactionState {
     request_id: Option<Vec<u8>>,
     is_tracked: bool,
     has_writes: bool,
-    has_failed: bool,
+    /// The error that `EXEC` will reply with.
+    failure: Option<&'static str>,
 }
 
 #[derive(Debug)]
@@ -78,7 +81,13 @@ impl TransactionState {
 
     /// Records that a request was refused before it could be queued (I1).
     pub(super) fn record_refusal(&mut self) {
-        self.has_failed |= self.is_open();
+        if self.is_open() {
+            self.fail();
+        }
+    }
+
+    fn fail(&mut self) {
+        self.failure = Some(if self.is_open() { EXEC_ABORT } else { WATCH_FAILED });
     }
 
     /// Takes the outcome of the `WATCH` in flight (I2).
@@ -86,8 +95,10 @@ impl TransactionState {
     pub(super) fn finish_watch(&mut self, ending: &Ending<'_>) {
         let keys = core::mem::take(&mut self.watching);
         let Ending::Done { about, index, .. } = ending else {
-            self.has_failed = true;
-            return;
+            if !self.has_watches() {
+                self.scope = Scope::default();
+            }
+            return self.fail();
         };
         for key in keys {
             self.watched.entry(key).or_insert(EntryId { epoch: about.epoch, index: *index });
@@ -100,8 +111,10 @@ impl TransactionState {
             ("watch", true) => return Action::Refuse("ERR WATCH inside MULTI is not allowed".into()),
             ("exec", false) => return Action::Refuse("ERR EXEC without MULTI".into()),
             ("discard", false) => return Action::Refuse("ERR DISCARD without MULTI".into()),
-            ("exec", true) if self.has_failed => return Action::Refuse(EXEC_ABORT.into()),
-            ("exec", true) => self.plan_exec(context, parts).map(Action::Run),
+            ("exec", true) => match self.failure {
+                Some(text) => return Action::Refuse(text.into()),
+                None => self.plan_exec(context, parts).map(Action::Run),
+            },
             ("multi", false) => {
                 self.queue = Some(Vec::new());
                 Ok(Action::Reply("OK"))
@@ -115,7 +128,9 @@ impl TransactionState {
             }
             _ => self.enqueue(spec, args, context, parts).map(|()| Action::Reply("QUEUED")),
         };
-        self.has_failed |= result.is_err();
+        if result.is_err() {
+            self.fail();
+        }
         result.unwrap_or_else(|error| Action::Refuse(error.to_string()))
     }
 
@@ -207,7 +222,7 @@ impl Cpu {
             (state.request_id, state.is_tracked) = (request_id, is_tracked);
         }
         let action = if self.front.is_stopping && (is_exec || spec.name == "watch") {
-            state.has_failed = true;
+            state.fail();
             Action::Refuse("UNAVAILABLE this node is shutting down; connect to another node".into())
         } else {
             state.handle(spec, args, &context, &mut self.parts)

@@ -1,5 +1,8 @@
 //! Transactions, conditional writes, decimal increments and deadlines over RESP.
 
+use quorate::client::blocking::Client;
+use quorate_engine::machine::extension::conditional::Condition;
+
 use super::daemons::{Cluster, Shape, until};
 use super::database::Database;
 use super::resp::{Reply, Resp};
@@ -32,6 +35,15 @@ fn check(client: &mut Resp, rows: &[(&str, &str)]) {
     }
 }
 
+/// Checks a cluster at feature version 1, over RESP and the native protocol.
+pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
+    let client = &mut cluster.connect(1);
+    check(client, &[("MULTI; INCR k; EXEC; SET k 1 IFNE 2", "OK -ERR -EXECABORT -ERR")]);
+    assert!(client.ask(&["WATCH", "k"]).error().contains("quorate upgrade finalize"));
+    let native = Client::connect(cluster.client(1)).unwrap().execute(&Condition::Equal(b"1").delete(b"k").command());
+    assert!(native.is_err_and(|error| error.to_string().contains("quorate upgrade finalize")));
+}
+
 #[test]
 fn a_transaction_runs_whole_or_not_at_all() {
     let cluster = Cluster::start(&Shape::three().cpus(&[2, 1, 1]).partitions(4));
@@ -54,6 +66,7 @@ fn a_transaction_runs_whole_or_not_at_all() {
                 ("WATCH s; SET s 7; UNWATCH; WATCH s; MULTI; GET s; EXEC", "OK OK OK OK OK [7]"),
             ],
         );
+        check(client, &[(&format!("MULTI; INCR s; {}EXEC", "HSCAN s 0; ".repeat(17)), "OK -ERR")]);
         let too_large = format!("SET s {}", "x".repeat(2 << 20));
         for refused in ["NOSUCH", "GET", "LPUSH s 1", "FLUSHALL", "PUBLISH c m", "HELLO 3", "INCRBY s x", &too_large] {
             check(client, &[(&format!("MULTI; INCR s; {refused}; INCR s; EXEC; GET s"), "OK -ERR -EXECABORT 7")]);

@@ -7,6 +7,8 @@
 //! them at apply: one that is installing a snapshot may hold the written key but not yet the watched one. An aborted
 //! transaction is logged too, so that the retry of a committed one finds its stored answer.
 //!
+//! With a request id the answer is stored and digested, so the answers of the accepted reads must never change.
+//!
 //! ```text
 //!  arguments  items: epoch (8 bytes), index (8 bytes), watched key
 //!  time       set by the leader: -1 if aborted, else the longest answer in bytes
@@ -30,6 +32,12 @@ const ABORTED: i64 = -1;
 
 /// Most commands in one transaction, and most watched keys: a replica does nothing else while it applies one.
 pub const COMMANDS_MAX: usize = 50_000;
+
+/// Each scan is a pass over a whole hash, however short its answer.
+const SCANS_MAX: usize = 16;
+
+pub(crate) const REPLY_DROPPED: &str =
+    "EXECUTED the transaction was applied, but its reply does not fit limits.output_max; read less at a time";
 
 /// Builds a transaction.
 ///
@@ -154,6 +162,7 @@ impl Module for Transactions {
         count_items(extension.arguments()) == Some(watched)
             && watched.max(extension.commands().count()) <= COMMANDS_MAX
             && extension.commands().all(|command| Transaction::accepts(&command))
+            && extension.commands().filter(|command| command.op == Op::HashScan).count() <= SCANS_MAX
             && written.is_none_or(|key| key == extension.command.key)
             && (extension.subcommand == EXECUTE) == (watched > 0 || written.is_some())
     }
@@ -163,11 +172,8 @@ impl Module for Transactions {
             return answer.nil();
         }
         let bytes_max = usize::try_from(extension.command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
-        if !answer.try_within(bytes_max, |answer| execute(kv, at, extension, answer)) {
-            answer.error(
-                "EXECUTED the transaction was applied, but its reply is longer than limits.output_max; read less in \
-                 one transaction",
-            );
+        if !answer.try_within(bytes_max, |answer| kv.batch(|kv| execute(kv, at, extension, answer))) {
+            answer.error(REPLY_DROPPED);
         }
     }
 

@@ -139,7 +139,7 @@ impl Parts {
     pub(crate) fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
         self.check_extensions()?;
         let command = extension.command();
-        if command.encoded_len() > EXTENSION_BYTES_MAX {
+        if command.encoded_len() > EXTENSION_BYTES_MAX || command.validate().is_err() {
             return Err(PlanError::TooLarge);
         }
         self.push(slot_of(command.key), &command);

@@ -39,10 +39,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     row("INCRBYFLOAT f 1e-5", "$10\r\n3000.00001\r\n", SAME_ON_EVERY_PROCESSOR),
     row("INCRBYFLOAT f 0.1", "$10\r\n3000.10001\r\n", SAME_ON_EVERY_PROCESSOR),
     row("INCRBYFLOAT f 0.2", "$10\r\n3000.30001\r\n", SAME_ON_EVERY_PROCESSOR),
-    row("INCRBYFLOAT g 0.2", "$19\r\n0.30000000000000004\r\n", SAME_ON_EVERY_PROCESSOR),
-    row("INCRBYFLOAT f 1.000000000000000005", "$1\r\n4\r\n", SAME_ON_EVERY_PROCESSOR),
-    row("GET f", "$1\r\n4\r\n", SAME_ON_EVERY_PROCESSOR),
-    row("INCRBYFLOAT f 1e17", "$18\r\n100000000000000000\r\n", SAME_ON_EVERY_PROCESSOR),
+    row("INCRBYFLOAT f 1.000000000000000005", "$20\r\n4.000000000000000005\r\n", SAME_ON_EVERY_PROCESSOR),
+    row("GET f", "$20\r\n4.000000000000000005\r\n", SAME_ON_EVERY_PROCESSOR),
     row("INCRBYFLOAT f 0.000000001", "$18\r\n123456789.12345679\r\n", SAME_ON_EVERY_PROCESSOR),
     row("HINCRBYFLOAT hc f -0.1", "$6\r\n1001.4\r\n", SAME_ON_EVERY_PROCESSOR),
     row("HGET hc f", "$6\r\n1001.4\r\n", SAME_ON_EVERY_PROCESSOR),
@@ -71,7 +69,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
 
 const IS_A_CLUSTER: &str = "keys live in slots of several nodes, and this redis-server is alone";
 const NAMES_ITS_LIMIT: &str = "the limit is ours, and the text says it and which setting it is";
-const SAME_ON_EVERY_PROCESSOR: &str = "sums are IEEE doubles with their shortest digits, so that replicas on different processors \
+const SAME_ON_EVERY_PROCESSOR: &str = "sums are exact decimals, so that replicas on different processors \
     agree; Redis uses the long double of its own processor and prints 17 digits";
 const CHECKED_BEFORE_THE_LOG: &str = "what is wrong whatever the key holds is said before the log is asked";
 const REFUSED_WITH_ADVICE: &str = "it does not exist here";
