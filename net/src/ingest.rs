@@ -259,7 +259,7 @@ struct Position {
 enum Retained {
     /// The copy is the latest known state.
     NewSession,
-    /// Newer messages may have been written, so the copy only fills a missing key.
+    /// Newer messages may have been written, so the copy overwrites only if its number is higher.
     ResumedSession,
 }
 

@@ -52,6 +52,7 @@ pub struct Client {
     map: Option<SlotMap>,
     window: Window,
     overload_count: u64,
+    reports_sink_refusals: bool,
 }
 
 impl Client {
@@ -70,6 +71,7 @@ impl Client {
             map: None,
             window: Window::new(options.window),
             overload_count: 0,
+            reports_sink_refusals: false,
             options,
         })
     }
@@ -169,6 +171,12 @@ impl Client {
         let _ = poll(&mut [PollFd::new(connection.as_fd(), flags)], until);
     }
 
+    /// Reports a write that the cluster holds but the database refused as [`Outcome::Refused`], with the reason. By default
+    /// it is [`Outcome::Unknown`], which invites a retry.
+    pub(crate) fn report_sink_refusals(&mut self) {
+        self.reports_sink_refusals = true;
+    }
+
     /// Whether a connection stands.
     #[must_use]
     pub fn is_connected(&self) -> bool {
@@ -245,14 +253,15 @@ impl Client {
         self.window.take_unanswered().into_iter().for_each(|sent| connection.note_unanswered(sent));
         connection.flush()?;
         let (window, overload_count, backoff) = (&mut self.window, &mut self.overload_count, self.options.backoff);
-        let greeted = connection.receive(now, &self.options, |frame| match outcome_of(&frame) {
-            Some((number, Verdict::Ended(outcome))) => window.complete(number, outcome, completions),
-            Some((number, Verdict::TryAgain { hint })) => {
-                *overload_count += 1;
-                window.pause(number, now, |number, attempt| backoff.pause(hint, number, attempt));
-            }
-            None => (),
-        })?;
+        let greeted =
+            connection.receive(now, &self.options, |frame| match outcome_of(&frame, self.reports_sink_refusals) {
+                Some((number, Verdict::Ended(outcome))) => window.complete(number, outcome, completions),
+                Some((number, Verdict::TryAgain { hint })) => {
+                    *overload_count += 1;
+                    window.pause(number, now, |number, attempt| backoff.pause(hint, number, attempt));
+                }
+                None => (),
+            })?;
         if let Some(cluster) = greeted {
             // Checked where it was decoded: 1 to 16384 partitions.
             self.map = SlotMap::new(cluster.partitions);
@@ -282,9 +291,12 @@ enum Verdict<'a> {
 }
 
 /// Returns which command a frame is about and what it means; `None` for frames about none.
-fn outcome_of<'a>(frame: &Frame<'a>) -> Option<(u64, Verdict<'a>)> {
+fn outcome_of<'a>(frame: &Frame<'a>, reports_sink_refusals: bool) -> Option<(u64, Verdict<'a>)> {
     match frame.body {
         Body::Reply(reply) => Some((reply.head.number, Verdict::Ended(outcome_of_reply(frame.about, reply)?))),
+        Body::Refusal(refusal) if reports_sink_refusals && refusal.text.starts_with("SINKREFUSED") => {
+            Some((refusal.number, outcome_of_refusal(Refusal { certainty: Certainty::Never, ..refusal })))
+        }
         Body::Refusal(refusal) => Some((refusal.number, outcome_of_refusal(refusal))),
         Body::StatusReply(reply) => Some((reply.number, Verdict::Ended(Outcome::Status { json: reply.json }))),
         Body::Hello(_)

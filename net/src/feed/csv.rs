@@ -26,8 +26,12 @@ impl CsvSource {
     }
 
     fn write_json(&self, out: &mut Vec<u8>) {
-        let entries = self.table.entries().map(|(name, field)| (name.clone(), String::from_utf8_lossy(field).into()));
-        let object: serde_json::Map<String, serde_json::Value> = entries.collect();
+        let mut object = serde_json::Map::new();
+        for (index, (name, field)) in self.table.entries().enumerate() {
+            // Only unnamed columns at the end can repeat a name; they go by their position.
+            let name = if object.contains_key(name) { format!("@{}", index + 1) } else { name.clone() };
+            object.insert(name, String::from_utf8_lossy(field).into());
+        }
         serde_json::to_writer(out, &object).expect("strings are always JSON, and memory takes all bytes");
     }
 }
@@ -89,6 +93,7 @@ impl Source for CsvSource {
                     write_quoted(field, out);
                 }
             }
+            Slot::Json if self.table.columns().iter().any(|name| name.contains('\u{fffd}')) => return Field::NotUtf8,
             Slot::Json if self.table.is_utf8() => self.write_json(out),
             Slot::Json => return Field::NotUtf8,
             Slot::Column(index) => out.extend_from_slice(self.table.field(index)),

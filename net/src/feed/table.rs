@@ -54,14 +54,16 @@ impl Table {
         if !table.read_record()? {
             return Err(table.header_error(MappingProblem::NoHeader));
         }
-        if !dialect.encoding.is_raw() && !table.is_utf8() {
+        table.columns = table.record.names();
+        if !table.is_utf8() && wanted.iter().any(|name| table.first_of(&[*name]).is_none()) {
             return Err(table.lines.lost(table.line, RowProblem::NotUtf8));
         }
-        table.columns = table.record.names();
         table.record.trim_end(1);
         table.named_len = table.record.len();
         if layout.has_title {
             table.warn("using this line as the header and skipping those above it; --skip-lines overrides this");
+        } else if layout.is_ambiguous {
+            table.warn("using this line as the header of a single column; if it is a title, set --skip-lines");
         } else if table.is_header_numeric() && wanted.is_empty() && dialect.skip_lines.is_none() {
             table.warn("this line looks like data but is used as the header; add a line with column names");
         }

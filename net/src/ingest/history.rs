@@ -1,9 +1,9 @@
 //! Recent sequence numbers, to tell a redelivered message from a new one that is out of order.
 //!
 //! # Bounds
-//! [`LEN_MAX`] messages and as many retained keys. An older number is taken for a redelivery.
+//! [`LEN_MAX`] messages. An older number is taken for a redelivery.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use crate::feed::Write;
@@ -12,8 +12,6 @@ use crate::feed::Write;
 pub(super) struct History {
     /// A hash of the writes of each recent message.
     recent: BTreeMap<u64, u64>,
-    /// The highest number of a retained message for each key.
-    retained: HashMap<Vec<u8>, u64>,
 }
 
 impl History {
@@ -26,16 +24,6 @@ impl History {
         let is_forgotten =
             self.recent.len() > LEN_MAX && self.recent.pop_first().is_some_and(|(first, _)| first == number);
         highest.filter(|highest| number <= *highest && !is_repeat && !is_forgotten)
-    }
-
-    /// Records a retained message for `key` and returns whether it is the newest so far.
-    pub(super) fn record_retained(&mut self, key: &[u8], number: u64) -> bool {
-        let known = self.retained.get(key).copied();
-        let is_newest = known <= Some(number);
-        if is_newest && (known.is_some() || self.retained.len() < LEN_MAX) {
-            self.retained.insert(key.to_vec(), number);
-        }
-        is_newest
     }
 }
 

@@ -53,7 +53,8 @@ pub(super) struct Stall {
 }
 
 impl<T> Lanes<T> {
-    pub(super) fn new(client: Client) -> Self {
+    pub(super) fn new(mut client: Client) -> Self {
+        client.report_sink_refusals();
         let (jobs, ready, in_flight, paused, stalls) = Default::default();
         Self { client, jobs, ready, in_flight, paused, stalls }
     }
@@ -151,6 +152,7 @@ fn judge(outcome: Outcome<'_>, since: Instant) -> Result<Verdict, Stall> {
         Outcome::Refused(refused) => match refused.code {
             RefusalCode::NotBuilt => Ok(Verdict::Unsupported(refused.text.to_owned())),
             RefusalCode::TooLarge | RefusalCode::CrossSlot => Ok(Verdict::Refused(refused.text.to_owned())),
+            _ if refused.text.starts_with("SINKREFUSED") => Ok(Verdict::Refused(refused.text.to_owned())),
             _ => retry(refused.text.to_owned()),
         },
         Outcome::Unknown(cause) => retry(cause.to_string()),

@@ -52,7 +52,7 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
         had_session,
         retained: Retained::NewSession,
         is_subscribed: false,
-        has_warned_of_topic: false,
+        warns_of_retained: setup.plan.sequence.is_none(),
     };
     if let Some(Incoming(packet)) = connection.iter().next().transpose().map_err(|error| describe(&error))? {
         reader.handle_packet(packet)?;
@@ -147,7 +147,8 @@ struct Reader {
     had_session: bool,
     retained: Retained,
     is_subscribed: bool,
-    has_warned_of_topic: bool,
+    /// Whether the warning about unnumbered retained copies is still due.
+    warns_of_retained: bool,
 }
 
 impl Reader {
@@ -228,13 +229,9 @@ impl Reader {
             self.session.send(Event::Gap { why, position: None });
         }
         let label = format!("topic {}", shown(&publish.topic));
-        if !matches(&publish.topic, &self.filter) {
+        let is_wanted = matches(&publish.topic, &self.filter);
+        if !is_wanted && publish.topic == COUNTER_TOPIC {
             let _ = self.session.client.try_ack(publish);
-            if publish.topic != COUNTER_TOPIC && !std::mem::replace(&mut self.has_warned_of_topic, true) {
-                self.session.send(Event::Warning(format!(
-                    "{label}: discarding messages of an earlier subscription of this --source; use one --source per filter"
-                )));
-            }
             return;
         }
         self.receipt += 1;
@@ -243,6 +240,16 @@ impl Reader {
         }
         let (position, retained) =
             (Position { sequence: self.receipt, time_ns: 0 }, publish.retain.then_some(self.retained));
+        if !is_wanted {
+            let why = format!(
+                "{label}: discarded, because it matches only an earlier subscription; use one --source per filter"
+            );
+            return self.session.send(Event::Malformed { why, position });
+        }
+        if matches!(retained, Some(Retained::ResumedSession)) && std::mem::take(&mut self.warns_of_retained) {
+            let text = "retained messages may be outdated and will not overwrite existing keys; --sequence lets newer ones do so";
+            self.session.send(Event::Warning(text.to_owned()));
+        }
         self.session.send(self.mapper.map(&publish.payload, Delivery { label, number: None, position, retained }));
     }
 }

@@ -10,7 +10,7 @@ use quorate_engine::time::Instant;
 
 use super::history::History;
 use super::lanes::{Job, Lanes, Verdict};
-use super::marks::{encode, probe};
+use super::marks::{encode, probe, short_name};
 use super::{AHEAD_MAX, Event, Link, Message, Notice, Plan, Position, Retained, STALL_REPORTED_AFTER, Tally};
 use crate::client::polling::Client;
 use crate::clock;
@@ -29,6 +29,8 @@ pub(super) struct Writer<'a> {
     held: Option<Vec<Position>>,
     /// Since when and why the broker cannot be read.
     outage: Option<(Instant, String)>,
+    /// When the reader reconnected. The outage ends with the next message, or once the connection has lasted.
+    reconnected_at: Option<Instant>,
     is_stall_reported: bool,
     tally: Tally,
     notify: &'a mut dyn FnMut(Notice<'_>),
@@ -61,6 +63,7 @@ impl<'a> Writer<'a> {
             history: History::default(),
             held: (!plan.skips).then(Vec::new),
             outage: None,
+            reconnected_at: None,
             is_stall_reported: false,
             tally: Tally::default(),
             notify,
@@ -89,7 +92,7 @@ impl<'a> Writer<'a> {
         loop {
             let now = clock::now();
             let ended = self.lanes.poll(now);
-            let mut is_idle = ended.is_empty();
+            let (mut is_idle, mut is_drained) = (ended.is_empty(), false);
             ended.into_iter().try_for_each(|(owner, verdict)| self.on_ended(owner, verdict))?;
             for _ in self.pending.len()..usize::from(AHEAD_MAX) {
                 if end.is_some() || self.held.as_ref().is_some_and(|held| held.len() >= usize::from(AHEAD_MAX)) {
@@ -97,7 +100,10 @@ impl<'a> Writer<'a> {
                 }
                 match events.try_recv() {
                     Ok(event) => end = self.handle(event, now),
-                    Err(TryRecvError::Empty) => break,
+                    Err(TryRecvError::Empty) => {
+                        is_drained = true;
+                        break;
+                    }
                     Err(TryRecvError::Disconnected) => end = Some(Err("the feed reader stopped unexpectedly".into())),
                 }
                 is_idle = false;
@@ -105,11 +111,9 @@ impl<'a> Writer<'a> {
             self.update_checkpoint();
             self.check_templates()?;
             if is_over() {
-                let outage = self.outage.as_ref();
-                end.get_or_insert_with(|| {
-                    outage.map_or(Ok(()), |(_, why)| Err(format!("stopped during an outage: {why}")))
-                });
-                if now.since(*stopped_at.get_or_insert(now)) > DRAIN_TIME {
+                let waited = now.since(*stopped_at.get_or_insert(now));
+                end = end.or_else(|| self.stop_result(is_drained, waited));
+                if waited > DRAIN_TIME {
                     let count = self.pending.len();
                     return Err(format!(
                         "stopped before the cluster confirmed all writes ({count} messages in flight)"
@@ -133,7 +137,10 @@ impl<'a> Writer<'a> {
     /// Returns the result of the feed once it has ended.
     fn handle(&mut self, event: Event, now: Instant) -> Option<Result<(), String>> {
         match event {
-            Event::Message(message) => self.begin(message),
+            Event::Message(message) => {
+                self.end_outage();
+                self.begin(message);
+            }
             Event::Unmapped { why, position } => {
                 self.reject(&why);
                 self.link.record_received(position);
@@ -150,17 +157,14 @@ impl<'a> Writer<'a> {
             }
             Event::Warning(text) => (self.notify)(Notice::Warning(&text)),
             Event::Outage(why) => {
+                self.reconnected_at = None;
                 let since = self.outage.take().map(|(since, _)| since);
                 if since.is_none() {
                     (self.notify)(Notice::Warning(&format!("{why}; retrying")));
                 }
                 self.outage = Some((since.unwrap_or(now), why));
             }
-            Event::Connected => {
-                if let Some((since, _)) = self.outage.take() {
-                    (self.notify)(Notice::Warning(&format!("the feed resumed after {:.1?}", now.since(since))));
-                }
-            }
+            Event::Connected => self.reconnected_at = Some(now),
             Event::End(result) => return Some(result),
         }
         None
@@ -171,24 +175,34 @@ impl<'a> Writer<'a> {
         let disorder = live.and_then(|number| Some((number, self.history.record(number, &writes)?)));
         self.link.record_received(position);
         self.pending.insert(self.next_id, Pending { label, position, writes_left: writes.len(), disorder });
-        for (index, Write { key, value }) in (0..).zip(&writes) {
-            // Clusters store these ids, so their form must never change.
-            let id = number
-                .map(|number| format!("{}#{}", self.link.source, u128::from(number) * WRITES_MAX as u128 + index));
-            let set = Command { value, ..Command::new(Op::Set, key) };
-            let if_absent = || encode(&Command { flags: Flags::IF_ABSENT, ..set }, None);
-            // Retained messages come in any order, so their numbers are compared with the slot's but never recorded.
-            let (command, unless) = match retained {
-                None => (encode(&set, id.as_deref()), None),
-                Some(Retained::NewSession) if number.is_none_or(|number| self.history.record_retained(key, number)) => {
-                    (encode(&set, None), id.map(|id| (probe(key, &id), if_absent())))
-                }
-                Some(_) => (if_absent(), None),
-            };
-            self.lanes
-                .push(slot_of(key), Job { owner: Owner::Message(self.next_id), level: self.level, command, unless });
+        for (index, write) in (0..).zip(&writes) {
+            let number = number.map(|number| u128::from(number) * WRITES_MAX as u128 + index);
+            let job = self.job(write, number, retained);
+            self.lanes.push(slot_of(&write.key), job);
         }
         self.next_id += 1;
+    }
+
+    fn job(&self, Write { key, value }: &Write, number: Option<u128>, retained: Option<Retained>) -> Job<Owner> {
+        let source = &self.link.source;
+        // Clusters store these ids, so their form must never change.
+        let id = |source: &str| number.map(|number| format!("{source}#{number}"));
+        let set = Command { value, ..Command::new(Op::Set, key) };
+        let if_absent = Command { flags: Flags::IF_ABSENT, ..set };
+        let (command, unless) = match (retained, id(source)) {
+            // Retained messages come in any order, so their numbers are compared with the slot's but recorded per key.
+            (Some(session), Some(slot_id)) => {
+                let key_id = id(&short_name(&format!("{source}\n{}", key.escape_ascii())));
+                let if_older = match session {
+                    Retained::NewSession => encode(&if_absent, key_id.as_deref()),
+                    Retained::ResumedSession => encode(&set, Some(slot_id.as_str())),
+                };
+                (encode(&set, key_id.as_deref()), Some((probe(key, &slot_id), if_older)))
+            }
+            (Some(Retained::ResumedSession), None) => (encode(&if_absent, None), None),
+            (_, slot_id) => (encode(&set, slot_id.as_deref()), None),
+        };
+        Job { owner: Owner::Message(self.next_id), level: self.level, command, unless }
     }
 
     fn on_ended(&mut self, owner: Owner, verdict: Verdict) -> Result<(), String> {
@@ -228,6 +242,25 @@ impl<'a> Writer<'a> {
         }
     }
 
+    fn end_outage(&mut self) {
+        if let Some(at) = self.reconnected_at.take()
+            && let Some((since, _)) = self.outage.take()
+        {
+            (self.notify)(Notice::Warning(&format!("the feed resumed after {:.1?}", at.since(since))));
+        }
+    }
+
+    /// Returns the result of a run that was asked to stop `waited` ago; `None` while queued input is still to be taken.
+    fn stop_result(&self, is_drained: bool, waited: Duration) -> Option<Result<(), String>> {
+        // NATS redelivers everything above the checkpoint.
+        if !is_drained && self.link.checkpoint.is_none() {
+            let why = "stopped with input still queued; standard input and QoS 0 messages are not redelivered";
+            return (waited > DRAIN_TIME / 2).then(|| Err(why.to_owned()));
+        }
+        let outage = self.outage.as_ref().filter(|_| self.reconnected_at.is_none());
+        Some(outage.map_or(Ok(()), |(_, why)| Err(format!("stopped during an outage: {why}"))))
+    }
+
     fn settle(&mut self, position: Option<Position>) {
         let Some(position) = position else { return };
         match &mut self.held {
@@ -264,7 +297,12 @@ impl<'a> Writer<'a> {
 
     fn check_outages(&mut self, now: Instant, retry_for: Duration) -> Result<(), String> {
         let give_up = |why: &str| Err(format!("{why}; gave up after {} s (--retry-for)", retry_for.as_secs()));
-        if let Some((_, why)) = self.outage.as_ref().filter(|(since, _)| now.since(*since) >= retry_for) {
+        if self.reconnected_at.is_some_and(|at| now.since(at) >= HEALTHY_AFTER) {
+            self.end_outage();
+        }
+        if self.reconnected_at.is_none()
+            && let Some((_, why)) = self.outage.as_ref().filter(|(since, _)| now.since(*since) >= retry_for)
+        {
             return give_up(why);
         }
         if let Some(stall) = self.lanes.stalls().find(|stall| !stall.is_lease && now.since(stall.since) >= retry_for) {
@@ -287,5 +325,6 @@ impl<'a> Writer<'a> {
 const HELD_MAX: usize = 10;
 const IDLE_TIME: Duration = Duration::from_millis(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the writes in flight may take after a request to stop.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+/// How long queued input and writes in flight may take after a request to stop.
+const DRAIN_TIME: Duration = Duration::from_secs(8);
+const HEALTHY_AFTER: Duration = Duration::from_secs(3);

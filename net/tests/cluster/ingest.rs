@@ -195,6 +195,28 @@ fn ingest_gives_up_on_a_cluster_that_stays_away() {
 }
 
 #[test]
+fn a_stop_writes_the_queued_lines_or_fails() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut ingest = Ingest::start(&cluster, "-");
+    // The writes of one key go one at a time, so most of these wait in the queue.
+    ingest.write((1..=1_500).map(|number| set(if number == 1_100 { "b" } else { "a" }, number)).collect::<String>());
+    let (code, output) = ingest.stop_at(&cluster, "b", 1_100).end();
+    let is_complete = code == Some(0) && get(&cluster, "a") == Some(1_500);
+    assert!(is_complete || (code == Some(1) && output.contains("error: stopped")), "{code:?}");
+}
+
+#[test]
+fn a_row_that_the_database_refuses_is_an_error() {
+    let Some(database) = crate::database::Database::start() else { return };
+    database.ask("CREATE TABLE scores (id integer PRIMARY KEY, score integer CONSTRAINT plausible CHECK (score <> 2))");
+    let shape = Shape::one().set_text("sink", "database", &database.address());
+    let cluster = Cluster::start(&shape.set("sink", "tables", r#"["m:<id> -> scores(id, score)"]"#));
+    let ingest = |key, number| Ingest::start(&cluster, "- --ack sink --sequence n --source s").input(set(key, number));
+    ingest("m:1", 1).exits(0, &["errors: 0"]);
+    ingest("m:2", 2).exits(1, &["standard input:1: SINKREFUSED", "plausible"]);
+}
+
+#[test]
 fn a_secret_in_a_url_is_never_printed() {
     let cluster = Cluster::start(&Shape::one());
     // A server of our own that hangs up on every connection.

@@ -13,6 +13,8 @@ pub(super) struct Layout {
     pub(super) delimiter: u8,
     /// Whether any non-empty line was skipped.
     pub(super) has_title: bool,
+    /// Whether the header of a single column could also be the title of a wider table.
+    pub(super) is_ambiguous: bool,
 }
 
 /// Consumes the lines above the header.
@@ -24,9 +26,10 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
         lines.skip(1)?;
     }
     let delimiters = if delimiter.is_some() { delimiter.as_slice() } else { DELIMITERS };
-    let (mut above, mut header) = (Vec::new(), None);
+    let (mut above, mut header) = (Vec::<Candidate>::new(), None);
     // A title may be the very word that names the only wanted column, so a wider match just below it wins.
     let mut named_caption = None;
+    let mut is_ambiguous = false;
     for index in 0..LINES_MAX {
         let Some(text) = lines.peek(index)?.map(<[u8]>::to_vec) else { break };
         let next = lines.peek(index + 1)?.unwrap_or_default();
@@ -38,8 +41,13 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
             && line.can_follow(&above, Evidence::Names);
         let is_first = header.is_none() && (line.filled > 0 || line.split != Split::Complete);
         let is_shaped = named_caption.is_none() && line.has_header_shape && line.can_follow(&above, Evidence::Shape);
-        if is_named || is_first || is_shaped {
-            header = Some((index, Layout { delimiter: line.delimiter, has_title: !is_first }));
+        // Free text in a one-column file may contain the other delimiters.
+        let may_be_text = line.delimiter != b','
+            && delimiter.is_none()
+            && above.last().is_some_and(|last| last.width == 1 && last.is_caption && !last.is_comment);
+        is_ambiguous = !is_named && (is_ambiguous || (is_shaped && may_be_text));
+        if is_named || is_first || (is_shaped && !may_be_text) {
+            header = Some((index, line.delimiter, !is_first));
         }
         let is_found = if is_named && line.is_caption {
             named_caption = Some(index);
@@ -53,9 +61,9 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
         }
         above.push(line);
     }
-    let (index, layout) = header.unwrap_or((0, Layout { delimiter: delimiter.unwrap_or(b','), has_title: false }));
+    let (index, delimiter, has_title) = header.unwrap_or((0, delimiter.unwrap_or(b','), false));
     lines.skip(index as u64)?;
-    Ok(layout)
+    Ok(Layout { delimiter, has_title, is_ambiguous })
 }
 
 /// One line, split by one delimiter.

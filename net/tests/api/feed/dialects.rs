@@ -117,6 +117,17 @@ fn errors_name_the_cause_and_the_line() {
 }
 
 #[test]
+fn odd_columns_lose_no_data() {
+    let lines = read_with("text\nx\na; b\nc; d\n", &mapped("r:", None, None), |_| ());
+    assert_eq!(lines[..3], ["- r:=x", "- r:=a; b", "- r:=c; d"]);
+    assert!(lines[3].contains("--skip-lines"), "{lines:?}");
+    let (latin, json) = (b"k,v,Gr\xf6\xdfe\na,1,2\n", mapped("k", Some("{@json}"), None));
+    assert_eq!(read("f", latin, &pairs()), ["- a=1"]);
+    assert!(read("f", latin, &json)[0].contains("UTF-8"));
+    assert_eq!(read("f", "k,,\na,1,2\n", &json), [r#"- a={"":"1","@3":"2","k":"a"}"#]);
+}
+
+#[test]
 fn guesses_are_reported() {
     let lines = read_with("Title\nk,t\na,45364.5\nTotal,1\n", &mapped("k", None, Some("t")), |_| ()).join("\n");
     for expected in ["f:2: using this line as the header", "f:3: 45364.5 in `t`", "f:4: the last row looks like"] {

@@ -95,6 +95,22 @@ fn retained_messages_may_arrive_in_any_order() {
 }
 
 #[test]
+fn a_numbered_retained_message_takes_effect_once_in_a_resumed_session() {
+    let Some(mqtt) = Fixture::start("") else { return };
+    let first = mqtt.subscribed("--sequence n");
+    mqtt.retain("t/live", "live", 2);
+    mqtt.publish("t/1", [set("a", 3)]);
+    first.stop_at(&mqtt.cluster, "a", 3).exits(0, &[]);
+    for key in ["ready", "live"] {
+        mqtt.cluster.connect(1).ask(&["DEL", key]);
+    }
+    // The session does not queue this topic, so the retained copy is its only delivery.
+    mqtt.retain("u/1", "a", 9);
+    mqtt.ingest("# --sequence n").stop_at(&mqtt.cluster, "a", 9).exits(0, &["skipped: 2,"]);
+    assert_eq!(["ready", "live"].map(|key| get(&mqtt.cluster, key)), [None, None]);
+}
+
+#[test]
 fn messages_dropped_from_a_full_queue_are_reported() {
     let Some(mqtt) = Fixture::start("") else { return };
     mqtt.register();
@@ -118,7 +134,7 @@ fn an_earlier_subscription_writes_nothing() {
     mqtt.register();
     mqtt.publish("t/1", [set("test", 1)]);
     mqtt.retain("prod/1", "prod", 1);
-    mqtt.ingest("prod/#").stop_at(&mqtt.cluster, "prod", 1).exits(0, &["earlier subscription"]);
+    mqtt.ingest("prod/#").stop_at(&mqtt.cluster, "prod", 1).exits(1, &["earlier subscription"]);
     assert_eq!(get(&mqtt.cluster, "test"), None);
 }
 

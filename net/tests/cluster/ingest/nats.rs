@@ -184,6 +184,15 @@ fn an_outage_or_a_deleted_stream_shows_in_the_exit_code() {
 }
 
 #[test]
+fn an_error_after_each_reconnect_is_one_outage() {
+    let Some(mut nats) = Nats::start(Config::default()) else { return };
+    let user = r#"{ user: me, password: pw, permissions: { publish: { deny: ["$JS.API.CONSUMER.MSG.NEXT.>"] } } }"#;
+    nats.0.reconfigure("# security", &format!("authorization {{ users: [{user}] }}"));
+    let cluster = Cluster::start(&Shape::one());
+    Ingest::start(&cluster, &format!("{} --retry-for 1", nats.url("nats://me:pw@"))).exits(1, &["gave up"]);
+}
+
+#[test]
 fn tokens_and_passwords_come_from_the_url_or_the_environment() {
     let Some(mut nats) = Nats::start(Config::default()) else { return };
     let cluster = Cluster::start(&Shape::one());

@@ -135,11 +135,17 @@ impl Ingest {
 
     /// Asserts the exit code and parts of the output, and returns the output.
     #[track_caller]
-    pub(super) fn exits(mut self, code: i32, texts: &[&str]) -> String {
-        let found = self.process.exit_code();
+    pub(super) fn exits(self, code: i32, texts: &[&str]) -> String {
+        let (found, output) = self.end();
+        assert!(found == Some(code) && texts.iter().all(|text| output.contains(text)), "exit code {found:?}");
+        output
+    }
+
+    /// Waits for the exit code and the output.
+    pub(super) fn end(mut self) -> (Option<i32>, String) {
+        let code = self.process.exit_code();
         self.output.extend(self.lines.iter());
-        assert!(found == Some(code) && texts.iter().all(|text| self.output.contains(text)), "exit code {found:?}");
-        self.output.clone()
+        (code, self.output.clone())
     }
 
     fn wait_for(&mut self, what: &str, is_there: impl Fn(&str) -> bool) {
