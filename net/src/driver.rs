@@ -25,6 +25,8 @@ const AWAKE_FOR: Duration = Duration::from_millis(1);
 /// is put behind all who have work, for a whole slice each time; who sleeps comes first when it wakes (`yield_task_fair` of Linux
 /// 6.18).
 const AWAY_MAX: Duration = Duration::from_micros(200);
+/// How much longer a node may take to stop while its database catches up.
+const SINK_GRACE: Duration = Duration::from_secs(15);
 
 /// See the module.
 pub(crate) struct Driver {
@@ -64,8 +66,15 @@ impl Driver {
                 let limit = self.cpu.facts().settings.limits().request_timeout + STOP_GRACE;
                 let deadline = *stop_at.get_or_insert_with(|| clock::now().saturating_add(limit));
                 let is_finished = !has_worked && self.cpu.is_finished();
-                if is_finished || clock::now() >= deadline {
+                if is_finished {
                     return;
+                }
+                if clock::now() >= deadline {
+                    if clock::now() >= deadline.saturating_add(SINK_GRACE) || !self.cpu.has_sink_backlog() {
+                        return;
+                    }
+                    // The sink thread has the lowest priority, and needs the processor now.
+                    std::thread::sleep(Duration::from_millis(1));
                 }
             }
         }

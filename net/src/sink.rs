@@ -70,6 +70,8 @@ pub(crate) struct Outlet {
     progress: Vec<Mutex<CpuProgress>>,
     /// Why loads have stopped since they were last started.
     halts: Mutex<BTreeMap<GroupId, Halt>>,
+    /// How many groups were loaded from an unfinished copy.
+    partial: Mutex<u64>,
     /// Rung when a pause is over, or the node ends.
     changed: Condvar,
 }
@@ -80,7 +82,7 @@ pub(crate) struct CpuProgress {
     pub(crate) groups: Vec<Progress>,
     /// Groups for which the database may hold rows that this node has yet to load.
     pub(crate) unrestored: u64,
-    /// Writes of loads that have added data.
+    /// Pages that were loaded.
     pub(crate) loaded: u64,
     /// Batches written for groups that are being copied to the database in full.
     pub(crate) rewritten: u64,
@@ -180,6 +182,9 @@ trait Database {
     /// Returns up to [`PAGE_ROWS_MAX`] rows of some slots behind `after`, in the order of slot and key.
     fn read(&mut self, slots: SlotRange, after: Option<&Row>) -> Result<Vec<Row>, String>;
 
+    /// Whether a full copy of the group was begun and not finished.
+    fn is_partial(&mut self, group: GroupId) -> Result<bool, String>;
+
     /// Returns how old the rows of a group are, if other nodes have copies of their own; `None`: all write to this one.
     fn age(&self, group: GroupId, slots: SlotRange) -> Result<Option<Age>, String>;
 }
@@ -213,7 +218,17 @@ impl Outlet {
         // A CPU that has not reported yet must not look finished.
         let unknown = |_| Mutex::new(CpuProgress { groups: Vec::new(), unrestored: 1, loaded: 0, rewritten: 0 });
         let (progress, halts) = ((0..cpu_count).map(unknown).collect(), Mutex::default());
-        (Self { wishes, board: Mutex::new(board), progress, halts, changed: Condvar::new() }, wished)
+        (
+            Self {
+                wishes,
+                board: Mutex::new(board),
+                progress,
+                halts,
+                partial: Mutex::default(),
+                changed: Condvar::new(),
+            },
+            wished,
+        )
     }
 
     /// Has the database asked.
@@ -244,6 +259,10 @@ impl Outlet {
 
     pub(crate) fn record_halt(&self, group: GroupId, halt: Halt) {
         self.halts.lock().insert(group, halt);
+    }
+
+    pub(crate) fn partial_count(&self) -> u64 {
+        *self.partial.lock()
     }
 
     pub(crate) fn clear_halts(&self) {
@@ -444,7 +463,9 @@ impl Writer<'_> {
                 Err(_) => return None,
             }
         };
-        self.wait_while_paused().then(|| first.into_iter().chain(self.wished.try_iter()).take(ASKS_MAX).collect())
+        // A transaction may have timed out for its size.
+        let count = ASKS_MAX >> (3 * self.failures_in_a_row.min(2));
+        self.wait_while_paused().then(|| first.into_iter().chain(self.wished.try_iter()).take(count).collect())
     }
 
     /// Returns whether the node is still running.

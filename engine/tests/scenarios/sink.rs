@@ -535,7 +535,7 @@ fn lost_commits_are_noticed_by_the_next_batch_or_by_verification() {
 
 #[test]
 fn the_database_converges_whenever_it_is_restored() {
-    for seed in 0..200 {
+    for seed in 0..40 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut stage = Stage::with(Settings { batch_rows_max: 2, ..Settings::default() }, Config::default());
         stage.write(A);

@@ -39,8 +39,18 @@ pub(super) struct Load {
     /// Fail after this many seconds without progress
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
     timeout: u32,
+    /// With redb, proceed although nodes are unreachable; writes that only their files hold are lost
+    #[arg(long)]
+    allow_absent: bool,
     #[command(flatten)]
     door: Door,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Observe,
+    /// Also starts every load that is not running.
+    Load,
 }
 
 /// The state of the restore on all nodes.
@@ -49,22 +59,31 @@ struct Survey {
     nodes: BTreeMap<u16, Result<RestoreProgress, String>>,
 }
 
-pub(super) fn run(Command::Load(Load { timeout, door }): &Command) -> Result<Exit, Failure> {
+pub(super) fn run(Command::Load(Load { timeout, allow_absent, door }): &Command) -> Result<Exit, Failure> {
     let timeout = Duration::from_secs((*timeout).into());
-    // Starts the load. Errors in this first answer belong to an earlier attempt.
-    Survey::take(door)?;
+    let first = Survey::take(door, Action::Observe)?;
+    if let Some(node) = first.absent().next().filter(|_| first.is_per_node() && !allow_absent) {
+        let why = "an unreachable node may have the newest file; start it, or pass --allow-absent";
+        return Err(Failure::new(Exit::Unreachable, anyhow!("{why}\n  {node}")));
+    }
+    // Errors in this answer belong to an earlier attempt.
+    Survey::take(door, Action::Load)?;
     let bar = ProgressBar::new_spinner();
     let (mut best, mut advanced_at) = ([0; 3], clock::now());
     loop {
         std::thread::sleep(POLL_EVERY);
-        let survey = Survey::take(door)?;
+        let survey = Survey::take(door, Action::Load)?;
         let (groups, keys) = (&survey.report.groups, survey.report.sum(|group| group.keys));
         let restored: Vec<_> = groups.iter().filter(|group| survey.is_restored(group)).collect();
         let summary = format!("restored {} of {} groups; the cluster holds {keys} keys", restored.len(), groups.len());
         let slot_count: usize = restored.iter().map(|group| (group.slots[0]..=group.slots[1]).len()).sum();
         if slot_count == usize::from(SLOT_COUNT) && survey.sum(|node| node.unrestored) == 0 {
             bar.finish_and_clear();
-            survey.warn_of_absent_files();
+            if survey.sum(|node| node.partial) > first.sum(|node| node.partial) {
+                let why = "all stored rows were loaded, but keys may be missing: the copy of some groups was \
+                           unfinished; the nodes' logs name them";
+                return Err(Failure::new(Exit::Failed, anyhow!("{why}\n{summary}")));
+            }
             write_output(&summary)?;
             return Ok(Exit::Done);
         }
@@ -95,12 +114,13 @@ pub(super) fn run(Command::Load(Load { timeout, door }): &Command) -> Result<Exi
 }
 
 impl Survey {
-    fn take(door: &Door) -> Result<Self, Failure> {
-        let (report, progress) = poll(door.address(), door, None).map_err(failure)?;
+    fn take(door: &Door, action: Action) -> Result<Self, Failure> {
+        let (report, progress) = poll(door.address(), door, action, None).map_err(failure)?;
         let mut nodes = BTreeMap::from([(report.node, Ok(progress))]);
         let mut reports = BTreeMap::new();
         for node in report.nodes.iter().filter(|node| node.id != report.node) {
-            let polled = poll(&node.address, door, Some((&report.cluster, node.id))).map_err(|error| error.to_string());
+            let polled =
+                poll(&node.address, door, action, Some((&report.cluster, node.id))).map_err(|error| error.to_string());
             reports.insert(node.id, polled.clone().map(|(report, _)| report));
             nodes.insert(node.id, polled.map(|(_, progress)| progress));
         }
@@ -137,16 +157,15 @@ impl Survey {
         let all = self.absent().chain(self.messages(|node| &node.waiting)).chain(unserved);
         all.map(|line| format!("  {line}\n")).collect()
     }
-
-    fn warn_of_absent_files(&self) {
-        for node in self.absent().filter(|_| self.is_per_node()) {
-            eprintln!("warning: a file that may be newer was left out: {node}");
-        }
-    }
 }
 
-/// Reads a node's progress, then has it start every load that is not running. `expected`: its cluster and id.
-fn poll(address: &str, door: &Door, expected: Option<(&str, u16)>) -> Result<(Report, RestoreProgress), AskError> {
+/// Reads a node's progress. `expected`: its cluster and id.
+fn poll(
+    address: &str,
+    door: &Door,
+    action: Action,
+    expected: Option<(&str, u16)>,
+) -> Result<(Report, RestoreProgress), AskError> {
     let refused = |text: String| AskError::Refused { address: address.to_owned(), text };
     let mut asker = Asker::connect(address, door.password(), ANSWER_WITHIN)?;
     let progress = asker.ask_text(&[b"SINK", b"PROGRESS"]).map_err(|error| match error {
@@ -160,6 +179,8 @@ fn poll(address: &str, door: &Door, expected: Option<(&str, u16)>) -> Result<(Re
     if expected.is_some_and(|expected| expected != (&report.cluster, report.node)) {
         return Err(refused(format!("this address belongs to node {} of cluster {}", report.node, report.cluster)));
     }
-    asker.ask(&[b"SINK", b"LOAD"])?;
+    if action == Action::Load {
+        asker.ask(&[b"SINK", b"LOAD"])?;
+    }
     Ok((report, progress))
 }

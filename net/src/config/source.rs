@@ -88,17 +88,18 @@ impl SourceText {
 
 /// Returns the part of a line that cannot hold a password.
 fn showable(line: &str) -> Option<&str> {
-    let is_plain = |c: char| c.is_alphanumeric() || c.is_whitespace() || "._-".contains(c);
     // A URL may stand anywhere: in a comment, under the wrong key, or on a line of its own.
     let has_credentials = line.contains('@') || line.contains("://");
     let Some((name, _)) = line.split_once('=') else {
         return (line.trim_start().starts_with('[') && !has_credentials).then_some(line);
     };
-    if has_credentials {
-        return name.chars().all(is_plain).then(|| name.trim_end());
-    }
     let is_public = |key: &Key| key.name == name.trim() && !matches!(key.kind, Kind::Secret { .. } | Kind::Database);
-    if super::registry::all().any(is_public) { Some(line) } else { Some(name.trim_end()) }
+    if !has_credentials && super::registry::all().any(is_public) {
+        return Some(line);
+    }
+    // The equals sign may belong to a password, as in `requirepass c2VjcmV0MQ==`.
+    let rest = name.trim_start().trim_start_matches(|c: char| c.is_alphanumeric() || "._-".contains(c));
+    Some(&name[..name.len() - rest.len()])
 }
 
 /// Returns the last start of a character at or before `at`.

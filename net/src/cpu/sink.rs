@@ -57,6 +57,8 @@ pub(super) struct Outflow {
     is_own: bool,
     /// See [`CpuProgress::rewritten`].
     rewritten: u64,
+    /// The entries that a stopping node still wants in the database.
+    backlog: Option<Vec<Progress>>,
 }
 
 /// What an answer waits for.
@@ -105,7 +107,13 @@ impl Outflow {
     pub(super) fn new(settings: &SinkSettings) -> Self {
         let (keyspaces, interval) = (Keyspaces::new(settings), settings.interval);
         let sink = Sink::new(Settings { wanted: keyspaces.wanted.clone(), interval, ..Settings::default() });
-        Self { sink, keyspaces, rewritten: 0, is_own: matches!(settings.database, DatabaseAddress::Redb(_)) }
+        Self {
+            sink,
+            keyspaces,
+            rewritten: 0,
+            backlog: None,
+            is_own: matches!(settings.database, DatabaseAddress::Redb(_)),
+        }
     }
 
     /// Returns when there is something to ask next.
@@ -375,6 +383,15 @@ impl Cpu {
         let is_stuck = self.front.shared.outlet.as_ref().is_some_and(Outlet::is_stuck);
         let is_waiting = |outflow: &Outflow| outflow.sink.progress().any(|progress| is_behind(&progress));
         !is_stuck && self.outflow.as_ref().is_some_and(is_waiting)
+    }
+
+    /// Whether the database can be written to and still lacks entries that were applied before the first call. Unlike
+    /// [`Cpu::has_unwritten`], this ends even if writes keep arriving.
+    pub(crate) fn has_sink_backlog(&mut self) -> bool {
+        let has_unwritten = self.has_unwritten();
+        let Some(Outflow { sink, backlog, .. }) = &mut self.outflow else { return false };
+        let backlog = backlog.get_or_insert_with(|| sink.progress().filter(is_behind).collect());
+        has_unwritten && backlog.iter().any(|one| sink.through(one.group).is_some_and(|through| through < one.seen))
     }
 
     /// The database has answered, or an operator has said something about it.

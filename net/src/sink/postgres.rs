@@ -162,6 +162,13 @@ impl Database for Postgres {
         self.run(ANSWER_WITHIN, async |session| session.in_transaction(session.read(slots, after)).await)
     }
 
+    fn is_partial(&mut self, group: GroupId) -> Result<bool, String> {
+        self.run(ANSWER_WITHIN, async |session| {
+            let query = "SELECT EXISTS (SELECT FROM quorate.groups WHERE grp = $1 AND term > 0 AND through IS NULL)";
+            Ok(session.client.query_typed_one(query, &[(&i64::from(group.0), Type::INT8)]).await?.get(0))
+        })
+    }
+
     fn age(&self, _group: GroupId, _slots: SlotRange) -> Result<Option<Age>, String> {
         Ok(None)
     }

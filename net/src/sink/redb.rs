@@ -201,6 +201,10 @@ impl Database for Redb {
         self.with_file(|file| Self::page(file, slots, after))
     }
 
+    fn is_partial(&mut self, group: GroupId) -> Result<bool, String> {
+        Ok(self.records(&BTreeSet::from([group]))?.values().any(|kept| kept.term > 0 && kept.mark.is_none()))
+    }
+
     fn age(&self, group: GroupId, slots: SlotRange) -> Result<Option<Age>, String> {
         self.with_file(|file| Self::age_in(file, group, slots)).map(Some)
     }

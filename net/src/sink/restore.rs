@@ -37,6 +37,8 @@ pub(crate) struct RestoreProgress {
     pub(crate) unrestored: u64,
     pub(crate) loaded: u64,
     pub(crate) rewritten: u64,
+    /// How many groups were loaded from an unfinished copy.
+    pub(crate) partial: u64,
     /// What the load is waiting for.
     pub(crate) waiting: Option<String>,
     /// Why it has failed.
@@ -79,6 +81,10 @@ impl Writer<'_> {
                     let rows = self.checked(database.read(page.slots, page.after.as_ref()))?;
                     if rows.is_empty() && self.checked(database.age(page.group, page.slots))?.is_some() {
                         loaded.push((*page, ()));
+                    }
+                    if rows.is_empty() && self.checked(database.is_partial(page.group))? {
+                        tracing::warn!(group = page.group.0, "loaded an unfinished copy; keys may be missing");
+                        *self.outlet().partial.lock() += 1;
                     }
                     Ok(rows)
                 }

@@ -41,7 +41,9 @@ pub(in crate::cpu) struct Loading {
     groups: BTreeMap<GroupId, Load>,
     /// Groups of which this node has nothing to load, and when others were told that last.
     told: BTreeMap<GroupId, Instant>,
-    /// Writes that have added data.
+    /// Loads that `SINK LOAD` resumes at the page where they stopped.
+    suspended: BTreeMap<GroupId, Load>,
+    /// Pages that were loaded.
     loaded: u64,
 }
 
@@ -51,6 +53,8 @@ struct Load {
     loss_gen: u64,
     /// Whether the database was asked for a page.
     is_reading: bool,
+    /// The row before the current page.
+    before: Option<Row>,
     /// The last row that it gave.
     last: Option<Row>,
     /// Writes that are to be sent.
@@ -79,10 +83,7 @@ impl Loading {
                 Some((Answer::Error(text), _)) if !text.starts_with(b"WRONGTYPE") => {
                     Halt::Failed(String::from_utf8_lossy(text).into_owned())
                 }
-                answer => {
-                    self.loaded += u64::from(matches!(answer, Some((Answer::Ok | Answer::Int(1..), _))));
-                    return;
-                }
+                _ => return,
             },
             Ending::Accepted { .. } => return,
         };
@@ -97,7 +98,10 @@ impl Cpu {
         for progress in outflow.sink.progress() {
             match progress.state {
                 State::Foreign => {
-                    let load = Load { loss_gen: self.front.directory.loss_gen(progress.group), ..Load::default() };
+                    let loss_gen = self.front.directory.loss_gen(progress.group);
+                    let load = self.front.loading.suspended.remove(&progress.group);
+                    let load =
+                        load.filter(|load| load.loss_gen == loss_gen).unwrap_or(Load { loss_gen, ..Load::default() });
                     self.front.loading.groups.entry(progress.group).or_insert(load);
                 }
                 // Others are to know that there is nothing older than the loss in it.
@@ -168,9 +172,14 @@ impl Cpu {
                 load.halt = Some(Halt::Retry(String::from("the group lost data again during the load")));
             }
             if let Some(halt) = load.halt.take() {
+                let (loss_gen, last) = (load.loss_gen, load.before.take());
+                let resumed = Load { loss_gen, before: last.clone(), last, ..Load::default() };
                 self.front.loading.groups.remove(&group);
                 match &halt {
-                    Halt::Retry(why) => tracing::debug!(group = group.0, why, "the load must be repeated"),
+                    Halt::Retry(why) => {
+                        tracing::debug!(group = group.0, why, "the load is suspended");
+                        self.front.loading.suspended.insert(group, resumed);
+                    }
                     Halt::Failed(why) => tracing::warn!(group = group.0, why, "cannot restore the group"),
                 }
                 self.front.shared.outlet.iter().for_each(|outlet| outlet.record_halt(group, halt.clone()));
@@ -178,6 +187,8 @@ impl Cpu {
             }
             load.is_reading = true;
             let after = load.last.take();
+            self.front.loading.loaded += u64::from(after != load.before);
+            load.before.clone_from(&after);
             let page = self.front.page(group, after);
             if let Some(outlet) = &self.front.shared.outlet {
                 outlet.read(self.front.id, page);

@@ -54,6 +54,7 @@ fn progress(database: &DatabaseAddress, outlet: &Outlet) -> RestoreProgress {
         unrestored: outlet.sum(|cpu| cpu.unrestored),
         loaded: outlet.sum(|cpu| cpu.loaded),
         rewritten: outlet.sum(|cpu| cpu.rewritten),
+        partial: outlet.partial_count(),
         waiting,
         error,
     }

@@ -6,6 +6,7 @@
 
 use quorate_engine::machine::stored::StoredValue;
 use quorate_engine::sink::{Batch, Guard, Row};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
@@ -110,7 +111,7 @@ impl<'a> Rows<'a> {
         if strategy == Strategy::Bulk {
             self.apply(&units).await?;
         } else {
-            // If the statements fail without any row (a missing table or privilege), no row is at fault.
+            // If the statements fail without any row, no row is at fault.
             self.delete(&[]).await?;
             self.put(&[]).await?;
             self.client.batch_execute("SET CONSTRAINTS ALL DEFERRED").await?;
@@ -260,14 +261,17 @@ fn columns(row: &Row) -> Result<Option<Columns<'_>>, &'static str> {
     Ok(Some(columns))
 }
 
-/// Whether an error is about the server or the connection, so that the same rows may succeed later.
+/// Whether an error is about the server, the schema or the connection, so that the same rows may succeed later.
 pub(super) fn is_transient(error: &Error) -> bool {
-    // Connection, transaction state, deadlock or serialization, resources, object in use, lock timeout, shutdown or
-    // statement timeout, I/O, snapshot too old, configuration file, corrupted data or index.
-    const PREFIXES: [&str; 12] = ["08", "25", "40", "53", "55006", "55P03", "57", "58", "72", "F0", "XX001", "XX002"];
+    // Connection, transaction state, missing statement or schema, deadlock or serialization, missing object or
+    // privilege, resources, object in use, lock timeout, shutdown or statement timeout, I/O, snapshot too old,
+    // configuration file, corrupted data or index.
+    const PREFIXES: [&str; 15] =
+        ["08", "25", "26", "3F", "40", "42", "53", "55006", "55P03", "57", "58", "72", "F0", "XX001", "XX002"];
     error.as_db_error().is_none_or(|error| {
-        // RAISE in a trigger can use any code.
-        let is_raised = error.routine() == Some("exec_stmt_raise");
-        !is_raised && PREFIXES.iter().any(|prefix| error.code().code().starts_with(prefix))
+        // RAISE can use any code. Row-level security and the parsers of some types, such as tsvector, use class 42.
+        let is_about_row = matches!(error.routine(), Some("exec_stmt_raise" | "ExecWithCheckOptions"))
+            || *error.code() == SqlState::SYNTAX_ERROR;
+        !is_about_row && PREFIXES.iter().any(|prefix| error.code().code().starts_with(prefix))
     })
 }

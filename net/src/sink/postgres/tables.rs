@@ -83,13 +83,17 @@ fn put_body(map: &TableMap, columns: &[Column<'_>]) -> String {
         _ => "WHEN came.fields IS NULL THEN 'a string cannot fill several mapped columns; write a hash'",
     };
     let (put, key, pattern) = (put(map, columns, "came"), row(map, "came", std::iter::empty()), pattern(map));
-    let is_canonical = is_spelled_as(map, "made", "came");
+    // Numbers in new keys must survive a round trip. Other types have spellings that are as usual as the printed one.
+    let is_respelled = key_parts(map, "came").map(|(name, part)| {
+        format!("jsonb_typeof(to_jsonb(made.{0})) = 'number' AND made.{0}::text COLLATE \"C\" <> {part}", quoted(name))
+    });
+    let (is_respelled, is_alias) = (is_respelled.collect::<Vec<_>>().join(" OR "), is_alias(map, "came"));
     // The variable's name cannot be that of a mapped column. The check shares a statement with the insert so that it
     // is planned again when the table is altered.
     format!(
         r#"DECLARE "first fault" text; BEGIN
         WITH put AS ({put})
-        SELECT min(CASE {unstorable} WHEN NOT ({is_canonical})
+        SELECT min(CASE {unstorable} WHEN (TG_OP = 'INSERT' AND ({is_respelled})) OR {is_alias}
             THEN 'the key changes when cast to its column; spell it as PostgreSQL prints it, such as 7 for 007' END)
             INTO "first fault" FROM came, LATERAL {key} AS made WHERE came.key ~ {pattern};
         IF "first fault" IS NOT NULL THEN RAISE data_exception USING MESSAGE = "first fault"; END IF;
@@ -122,7 +126,7 @@ fn put(map: &TableMap, others: &[Column<'_>], came: &str) -> String {
 fn delete_body(map: &TableMap) -> String {
     let (table, row, pattern) = (table(map), row(map, "old", std::iter::empty()), pattern(map));
     let is_it = map.key_columns().map(|name| format!("held.{0} = made.{0}", quoted(name)));
-    let is_it = is_it.chain([is_spelled_as(map, "held", "old")]).collect::<Vec<_>>().join(" AND ");
+    let is_it = is_it.chain([format!("NOT {}", is_alias(map, "old"))]).collect::<Vec<_>>().join(" AND ");
     format!(
         "BEGIN IF old.key !~ {pattern} THEN RETURN NULL; END IF;
         BEGIN PERFORM FROM {table} AS held, {row} AS made WHERE {is_it};
@@ -132,10 +136,15 @@ fn delete_body(map: &TableMap) -> String {
     )
 }
 
-/// Returns the condition that the key columns of `row` print exactly as they stand in the key of `from`.
-fn is_spelled_as(map: &TableMap, row: &str, from: &str) -> String {
-    let parts = key_parts(map, from).map(|(name, part)| format!("{row}.{}::text COLLATE \"C\" = {part}", quoted(name)));
-    parts.collect::<Vec<_>>().join(" AND ")
+/// Returns the condition that the row `made` belongs to another key than that of `from`: the one which is spelled as
+/// the columns print.
+fn is_alias(map: &TableMap, from: &str) -> String {
+    let pieces = map.keys.iter().map(|piece| match piece {
+        Piece::Text(text) => literal(text),
+        Piece::Column(name) => format!("made.{}::text", quoted(name)),
+    });
+    let printed = format!("({}) COLLATE \"C\"", pieces.collect::<Vec<_>>().join(" || "));
+    format!("({from}.key <> {printed} AND (SELECT true FROM quorate.keys k WHERE k.key = {printed}) IS NOT NULL)")
 }
 
 /// Returns each key column with the expression for its part of the key.

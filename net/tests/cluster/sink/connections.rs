@@ -49,6 +49,14 @@ fn owning_the_schema_is_enough_and_a_reconnect_runs_no_ddl() {
     assert_eq!(database.ask(RECONNECT), [["t"]]);
     set(&mut cluster.connect(1), "t:1", "after");
     assert_eq!(database.ask("SELECT v FROM t"), [["after"]]);
+
+    // A missing privilege is an outage, although only a row trigger meets it.
+    database.ask("DROP EVENT TRIGGER veto; REVOKE DELETE ON t FROM writer");
+    let mut client = cluster.connect(1);
+    client.send(&["DEL", "t:1"]);
+    wait_for_state(&cluster, "42501");
+    database.ask("GRANT DELETE ON t TO writer");
+    assert_eq!(client.receive(), Reply::Int(1));
 }
 
 #[test]
@@ -105,6 +113,8 @@ fn no_command_prints_the_database_password() {
         assert_hidden(quorate().args(["dev", "--database", url]));
         assert_hidden(quorate().arg("dev").env("QUORATE_SINK__DATABASE", url));
     }
+    write("requirepass hunter2==");
+    assert_hidden(quorate().args(["config", "check", path]));
     write("database = 'postgresql://a:hunter2@[::1]/x?sslmode=verify-full'");
     let (_, printed) = run(quorate().args(["config", "print", "--config", path]));
     assert!(printed.contains(r#""postgresql://a@[::1]:5432/x?sslmode=require""#), "{printed}");

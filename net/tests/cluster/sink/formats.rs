@@ -148,3 +148,11 @@ fn an_unreadable_record_in_the_core_is_an_error() {
     assert_eq!(core(&["set", "quorate:copies:0", "{}"]).0, 0);
     assert_loads_fixture(&cluster);
 }
+
+#[test]
+fn an_unfinished_copy_is_loaded_and_reported() {
+    let Some(database) = Database::start() else { return };
+    let cluster = on_schema(&database, "UPDATE quorate.groups SET through = NULL WHERE grp = 1");
+    assert_load_fails(&cluster, "60", "keys may be missing");
+    assert_loads_fixture(&cluster);
+}

@@ -140,3 +140,19 @@ fn a_map_gives_each_key_its_own_row_whatever_the_column_types() {
     assert_eq!(database.ask("SELECT count(*) FROM m"), [["0"]]);
     assert_eq!(status(&cluster, 1, "failures"), Reply::Int(0));
 }
+
+#[test]
+fn other_spellings_of_a_timestamp_work_unless_they_collide() {
+    let Some(database) = Database::start() else { return };
+    database.ask("CREATE TABLE ticks (at timestamp PRIMARY KEY, v text)");
+    let cluster = mapped(&database, r#"["tick:<at> -> ticks(at, v)"]"#);
+    let (mut client, iso) = (cluster.connect(1), "tick:2024-03-04T10:00:00");
+    set(&mut client, iso, "1");
+    assert_eq!(client.ask(&["DEL", iso]), Reply::Int(1));
+    assert_eq!(database.ask("SELECT count(*) FROM ticks"), [["0"]]);
+    set(&mut client, iso, "2");
+    set(&mut client, "tick:2024-03-04 10:00:00", "3");
+    assert_refused(&client.ask(&["SET", iso, "4"]), "the key changes");
+    assert_eq!(client.ask(&["DEL", iso]), Reply::Int(1));
+    assert_eq!(database.ask("SELECT v FROM ticks"), [["3"]]);
+}

@@ -59,6 +59,8 @@ fn a_load_is_not_finished_while_the_only_file_is_unavailable() {
     assert_eq!(cluster.connect(3).ask(&["SINK", "LOAD"]), Reply::Int(1), "its claim is not answered yet");
     assert_eq!(cluster.connect(3).ask(&["SINK", "RESUME"]), Reply::ok());
     assert_loads(&cluster, 10);
+    cluster.node_mut(3).kill();
+    assert_load_fails(&cluster, "60", "--allow-absent");
 }
 
 #[test]
@@ -70,6 +72,18 @@ fn a_load_that_does_not_fit_fails_and_leaves_the_database_alone() {
     drop(before);
     assert_load_fails(&Cluster::start(&shape.clone().set_text("node", "memory_max", "1 MiB")), "60", "OOM");
     assert_loads(&Cluster::start(&shape), 40);
+}
+
+#[test]
+fn a_stopping_node_waits_for_a_database_that_is_slower_than_a_request() {
+    let Some(database) = Database::start() else { return };
+    let mut cluster = Cluster::start(&alone(&database.address()).set_text("limits", "request_timeout", "1 s"));
+    assert_loads(&cluster, 0);
+    database.ask("ALTER TABLE quorate.keys ADD CHECK (pg_sleep(4)::text = '')");
+    set(&mut cluster.connect(1), "last", "1");
+    cluster.node(1).signal(Signal::SIGTERM);
+    assert!(cluster.node_mut(1).end().success());
+    assert_eq!(database.value("last").as_deref(), Some("1"));
 }
 
 #[test]
