@@ -158,9 +158,9 @@ async fn healthz(State(node): State<Arc<NodeView>>) -> Response {
 async fn readyz(State(node): State<Arc<NodeView>>) -> Response {
     let census = node.census().await;
     let mut reasons = health::obstacles(&node.facts, &node.shared, &census);
-    // Only at first: later, losing one follower would take all other nodes out of service.
+    // Only at first: later, one lost follower or full disks would take all nodes out of service.
     if reasons.is_empty() && !node.was_ready.load(Ordering::Relaxed) {
-        reasons = health::unconnected_members(&node.shared, &census);
+        reasons = health::startup_obstacles(&node.facts, &node.shared, &census);
         node.was_ready.store(reasons.is_empty(), Ordering::Relaxed);
     }
     verdict(reasons)

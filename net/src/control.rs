@@ -238,8 +238,7 @@ impl Control {
             applied: core.applied() as u64,
             hears_majority: core.hears_majority(now),
         });
-        let reached = self.links.iter().filter_map(Link::up).count() + usize::from(self.core().is_some());
-        let reaches_majority = 2 * reached > self.facts.settings.core_nodes().len();
+        let reaches_majority = self.reaches_majority();
         self.shared.exchange.set_core(CoreView {
             part: self.part.shown(),
             reaches_majority,

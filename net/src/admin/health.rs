@@ -55,8 +55,23 @@ pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>
     reasons
 }
 
+/// Returns what keeps a node from becoming ready for the first time, beside [`obstacles`].
+pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    let mut reasons = unconnected_members(shared, census);
+    if shared.exchange.core().part == CorePart::Suspended {
+        reasons.push("the node cannot write its core store; free space in node.data_dir".to_owned());
+    }
+    // A version 1 core sends a node its incarnation, then its groups, and the event of its registration last.
+    let recorded = shared.exchange.nodes().get(&facts.node).map(|known| known.incarnation);
+    let own = census.iter().flatten().find_map(|census| census.run);
+    if recorded.zip(own).is_some_and(|(recorded, own)| recorded < own.incarnation) {
+        reasons.push("the node has not received its groups yet".to_owned());
+    }
+    reasons
+}
+
 /// Names the running members of this node's groups that it is not connected to. It would need them if the leader stopped next.
-pub(super) fn unconnected_members(shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+fn unconnected_members(shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
     let nodes = shared.exchange.nodes();
     let is_up = |member: &ReplicaId| {
         nodes.get(&member.node).is_some_and(|run| run.is_up && run.incarnation == member.incarnation)

@@ -28,6 +28,7 @@ impl Control {
              it resumes without a restart"
         );
         self.part = Part::Suspended { retry_at: self.now.saturating_add(RETRY_EVERY) };
+        self.reconnect();
     }
 
     pub(super) fn try_resume(&mut self) {
@@ -39,7 +40,22 @@ impl Control {
         tracing::info!("the core store is writable again; rejoining the consistent core");
         self.part = Part::new(&self.facts, store);
         self.suspend_if_store_failed();
-        // Consensus messages were dropped, which both ends learn from a new connection.
+        self.reconnect();
+    }
+
+    /// Whether a majority of core nodes is connected and, as far as this node can tell, not suspended.
+    pub(super) fn reaches_majority(&self) -> bool {
+        // Core nodes show each other their stores when they connect, unless they are suspended.
+        let has_store = |link: &&Link| {
+            matches!(self.part, Part::None)
+                || self.visitors.iter().any(|visitor| visitor.node == Some(link.node) && visitor.shown.is_some())
+        };
+        let others = self.links.iter().filter(has_store).filter_map(Link::up).count();
+        2 * (others + usize::from(self.core().is_some())) > self.facts.settings.core_nodes().len()
+    }
+
+    /// New connections tell both ends that consensus messages were dropped, and whether this node has a store.
+    fn reconnect(&mut self) {
         for visitor in &mut self.visitors {
             visitor.is_over = true;
             self.outbox.close(visitor.conn, Close::Now);

@@ -8,6 +8,8 @@
 //! # Bounds
 //! One lane per group. A lane stays closed no longer than its requests' deadlines.
 
+use std::collections::BTreeSet;
+
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::time::Instant;
 
@@ -26,6 +28,8 @@ struct Lane {
     abandoned: u64,
     /// The latest request that may have been executed.
     executed: u64,
+    /// Blocking writes in flight.
+    blocking: BTreeSet<u64>,
     /// Whether a request was refused since the lane was last empty.
     is_draining: bool,
     /// `node` has refused a request and gets no other before this time.
@@ -54,7 +58,7 @@ impl Lanes {
 
     /// Returns the latest request that may have been executed. Resending an earlier write would reorder the two.
     pub(super) fn executed(&self, group: GroupId) -> u64 {
-        self.0.get(group.0 as usize).map_or(0, |lane| lane.executed)
+        self.0.get(group.0 as usize).map_or(0, |lane| lane.executed.max(lane.blocking.last().copied().unwrap_or(0)))
     }
 
     pub(super) fn record_sent(&mut self, group: GroupId, node: NodeId) -> Ticket {
@@ -65,11 +69,11 @@ impl Lanes {
         Ticket { sequence: lane.last, is_awaited: true }
     }
 
-    /// Records a blocking write. The lane cannot wait for it, so it counts as executed at once.
+    /// Records a blocking write. The lane cannot wait for it, so it counts as executed unless it is refused.
     pub(super) fn record_blocking_write(&mut self, group: GroupId) -> Ticket {
         let lane = self.lane(group);
         lane.last += 1;
-        lane.executed = lane.last;
+        lane.blocking.insert(lane.last);
         Ticket { sequence: lane.last, is_awaited: false }
     }
 
@@ -85,8 +89,8 @@ impl Lanes {
         let lane = self.lane(group);
         if lane.awaits(ticket) {
             (lane.is_draining, lane.retry_at) = (true, Some(retry_at));
-            lane.release(ticket);
         }
+        lane.release(ticket);
     }
 
     /// Stops waiting for a leader that has failed.
@@ -112,6 +116,9 @@ impl Lane {
     }
 
     fn release(&mut self, ticket: Ticket) {
+        if !ticket.is_awaited {
+            self.blocking.remove(&ticket.sequence);
+        }
         self.in_flight -= usize::from(self.awaits(ticket));
         self.is_draining &= self.in_flight > 0;
     }
@@ -124,6 +131,16 @@ mod tests {
     const G: GroupId = GroupId(3);
     const OLD: NodeId = NodeId(1);
     const NEW: NodeId = NodeId(2);
+
+    #[test]
+    fn a_blocking_write_that_is_refused_has_overtaken_nothing() {
+        let mut lanes = Lanes::default();
+        let (plain, blocking) = (lanes.record_sent(G, OLD), lanes.record_blocking_write(G));
+        lanes.record_refused(G, plain, Instant(0));
+        assert!(lanes.executed(G) > plain.sequence);
+        lanes.record_refused(G, blocking, Instant(0));
+        assert!(lanes.executed(G) < plain.sequence);
+    }
 
     #[test]
     fn the_new_leader_gets_nothing_until_the_old_one_has_answered_everything() {

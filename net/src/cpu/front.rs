@@ -180,7 +180,8 @@ impl Front {
             return self.refuse_client(conn, door);
         }
         match door {
-            _ if self.is_stopping => self.outbox.close(conn, Close::Now),
+            // A successor may still need this node's log.
+            _ if self.is_stopping && door != Some(DoorKind::Peer) => self.outbox.close(conn, Close::Now),
             Some(DoorKind::Resp) => self.accept_resp(listener, conn, peer),
             Some(door @ (DoorKind::Native | DoorKind::Peer)) => {
                 let reader = FrameReader::new(Stage::Greeting, self.facts.body_limits());

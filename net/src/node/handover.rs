@@ -18,7 +18,7 @@ use quorate_engine::ids::{CpuId, GroupId};
 
 use super::Shared;
 use super::facts::Facts;
-use crate::cpu::{Census, GroupCensus};
+use crate::cpu::{Census, GroupCensus, Lead};
 
 /// Limit of the whole handover: half of the 10 s that Docker allows before SIGKILL.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ impl Handover<'_> {
         loop {
             let census = self.census()?;
             self.decline(&census, |group| !group.is_led_here || self.can_move(group));
-            if !groups(&census).any(|group| self.can_move(group)) {
+            if !groups(&census).any(|group| self.can_move(group) || self.is_arriving(group)) {
                 if has_work {
                     sleep(PROPAGATION);
                 }
@@ -84,6 +84,13 @@ impl Handover<'_> {
         group.is_led_here
             && exchange.core().reaches_majority
             && connected.any(|member| !exchange.declines.is_declined_by(member.replica, group.group))
+    }
+
+    /// Whether this node is taking the group over. It finishes that first: only a leader writes the sink's backlog.
+    fn is_arriving(&self, group: &GroupCensus) -> bool {
+        let has_other_leader =
+            matches!(group.lead, Lead::Node { leader, is_reached: true } if leader != self.facts.node);
+        group.is_led_here && has_other_leader && self.shared.exchange.core().reaches_majority
     }
 
     fn decline(&self, census: &[Census], is_declined: impl Fn(&GroupCensus) -> bool) {

@@ -33,6 +33,7 @@ fn a_single_node_with_a_full_disk_refuses_core_writes_and_serves_data() {
     let mut client = cluster.connect(1);
     assert_eq!(client.ask(&["INCR", "n"]), Reply::Int(1));
     set_in_core(&cluster, 1, "before");
+    wait_until_ready(&cluster, 1);
     limit_file_size(&cluster, 1, Some(512));
     assert!(matches!(client.ask(&["CORE.SET", "interrupted", "v"]), Reply::Error(_)));
     let refused = client.ask(&["CORE.SET", "refused", "v"]);
@@ -55,6 +56,7 @@ fn each_core_node_votes_again_after_its_disk_was_full() {
         limit_file_size(&cluster, id, Some(512));
         set_in_core(&cluster, id, "key");
         wait_for_role(&cluster, id, "suspended");
+        assert_eq!(get(&cluster.admin(id), "/readyz").status, 503, "it has not reported ready before");
         assert_eq!(cluster.connect(id).ask(&["INCR", "n"]), Reply::Int(id.into()));
         limit_file_size(&cluster, id, None);
         wait_for_role(&cluster, id, "voting");

@@ -145,9 +145,7 @@ fn a_node_without_its_peers_says_what_it_waits_for() {
         log.contains("waiting for the consistent core").then_some(log)
     });
     assert!(
-        log.contains(
-            "a majority of nodes [1, 2, 3]; a new cluster serves once all its nodes were there; see `quorate status"
-        ),
+        log.contains("a majority of nodes [1, 2, 3], or every node if the cluster is new; see `quorate status"),
         "{log}"
     );
     for request in [&["SET", "k", "v"][..], &["GET", "k"], &["DBSIZE"]] {
