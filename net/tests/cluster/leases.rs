@@ -48,7 +48,7 @@ fn lse_1_the_holder_writes_others_read_and_everybody_hears_of_it() {
     assert!(b.ask(&["LEASE.GRANT", "px:ACME", "B", "PX", "60000"]).is_error("LEASEHELD"));
     assert!(b.ask(&["SET", "px:ACME", "95"]).is_error("LEASEREQUIRED"));
     assert!(b.ask(&["SET", "px:ACME", "95", "FENCE", "0-1"]).is_error("FENCED"));
-    assert!(b.ask(&["SET", "px:ACME", "95", "FENCE", "soon"]).error().starts_with("ERR a token is"));
+    assert!(b.ask(&["SET", "px:ACME", "95", "FENCE", "soon"]).error().starts_with("ERR invalid fencing token"));
     assert!(a.ask(&["INCR", "{px:ACME}:trades"]).is_error("LEASEREQUIRED"));
     assert_eq!(a.ask(&["SET", "px:ACME", "100", "FENCE", &token]), Reply::ok());
     // What a connection uses, all of its writes bring.
@@ -241,7 +241,7 @@ fn smr_7_what_is_asked_again_while_leaders_are_killed_is_done_once() {
     assert_eq!(text(&resp.ask(&["REQUEST.STATUS", "balance", &late])), "UNKNOWN");
     assert_eq!(text(&resp.ask(&["REQUEST.CLOSE", "balance", &late])), "NEVER");
     assert!(insist(&mut resp, &late, &["INCRBY", "balance", "5"]).is_error("CLOSED"));
-    assert!(resp.ask(&["REQUEST.ID", "pay"]).error().starts_with("ERR the id of a request is SESSION-NAME"));
+    assert!(resp.ask(&["REQUEST.ID", "pay"]).error().starts_with("ERR request id must be SESSION-NAME"));
     assert!(resp.ask(&["INCRBY", "balance", "5"]).error().ends_with("was refused; nothing was done"));
     resp.ask(&["REQUEST.ID", &late]);
     assert!(resp.ask(&["FLUSHALL"]).error().starts_with("ERR REQUEST.ID is for commands on keys of one slot"));
@@ -332,7 +332,7 @@ fn a_lease_that_is_granted_to_somebody_who_is_gone_is_given_back() {
     // Whoever uses an old token waits all the same, and does not bring it.
     a.ask(&["LEASE.USE", "job", &token]);
     granted(&a.ask(&["LEASE.GRANT", "job", "A", "PX", "1000", "WAIT", "60000"]));
-    assert!(a.ask(&["LEASE.GRANT", "{job}:1", "A", "PX", "1000"]).error().ends_with("ask for that of job"));
+    assert!(a.ask(&["LEASE.GRANT", "{job}:1", "A", "PX", "1000"]).error().ends_with("use job as the resource"));
 }
 
 #[test]
@@ -403,10 +403,12 @@ fn smr_2_a_machine_of_a_user_takes_its_steps_once_and_everybody_hears_of_them() 
     assert_eq!(resp.ask(&["SM.STATE", "m1"]), Reply::bulk("shutdown"));
     assert_eq!([resp.ask(&["SM.DELETE", "m1"]), resp.ask(&["SM.DELETE", "m1"])], [Reply::Int(1), Reply::Int(0)]);
     assert_eq!(resp.ask(&["SM.STATE", "m1"]), Reply::Nil);
-    assert!(resp.ask(&["SM.DEFINE", "m2", "initial = 7"]).error().starts_with("ERR no state machine: TOML"));
+    assert!(resp.ask(&["SM.DEFINE", "m2", "initial = 7"]).error().starts_with("ERR invalid state machine: TOML"));
     let lost = table.replace("from = \"running\"", "from = \"lost\"");
     assert!(
-        resp.ask(&["SM.DEFINE", "m2", &lost]).error().starts_with("ERR no state machine: nothing leads to state lost")
+        resp.ask(&["SM.DEFINE", "m2", &lost])
+            .error()
+            .starts_with("ERR invalid state machine: nothing leads to state lost")
     );
     cluster.assert_equal(&[1, 2, 3]);
 }

@@ -63,34 +63,34 @@ pub enum PlanError {
     #[error("ERR ACK accepted is for unconditional SET and DEL only; use ACK commit")]
     AckAccepted,
     /// Not the token of any lease.
-    #[error("ERR a token is EPOCH-INDEX, as LEASE.GRANT has answered it")]
+    #[error("ERR invalid fencing token; use the EPOCH-INDEX value that LEASE.GRANT returned")]
     Token,
     /// A lease for no time, or for ever.
-    #[error("ERR a lease runs for 10 ms to 24 hours (PX milliseconds, EX seconds); who needs it longer renews it")]
+    #[error("ERR lease duration must be 10 ms to 24 hours; renew the lease to hold it longer")]
     LeaseTime,
     /// A holder without a name, or with an endless one.
-    #[error("ERR the name of a holder has 1 to 128 bytes")]
+    #[error("ERR holder name must be 1 to 128 bytes")]
     LeaseHolder,
     /// A lease on one key of a tag.
-    #[error("ERR a lease is on all keys of a tag: ask for that of {tag}")]
+    #[error("ERR a lease covers a whole hash tag; use {tag} as the resource")]
     LeaseTag {
         /// The tag.
         tag: String,
     },
     /// A wait for ever.
-    #[error("ERR the time to wait is in milliseconds, one hour at most")]
+    #[error("ERR invalid timeout; give milliseconds, at most one hour")]
     WaitTime,
     /// An id without a session.
-    #[error("ERR the id of a request is SESSION-NAME, at most 64 bytes; REQUEST.SESSION key opens a session")]
+    #[error("ERR request id must be SESSION-NAME, at most 64 bytes; open a session with REQUEST.SESSION key")]
     RequestId,
     /// A table that makes no state machine.
-    #[error("ERR no state machine: {fault}")]
+    #[error("ERR invalid state machine: {fault}")]
     Table {
         /// What is wrong with it.
         fault: String,
     },
     /// A word that a command does not know, or that lacks what belongs behind it.
-    #[error("ERR '{word}' is not understood here, or lacks its value; there are {known}")]
+    #[error("ERR option '{word}' is unknown or lacks its value; the options are {known}")]
     Word {
         /// As it was written.
         word: RejectedWord,

@@ -14,7 +14,7 @@ use crate::resp::render::Shape;
 pub(super) fn grant(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let options = Options::read(request, 3)?;
     if options.ttl == 0 || options.holder.is_some() || options.is_discarding {
-        let fault = "say for how long: LEASE.GRANT resource holder PX milliseconds [WAIT milliseconds] [PREFIX]";
+        let fault = "missing duration; use LEASE.GRANT resource holder PX milliseconds [WAIT milliseconds] [PREFIX]";
         return Err(PlanError::Terms { fault });
     }
     check_resource(request.key())?;
@@ -44,7 +44,7 @@ pub(super) fn transfer(request: &Request<'_>, parts: &mut Parts) -> Result<Plan,
     let options = Options::read(request, 2)?;
     let is_plain = options.wait == 0 && options.ttl == 0 && !options.is_staging && !options.is_discarding;
     let holder = options.holder.filter(|holder| !holder.is_empty() && is_plain);
-    let fault = "say who gets the lease: LEASE.TRANSFER resource TO holder [FENCE token]";
+    let fault = "missing holder; use LEASE.TRANSFER resource TO holder [FENCE token]";
     let value = holder.ok_or(PlanError::Terms { fault })?;
     plan(Command { value, ..lease(request, LeaseVerb::Transfer) }, &options, request, parts)
 }
@@ -79,7 +79,7 @@ pub(super) fn keep_all_alive(request: &Request<'_>, parts: &mut Parts) -> Result
 
 fn check_resource(key: &[u8]) -> Result<(), PlanError> {
     if key.len() > NAME_BYTES_MAX {
-        return Err(PlanError::Terms { fault: "what is leased has a name of up to 1024 bytes" });
+        return Err(PlanError::Terms { fault: "resource name must be at most 1024 bytes" });
     }
     let tag = hash_tag(key);
     if tag == key { Ok(()) } else { Err(PlanError::LeaseTag { tag: String::from_utf8_lossy(tag).into_owned() }) }
@@ -120,11 +120,8 @@ impl<'a> Options<'a> {
         let mut options = Self::default();
         let mut args = request.args.skip(first).iter();
         while let Some(word) = args.next() {
-            let known = if first == 3 {
-                "EX, PX, WAIT and PREFIX"
-            } else {
-                "EX, PX, TO, FENCE and DISCARD, as HELP @lease says"
-            };
+            let known =
+                if first == 3 { "EX, PX, WAIT and PREFIX" } else { "EX, PX, TO, FENCE and DISCARD; see HELP @lease" };
             let unknown = || PlanError::Word { word: RejectedWord::new(word), known };
             let mut value = || args.next().ok_or_else(unknown);
             match Word::new(word).as_bytes() {

@@ -34,8 +34,8 @@ struct Row {
 }
 
 pub(super) fn define(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    let text =
-        std::str::from_utf8(request.arg(2)).map_err(|_| PlanError::Table { fault: "it is no text".to_owned() })?;
+    let text = std::str::from_utf8(request.arg(2))
+        .map_err(|_| PlanError::Table { fault: "the definition is not UTF-8".to_owned() })?;
     let table: Table =
         toml::from_str(text).map_err(|error| PlanError::Table { fault: one_line(&error.to_string()) })?;
     let mut rules = Vec::new();

@@ -335,7 +335,7 @@ fn wrong_options_of_set_are_refused() {
         ("SET k v ACK accepted NX", UNCONDITIONAL),
         ("SET k v XX ACK accepted", UNCONDITIONAL),
         ("SET k v GET ACK accepted", UNCONDITIONAL),
-        ("SET k v FENCE 7", "ERR a token is EPOCH-INDEX, as LEASE.GRANT has answered it"),
+        ("SET k v FENCE 7", "ERR invalid fencing token; use the EPOCH-INDEX value that LEASE.GRANT returned"),
         ("SET k v FENCE", SYNTAX),
     ]);
 }

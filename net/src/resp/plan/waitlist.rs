@@ -23,7 +23,7 @@ pub(super) fn submit(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
         Need::Majority => party_count / 2 + 1,
     };
     if request.key().len() > NAME_BYTES_MAX {
-        return Err(PlanError::Terms { fault: "requests wait under a key of up to 1024 bytes" });
+        return Err(PlanError::Terms { fault: "key must be at most 1024 bytes" });
     }
     let terms = Terms {
         id: request.arg(2),
@@ -66,7 +66,7 @@ pub(super) fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, 
     said.encode(&mut value);
     let command = Command { flags: Flags(PendingVerb::Confirm as u8), value: &value, ..request.command(Op::Pending) };
     if command.validate().is_err() {
-        return Err(PlanError::Terms { fault: "whoever confirms needs a name, and says 64 fields at most" });
+        return Err(PlanError::Terms { fault: "a confirmation needs a party name and at most 64 fields" });
     }
     request.one(command, Shape::Reply, parts)
 }
@@ -75,7 +75,7 @@ pub(super) fn cancel(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
     let flags = Flags(PendingVerb::Cancel as u8);
     let command = Command { flags, value: request.arg(2), ..request.command(Op::Pending) };
     if command.validate().is_err() {
-        return Err(PlanError::Terms { fault: "the id of a request has 1 to 128 bytes" });
+        return Err(PlanError::Terms { fault: "request id must be 1 to 128 bytes" });
     }
     request.one(command, Shape::Reply, parts)
 }
@@ -155,7 +155,7 @@ impl Submitted {
                 _ => return Err(unknown()),
             }
         }
-        let fault = "say how many have to confirm: NEED number, ALL or MAJORITY";
+        let fault = "missing NEED; give a count, ALL or MAJORITY";
         let need = need.ok_or(PlanError::Terms { fault })?;
         Ok(Self { need, party_count, parties, must, matching, fields, ttl, keep })
     }

@@ -157,7 +157,8 @@ fn syntax_is_shown_as_help_shows_it() {
     assert_eq!(syntax(CommandId::Get), "GET key");
     assert_eq!(
         syntax(CommandId::Set),
-        "SET key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+        "SET key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value] [GET] \
+         [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
          PXAT unix-time-milliseconds | KEEPTTL] [ACK <ACCEPTED | COMMIT | COHERENT | SINK>]"
     );
     assert_eq!(syntax(CommandId::Mset), "MSET key value [key value ...]");
