@@ -517,6 +517,12 @@ fn what_the_consistent_core_cannot_mean_is_refused_at_its_door() {
             let text = refusal(&cluster.control(1), Stage::Answering, pieces, None);
             assert!(text.contains(expected), "{text:?} is not {expected:?}");
         }
+        // A version 1 node is disconnected, and its next handshake gets the reason.
+        for outdated in [r#"{"Register":{"nonce":1}}"#, r#"{"Store":{"number":7,"place":"Joining"}}"#] {
+            assert_eq!(refusal(&cluster.control(1), Stage::Answering, &[&hello, &control(outdated)], None), "");
+            let text = refusal(&cluster.control(1), Stage::Answering, &[&hello], None);
+            assert!(text.contains("requires feature version 2"), "{text:?}");
+        }
         // What a node may say, and this one says of others: it changes nothing.
         let run = r#"{"node":1,"incarnation":1}"#;
         let stranger = r#"{"node":4,"incarnation":99}"#;
@@ -530,8 +536,8 @@ fn what_the_consistent_core_cannot_mean_is_refused_at_its_door() {
             format!(r#"{{"Ask":{{"from":{run},"group":0,"ask":{{"Renew":{{"epoch":1}}}}}}}}"#),
             format!(r#"{{"Ask":{{"from":{stranger},"group":0,"ask":{{"Renew":{{"epoch":1}}}}}}}}"#),
             format!(r#"{{"Ask":{{"from":{stranger},"group":77,"ask":{{"Activate":{{"epoch":9}}}}}}}}"#),
-            r#"{"Store":{"number":7,"place":"Joining"}}"#.to_owned(),
-            r#"{"Store":{"number":7,"place":{"Restoring":{"number":9,"restored_from":0}}}}"#.to_owned(),
+            r#"{"Store":{"supported":2,"number":7,"place":"Joining"}}"#.to_owned(),
+            r#"{"Store":{"supported":2,"number":7,"place":{"Restoring":{"number":9,"restored_from":0}}}}"#.to_owned(),
             r#"{"Era":{"number":1,"stores":{"4":7},"start":null,"restored_from":[]}}"#.to_owned(),
         ] {
             for id in [1, 2, 3] {
