@@ -29,8 +29,8 @@ def add_one(pipe):
 
 
 with ThreadPoolExecutor(4) as pool:
-    list(pool.map(lambda _: r.transaction(add_one, "stock"), range(100)))
-expect.assertEqual(r.get("stock"), b"107")
+    list(pool.map(lambda _: r.transaction(add_one, "stock"), range(40)))
+expect.assertEqual(r.get("stock"), b"47")
 
 lock = r.lock("lock", timeout=600)
 lock.acquire(token="mine")

@@ -1,5 +1,6 @@
 //! Transactions, conditional writes, decimal increments and deadlines over RESP.
 
+use quorate::client::ClientOptions;
 use quorate::client::blocking::Client;
 use quorate_engine::machine::extension::conditional::Condition;
 
@@ -40,7 +41,9 @@ pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
     let client = &mut cluster.connect(1);
     check(client, &[("MULTI; INCR k; EXEC; SET k 1 IFNE 2", "OK -ERR -EXECABORT -ERR")]);
     assert!(client.ask(&["WATCH", "k"]).error().contains("quorate upgrade finalize"));
-    let native = Client::connect(cluster.client(1)).unwrap().execute(&Condition::Equal(b"1").delete(b"k").command());
+    let native = Client::connect(ClientOptions { cluster: String::new(), ..cluster.client(1) })
+        .unwrap()
+        .execute(&Condition::Equal(b"1").delete(b"k").command());
     assert!(native.is_err_and(|error| error.to_string().contains("quorate upgrade finalize")));
 }
 

@@ -18,7 +18,7 @@ use serde_json::Value;
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("client|kill", "arguments", "no PRIMARY, which Redis 7.4 does not have"),
     ("client|tracking", "arguments", "names are lower case everywhere"),
-    ("hscan", "arguments", "NOVALUES came after 7.2"),
+    ("set", "arguments", "IFEQ and IFNE are newer than the schemas"),
     ("xrange", "keys", "a stream is no key: any node answers that holds its group"),
     ("xrange", "arguments", "as above"),
     ("xread", "keys", "as above"),

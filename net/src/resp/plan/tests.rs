@@ -419,7 +419,7 @@ fn wrong_cursors_and_words_of_scans_are_refused() {
         ("HSCAN k 9223372036854775808", "ERR invalid cursor"),
         ("HSCAN k 0 TYPE string", SYNTAX),
         ("HSCAN k 0 COUNT 0", SYNTAX),
-        ("HSCAN k 0 NOVALUES", SYNTAX),
+        ("HSCAN k 0 NOVALUES 1", SYNTAX),
     ]);
 }
 
