@@ -151,7 +151,7 @@ def whole(r, p):
         pipe.incr(p + "pipe")
         pipe.get(p + "pipe")
     check("pipeline", pipe.execute()[-1], "100")
-    raises("sink", "writes to no database", lambda: r.execute_command("SET", p + "c", "v", "ACK", "sink"))
+    raises("sink", "no database is configured", lambda: r.execute_command("SET", p + "c", "v", "ACK", "sink"))
     raises("lists", "not supported", lambda: r.lpush(p + "l", "v"))
     sub = r.pubsub()
     sub.subscribe(p + "ch")
@@ -189,7 +189,8 @@ def each_key_once(ports):
         base.set(name, 1)
     for protocol in (2, 3):
         r = RedisCluster(host="127.0.0.1", port=ports[0], protocol=protocol, decode_responses=True)
-        check("masters", len(r.get_primaries()), len(ports))
+        leaders = {slots["primary"][1] for slots in r.cluster_slots().values()}
+        check("masters", {node.port for node in r.get_primaries()}, leaders)
         check("cluster scan", sorted(r.scan_iter()), names)
         check("cluster keys", sorted(r.keys(target_nodes=r.PRIMARIES)), names)
         check("cluster dbsize", r.dbsize(target_nodes=r.PRIMARIES), len(names))

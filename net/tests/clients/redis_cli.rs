@@ -65,7 +65,7 @@ fn help_of_one_command_tells_its_options() {
     let cluster = cluster();
     let port = ports(&cluster)[1].to_string();
     let help = type_in(&program, &["-p", &port], "help set\n");
-    assert!(help.contains("  SET key value [NX|XX] [GET] [EX seconds|PX milliseconds|"), "{help}");
+    assert!(help.contains("  SET key value [NX|XX|IFEQ ifeq-value|IFNE ifne-value] [GET] [EX seconds|PX "), "{help}");
     assert!(help.contains("[ACK ACCEPTED|COMMIT|COHERENT|SINK]\n"), "{help}");
     assert!(help.contains("\n  group: string\n"), "{help}");
     let help = type_in(&program, &["-3", "-p", &port], "help hset\n");
