@@ -75,6 +75,8 @@ struct Seen {
     /// When it last made progress.
     at: Instant,
     is_late: bool,
+    /// Whether its leader has reported no quorum ever since it was a pending takeover.
+    lacks_quorum: bool,
     /// How many before it started from there, and were late.
     late_count: u32,
 }
@@ -115,6 +117,7 @@ impl Planner {
             if record.is_uncertain() && record.pending().is_none() {
                 continue;
             }
+            self.record_quorum_report(record, detector);
             let is_settling = self.is_settling(record, now);
             let is_unable = |run: ReplicaId| {
                 if is_settling { off.contains_key(&run) } else { detector.is_unable(run, group, &off) }
@@ -214,11 +217,22 @@ impl Planner {
         self.behind.get(&(group, node)).is_some_and(|behind| now < behind.until)
     }
 
-    /// Whether a slow change has just become active. Its leader had no quorum while it was pending, and heartbeats still say so.
+    fn record_quorum_report(&mut self, record: &Record, detector: &Detector) {
+        let takeover = record.pending().filter(|change| change.kind != ChangeKind::Live);
+        let config = takeover.map_or(record.active(), |change| &change.config);
+        let Some(seen) = self.seen.get_mut(&config.group) else { return };
+        let is_reported = |leader| detector.is_unable(leader, config.group, &BTreeMap::new());
+        seen.lacks_quorum =
+            (takeover.is_some() || seen.lacks_quorum) && config.leader_replica().is_some_and(is_reported);
+    }
+
+    /// Whether a change has just become active, and a report of no quorum may date from when it was pending.
     fn is_settling(&self, record: &Record, now: Instant) -> bool {
         self.seen.get(&record.active().group).is_some_and(|seen| {
             let was_slow = seen.last_at.since(seen.first_at) > self.patience / 3;
-            seen.epoch == record.active().epoch && was_slow && now.since(seen.last_at) <= self.patience
+            seen.epoch == record.active().epoch
+                && (was_slow || seen.lacks_quorum)
+                && now.since(seen.last_at) <= self.patience
         })
     }
 
@@ -227,7 +241,16 @@ impl Planner {
         let GroupConfig { group, epoch: active, .. } = *record.active();
         let before = self.seen.get(&group).copied().filter(|seen| seen.active == active);
         let late_count = before.map_or(0, |seen| seen.late_count + u32::from(seen.is_late));
-        let first = Seen { active, epoch, first_at: now, last_at: now, at: now, is_late: false, late_count };
+        let first = Seen {
+            active,
+            epoch,
+            first_at: now,
+            last_at: now,
+            at: now,
+            is_late: false,
+            lacks_quorum: false,
+            late_count,
+        };
         let mut seen = before.filter(|seen| seen.epoch == epoch).unwrap_or(first);
         let patience = self.patience.saturating_mul(1 << seen.late_count.min(DOUBLINGS_MAX));
         seen.is_late = now.since(seen.at) > patience;

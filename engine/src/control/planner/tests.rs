@@ -454,3 +454,17 @@ fn a_heartbeat_from_during_a_slow_takeover_does_not_depose_its_leader() {
     stage.hear(2, vec![G]);
     assert_eq!(stage.plan().expect("a later report counts").leader, NodeId(3));
 }
+
+#[test]
+fn a_heartbeat_from_during_a_quick_takeover_does_not_depose_its_leader() {
+    let mut stage = Stage::new();
+    assert_eq!(stage.pass(151, &[2, 3]).expect("a takeover").leader, NodeId(2));
+    assert_eq!(stage.pass(5, &[2, 3]), None);
+    stage.hear(2, vec![G]);
+    assert_eq!(stage.plan(), None);
+    stage.activate();
+    assert_eq!(stage.pass(5, &[3]), None);
+    assert_eq!(stage.pass(5, &[2, 3]), None);
+    stage.hear(2, vec![G]);
+    assert_eq!(stage.plan().expect("a new report counts").leader, NodeId(3));
+}
