@@ -28,6 +28,7 @@ use crate::client::polling::Client;
 use crate::client::{Completion, Outcome, SubmitError, Token};
 use crate::clock;
 use crate::feed::{Feed, FeedError, Pacer, Row, Speed};
+use crate::resp::wording::reword;
 
 /// Who watches a replay, and may end it.
 pub trait Watcher {
@@ -311,7 +312,7 @@ impl Ledger {
         };
         match outcome {
             Outcome::Done { answer: Answer::Error(text), .. } => {
-                self.tally.record_error(|| format!("{}: {}", place(), String::from_utf8_lossy(text)));
+                self.tally.record_error(|| format!("{}: {}", place(), String::from_utf8_lossy(&reword(text))));
                 None
             }
             Outcome::Done { token, .. } | Outcome::Accepted { token } => {

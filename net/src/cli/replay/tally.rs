@@ -13,6 +13,8 @@ use hdrhistogram::Histogram;
 use quorate_engine::time::{Instant, nanos};
 use serde_json::{Value, json};
 
+use crate::cli::terminal::escaped;
+
 /// See the module.
 #[derive(Debug)]
 pub struct Tally {
@@ -223,7 +225,7 @@ impl Tally {
 
     fn keep_problem(&mut self, problem: impl FnOnce() -> String) {
         if self.problems.len() < PROBLEMS_MAX {
-            self.problems.push(problem());
+            self.problems.push(escaped(&problem()));
         }
     }
 }
@@ -333,11 +335,12 @@ mod tests {
     fn problems_are_counted_and_the_first_ones_kept() {
         let mut tally = Tally::new(Instant(0));
         for number in 0..20 {
-            tally.record_error(|| format!("row {number}"));
+            tally.record_error(|| format!("row\n{number}"));
         }
         tally.record_unknown(|| unreachable!("it is not kept"));
         assert_eq!((tally.errors, tally.unknown, tally.problems().len()), (20, 1, PROBLEMS_MAX));
         assert!(!tally.is_clean());
+        assert_eq!(tally.problems()[0], r"row\n0");
     }
 
     #[test]
