@@ -501,7 +501,7 @@ impl Writer<'_> {
             }
             if let Some((value, _)) = self.core_value(HISTORY_KEY)? {
                 let history = str::from_utf8(&value).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
-                let remedy = "set it to 16 hexadecimal digits with `quorate core set`";
+                let remedy = restore::REMEDY;
                 *known = Some(history.ok_or_else(|| format!("the core key {HISTORY_KEY} is unreadable; {remedy}"))?);
                 continue;
             }

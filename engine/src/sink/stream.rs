@@ -21,6 +21,8 @@ const MARK_EVERY: u64 = 8192;
 const LOOKED_AT_MAX: usize = 2048;
 /// Whole slots in one batch: all old rows of them are deleted in one transaction.
 const WHOLE_SLOTS_MAX: usize = 64;
+/// A large group takes more slots at a time, so that copying it while it is empty needs no more transactions than this.
+const EMPTY_COPY_BATCHES_MAX: usize = 16;
 /// Bytes of keys whose writes wait for the database.
 const PROPOSED_BYTES_MAX: usize = 64 << 20;
 
@@ -443,10 +445,12 @@ impl Round {
             self.sent.add_name(settings, key);
         }
         let mut whole = Vec::new();
+        let slot_count = engine.slots(group).map_or(0, |slots| (slots.first.0..=slots.last.0).len());
+        let whole_max = WHOLE_SLOTS_MAX.max(slot_count / EMPTY_COPY_BATCHES_MAX);
         let mut looked_at = 0;
         while writer.has_room()
             && looked_at < LOOKED_AT_MAX
-            && whole.len() < WHOLE_SLOTS_MAX
+            && whole.len() < whole_max
             && let Some(slot) = self.left.first_slot()
         {
             let page = settings.batch_rows_max;

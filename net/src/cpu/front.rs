@@ -409,9 +409,9 @@ impl Front {
             (Some(_), Executor::Node(leader)) => {
                 let group = underway.group;
                 let text = format!(
-                    "UNAVAILABLE missing {leader}: node {leader} leads group {group} no more, and nobody has taken over: too few of \
-                     those who hold it are there; `quorate status` says who is lost (start them), and after `quorate start --restore` \
-                     alone, `quorate core accept-loss {group}` helps"
+                    "UNAVAILABLE missing {leader}: node {leader} no longer leads group {group} and too few replicas are \
+                     up for a failover; start the nodes that `quorate status` lists as lost or, after a core restore, \
+                     run `quorate core accept-loss {group}`"
                 );
                 let failed = Failed::never(RefusalCode::Unavailable, [1, 0], text);
                 self.finish_underway(&underway, &Ending::Failed(failed));

@@ -412,7 +412,11 @@ mod tests {
         let done = || Ending::Done { about: About::NOTHING, loss_gen: 0, index: LogIndex(1), answer: b"" };
         let refused = |code| Ending::Failed(Failed::never(code, [0; 2], "NOQUORUM 1/2"));
         for (effect, first, text) in [
-            (Effect::Write, done(), "UNKNOWN some of it has happened, or may have; one part says: NOQUORUM 1/2"),
+            (
+                Effect::Write,
+                done(),
+                "UNKNOWN the command may have been partly applied; one part failed with: NOQUORUM 1/2",
+            ),
             (Effect::Write, refused(RefusalCode::NoQuorum), "NOQUORUM 1/2"),
             (Effect::None, done(), "NOQUORUM 1/2"),
         ] {

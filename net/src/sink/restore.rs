@@ -145,12 +145,28 @@ impl Writer<'_> {
     /// Returns a bundle and its version in the core.
     fn stored_bundle(&self, key: &str) -> Result<(Bundle, u64), Halt> {
         let Some((value, version)) = self.core_value(key).map_err(Halt::Retry)? else { return Ok((Bundle::new(), 0)) };
-        let bundle = serde_json::from_slice(&value).map_err(|error| {
-            Halt::Failed(format!(
-                "the core key {key}, which records the newest file, is unreadable ({error}); reset it with \
-                 `quorate core set {key} {{}}`"
-            ))
-        })?;
-        Ok((bundle, version))
+        Ok((parse_bundle(key, &value).map_err(Halt::Failed)?, version))
+    }
+}
+
+fn parse_bundle(key: &str, value: &[u8]) -> Result<Bundle, String> {
+    serde_json::from_slice(value).map_err(|error| {
+        format!("the core key {key}, which records the newest file, is unreadable ({error}); {REMEDY}")
+    })
+}
+
+/// Clients cannot write the cluster's own core keys, so an unreadable one cannot be repaired in place.
+pub(super) const REMEDY: &str = "run the release that wrote it, or load the database into a new cluster";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_bundle_is_an_error_and_not_an_empty_one() {
+        assert_eq!(parse_bundle("k", b"{}"), Ok(Bundle::new()));
+        for value in ["", "garbage", r#"{"0":7}"#] {
+            assert!(parse_bundle("k", value.as_bytes()).unwrap_err().contains("unreadable"), "{value}");
+        }
     }
 }

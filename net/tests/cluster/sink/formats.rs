@@ -139,17 +139,6 @@ fn an_unreadable_record_in_a_file_is_an_error() {
 }
 
 #[test]
-fn an_unreadable_record_in_the_core_is_an_error() {
-    let cluster = on_file(|_| {});
-    let core = |arguments: &[&str]| run(quorate().arg("core").args(arguments).args(["--connect", &cluster.resp(1)]));
-    assert_eq!(core(&["set", "quorate:copies:0", "garbage"]).0, 0);
-    assert_load_fails(&cluster, "60", "`quorate core set quorate:copies:0 {}`");
-    assert!(core(&["get", "quorate:copies:0"]).1.contains("garbage"));
-    assert_eq!(core(&["set", "quorate:copies:0", "{}"]).0, 0);
-    assert_loads_fixture(&cluster);
-}
-
-#[test]
 fn an_unfinished_copy_is_loaded_and_reported() {
     let Some(database) = Database::start() else { return };
     let cluster = on_schema(&database, "UPDATE quorate.groups SET through = NULL WHERE grp = 1");

@@ -70,7 +70,7 @@ fn a_load_that_does_not_fit_fails_and_leaves_the_database_alone() {
     let before = Cluster::start(&shape);
     (0..40).for_each(|number| set(&mut before.connect(1), &number.to_string(), &"x".repeat(64 << 10)));
     drop(before);
-    assert_load_fails(&Cluster::start(&shape.clone().set_text("node", "memory_max", "1 MiB")), "60", "OOM");
+    assert_load_fails(&Cluster::start(&shape.clone().set_text("node", "memory_max", "2 MiB")), "60", "OOM");
     assert_loads(&Cluster::start(&shape), 40);
 }
 
