@@ -223,7 +223,7 @@ fn dev_goes_on_when_all_its_nodes_have_been_started_again_by_hand() {
     let mut by_hand = Vec::new();
     for (number, (pid, _)) in (1_usize..).zip(&nodes) {
         kill(pid_of(*pid), Signal::SIGKILL).expect("it runs");
-        dev.wait_for(&format!("node {number} has ended"));
+        dev.wait_for(&format!("node {number} exited"));
         let config = folder.join(format!("node-{number}.toml")).display().to_string();
         by_hand.push(Running::start(&["start", "--config", &config]));
         let is_new_run = |object: &Value| object["nodes"][number - 1]["incarnation"].as_u64() > Some(3);
