@@ -8,7 +8,7 @@
 //! | number | bug | planted as | found by |
 //! |---|---|---|---|
 //! | 1 | a deposed leader answers reads | reads need no lease | simulator |
-//! | 2 | late replies renew a lease | the lease counts from when an acknowledgement is received, not from what it echoes | simulator |
+//! | 2 | late replies renew a lease | the lease counts from when an acknowledgement is received, not from what it echoes | a story in `tests/planted.rs` |
 //! | 3 | a new leader reads too early | reads are answered before the first entry of the epoch is committed | simulator |
 //! | 4 | uncommitted writes are read | a read finds a write that is only appended | simulator |
 //! | 5 | two votes in one epoch | a replica promises a lower epoch after a higher one | simulator |
@@ -18,7 +18,7 @@
 //! | 10 | committed past the quorum | W − 1 replicas are enough | simulator |
 //! | 11 | another entry at the same index confirms a write | who waits for a position goes on waiting after it was cut | simulator |
 //! | 13 | two majorities in a change of members | a change is activated before W of the new members hold the log | simulator |
-//! | 14 | a learner votes | acknowledgements of replicas outside the configuration count | simulator |
+//! | 14 | a learner votes | acknowledgements of replicas outside the configuration count | a story in `tests/planted.rs` |
 //! | 15 | a gap between snapshot and log | the log behind a snapshot starts one entry late | simulator |
 //! | 16 | half a snapshot is taken for the state | a seal puts an unfinished snapshot in the place of the log | simulator |
 //! | 17 | two snapshots get mixed | chunks of one continue another | simulator |
@@ -63,13 +63,13 @@
 //! | 210 | `early_until` | simulator |
 //! | 211 | `upto_fresh` | simulator |
 //! | 212 | `dl_upto_low` | a story of a reader whose connection is full |
-//! | 213 | `dl_skip` | simulator |
+//! | 213 | `dl_skip` | a story in `tests/planted.rs` |
 //! | 214 | `solo_nowait` | the story of `no_report` |
 //! | 215 | `grant_early` | a story of a takeover under a lease |
 //! | 216 | `live_cap_old` | a story of new members who are cut off |
 //! | 217 | `live_coh_view` | a story of a reader that is a member no more |
 //! | 218 | `table_lost` | the same |
-//! | 219 | `ack_old` | simulator |
+//! | 219 | `ack_old` | a story in `tests/planted.rs` |
 //! | 220 | `end_late` | a story of a reader that stands still behind its copy; loom too |
 //! | 221 | `pending_old`, for other threads | simulator |
 //!

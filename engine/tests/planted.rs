@@ -25,25 +25,23 @@ const SEEDS: u64 = 20_000;
 
 /// Bugs, and the seed that each of them was found with last. The search begins there: whatever changes in the engine has seeds tell other
 /// stories, and where to begin next time is printed.
-const FOUND: [(u32, u64); 28] = [
+const FOUND: [(u32, u64); 26] = [
     (1, 17),
-    (2, 2632),
     (3, 17),
     (4, 58),
     (5, 104),
     (6, 5),
     (7, 3),
-    (8, 4),
+    (8, 5),
     (10, 2),
     (11, 23),
     (13, 21),
-    (14, 211),
     (15, 4),
     (16, 2),
     (17, 15),
     (20, 7),
     (23, 75),
-    (24, 38),
+    (24, 851),
     (26, 14),
     (28, 5),
     (31, 681),
@@ -57,23 +55,15 @@ const FOUND: [(u32, u64); 28] = [
 ];
 
 /// Rules of reads at followers, and the same for each of them.
-const COHERENCE: [(u32, u64); 12] = [
-    (201, 9),
-    (202, 110),
-    (203, 105),
-    (204, 888),
-    (205, 136),
-    (208, 11),
-    (209, 136),
-    (210, 11),
-    (211, 136),
-    (213, 796),
-    (219, 175),
-    (221, 9),
-];
+const COHERENCE: [(u32, u64); 10] =
+    [(201, 9), (202, 110), (203, 105), (204, 888), (205, 136), (208, 11), (209, 136), (210, 11), (211, 136), (221, 9)];
 
 /// Bugs that are found otherwise, and how. Each is a story that has to end well without the bug, and not with it.
-const STORIES: [(u32, fn()); 13] = [
+const STORIES: [(u32, fn()); 17] = [
+    (2, a_late_acknowledgement_renews_no_read_lease),
+    (14, a_learner_does_not_count_for_commit),
+    (coherence::EACH_LEASE, a_renewal_does_not_cancel_the_earlier_reader_lease),
+    (coherence::ACKNOWLEDGED_ANEW, a_reader_must_acknowledge_again_after_a_change),
     (25, ten_takeovers_renew_no_lease),
     (29, a_wheel_does_as_its_model),
     (44, whoever_goes_on_misses_nothing_of_an_entry),
@@ -91,6 +81,77 @@ const STORIES: [(u32, fn()); 13] = [
 
 /// Found by a test of the transport, which is no part of the engine.
 const TRANSPORT: u32 = 45;
+
+fn a_late_acknowledgement_renews_no_read_lease() {
+    let [leader, follower] = [1, 2].map(NodeId);
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+    cluster.settle();
+    let write = cluster.set(b"k", b"1");
+    cluster.end_turn(leader);
+    cluster.deliver_at_once(leader, follower);
+    cluster.tick(110);
+    cluster.deliver_at_once(follower, leader);
+    cluster.assert_done(write);
+    let read = cluster.get(b"k");
+    cluster.end_turn(leader);
+    assert_eq!(cluster.end(read), None, "another leader may be active by now");
+}
+
+fn a_learner_does_not_count_for_commit() {
+    let [voter, learner] = [2, 3].map(NodeId);
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+    cluster.settle();
+    cluster.keep_learners();
+    cluster.crash(learner);
+    cluster.restart(learner);
+    cluster.run_for(50);
+    cluster.pause(voter);
+    let write = cluster.set(b"k", b"1");
+    cluster.run_for(10);
+    assert_eq!(cluster.end(write), None);
+}
+
+/// The reader receives neither the write nor its second lease, so it still serves the old value under the first.
+fn a_renewal_does_not_cancel_the_earlier_reader_lease() {
+    let [leader, other, reader] = [1, 2, 3].map(NodeId);
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+    cluster.settle();
+    assert_eq!(cluster.read_at(reader, b"match"), None, "it requests a lease");
+    cluster.settle();
+    cluster.run_for(60);
+    let write = Command { value: b"2-0", ..Command::new(Op::Set, b"match") };
+    let write = cluster.submit_at(write, Level::Coherent, LogIndex(0));
+    cluster.end_turn(leader);
+    cluster.deliver_at_once(leader, other);
+    cluster.deliver_at_once(other, leader);
+    assert_eq!(cluster.read_at(reader, b"match").as_deref(), Some("nil"), "it requests a renewal");
+    cluster.deliver_at_once(reader, leader);
+    cluster.pause(reader);
+    cluster.run_for(10);
+    assert_eq!(cluster.end(write), None);
+}
+
+/// A takeover that the change superseded may have made the reader drop the uncommitted entry.
+fn a_reader_must_acknowledge_again_after_a_change() {
+    let nodes @ [leader, reader, ..] = [1, 2, 3, 4, 5].map(NodeId);
+    let mut cluster = Cluster::start_with_core(5, 1, 5, 3, Config::default());
+    cluster.settle();
+    assert_eq!(cluster.read_at(reader, b"match"), None, "it requests a lease");
+    cluster.settle();
+    let write = Command { value: b"2-0", ..Command::new(Op::Set, b"match") };
+    let write = cluster.submit_at(write, Level::Coherent, LogIndex(0));
+    cluster.end_turn(leader);
+    cluster.deliver_at_once(leader, reader);
+    cluster.deliver_at_once(reader, leader);
+    nodes[1..].iter().for_each(|node| cluster.pause(*node));
+    cluster.change_members(GroupId(0), &nodes);
+    cluster.settle();
+    nodes[2..].iter().for_each(|node| cluster.resume(*node));
+    cluster.run_for(10);
+    assert_eq!(cluster.end(write), None);
+    cluster.run_for(100);
+    cluster.assert_done(write);
+}
 
 fn ten_takeovers_renew_no_lease() {
     const TTL_MS: u64 = 500;

@@ -12,7 +12,7 @@ use super::resp::{Reply, Resp};
 fn show(reply: &Reply) -> String {
     match reply {
         Reply::Word(word) => word.clone(),
-        Reply::Error(text) => format!("-{}", text.split(' ').next().unwrap()),
+        Reply::Error(text) => format!("-{}", text.split(' ').next().unwrap_or_default()),
         Reply::Int(number) => number.to_string(),
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Reply::Nil => "nil".into(),
@@ -42,7 +42,7 @@ pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
     check(client, &[("MULTI; INCR k; EXEC; SET k 1 IFNE 2", "OK -ERR -EXECABORT -ERR")]);
     assert!(client.ask(&["WATCH", "k"]).error().contains("quorate upgrade finalize"));
     let native = Client::connect(ClientOptions { cluster: String::new(), ..cluster.client(1) })
-        .unwrap()
+        .expect("the node is up")
         .execute(&Condition::Equal(b"1").delete(b"k").command());
     assert!(native.is_err_and(|error| error.to_string().contains("quorate upgrade finalize")));
 }
