@@ -306,11 +306,17 @@ fn whoever_reads_a_line_sees_one_value() {
             }
         });
         let mut value = Vec::new();
-        // So many that the writer is on a CPU of its own now and then, whatever else runs.
-        let is_whole = (0..50_000_000).all(|_| {
+        // Reads that overlap no write prove nothing, so on a busy machine it takes many more.
+        let (mut is_whole, mut last, mut change_count) = (true, 0, 0);
+        for _ in 0..50_000_000 {
             reader.read(b"line", &mut value);
-            value.iter().all(|byte| *byte == value[0])
-        });
+            is_whole = value.iter().all(|byte| *byte == value[0]);
+            let byte = value.first().copied().unwrap_or(last);
+            change_count += u32::from(core::mem::replace(&mut last, byte) != byte);
+            if !is_whole || change_count == 500_000 {
+                break;
+            }
+        }
         is_over.store(true, Ordering::Relaxed);
         assert!(is_whole, "{value:?}");
     });
