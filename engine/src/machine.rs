@@ -20,6 +20,8 @@ pub(crate) mod growth;
 mod hash;
 mod history;
 mod key;
+pub(crate) mod module;
+pub(crate) mod registry;
 pub mod scrub;
 pub mod snapshot;
 pub mod source;

@@ -130,6 +130,8 @@ pub enum SubmitError {
 pub(super) fn of_now(command: Command<'_>) -> Command<'_> {
     if command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE) {
         command.as_of(clock::wall_ns())
+    } else if command.lacks_wall_clock() {
+        Command { time: clock::wall_ns(), ..command }
     } else {
         command
     }

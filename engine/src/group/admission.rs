@@ -15,8 +15,7 @@ use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op, items};
 use crate::machine::extension::{Extension, transaction};
 use crate::machine::growth::{growth_max, range_end};
-use crate::machine::lease::NAME_BYTES_MAX;
-use crate::machine::pending::PENDING_ID_BYTES_MAX;
+use crate::machine::registry::oversized;
 use crate::output::{Bottleneck, Refusal};
 
 use super::{Leading, Request, Shared};
@@ -30,22 +29,20 @@ pub(super) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option
     let (key_max, value_max) = (settings.key_bytes_max, settings.value_bytes_max);
     let key = |key: &[u8]| (key.len() > key_max).then_some(Refusal::KeyTooLong { len: key.len(), max: key_max });
     let value = |len: usize| (len > value_max).then_some(Refusal::ValueTooLarge { len, max: value_max });
+    let in_module = || oversized(command).map(|(len, max)| Refusal::ValueTooLarge { len, max });
     let list = items(command.value);
     match command.op {
         Op::Carry => Carried::read(command).and_then(|(_, inner)| broken_limit(settings, &inner)),
         Op::Machine | Op::MachineInfo if command.is_extension() => {
             let nested = Extension::of(command)?.commands().find_map(|nested| broken_limit(settings, &nested));
-            nested.or_else(|| transaction::watches(command).find_map(|(watched, _)| key(watched)))
+            let watched = || transaction::watches(command).find_map(|(watched, _)| key(watched));
+            nested.or_else(watched).or_else(|| key(command.key)).or_else(in_module)
         }
         Op::SetMany => list.enumerate().find_map(|(n, item)| if n % 2 == 0 { key(item) } else { value(item.len()) }),
         Op::Delete | Op::GetMany | Op::Exists => list.map(key).find_map(|refusal| refusal),
         // The write in it was looked at before.
         Op::Propose | Op::Settle => None,
-        // Whoever waits for the end of one holds both.
-        Op::PendingInfo => {
-            let too_long = |len, max| (len > max).then_some(Refusal::ValueTooLarge { len, max });
-            too_long(command.value.len(), PENDING_ID_BYTES_MAX).or_else(|| too_long(command.key.len(), NAME_BYTES_MAX))
-        }
+        Op::PendingInfo => in_module(),
         Op::SetRange => key(command.key).or_else(|| range_end(command).and_then(value)),
         Op::HashSet | Op::HashDelete | Op::HashIncrementFloat | Op::HashGetMany => {
             key(command.key).or_else(|| list.map(|item| value(item.len())).find_map(|refusal| refusal))

@@ -33,7 +33,7 @@ impl Leading<'_> {
         // What earlier leaders have acknowledged lies before the first entry of this one, and every read has to find it.
         let is_first = |view: LogIndex| self.replica.applied.index < view;
         if matches!(self.leader.status, Status::Serving { view } if is_first(view)) {
-            return self.apply(shared, self.replica.commit);
+            return self.apply(shared, now, self.replica.commit);
         }
         while self.leader.waiting.has_reads() {
             self.serve_reads(shared, now);
@@ -43,13 +43,13 @@ impl Leading<'_> {
             }
             let next = self.leader.waiting.next_read_behind(self.replica.applied.index);
             let Some(next) = next.filter(|next| *next < self.replica.commit) else { break };
-            self.apply(shared, next);
+            self.apply(shared, now, next);
         }
-        self.apply(shared, self.replica.commit);
+        self.apply(shared, now, self.replica.commit);
     }
 
     /// Applies what is committed up to an entry, and answers who has waited for it.
-    fn apply(&mut self, shared: &mut Shared, through: LogIndex) {
+    fn apply(&mut self, shared: &mut Shared, now: Instant, through: LogIndex) {
         let used_before = self.replica.state.used_bytes();
         let Leader { waiting, lines, uncommitted, coherence, .. } = &mut *self.leader;
         let answer_bytes_max = shared.settings.answer_bytes_max;
@@ -88,7 +88,7 @@ impl Leading<'_> {
         });
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
         self.leader.expiry.advance(self.replica.applied.index);
-        self.spread_news(shared);
+        self.spread_news(shared, now);
     }
 
     /// Answers the reads that may be answered now.

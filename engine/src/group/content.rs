@@ -32,8 +32,11 @@ impl Group {
         }
         let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
         let Some(extension) = Extension::of(&command) else { return visit(&command) };
+        if extension.is_aborted() || extension.defers() {
+            return;
+        }
         for (position, nested) in extension.commands().enumerate() {
-            if nested.op.is_write() && !extension.is_aborted() && !self.replica.effects.is_idle_write(index, position) {
+            if nested.op.is_write() && !self.replica.effects.is_idle_write(index, position) {
                 for_each_plain(&nested, &mut visit);
             }
         }

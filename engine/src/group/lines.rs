@@ -1,4 +1,4 @@
-//! Requests that wait for something other than the log: in line for a lease, or until a business request has ended.
+//! Requests that wait for something other than the log: in line for a lease, or as a blocking read of a module.
 //!
 //! Nothing of them is replicated. Who waits for a lease is *called* when it may be free: the leader appends the request in its name,
 //! and where it turns out, as that is applied, that somebody was faster, it is back at its old place. So leases go to those who
@@ -26,6 +26,7 @@ use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op};
 use crate::machine::growth::growth_max;
 use crate::machine::lease::{Grant, LeaseChange, LeaseNews, LeaseVerb};
+use crate::machine::module::Notice;
 use crate::machine::state::News;
 use crate::output::{Bottleneck, Ended, Refusal, Token};
 use crate::slots::slot_of;
@@ -41,8 +42,8 @@ use super::{Leading, Level, Request, Shared, Submitted, Timer};
 enum What {
     /// That a resource is free.
     Lease(Slot, Vec<u8>),
-    /// That a business request has ended: key and id.
-    End(Slot, Vec<u8>, Vec<u8>),
+    /// That a module wakes a topic: key and topic.
+    Topic(Slot, Vec<u8>, Vec<u8>),
 }
 
 /// See the module.
@@ -78,13 +79,14 @@ struct Waiter {
     /// While it is in a line.
     timer: Option<TimerId>,
     command: Vec<u8>,
+    level: Level,
 }
 
 /// A timer does what the deadline says.
 impl Hash for Waiter {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { what, token, deadline, timer: _, command } = self;
-        (what, token, deadline, command).hash(state);
+        let Self { what, token, deadline, timer: _, command, level } = self;
+        (what, token, deadline, command, *level as u8).hash(state);
     }
 }
 
@@ -97,7 +99,7 @@ impl Waiter {
 impl What {
     fn slot(&self) -> Slot {
         match self {
-            Self::Lease(slot, _) | Self::End(slot, ..) => *slot,
+            Self::Lease(slot, _) | Self::Topic(slot, ..) => *slot,
         }
     }
 }
@@ -218,7 +220,8 @@ impl Leading<'_> {
             None => self.leader.lines.lines.contains_key(&what),
         };
         let deadline = now.saturating_add(Duration::from_nanos(command.patience_ns()));
-        let waiter = Waiter { what, token: request.token, deadline, timer: None, command: request.command.to_vec() };
+        let Request { token, command, level, .. } = *request;
+        let waiter = Waiter { what, token, deadline, timer: None, command: command.to_vec(), level };
         let number = self.leader.lines.number();
         if has_to_wait {
             check_lines(shared)?;
@@ -285,8 +288,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Tells those who listen what has happened to leases, and those who wait for the end of business requests.
-    pub(super) fn spread_news(&mut self, shared: &mut Shared) {
+    /// Publishes what the entries applied last have done, and answers the reads that they unblock.
+    pub(super) fn spread_news(&mut self, shared: &mut Shared, now: Instant) {
         for news in self.replica.state.take_news() {
             match news {
                 News::Lease(news) => {
@@ -299,47 +302,58 @@ impl Leading<'_> {
                     publish(shared, &news);
                 }
                 News::Moved { machine, step } => shared.outputs.publish(&[b"sm:", &machine], &step),
-                News::Ended { slot, key, id } => {
-                    let what = What::End(slot, key, id);
-                    while let Some(number) = self.leader.lines.first(&what) {
-                        let waiter = self.leader.lines.take(number).expect("it is in the line");
-                        waiter.timer.map(|timer| shared.timers.cancel(timer));
-                        shared.parked_count -= 1;
-                        self.answer_end(shared, &waiter);
-                    }
-                }
+                News::Ended { .. } => {}
+            }
+        }
+        for notice in self.replica.state.take_notices() {
+            match notice {
+                Notice::Publish { channel, payload } => shared.outputs.publish(&[&channel], &payload),
+                Notice::Wake { key, topic } => self.wake(shared, now, key, topic),
             }
         }
     }
 
-    /// Answers with what a business request has ended as, or how it stands.
-    fn answer_end(&self, shared: &mut Shared, waiter: &Waiter) {
-        let (command, replica) = (waiter.command(), &*self.replica);
-        shared.outputs.done(waiter.token, |out| {
-            replica.state.read(replica.time, &command, &mut AnswerSink::into(out));
-            replica.applied
-        });
+    /// Answers the reads of `key` that are blocked on `topic`, or on any topic.
+    fn wake(&mut self, shared: &mut Shared, now: Instant, key: Vec<u8>, topic: Option<Vec<u8>>) {
+        let lines = &self.leader.lines.lines;
+        if lines.is_empty() {
+            return;
+        }
+        let first = What::Topic(slot_of(&key), key.clone(), topic.clone().unwrap_or_default());
+        let is_woken = |what: &What| matches!(what, What::Topic(_, own, name) if *own == key && topic.as_ref().is_none_or(|topic| topic == name));
+        let woken = lines.range(first..).take_while(|(what, _)| is_woken(what));
+        for number in woken.flat_map(|(_, line)| &line.waiting).copied().collect::<Vec<_>>() {
+            let waiter = self.leader.lines.take(number).expect("it is in the line");
+            waiter.timer.map(|timer| shared.timers.cancel(timer));
+            shared.parked_count -= 1;
+            self.answer_read(shared, now, waiter.token, &waiter.command(), waiter.level);
+        }
     }
 
-    /// Has a read wait for the end of the business request it asks about, if it wants to and that waits itself. Returns whether it
-    /// does, or was refused as too many do.
-    pub(super) fn park_read(&mut self, shared: &mut Shared, now: Instant, token: Token, command: &Command<'_>) -> bool {
-        let waits = command.op == Op::PendingInfo
-            && command.patience_ns() > 0
-            && self.replica.state.is_open(slot_of(command.key), command);
-        if waits && let Err(refusal) = check_lines(shared) {
+    /// Blocks a read if its module has no answer yet. Returns whether it did, or refused it as too many are blocked.
+    #[inline]
+    pub(super) fn park_read(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (token, level): (Token, Level),
+        command: &Command<'_>,
+    ) -> bool {
+        let timeout = Duration::from_nanos(command.patience_ns());
+        let Some(topic) = (!timeout.is_zero()).then(|| self.replica.state.blocks_on(command)).flatten() else {
+            return false;
+        };
+        if let Err(refusal) = check_lines(shared) {
             shared.outputs.reply(token, Ended::Refused(refusal));
-        } else if waits {
-            let slot = slot_of(command.key);
-            let what = What::End(slot, command.key.to_vec(), command.value.to_vec());
-            let mut bytes = Vec::new();
-            // It waits once.
-            Command { time: 0, ..*command }.encode_into(&mut bytes);
-            let deadline = now.saturating_add(Duration::from_nanos(command.patience_ns()));
-            let number = self.leader.lines.number();
-            self.park(shared, number, Waiter { what, token, deadline, timer: None, command: bytes });
+            return true;
         }
-        waits
+        let what = What::Topic(slot_of(command.key), command.key.to_vec(), topic);
+        let mut bytes = Vec::new();
+        // It waits once.
+        Command { time: 0, ..*command }.encode_into(&mut bytes);
+        let (number, deadline) = (self.leader.lines.number(), now.saturating_add(timeout));
+        self.park(shared, number, Waiter { what, token, deadline, timer: None, command: bytes, level });
+        true
     }
 
     /// Calls those again who found no room in the log.
@@ -384,7 +398,7 @@ impl Leading<'_> {
             group: self.config.group,
             slot: waiter.what.slot(),
             command: &waiter.command,
-            level: Level::Commit,
+            level: waiter.level,
             after: LogIndex(0),
         };
         if let Err(refusal) = self.submit_read(shared, now, &request, &command) {

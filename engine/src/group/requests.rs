@@ -192,7 +192,7 @@ impl Leading<'_> {
         command: &Command<'_>,
         level: Level,
     ) {
-        if self.park_read(shared, now, token, command) {
+        if self.park_read(shared, now, (token, level), command) {
             return;
         }
         // What has become of a request is known by what is logged: the time of this leader is not that of the next one.

@@ -34,8 +34,9 @@ use super::automaton;
 use super::carried::Carried;
 use super::extension::{self, ENVELOPE, Extension, transaction};
 use super::lease::{self, LeaseVerb};
-use super::pending::{self, PendingQuestion, PendingVerb};
+use super::module::Access;
 use super::proposed;
+use super::registry::{access_of, module_of};
 use crate::entry::{Entry, EntryKind};
 use crate::feature::FeatureVersion;
 use crate::ids::{LogIndex, Slot};
@@ -263,7 +264,7 @@ impl<'a> Command<'a> {
             Op::LeaseRenew => (1..=lease::HOLDER_BYTES_MAX).contains(&self.value.len()),
             Op::Machine => automaton::is_valid(self),
             Op::Propose | Op::Settle => proposed::is_valid(self),
-            _ => pending::is_valid(self),
+            _ => module_of(self).is_some_and(|module| module.is_valid(self)),
         }
     }
 
@@ -288,20 +289,25 @@ impl<'a> Command<'a> {
         match self.op {
             Op::Expired | Op::RequestForget | Op::Tick | Op::Propose | Op::Settle => true,
             Op::Lease => LeaseVerb::of(self) == Some(LeaseVerb::End),
-            Op::Pending => PendingVerb::of(self) == Some(PendingVerb::End),
             Op::Carry => self.inner().is_none_or(|inner| inner.is_internal()),
-            _ => false,
+            _ => access_of(self) == Some(Access::Internal),
         }
     }
 
-    /// Whether it, or what it carries, has an expiry in Unix time, which [`resolve_absolute`] has to resolve.
+    /// Whether it, or what it carries, has an expiry in Unix time or needs the wall clock otherwise: see
+    /// [`resolve_absolute`].
     #[must_use]
     pub fn is_absolute(&self) -> bool {
         let has_it = |command: &Self| match Extension::of(command) {
-            Some(extension) => extension.commands().any(|nested| nested.is_absolute()),
+            Some(extension) => command.lacks_wall_clock() || extension.commands().any(|nested| nested.is_absolute()),
             None => command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
         };
         has_it(self) || self.inner().is_some_and(|inner| has_it(&inner))
+    }
+
+    /// Whether it is the command of a module that still needs the wall clock in its `time`.
+    pub(crate) fn lacks_wall_clock(&self) -> bool {
+        self.time == 0 && module_of(self).is_some_and(|module| module.needs_wall_clock(self))
     }
 
     /// Turns an absolute expiry into a time to live, given the wall clock in nanoseconds since the Unix epoch; see [`resolve_absolute`].
@@ -317,9 +323,8 @@ impl<'a> Command<'a> {
     pub fn patience_ns(&self) -> u64 {
         let waits = match self.op {
             Op::Lease => LeaseVerb::asks(self),
-            Op::PendingInfo => self.flags.0 == PendingQuestion::Await as u8,
             Op::Touched => true,
-            _ => false,
+            _ => access_of(self) == Some(Access::BlockingRead),
         };
         if waits { u64::try_from(self.time).unwrap_or(0) } else { 0 }
     }
@@ -401,7 +406,7 @@ impl<'a> Command<'a> {
         }
         match Extension::of(self) {
             None => self.own_changes(visit),
-            Some(extension) if extension.is_aborted() => {}
+            Some(extension) if extension.is_aborted() || extension.defers() => {}
             Some(_) => extension::for_each_plain(self, &mut |plain| plain.own_changes(&mut visit)),
         }
     }
@@ -526,16 +531,19 @@ pub(crate) fn limit_at(command: &Command<'_>) -> Option<Range<usize>> {
 /// Turns an absolute expiry in encoded, checked command bytes into a time to live, given the leader's wall clock in
 /// nanoseconds since the Unix epoch. The expiry itself becomes its `number`. Commands without one stay as they are.
 ///
-/// A deadline that has passed becomes a time to live of 0: the key ends when the command is applied.
-pub fn resolve_absolute(bytes: &mut [u8], wall_now: i64) {
-    let resolve = &mut |plain: &mut [u8]| resolve_absolute_in(plain, wall_now);
+/// A deadline that has passed becomes a time to live of 0: the key ends when the command is applied. An event or
+/// heartbeat of the [delay buffer](super::events) gets the wall clock itself.
+pub fn resolve_absolute(mut bytes: &mut [u8], wall_now: i64) {
     if bytes.first() == Some(&(Op::Carry as u8)) {
         let Ok(command) = Command::decode(bytes) else { return };
         let at = HEAD_BYTES + command.key.len();
         // One level, as commands are checked to have.
-        return extension::edit_each_plain(&mut bytes[at..], resolve);
+        bytes = &mut bytes[at..];
     }
-    extension::edit_each_plain(bytes, resolve);
+    if Command::decode(bytes).is_ok_and(|command| command.lacks_wall_clock()) {
+        bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&wall_now.max(1).to_le_bytes());
+    }
+    extension::edit_each_plain(bytes, &mut |plain| resolve_absolute_in(plain, wall_now));
 }
 
 fn resolve_absolute_in(bytes: &mut [u8], wall_now: i64) {

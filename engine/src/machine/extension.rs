@@ -11,8 +11,9 @@
 //!  value   items: the module's arguments, then any number of nested commands
 //! ```
 //!
-//! Size limits, memory reservation, fencing, expiry, invalidation and sinks all follow from the nested commands, so a
-//! module only validates and executes. To add one, implement `Module` and give it an id in `module_of`.
+//! Size limits, memory reservation, fencing, expiry, invalidation and sinks all follow from the nested commands. The
+//! module id names either a `Wrapper`, which adds a rule to commands on keys and is listed in `wrapper_of`, or a `Module`
+//! with state of its own, listed in `machine::registry`.
 //!
 //! Replicas always decode and apply an envelope. A host must not submit one below feature version 2: see
 //! [`Command::needs_upgrade`].
@@ -22,16 +23,18 @@ pub mod decimal;
 pub mod transaction;
 
 use super::answer::AnswerSink;
-use super::command::{Command, Flags, HEAD_BYTES, Op, count_items, items, push_item};
+use super::command::{Command, Flags, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
 use super::kv::{Kv, Moment, digest_of_record};
+use super::module::Access;
+use super::registry::{access_of, module_of};
 use super::request;
 use crate::ids::Slot;
 
 /// Marks an envelope. Must include neither [`Flags::TTL`] nor [`Flags::ABSOLUTE`].
 pub(super) const ENVELOPE: Flags = Flags(0x80);
 
-/// Returns the module with this id. Ids are part of the log format.
-fn module_of(id: u8) -> Option<&'static dyn Module> {
+/// Returns the wrapper with this module id. Ids are part of the log format.
+fn wrapper_of(id: u8) -> Option<&'static dyn Wrapper> {
     match id {
         transaction::MODULE => Some(&transaction::Transactions),
         conditional::MODULE => Some(&conditional::Conditionals),
@@ -40,24 +43,17 @@ fn module_of(id: u8) -> Option<&'static dyn Module> {
     }
 }
 
-/// Whether a subcommand goes through the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
-    Read,
-    Write,
-}
-
 impl Access {
     fn op(self) -> Op {
         match self {
-            Self::Read => Op::MachineInfo,
-            Self::Write => Op::Machine,
+            Self::Read | Self::BlockingRead => Op::MachineInfo,
+            Self::Write | Self::Internal => Op::Machine,
         }
     }
 }
 
-/// A family of extension commands.
-trait Module {
+/// A family of extension commands that wrap commands on keys and keep no state.
+trait Wrapper {
     /// Classifies a subcommand; `None` if it does not exist.
     fn access(&self, subcommand: u8) -> Option<Access>;
 
@@ -80,23 +76,44 @@ trait Module {
     }
 }
 
-const UNKNOWN: &str = "ERR unknown extension command";
+pub(super) const UNKNOWN: &str = "ERR unknown extension command";
 
 /// An encoded extension command, as the builders of the modules return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded(Vec<u8>);
 
 impl Encoded {
-    /// `nested` is a list of items, each an encoded command.
-    fn new([module, subcommand]: [u8; 2], key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
-        let access = module_of(module).and_then(|module| module.access(subcommand));
-        let op = access.expect("builders use registered ids").op();
-        let (mut value, mut bytes) = (Vec::new(), Vec::new());
+    /// Builds the command of a wrapper. `nested` is a list of items, each an encoded command.
+    fn new(id: [u8; 2], key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
+        let access = wrapper_of(id[0]).and_then(|wrapper| wrapper.access(id[1]));
+        Self::build((id, access.expect("builders use registered ids")), key, arguments, nested)
+    }
+
+    /// Builds the command of a module from its id and subcommand, with at most one nested command.
+    pub(super) fn of_module(
+        kind: ([u8; 2], Access),
+        key: &[u8],
+        arguments: &[u8],
+        nested: Option<&Command<'_>>,
+    ) -> Self {
+        let mut list = Vec::new();
+        nested.inspect(|nested| push_command(&mut list, nested));
+        Self::build(kind, key, arguments, &list)
+    }
+
+    fn build((id, access): ([u8; 2], Access), key: &[u8], arguments: &[u8], nested: &[u8]) -> Self {
+        let (mut value, mut bytes) = (Vec::with_capacity(4 + arguments.len() + nested.len()), Vec::new());
         push_item(&mut value, arguments);
         value.extend_from_slice(nested);
-        let number = i64::from(u16::from_be_bytes([module, subcommand]));
-        Command { op, flags: ENVELOPE, number, time: 0, key, value: &value }.encode_into(&mut bytes);
+        let number = i64::from(u16::from_be_bytes(id));
+        Command { op: access.op(), flags: ENVELOPE, number, time: 0, key, value: &value }.encode_into(&mut bytes);
         Self(bytes)
+    }
+
+    /// Sets the `time` of the envelope.
+    pub(super) fn with_time(mut self, time: i64) -> Self {
+        self.0[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
+        self
     }
 
     /// Builds an envelope around one command.
@@ -141,7 +158,21 @@ impl<'a> Extension<'a> {
         nested_in(self.command.value)
     }
 
-    fn arguments(&self) -> &'a [u8] {
+    /// Whether the nested commands are stored for a later entry instead of being executed by this one.
+    #[must_use]
+    pub fn defers(&self) -> bool {
+        access_of(&self.command) == Some(Access::Write)
+    }
+
+    pub(super) fn module(&self) -> u8 {
+        self.module
+    }
+
+    pub(super) fn subcommand(&self) -> u8 {
+        self.subcommand
+    }
+
+    pub(super) fn arguments(&self) -> &'a [u8] {
         items(self.command.value).next().unwrap_or_default()
     }
 
@@ -152,30 +183,38 @@ impl<'a> Extension<'a> {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        let Some(module) = module_of(self.module) else { return false };
+        let (module, wrapper) = (module_of(&self.command), wrapper_of(self.module));
+        let access = wrapper.map_or_else(|| access_of(&self.command), |wrapper| wrapper.access(self.subcommand));
         u16::try_from(self.command.number).is_ok()
-            && module.access(self.subcommand).map(Access::op) == Some(self.command.op)
+            && access.map(Access::op) == Some(self.command.op)
             && count_items(self.command.value) == Some(1 + self.commands().count())
-            && module.is_valid(self)
+            && wrapper.is_none_or(|wrapper| wrapper.is_valid(self))
+            && module.is_none_or(|module| module.is_valid(&self.command))
             && self.commands().all(|command| command.validate().is_ok())
     }
 
     pub(super) fn apply(&self, kv: &mut Kv, at: (Slot, Moment), answer: &mut AnswerSink<'_>) {
-        match module_of(self.module) {
-            Some(module) => module.apply(kv, at, self, answer),
+        match wrapper_of(self.module) {
+            Some(wrapper) => wrapper.apply(kv, at, self, answer),
             None => answer.error(UNKNOWN),
         }
     }
 
     pub(super) fn read(&self, kv: &Kv, moment: Moment, answer: &mut AnswerSink<'_>) {
-        match module_of(self.module) {
-            Some(module) => module.read(kv, moment, self, answer),
+        match wrapper_of(self.module) {
+            Some(wrapper) => wrapper.read(kv, moment, self, answer),
             None => answer.error(UNKNOWN),
         }
     }
 
     pub(super) fn request_digest(&self) -> u64 {
-        module_of(self.module).map_or(0, |module| module.request_digest(self))
+        match wrapper_of(self.module) {
+            Some(wrapper) => wrapper.request_digest(self),
+            None => {
+                let digest = self.digest_with(self.arguments());
+                digest_of_record(self.module, self.command.key, &digest.to_le_bytes())
+            }
+        }
     }
 
     fn digest_with(&self, arguments: &[u8]) -> u64 {

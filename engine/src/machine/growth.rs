@@ -10,6 +10,7 @@ use super::command::{Command, Op, items};
 use super::extension::nested_in;
 use super::kv::{FIELD_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES};
 use super::lease::LeaseVerb;
+use super::registry::module_of;
 use super::request::ANSWER_BYTES_MAX;
 use super::staged;
 use super::strings::{FLOAT_TEXT_BYTES_MAX, INTEGER_TEXT_BYTES_MAX};
@@ -40,15 +41,17 @@ pub(crate) fn growth_max(command: &Command<'_>) -> usize {
             Some(LeaseVerb::Grant | LeaseVerb::Stage | LeaseVerb::Protect) => RECORD_OVERHEAD_BYTES + key + 2 * value,
         },
         Op::Machine if command.is_extension() => {
-            nested_in(command.value).map(|nested| growth_max(&nested)).fold(0, usize::saturating_add)
+            let own = module_of(command).map_or(0, |module| module.growth_max(command));
+            nested_in(command.value).map(|nested| growth_max(&nested)).fold(own, usize::saturating_add)
         }
+        Op::Pending => module_of(command).map_or(0, |module| module.growth_max(command)),
         Op::Machine => RECORD_OVERHEAD_BYTES + key + 2 * value + STEP_BYTES_MAX,
         // What it will take when it is settled is taken from now on. What gives memory back is let through where there is none.
         Op::Propose => match Command::decode(command.value).map_or(0, |write| growth_max(&write)) {
             0 => 0,
             growth => RECORD_OVERHEAD_BYTES + 16 + value + growth,
         },
-        Op::Pending | Op::RequestClose => RECORD_OVERHEAD_BYTES + key + 2 * value,
+        Op::RequestClose => RECORD_OVERHEAD_BYTES + key + 2 * value,
         Op::LeaseRenew
         | Op::RequestForget
         | Op::LeaseInfo

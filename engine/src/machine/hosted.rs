@@ -170,8 +170,8 @@ fn digest_of_sum(slot: Slot, sum: u64) -> u64 {
 }
 
 impl AnyTable for Hosted {
-    fn kind(&self) -> u8 {
-        Self::KIND
+    fn has_kind(&self, kind: u8) -> bool {
+        kind == Self::KIND
     }
 
     fn has(&self, slot: Slot) -> bool {
@@ -187,7 +187,7 @@ impl AnyTable for Hosted {
         Ok(())
     }
 
-    fn install(&mut self, slot: Slot, name: &[u8], bytes: &[u8]) -> bool {
+    fn install(&mut self, slot: Slot, _kind: u8, name: &[u8], bytes: &[u8]) -> bool {
         let (Some(machine), Some((sum, snapshot))) = (&mut self.machine, bytes.split_first_chunk::<8>()) else {
             return false;
         };

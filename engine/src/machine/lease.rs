@@ -286,7 +286,7 @@ pub(super) fn check(
     items(command.value).step_by(step).try_for_each(|key| check_key(leases, at, fence, key))
 }
 
-fn check_key(leases: &Table<Lease>, at: At, fence: Option<EntryId>, key: &[u8]) -> Result<(), Fenced> {
+pub(super) fn check_key(leases: &Table<Lease>, at: At, fence: Option<EntryId>, key: &[u8]) -> Result<(), Fenced> {
     let tag = hash_tag(key);
     let lease = leases.get(at.slot, tag);
     match held_of(lease) {

@@ -24,12 +24,16 @@
 //! `WAITING_PER_SLOT_MAX` requests in a slot, `PARTIES_MAX` names that may confirm one, and so many confirmations of one that
 //! anybody may confirm.
 
+mod module;
+
 use super::answer::AnswerSink;
 use super::command::{Command, Op, items, push_item};
 use super::lease::{At, NAME_BYTES_MAX, shown};
 use super::table::{Record, Table, numbers};
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::time::LogTime;
+
+pub(super) use module::WaitingList;
 
 /// Most requests that wait, or are kept, in one slot.
 pub const WAITING_PER_SLOT_MAX: usize = 100_000;
@@ -209,7 +213,7 @@ fn field<'a>(fields: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
 }
 
 /// Returns under which name the table has a request.
-pub(super) fn name_of(key: &[u8], id: &[u8]) -> Vec<u8> {
+fn name_of(key: &[u8], id: &[u8]) -> Vec<u8> {
     let mut name = Vec::with_capacity(4 + key.len() + id.len());
     push_item(&mut name, key);
     name.extend_from_slice(id);
@@ -217,7 +221,7 @@ pub(super) fn name_of(key: &[u8], id: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the name of the request that a client's command is about, if any.
-pub(super) fn name_in(command: &Command<'_>) -> Option<Vec<u8>> {
+fn name_in(command: &Command<'_>) -> Option<Vec<u8>> {
     let id = match (command.op, PendingVerb::of(command)) {
         (Op::PendingInfo, _) | (Op::Pending, Some(PendingVerb::Cancel)) => command.value,
         (Op::Pending, Some(PendingVerb::Submit | PendingVerb::Confirm)) => items(command.value).next()?,
@@ -228,7 +232,7 @@ pub(super) fn name_in(command: &Command<'_>) -> Option<Vec<u8>> {
 
 /// A request that waits, or has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Pending {
+struct Pending {
     submitted: EntryId,
     /// When it expires, or, once it has ended, is forgotten.
     until: Option<LogTime>,
@@ -329,7 +333,7 @@ impl Record for Pending {
 }
 
 /// Whether the arguments of a command about such a request are what they have to be.
-pub(super) fn is_valid(command: &Command<'_>) -> bool {
+fn is_valid(command: &Command<'_>) -> bool {
     match PendingVerb::of(command) {
         Some(PendingVerb::Submit) => {
             command.time >= 0 && command.key.len() <= NAME_BYTES_MAX && Terms::read(command.value).is_some()
@@ -342,7 +346,7 @@ pub(super) fn is_valid(command: &Command<'_>) -> bool {
 }
 
 /// Executes a command about one request; returns its id if it has ended with that.
-pub(super) fn apply<'a>(
+fn apply<'a>(
     waiting: &mut Table<Pending>,
     at: At,
     command: &Command<'a>,
@@ -661,13 +665,7 @@ impl Pending {
 }
 
 /// Answers a question about one request.
-pub(super) fn read(
-    waiting: &Table<Pending>,
-    slot: Slot,
-    time: LogTime,
-    command: &Command<'_>,
-    answer: &mut AnswerSink<'_>,
-) {
+fn read(waiting: &Table<Pending>, slot: Slot, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let Some(pending) = waiting.get(slot, &name_of(command.key, command.value)) else { return answer.nil() };
     match command.flags.0 {
         0 => pending.answer_all(time, answer),
@@ -677,12 +675,12 @@ pub(super) fn read(
 }
 
 /// Whether a request waits that is asked about.
-pub(super) fn is_open(waiting: &Table<Pending>, slot: Slot, command: &Command<'_>) -> bool {
+fn is_open(waiting: &Table<Pending>, slot: Slot, command: &Command<'_>) -> bool {
     waiting.get(slot, &name_of(command.key, command.value)).is_some_and(|pending| pending.ended.is_none())
 }
 
 /// Answers key, id and state of all requests.
-pub(super) fn list(waiting: &Table<Pending>, time: LogTime, answer: &mut AnswerSink<'_>) {
+fn list(waiting: &Table<Pending>, time: LogTime, answer: &mut AnswerSink<'_>) {
     let is_overdue = |pending: &Pending| pending.until.is_some_and(|until| until <= time);
     let kept = || waiting.iter().filter(|(.., pending)| pending.ended.is_none() || !is_overdue(pending));
     answer.array(kept().count());

@@ -16,6 +16,7 @@ use super::answer::AnswerSink;
 use super::command::{Command, push_item};
 use super::growth::growth_max;
 use super::lease::{At, shown};
+use super::registry::module_of;
 use super::table::{AnyTable as _, Record, Table, numbers};
 use crate::ids::Slot;
 use crate::time::LogTime;
@@ -64,7 +65,8 @@ impl Record for Staged {
 
 /// Whether a command is one that can take effect later: a write to keys, and not what ends one when its time has come.
 pub(super) fn can_wait(command: &Command<'_>) -> bool {
-    let writes_keys = command.op.writes_keys() || (command.is_extension() && command.op.is_write());
+    let is_wrapped = || command.is_extension() && command.op.is_write() && module_of(command).is_none();
+    let writes_keys = command.op.writes_keys() || is_wrapped();
     writes_keys && !command.op.is_keyless() && !command.is_internal()
 }
 

@@ -12,20 +12,22 @@
 
 mod access;
 
+use core::any::Any;
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
 use super::answer::{Answer, AnswerSink};
 use super::automaton::{self, Automaton};
 use super::carried::Carried;
-use super::command::{Change, Command, Op, items};
+use super::command::{Change, Command, Op};
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::key::Key;
 use super::kv::{Damage, Kv, Moment};
 use super::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
-use super::pending::{self, Pending};
+use super::module::{Context, Keys, Notice};
 use super::proposed::{self, ACCEPTED, Effect, Proposed};
+use super::registry::Modules;
 use super::renewals::Renewals;
 use super::request::{self, Answered, Verdict};
 use super::scrub::Scrubbed;
@@ -40,7 +42,7 @@ use crate::sync::lines::{LineReader, LineWriter};
 use crate::time::LogTime;
 
 pub(crate) use access::key_end;
-use access::{lease_end, request_end};
+use access::lease_end;
 
 /// So many tables there are beside the keys.
 const TABLES: usize = 8;
@@ -59,7 +61,7 @@ pub struct State {
     proposed: Table<Proposed>,
     brought: Table<Brought>,
     answered: Table<Answered>,
-    waiting: Table<Pending>,
+    modules: Modules,
     machines: Table<Automaton>,
     hosted: Hosted,
     /// So many tables the present pass of the scrub has gone through.
@@ -68,6 +70,7 @@ pub struct State {
     lines: Option<LineWriter>,
     /// What those who wait have to know of the entries applied last.
     news: Vec<News>,
+    notices: Vec<Notice>,
     scratch: Vec<u8>,
 }
 
@@ -83,7 +86,7 @@ pub enum News {
         /// From where, to where, at what, and what it says.
         step: Vec<u8>,
     },
-    /// A business request has ended.
+    /// A business request has ended. Kept for compatibility: the engine does not produce it.
     Ended {
         /// The slot of its key.
         slot: Slot,
@@ -116,12 +119,13 @@ impl State {
             proposed: Table::default(),
             brought: Table::default(),
             answered: Table::default(),
-            waiting: Table::default(),
+            modules: Modules::default(),
             machines: Table::default(),
             hosted: Hosted::default(),
             scrubbed: 0,
             lines: None,
             news: Vec::new(),
+            notices: Vec::new(),
             scratch: Vec::new(),
         }
     }
@@ -137,9 +141,9 @@ impl State {
     /// Returns the digest of the state: equal states have equal digests, on every build and machine.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        let Self { kv, leases, staged, proposed, brought, answered, waiting, machines, hosted, .. } = self;
+        let Self { kv, leases, staged, proposed, brought, answered, modules, machines, hosted, .. } = self;
         let records = [leases.digest(), staged.digest(), proposed.digest(), brought.digest(), answered.digest()];
-        let others = [kv.digest(), waiting.digest(), machines.digest(), hosted.digest()];
+        let others = [kv.digest(), modules.totals().digest, machines.digest(), hosted.digest()];
         records.into_iter().chain(others).fold(0, u64::wrapping_add)
     }
 
@@ -162,9 +166,9 @@ impl State {
     /// Returns the bytes counted against the limit on memory.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
-        let Self { kv, leases, staged, proposed, brought, answered, waiting, machines, .. } = self;
+        let Self { kv, leases, staged, proposed, brought, answered, modules, machines, .. } = self;
         let records = [leases.used_bytes(), staged.used_bytes(), proposed.used_bytes(), brought.used_bytes()];
-        let others = [kv.used_bytes(), answered.used_bytes(), waiting.used_bytes(), machines.used_bytes()];
+        let others = [kv.used_bytes(), answered.used_bytes(), modules.totals().used_bytes, machines.used_bytes()];
         records.into_iter().chain(others).sum()
     }
 
@@ -183,7 +187,8 @@ impl State {
     /// Returns when the next thing is due to end.
     #[must_use]
     pub fn next_deadline(&self) -> Option<LogTime> {
-        let due = [self.kv.next_deadline(), self.leases.next_due(), self.answered.next_due(), self.waiting.next_due()];
+        let due =
+            [self.kv.next_deadline(), self.leases.next_due(), self.answered.next_due(), self.modules.totals().next_due];
         due.into_iter().flatten().min()
     }
 
@@ -191,7 +196,7 @@ impl State {
     /// given once more: leases and business requests little, keys a little more.
     #[must_use]
     pub fn tick(&self) -> Option<Duration> {
-        if self.lease_count() + self.waiting.running() > 0 {
+        if self.lease_count() + self.modules.totals().running > 0 {
             return Some(Duration::from_millis(100));
         }
         self.kv.next_deadline().map(|_| Duration::from_secs(1))
@@ -207,16 +212,19 @@ impl State {
                 end(slot, &lease_end(name.as_bytes(), until));
             }
         }
-        for (due, slot, name) in self.waiting.due(time).take(max) {
-            end(slot, &request_end(items(name).next().unwrap_or_default(), name, due));
-        }
+        self.modules.due(time, max, &mut end);
         if let Some((slot, forget)) = request::forget_due(&self.answered, time) {
             end(slot, &forget);
         }
         self.kv.due(time, max, |key, due| end(slot_of(key), &key_end(key, due)));
     }
 
-    /// Takes what has happened to leases and business requests since it was taken last, or entries were applied again.
+    /// Takes what modules want the leader to do about the entries applied last.
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        core::mem::take(&mut self.notices)
+    }
+
+    /// Takes what has happened to leases and state machines since it was taken last, or entries were applied again.
     pub(crate) fn take_news(&mut self) -> Vec<News> {
         core::mem::take(&mut self.news)
     }
@@ -224,6 +232,7 @@ impl State {
     /// Forgets what nobody has taken.
     pub fn forget_news(&mut self) {
         self.news.clear();
+        self.notices.clear();
     }
 
     /// Returns whether the lease that `command` asks for is that of whoever asks; `None` if nobody has it.
@@ -262,9 +271,14 @@ impl State {
         self.renewals.retain(|holder| self.leases.owned_by(holder).next().is_some());
     }
 
-    /// Whether the business request that `command` asks about waits still.
-    pub(crate) fn is_open(&self, slot: Slot, command: &Command<'_>) -> bool {
-        pending::is_open(&self.waiting, slot, command)
+    /// Returns the topic that a blocking read must wait for, or `None` to answer it now.
+    pub(crate) fn blocks_on(&self, command: &Command<'_>) -> Option<Vec<u8>> {
+        self.modules.of(command)?.blocks_on(command)
+    }
+
+    /// Returns the state of the module of type `S`.
+    pub(crate) fn module<S: Any>(&self) -> &S {
+        self.modules.get()
     }
 
     // ---- commands ----
@@ -389,6 +403,9 @@ impl State {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are about keys")]
     fn execute(&mut self, at: At, fence: Option<EntryId>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if self.modules.of(command).is_some() {
+            return self.execute_in_module(at, fence, command, answer);
+        }
         let At { id, slot, time } = at;
         let is_fenced = match command.op {
             Op::Lease
@@ -400,8 +417,6 @@ impl State {
             | Op::Propose
             | Op::Settle
             | Op::Tick => false,
-            // Whoever confirms has no lease; whoever says that he has one is believed only if it is so.
-            Op::Pending => fence.is_some(),
             _ => fence.is_some() || !self.leases.is_empty(),
         };
         if is_fenced && let Err(fenced) = lease::check(&self.leases, at, fence, command) {
@@ -430,10 +445,6 @@ impl State {
             Op::LeaseRenew => lease::renew(&mut self.leases, time, command.value, answer),
             Op::RequestClose => request::close(&mut self.answered, slot, (id, time), command.value, answer),
             Op::RequestForget => request::forget(&mut self.answered, slot, command, answer),
-            Op::Pending => {
-                let ended = pending::apply(&mut self.waiting, at, command, answer);
-                self.news.extend(ended.map(|id| News::Ended { slot, key: command.key.to_vec(), id: id.to_vec() }));
-            }
             Op::Machine if !command.is_extension() => {
                 let step = automaton::apply(&mut self.machines, at, command, answer);
                 self.news.extend(step.map(|step| News::Moved { machine: command.key.to_vec(), step }));
@@ -453,6 +464,23 @@ impl State {
             Op::SessionTime => answer.bulk(format!("{}-{}", time.0 / 1_000_000, id.index).as_bytes()),
             _ => self.kv.apply_in(slot, Moment { time }, command, answer),
         }
+    }
+
+    /// A module's records need no lease, but a command that presents a token is refused unless that is current.
+    fn execute_in_module(
+        &mut self,
+        at: At,
+        fence: Option<EntryId>,
+        command: &Command<'_>,
+        answer: &mut AnswerSink<'_>,
+    ) {
+        if fence.is_some()
+            && let Err(fenced) = lease::check_key(&self.leases, at, fence, command.key)
+        {
+            return answer.error_with(|| fenced.to_string());
+        }
+        let keys = Keys { kv: &mut self.kv, leases: &self.leases };
+        self.modules.apply(&mut Context { at, keys, notices: &mut self.notices }, command, answer);
     }
 
     fn propose(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -527,13 +555,14 @@ impl State {
     /// Answers a read from the applied state.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are about keys")]
     pub fn read(&self, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if let Some(module) = self.modules.of(command) {
+            return module.read(time, command, answer);
+        }
         let slot = || slot_of(command.key);
         match command.op {
             Op::LeaseInfo => lease::read((&self.leases, &self.renewals), slot(), time, command.key, answer),
             Op::LeaseList => lease::list(&self.leases, &self.renewals, time, answer),
             Op::RequestInfo => request::read(&self.answered, slot(), time, command.value, answer),
-            Op::PendingInfo => pending::read(&self.waiting, slot(), time, command, answer),
-            Op::PendingList => pending::list(&self.waiting, time, answer),
             Op::MachineInfo if !command.is_extension() => automaton::read(&self.machines, slot(), command, answer),
             Op::HostedInfo => self.hosted.ask(slot(), command.value, answer),
             _ => self.kv.read(Moment { time }, command, answer),
@@ -601,7 +630,7 @@ impl State {
             &self.leases,
             &self.staged,
             &self.answered,
-            &self.waiting,
+            &self.modules,
             &self.machines,
             &self.hosted,
             &self.proposed,
@@ -614,7 +643,7 @@ impl State {
             &mut self.leases,
             &mut self.staged,
             &mut self.answered,
-            &mut self.waiting,
+            &mut self.modules,
             &mut self.machines,
             &mut self.hosted,
             &mut self.proposed,
@@ -634,8 +663,8 @@ impl State {
 
     /// Installs a record; returns whether it is one, and new.
     pub(super) fn install_record(&mut self, slot: Slot, kind: u8, name: &[u8], bytes: &[u8]) -> bool {
-        let table = self.tables_mut().into_iter().find(|table| table.kind() == kind);
-        table.is_some_and(|table| table.install(slot, name, bytes))
+        let table = self.tables_mut().into_iter().find(|table| table.has_kind(kind));
+        table.is_some_and(|table| table.install(slot, kind, name, bytes))
     }
 
     /// Forgets the records of a slot.
@@ -688,8 +717,8 @@ impl State {
 
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { kv, leases, renewals, staged, proposed, brought, answered, waiting, machines, hosted, .. } = self;
-        (kv, leases, renewals, staged, proposed, brought, answered, waiting, machines, hosted.digest()).hash(state);
+        let Self { kv, leases, renewals, staged, proposed, brought, answered, modules, machines, hosted, .. } = self;
+        (kv, leases, renewals, staged, proposed, brought, answered, modules, machines, hosted.digest()).hash(state);
     }
 }
 

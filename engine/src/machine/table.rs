@@ -72,8 +72,8 @@ pub(super) type Push<'a> = dyn FnMut(u8, &[u8], &[u8]) + 'a;
 
 /// A table of any kind.
 pub(super) trait AnyTable {
-    /// See [`Record::KIND`].
-    fn kind(&self) -> u8;
+    /// Whether it holds records of this [`Record::KIND`].
+    fn has_kind(&self, kind: u8) -> bool;
 
     /// Whether a slot has records.
     fn has(&self, slot: Slot) -> bool;
@@ -85,7 +85,7 @@ pub(super) trait AnyTable {
     fn take(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed>;
 
     /// Installs a record of a snapshot; returns whether it is one, and new.
-    fn install(&mut self, slot: Slot, name: &[u8], bytes: &[u8]) -> bool;
+    fn install(&mut self, slot: Slot, kind: u8, name: &[u8], bytes: &[u8]) -> bool;
 
     /// Forgets all records of a slot.
     fn clear(&mut self, slot: Slot);
@@ -101,6 +101,27 @@ pub(super) trait AnyTable {
     /// # Panics
     /// If something does not hold.
     fn check(&self);
+}
+
+/// What the state needs to know of a table after each entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    pub(super) digest: u64,
+    pub(super) used_bytes: usize,
+    /// How many records are [running](Record::is_running).
+    pub(super) running: usize,
+    pub(super) next_due: Option<LogTime>,
+}
+
+impl Totals {
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            digest: self.digest.wrapping_add(other.digest),
+            used_bytes: self.used_bytes + other.used_bytes,
+            running: self.running + other.running,
+            next_due: self.next_due.into_iter().chain(other.next_due).min(),
+        }
+    }
 }
 
 /// Reads the numbers that records begin with, little-endian; returns what is behind them too.
@@ -185,6 +206,10 @@ impl<R> Default for Table<R> {
 }
 
 impl<R: Record> Table<R> {
+    pub(super) fn totals(&self) -> Totals {
+        Totals { digest: self.digest, used_bytes: self.used_bytes, running: self.running, next_due: self.next_due() }
+    }
+
     pub(super) fn digest(&self) -> u64 {
         self.digest
     }
@@ -332,8 +357,8 @@ impl<R: Record> Table<R> {
 }
 
 impl<R: Record> AnyTable for Table<R> {
-    fn kind(&self) -> u8 {
-        R::KIND
+    fn has_kind(&self, kind: u8) -> bool {
+        kind == R::KIND
     }
 
     fn has(&self, slot: Slot) -> bool {
@@ -349,7 +374,7 @@ impl<R: Record> AnyTable for Table<R> {
         Ok(())
     }
 
-    fn install(&mut self, slot: Slot, name: &[u8], bytes: &[u8]) -> bool {
+    fn install(&mut self, slot: Slot, _kind: u8, name: &[u8], bytes: &[u8]) -> bool {
         let Some(record) = R::decode(bytes) else { return false };
         let is_new = self.get(slot, name).is_none();
         if is_new {

@@ -1,6 +1,6 @@
 //! Compare-and-set and compare-and-delete on one string.
 
-use super::{Access, Encoded, Extension, Module, UNKNOWN};
+use super::{Access, Encoded, Extension, UNKNOWN, Wrapper};
 use crate::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items, push_item};
@@ -56,7 +56,7 @@ impl<'a> Condition<'a> {
 
 pub(super) struct Conditionals;
 
-impl Module for Conditionals {
+impl Wrapper for Conditionals {
     fn access(&self, subcommand: u8) -> Option<Access> {
         matches!(subcommand, IF_EQUAL | IF_NOT_EQUAL).then_some(Access::Write)
     }

@@ -3,7 +3,7 @@
 //! # Bounds
 //! A sum is exact if it and both operands fit 38 digits at a common scale. Otherwise it is the 64-bit binary sum.
 
-use super::{Access, Encoded, Extension, Module, UNKNOWN};
+use super::{Access, Encoded, Extension, UNKNOWN, Wrapper};
 use crate::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
@@ -22,7 +22,7 @@ pub fn exact(increment: &Command<'_>) -> Encoded {
 
 pub(super) struct Decimals;
 
-impl Module for Decimals {
+impl Wrapper for Decimals {
     fn access(&self, subcommand: u8) -> Option<Access> {
         (subcommand == INCREMENT).then_some(Access::Write)
     }

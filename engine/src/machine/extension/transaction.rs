@@ -15,7 +15,7 @@
 //!  key        the first key written, whose lease decides about staging
 //! ```
 
-use super::{Access, Encoded, Extension, Module, conditional, decimal, edit_each_plain, push_command};
+use super::{Access, Encoded, Extension, Wrapper, conditional, decimal, edit_each_plain, push_command};
 use crate::config::Settings;
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
@@ -148,7 +148,7 @@ pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, settings: &Settin
 
 pub(super) struct Transactions;
 
-impl Module for Transactions {
+impl Wrapper for Transactions {
     fn access(&self, subcommand: u8) -> Option<Access> {
         match subcommand {
             EXECUTE => Some(Access::Write),

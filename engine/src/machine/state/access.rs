@@ -6,10 +6,8 @@ use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::extension::{for_each_plain, transaction};
 use crate::machine::kv::{Moment, deadline_after};
 use crate::machine::lease::{self, LeaseVerb};
-use crate::machine::pending::{self, PendingVerb};
 use crate::machine::proposed;
 use crate::machine::staged::{self, Staged};
-use crate::machine::table::Record as _;
 use crate::slots::hash_tag;
 use crate::time::LogTime;
 
@@ -103,11 +101,8 @@ impl State {
                 self.visit_keys(slot, command, |key| end_lease(slot, hash_tag(key)));
             }
         }
-        if let Some(name) = pending::name_in(command)
-            && let Some(due) = self.waiting.get(slot, &name).and_then(|request| request.due())
-            && due <= time
-        {
-            end(slot, &request_end(command.key, &name, due));
+        if let Some(module) = self.modules.of(command) {
+            module.overdue((slot, time), command, &mut end);
         }
     }
 }
@@ -123,8 +118,4 @@ pub(crate) fn key_end(key: &[u8], due: LogTime) -> Command<'_> {
 
 pub(super) fn lease_end(resource: &[u8], due: LogTime) -> Command<'_> {
     Command { flags: Flags(LeaseVerb::End as u8), ..ending(Op::Lease, resource, due) }
-}
-
-pub(super) fn request_end<'a>(key: &'a [u8], name: &'a [u8], due: LogTime) -> Command<'a> {
-    Command { flags: Flags(PendingVerb::End as u8), value: name, ..ending(Op::Pending, key, due) }
 }
