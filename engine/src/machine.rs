@@ -7,6 +7,7 @@ pub mod answer;
 pub mod automaton;
 pub mod carried;
 pub mod command;
+pub mod events;
 pub mod extension;
 pub mod hosted;
 pub mod kv;

@@ -29,6 +29,7 @@
 //! | 26 | a change of the leader alone ends leases | the clock of the group jumps when somebody takes over | simulator |
 //! | 28 | each replica ends leases by itself | the leader executes by its own clock | simulator |
 //! | 29 | a long delay ends a round of the wheel early | all timers of a list are due together | the model of the wheel |
+//! | 30 | the watermark is stuck behind an idle source | an idle source still counts | simulator |
 //! | 31 | a repeated request has its effect twice | answers are kept and not looked at | simulator |
 //! | 32 | what "failed" has happened | a write that was not confirmed in time is said to be refused | simulator |
 //! | 36 | the database says it is further than it is | the mark moves with the first batch of a round | simulator |
@@ -92,6 +93,9 @@ pub const ALL: [u32; 33] = [
     1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 13, 14, 15, 16, 17, 20, 23, 24, 25, 26, 28, 29, 31, 32, 36, 37, 41, 42, 43, 44, 45,
     46, 99,
 ];
+
+/// More bugs. The length of [`ALL`] is part of the public API.
+pub const ADDED: &[u32] = &[30];
 
 /// Rules of the replication protocol that can be taken away, as numbers above those of the bugs. `docs/replication.md` says what
 /// happens then; the model finds it (`tests/model/main.rs`).
@@ -250,7 +254,7 @@ pub fn choose(bug: u32) {
 #[must_use]
 pub fn is(bug: u32) -> bool {
     debug_assert!(
-        [&ALL[..], &rule::ALL, &coherence::ALL, &ordering::ALL].iter().any(|all| all.contains(&bug)),
+        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL].iter().any(|all| all.contains(&bug)),
         "{bug} is not listed"
     );
     CHOSEN.load(Ordering::Relaxed) == bug

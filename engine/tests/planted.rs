@@ -12,7 +12,7 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
-use quorate_engine::planted::{ALL, choose, coherence};
+use quorate_engine::planted::{ADDED, ALL, choose, coherence};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
@@ -25,7 +25,7 @@ const SEEDS: u64 = 20_000;
 
 /// Bugs, and the seed that each of them was found with last. The search begins there: whatever changes in the engine has seeds tell other
 /// stories, and where to begin next time is printed.
-const FOUND: [(u32, u64); 26] = [
+const FOUND: [(u32, u64); 27] = [
     (1, 17),
     (3, 17),
     (4, 58),
@@ -44,6 +44,7 @@ const FOUND: [(u32, u64); 26] = [
     (24, 851),
     (26, 14),
     (28, 5),
+    (30, 3_000_000),
     (31, 681),
     (32, 3),
     (36, 53),
@@ -379,5 +380,7 @@ fn every_bug_is_accounted_for() {
     let seeds = FOUND.into_iter().chain(COHERENCE).map(|(bug, _)| bug);
     let mut found: Vec<u32> = seeds.chain(STORIES.map(|(bug, _)| bug)).chain([TRANSPORT]).collect();
     found.sort_unstable();
-    assert_eq!(found, [&ALL[..], &coherence::ALL].concat());
+    let mut planted = [&ALL[..], ADDED, &coherence::ALL].concat();
+    planted.sort_unstable();
+    assert_eq!(found, planted);
 }

@@ -8,6 +8,7 @@ use crate::group::{Offers, Shared};
 use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::events::EventCounts;
 use crate::machine::kv::Damage;
 use crate::machine::proposed::Effect;
 use crate::machine::snapshot::Damaged;
@@ -51,6 +52,12 @@ impl Engine {
             return cache.read((settings, now), config, (command, after), outputs, answer);
         }
         self.groups[position].read(&mut self.shared, now, (slot, command, after), answer)
+    }
+
+    /// Returns the counters of all delay buffers in the groups led here.
+    #[must_use]
+    pub fn event_counts(&self) -> EventCounts {
+        self.groups.iter().filter(|group| group.leads()).map(|group| group.event_counts()).sum()
     }
 
     /// Returns the key statistics of each local replica.

@@ -142,7 +142,7 @@ impl Leading<'_> {
             commands.push((self.config.slots.first, bytes));
         }
         for end in commands {
-            let index = self.append_end(shared, now, end).inspect_err(|_| {
+            let index = self.append_due(shared, now, end).inspect_err(|_| {
                 // In case that nobody can make room: look again, but not at once.
                 self.leader.expire_from = now.saturating_add(RETRY_AFTER);
             })?;

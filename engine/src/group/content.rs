@@ -8,6 +8,7 @@ use crate::entry::{Entry, EntryKind};
 use crate::ids::{EntryId, LogIndex};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::events::{EventCounts, Streams};
 use crate::machine::extension::{Extension, for_each_plain};
 use crate::machine::kv::Damage;
 use crate::machine::state::State;
@@ -19,6 +20,10 @@ use crate::time::LogTime;
 use super::{Group, Role, Shared};
 
 impl Group {
+    pub(crate) fn event_counts(&self) -> EventCounts {
+        self.replica.state.module::<Streams>().counts()
+    }
+
     /// See [`Engine::may_have_changed`](crate::engine::Engine::may_have_changed).
     pub(crate) fn may_have_changed(&self, index: LogIndex) -> bool {
         index > self.replica.applied.index || self.replica.effects.may_have_changed(index)

@@ -20,6 +20,7 @@ use crate::entry::EntryKind;
 use crate::ids::{LogIndex, Slot};
 use crate::log::LogFull;
 use crate::machine::command::{Command, Flags, Op};
+use crate::machine::extension::{Extension, set_value_limit};
 use crate::machine::kv::digest_of_key;
 use crate::machine::state::{State, key_end};
 use crate::output::{Bottleneck, Refusal};
@@ -112,6 +113,44 @@ impl Leading<'_> {
         now: Instant,
         (slot, command): (Slot, &Command<'_>),
     ) -> Result<Option<LogIndex>, Refusal> {
+        let mut last = LogIndex(0);
+        for end in self.overdue_ends(now, slot, command) {
+            self.check_quorum(shared)?;
+            if self.leader.uncommitted.bytes + end.1.len() > shared.settings.uncommitted_bytes_max() {
+                return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
+            }
+            let Ok(index) = self.append_end(shared, now, end) else { return Ok(None) };
+            last = last.max(index);
+        }
+        Ok(Some(last))
+    }
+
+    /// Appends a command that is due. One of a module may write a key, and then gets the care that a client's write gets.
+    pub(super) fn append_due(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (slot, mut bytes): End,
+    ) -> Result<LogIndex, LogFull> {
+        set_value_limit(&mut bytes, shared.settings.value_bytes_max);
+        let command = Command::decode(&bytes).expect("encoded by the state");
+        if Extension::of(&command).is_none_or(|extension| extension.commands().next().is_none()) {
+            return self.append_end(shared, now, (slot, bytes));
+        }
+        if self.may_have_overdue(now) {
+            for end in self.overdue_ends(now, slot, &command) {
+                self.append_end(shared, now, end)?;
+            }
+        }
+        let entry = NewEntry { kind: EntryKind::Command, slot, body: &[&bytes], growth: 0 };
+        let index = self.append(shared, now, &entry)?.index;
+        let at = (slot, self.leader.log_time(now));
+        self.leader.expiry.record_write(&self.replica.state, index, at, &command);
+        Ok(index)
+    }
+
+    /// Returns the ends of everything overdue that `command` names.
+    fn overdue_ends(&mut self, now: Instant, slot: Slot, command: &Command<'_>) -> Vec<End> {
         let (state, time, command) = (&self.replica.state, self.leader.log_time(now), command.executed());
         self.leader.expiry.index_overdue(time);
         let mut ends = Vec::new();
@@ -131,20 +170,11 @@ impl Leading<'_> {
         if !matches!(self.leader.status, Status::Adopted { .. }) {
             state.end_overdue_records((slot, time), &command, end);
         }
-        let mut last = LogIndex(0);
-        for end in ends {
-            self.check_quorum(shared)?;
-            if self.leader.uncommitted.bytes + end.1.len() > shared.settings.uncommitted_bytes_max() {
-                return Err(Refusal::Overload { what: Bottleneck::Uncommitted, retry_after: RETRY_AFTER });
-            }
-            let Ok(index) = self.append_end(shared, now, end) else { return Ok(None) };
-            last = last.max(index);
-        }
-        Ok(Some(last))
+        ends
     }
 
     /// Appends an end unless the same one is in flight; returns its index.
-    pub(super) fn append_end(&mut self, shared: &mut Shared, now: Instant, end: End) -> Result<LogIndex, LogFull> {
+    fn append_end(&mut self, shared: &mut Shared, now: Instant, end: End) -> Result<LogIndex, LogFull> {
         if let Some(index) = self.leader.expiry.ends.get(&end) {
             return Ok(*index);
         }

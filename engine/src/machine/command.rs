@@ -107,7 +107,7 @@ struct Head {
 /// Bytes in front of the key.
 pub const HEAD_BYTES: usize = 32;
 const FLAGS_AT: usize = 1;
-const NUMBER_AT: usize = 16;
+pub(super) const NUMBER_AT: usize = 16;
 pub(super) const TIME_AT: usize = 24;
 const _: () = assert!(size_of::<ArchivedHead>() == HEAD_BYTES, "the head is part of the log format");
 

@@ -23,7 +23,7 @@ pub mod decimal;
 pub mod transaction;
 
 use super::answer::AnswerSink;
-use super::command::{Command, Flags, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
+use super::command::{Command, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, items, limit_at, push_item};
 use super::kv::{Kv, Moment, digest_of_record};
 use super::module::Access;
 use super::registry::{access_of, module_of};
@@ -113,6 +113,16 @@ impl Encoded {
     /// Sets the `time` of the envelope.
     pub(super) fn with_time(mut self, time: i64) -> Self {
         self.0[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
+        self
+    }
+
+    /// Clears the Unix deadlines that nested writes state beside their times to live: a deferred write starts later.
+    pub(super) fn without_wall_deadlines(mut self) -> Self {
+        edit_each_plain(&mut self.0, &mut |plain| {
+            if Command::decode(plain).is_ok_and(|write| write.flags.has(Flags::TTL)) {
+                plain[NUMBER_AT..TIME_AT].fill(0);
+            }
+        });
         self
     }
 
@@ -236,6 +246,15 @@ pub(crate) fn for_each_plain<'a>(command: &Command<'a>, visit: &mut dyn FnMut(&C
         Some(extension) => extension.commands().for_each(|nested| for_each_plain(&nested, visit)),
         None => visit(command),
     }
+}
+
+/// Puts the longest value into each [`Op::Append`] of an encoded command.
+pub(crate) fn set_value_limit(bytes: &mut [u8], value_bytes_max: usize) {
+    edit_each_plain(bytes, &mut |plain| {
+        if let Some(at) = Command::decode(plain).ok().as_ref().and_then(limit_at) {
+            plain[at].copy_from_slice(&(value_bytes_max as u64).to_le_bytes());
+        }
+    });
 }
 
 /// As [`for_each_plain`], for editing the heads of checked, encoded commands in place.

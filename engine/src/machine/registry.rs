@@ -15,6 +15,7 @@ use crate::time::LogTime;
 static MODULES: &[(Option<u8>, &dyn Module)] = &[
     // One line per module.
     (None, &super::pending::WaitingList),
+    (Some(super::events::MODULE), &super::events::Events),
 ];
 
 #[inline]

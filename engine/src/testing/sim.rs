@@ -36,6 +36,7 @@ mod node;
 mod order;
 mod peace;
 mod plan;
+mod producer;
 mod sink;
 mod transactor;
 mod watchers;
@@ -71,6 +72,8 @@ pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
+/// The seeds whose clients also feed and read delay buffers.
+pub const EVENT_SEEDS: core::ops::Range<u64> = 3_000_000..4_000_000;
 
 /// Longest time after the chaos, in nanoseconds of true time.
 const HEALED_NS: u64 = 20_000 * MS;
@@ -334,7 +337,9 @@ impl Sim {
             .map(|guest| Client::guest(first + guest, plan.is_hosting, Rng::with_seed(seed ^ u64::from(guest))));
         let transactors = (first + plan.guests..).take(plan.transactors as usize);
         let transactors = transactors.map(|number| Client::transactor(number, rng.fork()));
-        let clients = clients.chain(guests).chain(transactors).collect();
+        let producers = (first + plan.guests..).take(plan.producers as usize);
+        let producers = producers.map(|number| Client::producer(number, Rng::with_seed(seed << 8 | u64::from(number))));
+        let clients = clients.chain(guests).chain(transactors).chain(producers).collect();
         let core = (mode == Mode::Core).then(|| {
             let nodes = nodes.clone();
             let birth = Birth { slots, nodes, replicas: plan.replicas, write_quorum: plan.write_quorum };
@@ -622,7 +627,7 @@ impl Sim {
             Outcome::Done { .. } => {}
         }
         if self.clients[client].is_guest() {
-            if let Some(reached) = self.clients[client].end_transaction(&outcome, &mut self.commits) {
+            if let Some(reached) = self.clients[client].check_answer(&outcome, &mut self.commits) {
                 self.note(reached);
             }
             self.clients[client].end_visit(self.now, &outcome, &mut self.guests);
@@ -662,7 +667,13 @@ impl Sim {
     }
 
     fn note(&mut self, what: &'static str) {
-        let lists = [&SOMETIMES[..], &SOMETIMES_WITH_CORE, &SOMETIMES_WITHOUT_CORE, &transactor::SOMETIMES];
+        let lists = [
+            &SOMETIMES[..],
+            &SOMETIMES_WITH_CORE,
+            &SOMETIMES_WITHOUT_CORE,
+            &transactor::SOMETIMES,
+            &producer::SOMETIMES,
+        ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);
     }

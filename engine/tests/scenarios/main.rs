@@ -8,6 +8,7 @@ mod core;
 mod divergence;
 #[cfg(feature = "embed")]
 mod embed;
+mod events;
 mod exactly_once;
 mod expiry;
 mod founding;

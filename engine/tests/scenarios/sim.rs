@@ -1,7 +1,7 @@
 //! The first seeds of the simulator, with debug assertions; `.ci/run seeds` runs thousands without, and says what they
 //! never reached.
 
-use quorate_engine::testing::sim::{Mode, TRANSACTION_SEEDS, run};
+use quorate_engine::testing::sim::{EVENT_SEEDS, Mode, TRANSACTION_SEEDS, run};
 
 /// Seeds in each of the tests, so that they run side by side.
 const SEEDS: u64 = 100;
@@ -68,6 +68,23 @@ fn seeds_with_transactions_and_mass_expiry_pass() {
         "a transaction committed",
         "a transaction was aborted by a watched key",
         "a counter outlived a mass expiry",
+        "a snapshot was installed",
+    ] {
+        assert!(reached.contains(&what), "never reached: {what}");
+    }
+}
+
+#[test]
+fn seeds_with_delay_buffers_pass() {
+    let reached: Vec<_> = (EVENT_SEEDS.start..).take(40).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
+    for what in [
+        "shuffled events were released in order",
+        "a delay buffer was full",
+        "an event was late",
+        "an event was released without its dependency",
+        "a reader of events was reset",
+        "a delay buffer drained past silent sources",
+        "a replica took over",
         "a snapshot was installed",
     ] {
         assert!(reached.contains(&what), "never reached: {what}");

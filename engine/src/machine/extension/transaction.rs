@@ -15,11 +15,11 @@
 //!  key        the first key written, whose lease decides about staging
 //! ```
 
-use super::{Access, Encoded, Extension, Wrapper, conditional, decimal, edit_each_plain, push_command};
+use super::{Access, Encoded, Extension, Wrapper, conditional, decimal, push_command, set_value_limit};
 use crate::config::Settings;
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, limit_at, push_item};
+use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
 use crate::machine::kv::{Kv, Moment};
 use crate::machine::staged::can_wait;
 use crate::machine::strings::STRING_BYTES_MAX;
@@ -138,11 +138,7 @@ pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, settings: &Settin
         Verdict::Abort => ABORTED,
     };
     envelope[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
-    edit_each_plain(envelope, &mut |plain| {
-        if let Some(at) = Command::decode(plain).ok().as_ref().and_then(limit_at) {
-            plain[at].copy_from_slice(&(settings.value_bytes_max as u64).to_le_bytes());
-        }
-    });
+    set_value_limit(envelope, settings.value_bytes_max);
     bytes
 }
 

@@ -10,6 +10,7 @@ use fastrand::Rng;
 use super::LossGen;
 use super::guest::{Guest, GuestBook};
 use super::key::{Asked, KeyHistory, KeyOp, Seen};
+use super::producer::Producer;
 use super::transactor::{Commits, Transactor};
 use crate::group::Level;
 use crate::ids::{GroupId, LogIndex, NodeId};
@@ -33,6 +34,7 @@ pub(super) struct Client {
     /// Asks for other things than keys, if it is one.
     guest: Option<Guest>,
     transactor: Option<Transactor>,
+    producer: Option<Producer>,
 }
 
 #[derive(Debug)]
@@ -81,6 +83,7 @@ impl Client {
             leaders: BTreeMap::new(),
             guest: None,
             transactor: None,
+            producer: None,
         }
     }
 
@@ -93,9 +96,16 @@ impl Client {
         Self { transactor: Some(Transactor::new(number, rng.fork())), ..Self::new(number, 1, Level::Commit, rng) }
     }
 
-    /// Passes an outcome to the transactor, if it is one: see [`Transactor::hear`].
-    pub(super) fn end_transaction(&mut self, outcome: &Outcome<'_>, commits: &mut Commits) -> Option<&'static str> {
+    pub(super) fn producer(number: u32, mut rng: Rng) -> Self {
+        Self { producer: Some(Producer::new(number, rng.fork())), ..Self::new(number, 1, Level::Commit, rng) }
+    }
+
+    /// Passes an outcome to the transactor or producer, if it is one; returns the coverage point that it reaches.
+    pub(super) fn check_answer(&mut self, outcome: &Outcome<'_>, commits: &mut Commits) -> Option<&'static str> {
         let Outcome::Done { id, answer } = outcome else { return None };
+        if let Some(producer) = &mut self.producer {
+            return producer.hear(*id, answer);
+        }
         self.transactor.as_mut()?.hear(*id, answer, commits)
     }
 
@@ -106,7 +116,7 @@ impl Client {
 
     /// Whether it checks its own answers, instead of recording a history.
     pub(super) fn is_guest(&self) -> bool {
-        self.guest.is_some() || self.transactor.is_some()
+        self.guest.is_some() || self.transactor.is_some() || self.producer.is_some()
     }
 
     pub(super) fn is_waiting_for(&self, token: Token) -> bool {
@@ -137,9 +147,10 @@ impl Client {
         assert!(self.under_way.is_none(), "one operation after another");
         self.operations += 1;
         let token = Token(u64::from(self.number) << 32 | u64::from(self.operations));
-        let (key, command) = match &self.transactor {
-            Some(transactor) => transactor.next(),
-            None => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),
+        let (key, command) = match (&self.transactor, &self.producer) {
+            (Some(transactor), _) => transactor.next(),
+            (None, Some(producer)) => producer.next(),
+            (None, None) => self.guest.as_mut().expect("only guests visit").next(&mut self.rng, self.number, now, book),
         };
         // As a read it leaves nothing behind in the histories of keys.
         let (asked, node, group) = (Asked::Get, NodeId(0), GroupId(0));

@@ -28,6 +28,8 @@ pub(super) struct Plan {
     pub(super) guests: u32,
     /// Clients that run transactions and let many keys expire together.
     pub(super) transactors: u32,
+    /// Clients that feed and read delay buffers.
+    pub(super) producers: u32,
     /// Whether the host has a state machine of its own. Guests use it then, and stage writes.
     pub(super) is_hosting: bool,
     pub(super) keys: u32,
@@ -114,6 +116,7 @@ impl Plan {
             clients: rng.usize(1..=8),
             guests: 0,
             transactors: 0,
+            producers: 0,
             is_hosting: false,
             // Few, so that clients get in each other's way; many, so that a snapshot takes long.
             keys: if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) },
@@ -147,10 +150,21 @@ impl Plan {
         plan.reads_anywhere = Rng::with_seed(seed ^ 0xc0_4e4e).u8(..3) == 0;
         plan.add_caches(&mut Rng::with_seed(seed ^ 0xcac4_e000));
         plan.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
+        if super::EVENT_SEEDS.contains(&seed) {
+            plan.add_producers(&mut Rng::with_seed(seed ^ 0xe7e7_75b0));
+        }
         if super::TRANSACTION_SEEDS.contains(&seed) {
             plan.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
         }
         plan
+    }
+
+    /// Adds producers, and memory for their streams. Their checks assume that nothing acknowledged is lost.
+    fn add_producers(&mut self, rng: &mut Rng) {
+        self.producers = rng.u32(2..=4);
+        self.clients = self.clients.min(2);
+        self.faults.losses = None;
+        self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 19);
     }
 
     /// Adds transactors, and room for their largest transaction. Their checks assume that nothing acknowledged is lost.

@@ -1,0 +1,426 @@
+//! One stream: which events it accepts, and when held ones move on.
+
+use super::buffer::{Buffer, sort_key};
+use super::command::{self, Heartbeat, List, NewEvent};
+use super::event::{Event, Gap, Reason};
+use super::history::{Finished, History, result_of};
+use super::ledger::{AnyLedger, Item, push_numbers};
+use super::options::{LatePolicy, MissingPolicy, Options, StreamOptions};
+use super::reply::Admission;
+use super::sources::{Origin, Seen, Sources};
+use super::streams::EventCounts;
+use super::{STEPS_PER_ENTRY, answers};
+use crate::ids::{Epoch, LogIndex};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, items, push_item};
+use crate::machine::extension::Encoded;
+use crate::machine::lease::{At, shown};
+use crate::machine::module::Context;
+use crate::machine::table::numbers;
+use crate::time::LogTime;
+
+// Shares of the memory limit, in 128ths.
+const HELD: usize = 48;
+/// The rest of the held share is kept for events that can let the buffer drain.
+const HELD_ORDINARY: usize = 45;
+const APPLIED: usize = 48;
+const SIDE: usize = 16;
+const IDS: usize = 13;
+const SKIPPED: usize = 3;
+
+pub(super) const LEDGERS: usize = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Stream {
+    created: LogIndex,
+    options: Options,
+    clock: Clock,
+    sources: Sources,
+    buffer: Buffer,
+    history: History,
+    received: u64,
+    side: u64,
+    rejected: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Clock {
+    /// Of the stream's last entry.
+    now: LogTime,
+    epoch: Epoch,
+    /// Of its first entry in that epoch. `IDLE` and `GAP` restart there, as sources could not reach a leader before.
+    resumed: LogTime,
+}
+
+/// The entry being applied to a stream.
+pub(super) struct Entry<'a, 'b> {
+    pub(super) context: &'a mut Context<'b>,
+    pub(super) stream: &'a [u8],
+    /// The leader's wall clock, in events and heartbeats.
+    pub(super) wall: u64,
+    /// Whether the streams of the slot may grow.
+    pub(super) has_room: bool,
+}
+
+/// Why a command changed nothing. The texts can enter digests as stored answers, so they must not change.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refused {
+    #[error("ERR unknown source '{0}'; declare it with EVENT.CONFIG stream SOURCES")]
+    UnknownSource(String),
+    #[error("ERR the stream declares sources; name one with SOURCE")]
+    NoSource,
+    #[error("ERR source '{0}' cannot be removed; keep it in SOURCES, or drop the stream")]
+    RemovedSource(String),
+    #[error("TOOEARLY timestamp {ts} is after {limit}; check the producer's clock and unit (ns), or raise {option}")]
+    TooEarly { ts: u64, limit: u64, option: &'static str },
+    #[error("FORGOTTEN sequence number {0} is too old to tell whether it has arrived; send the event with a new one")]
+    Forgotten(u64),
+    #[error("ERR the event takes {0} bytes, more than an eighth of the stream's MEMORY; raise that")]
+    TooLarge(usize),
+    #[error("OVERLOAD 1000 the stream's buffer is full; advance its watermark, or retry in 1000 us")]
+    Full,
+    #[error("OVERLOAD 1000000 the streams of this slot take 96 MiB; lower their MEMORY, drop one or use another name")]
+    SlotFull,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Timeout {
+    Gap(Gap),
+    Idle(u8),
+    /// No source counts, and an event has waited for the watermark.
+    Unwatched,
+    Hold,
+}
+
+impl Stream {
+    pub(super) fn new(at: At) -> Self {
+        Self { created: at.id.index, ..Self::default() }
+    }
+
+    // ---- commands ----
+
+    pub(super) fn configure(&mut self, entry: &mut Entry<'_, '_>, changes: StreamOptions) -> Result<(), Refused> {
+        self.options = self.options.with(changes).map_err(|source| Refused::RemovedSource(shown(source)))?;
+        self.sources.grow_to(self.options.sources.len());
+        self.sources.trim(0, self.options.share(SKIPPED));
+        self.begin(entry.context.at);
+        self.advance(entry, STEPS_PER_ENTRY);
+        Ok(())
+    }
+
+    /// Returns `Ok(None)` for an event that is rejected as late.
+    pub(super) fn add(&mut self, entry: &mut Entry<'_, '_>, new: &NewEvent<'_>) -> Result<Option<Admission>, Refused> {
+        let At { id, time, .. } = entry.context.at;
+        let (ts, origin) = self.check_origin(&new.origin, entry.wall)?;
+        let seen = origin.map_or(Seen::No, |origin| self.sources.seen(origin));
+        let is_awaited = new.id.is_some_and(|id| self.buffer.is_awaited(id));
+        let admission = match (seen, self.options.late) {
+            (Seen::Forgotten, _) => return Err(Refused::Forgotten(new.origin.sequence.unwrap_or(0))),
+            _ if seen == Seen::Yes || new.id.is_some_and(|id| self.knows(id)) => Some(Admission::Duplicate),
+            _ if ts >= self.sources.watermark() => Some(Admission::Accepted),
+            (_, late) if is_awaited || late == LatePolicy::Apply => Some(Admission::Late),
+            (_, late) => (late == LatePolicy::Side).then_some(Admission::Side),
+        };
+        let event = admission.filter(|admission| *admission != Admission::Duplicate).map(|_| stored(new, ts, time));
+        let (size, unseen) = (event.as_ref().map_or(0, Item::size), origin.filter(|_| seen == Seen::No));
+        if size > self.options.share(SIDE) {
+            return Err(Refused::TooLarge(size));
+        }
+        let early = unseen.map_or(0, |origin| self.sources.event_bytes(origin));
+        let held = early + if admission == Some(Admission::Side) { 0 } else { size };
+        let is_urgent = || is_awaited || origin.is_some_and(|origin| self.sources.is_urgent(origin));
+        if early + size > 0 && !entry.has_room {
+            return Err(Refused::SlotFull);
+        } else if !(self.fits(held, HELD_ORDINARY) || (self.fits(held, HELD) && is_urgent())) {
+            return Err(Refused::Full);
+        }
+
+        self.begin(entry.context.at);
+        self.received += 1;
+        if let Some(origin) = origin {
+            self.sources.hear(origin.source, time);
+        }
+        if let Some(origin) = unseen {
+            self.sources.record_event(origin, ts.saturating_sub(self.options.lag), time);
+            self.sources.trim(origin.source, self.options.share(SKIPPED));
+        }
+        match event {
+            None => self.rejected += 1,
+            Some(mut event) => {
+                if admission != Some(Admission::Accepted) {
+                    event.blame(Reason::Late);
+                }
+                if admission == Some(Admission::Side) {
+                    self.finish(entry, List::Side, *event, Box::default());
+                } else {
+                    self.hold(sort_key(ts, origin, id.index), origin, event);
+                }
+            }
+        }
+        self.advance(entry, STEPS_PER_ENTRY);
+        Ok(admission)
+    }
+
+    fn hold(&mut self, key: u128, origin: Option<Origin>, mut event: Box<Event>) {
+        if let Some((gap, _)) = origin.and_then(|origin| self.sources.gap(origin.source)) {
+            event.blame(Reason::Gap(gap));
+        }
+        event.await_dependencies(|id| {
+            self.history.touch(id) == Some(List::Applied) || matches!(self.buffer.find(id), Some((Some(_), _)))
+        });
+        self.buffer.hold(key, event);
+    }
+
+    pub(super) fn heartbeat(&mut self, entry: &mut Entry<'_, '_>, heartbeat: &Heartbeat<'_>) -> Result<(), Refused> {
+        let (ts, origin) = self.check_origin(heartbeat, entry.wall)?;
+        self.begin(entry.context.at);
+        if let Some(origin) = origin {
+            self.sources.hear(origin.source, self.clock.now);
+            // Behind a gap in a full buffer it only counts as activity; a later heartbeat repeats the promise.
+            let bytes = self.sources.promise_bytes(origin);
+            if bytes == 0 || (entry.has_room && self.fits(bytes, HELD_ORDINARY)) {
+                self.sources.record_promise(origin, ts, self.clock.now);
+            }
+        } else {
+            self.sources.force_watermark(ts);
+        }
+        self.advance(entry, STEPS_PER_ENTRY);
+        Ok(())
+    }
+
+    /// Evaluates timeouts, earliest first. Each waits until the stream is at rest, as moving on may cancel it.
+    pub(super) fn tick(&mut self, entry: &mut Entry<'_, '_>) {
+        self.begin(entry.context.at);
+        let mut steps = self.advance(entry, STEPS_PER_ENTRY);
+        while steps > 0
+            && let Some((_, timeout)) = self.next_timeout().filter(|(due, _)| *due <= self.clock.now)
+        {
+            self.time_out(entry, timeout);
+            steps = self.advance(entry, steps - 1);
+        }
+    }
+
+    fn time_out(&mut self, entry: &mut Entry<'_, '_>, timeout: Timeout) {
+        match timeout {
+            Timeout::Gap(gap) => {
+                let since = self.sources.gap(gap.source).map_or(self.clock.now, |(_, since)| since);
+                self.sources.skip(gap);
+                self.sources.trim(gap.source, self.options.share(SKIPPED));
+                self.finish(entry, List::Side, Event::notice(gap, since), Box::default());
+            }
+            Timeout::Idle(source) => self.sources.set_idle(source),
+            Timeout::Unwatched => {
+                let peak = self.buffer.peak_at(LogTime(self.clock.now.0.saturating_sub(self.options.idle)));
+                self.sources.force_watermark(peak.map_or(0, |ts| ts.saturating_add(1)));
+            }
+            Timeout::Hold => match (self.buffer.take_oldest_aside(), self.options.missing) {
+                (Some(event), MissingPolicy::Apply) => self.buffer.assign_position(event),
+                (Some(event), MissingPolicy::Side) => {
+                    self.buffer.forget(&event);
+                    self.finish(entry, List::Side, *event, Box::default());
+                }
+                (None, _) => {}
+            },
+        }
+    }
+
+    /// Executes `write` and publishes the event at `position` atomically, unless that is not the next one.
+    pub(super) fn release(&mut self, entry: &mut Entry<'_, '_>, event: (LogIndex, u64), write: &Command<'_>) {
+        if self.buffer.ready().next().map(|(position, _)| (self.created, position)) != Some(event) {
+            return;
+        }
+        let Some(event) = self.buffer.take_ready() else { return };
+        self.begin(entry.context.at);
+        let mut answer = Vec::new();
+        entry.context.write(write, &mut AnswerSink::into(&mut answer));
+        self.finish(entry, List::Applied, *event, result_of(&answer));
+        self.advance(entry, STEPS_PER_ENTRY);
+    }
+
+    fn begin(&mut self, At { id, time, .. }: At) {
+        let resumed = if id.epoch == self.clock.epoch { self.clock.resumed } else { time };
+        self.clock = Clock { now: time, epoch: id.epoch, resumed };
+    }
+
+    /// Takes up to `steps` steps that need neither a timeout nor a release entry; returns how many are left.
+    fn advance(&mut self, entry: &mut Entry<'_, '_>, mut steps: usize) -> usize {
+        while steps > 0 {
+            if self.can_publish()
+                && let Some(event) = self.buffer.take_ready()
+            {
+                self.finish(entry, List::Applied, *event, Box::default());
+            } else if !(self.sources.advance() || self.buffer.advance(self.sources.watermark())) {
+                break;
+            }
+            steps -= 1;
+        }
+        self.buffer.pass(self.sources.watermark());
+        self.history.trim([APPLIED, SIDE, IDS].map(|parts| self.options.share(parts)));
+        steps
+    }
+
+    fn finish(&mut self, entry: &mut Entry<'_, '_>, list: List, event: Event, result: Box<[u8]>) {
+        self.side += u64::from(list == List::Side && event.payload().is_some());
+        if let Some(id) = event.id() {
+            entry.context.wake(entry.stream, Some(answers::id_topic(id)));
+        }
+        self.history.push(list, Finished { event, at: self.clock.now, epoch: self.clock.epoch, result });
+    }
+
+    // ---- queries ----
+
+    /// Returns the timestamp and the origin of an event or heartbeat.
+    fn check_origin(&self, given: &Heartbeat<'_>, wall: u64) -> Result<(u64, Option<Origin>), Refused> {
+        let Options { sources, ahead, until, .. } = &self.options;
+        let source = match given.source {
+            None if sources.is_empty() => None,
+            None => return Err(Refused::NoSource),
+            Some(name) => {
+                let found = (0..).zip(sources).find(|(_, known)| *known == name);
+                Some(found.ok_or_else(|| Refused::UnknownSource(shown(name)))?.0)
+            }
+        };
+        let (ts, limit) = (given.ts.unwrap_or(wall), wall.saturating_add(*ahead));
+        if *until > 0 && ts > *until {
+            Err(Refused::TooEarly { ts, limit: *until, option: "UNTIL" })
+        } else if ts > limit {
+            Err(Refused::TooEarly { ts, limit, option: "AHEAD" })
+        } else {
+            Ok((ts, source.map(|source| Origin { source, sequence: given.sequence.unwrap_or(0) })))
+        }
+    }
+
+    fn knows(&self, id: &[u8]) -> bool {
+        self.buffer.find(id).is_some() || self.history.find(id).is_some()
+    }
+
+    fn fits(&self, bytes: usize, parts: usize) -> bool {
+        bytes == 0 || self.buffer.bytes() + self.sources.early_bytes() + bytes <= self.options.share(parts)
+    }
+
+    /// Whether the next ready event has no write, and so needs no entry of its own.
+    fn can_publish(&self) -> bool {
+        self.buffer.ready().next().is_some_and(|(_, event)| event.write().is_none())
+    }
+
+    fn can_advance(&self) -> bool {
+        self.can_publish() || self.sources.can_advance() || self.buffer.can_advance(self.sources.watermark())
+    }
+
+    fn next_timeout(&self) -> Option<(LogTime, Timeout)> {
+        let after = |since: LogTime, ns| since.max(self.clock.resumed).after(ns);
+        let sources = self.sources.awaited().map(|(source, gap, since)| match gap {
+            Some(gap) => (after(since, self.options.gap), Timeout::Gap(gap)),
+            None => (after(since, self.options.idle), Timeout::Idle(source)),
+        });
+        let unwatched = self.buffer.oldest_queued().filter(|_| !self.sources.is_any_counting());
+        let unwatched = unwatched.map(|since| (after(since, self.options.idle), Timeout::Unwatched));
+        let hold = self.buffer.oldest_aside().map(|since| (since.after(self.options.hold), Timeout::Hold));
+        sources.chain(unwatched).chain(hold).min_by_key(|(due, _)| *due)
+    }
+
+    /// Returns when the leader must append an entry. Work that is left is due as of the last entry, so busy streams
+    /// take turns.
+    pub(super) fn due(&self) -> Option<LogTime> {
+        let is_busy = self.buffer.ready().next().is_some() || self.can_advance();
+        if is_busy { Some(self.clock.now) } else { self.next_timeout().map(|(due, _)| due) }
+    }
+
+    /// Iterates over the entries that are due at `time`.
+    pub(super) fn due_entries<'a>(&'a self, name: &'a [u8], time: LogTime) -> impl Iterator<Item = Encoded> {
+        let needs_tick = self.can_advance() || self.next_timeout().is_some_and(|(due, _)| due <= time);
+        let ready = self.buffer.ready().take(STEPS_PER_ENTRY);
+        let releases =
+            ready.filter_map(|(position, event)| Some(command::release(name, self.created, position, &event.write()?)));
+        needs_tick.then(|| command::tick(name)).into_iter().chain(releases)
+    }
+
+    pub(super) fn counts(&self) -> EventCounts {
+        let Self { received, side, rejected, .. } = *self;
+        EventCounts {
+            received,
+            applied: self.history.list(List::Applied).last(),
+            side,
+            rejected,
+            held: self.buffer.len() as u64,
+        }
+    }
+
+    /// Returns the memory that counts against the stream's limit.
+    pub(super) fn bytes(&self) -> usize {
+        self.buffer.bytes() + self.history.bytes() + self.sources.early_bytes() + self.sources.skipped_bytes()
+    }
+
+    pub(super) fn created(&self) -> LogIndex {
+        self.created
+    }
+
+    pub(super) fn options(&self) -> &Options {
+        &self.options
+    }
+
+    pub(super) fn sources(&self) -> &Sources {
+        &self.sources
+    }
+
+    pub(super) fn buffer(&self) -> &Buffer {
+        &self.buffer
+    }
+
+    pub(super) fn history(&self) -> &History {
+        &self.history
+    }
+
+    // ---- snapshots ----
+
+    pub(super) fn ledgers(&self) -> [&dyn AnyLedger; LEDGERS] {
+        let ([a, b], [c, d, e], [f, g, h]) = (self.sources.ledgers(), self.buffer.ledgers(), self.history.ledgers());
+        [a, b, c, d, e, f, g, h]
+    }
+
+    /// Writes everything but the ledgers.
+    pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
+        let (Self { created, received, side, rejected, .. }, Clock { now, epoch, resumed }) = (self, self.clock);
+        let source_count = self.options.sources.len() as u64;
+        push_numbers(out, &[created.0, now.0, epoch.0, resumed.0, *received, *side, *rejected, source_count]);
+        self.sources.encode_head(out);
+        self.buffer.encode_head(out);
+        self.history.encode_head(out);
+        self.options.encode(out);
+    }
+
+    /// Writes the head and each ledger as an item.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let mut part = Vec::new();
+        self.encode_head(&mut part);
+        push_item(out, &part);
+        for ledger in self.ledgers() {
+            part.clear();
+            ledger.encode(&mut part);
+            push_item(out, &part);
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let [head, a, b, c, d, e, f, g, h] = items(bytes).take(LEDGERS + 2).collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let ([created, now, epoch, resumed, received, side, rejected, source_count], head) = numbers(head)?;
+        let (sources, head) = Sources::decode(usize::try_from(source_count).ok()?, head, [a, b])?;
+        let (mut buffer, head) = Buffer::decode(head, [c, d, e])?;
+        let (history, head) = History::decode(head, [f, g, h])?;
+        let options = Options::default().with(StreamOptions::decode(head)?).ok()?;
+        buffer.pass(sources.watermark());
+        let clock = Clock { now: LogTime(now), epoch: Epoch(epoch), resumed: LogTime(resumed) };
+        let stream =
+            Self { created: LogIndex(created), options, clock, sources, buffer, history, received, side, rejected };
+        let is_valid = stream.options.sources.len() as u64 == source_count && created.max(received) < 1 << 62;
+        (is_valid && stream.counts().is_balanced()).then_some(stream)
+    }
+}
+
+fn stored(new: &NewEvent<'_>, ts: u64, arrived: LogTime) -> Box<Event> {
+    let mut write = Vec::new();
+    new.write.inspect(|command| command.encode_into(&mut write));
+    Event::new((ts, arrived), [new.id.unwrap_or_default(), new.payload, &write], new.dependencies.iter().copied())
+}
