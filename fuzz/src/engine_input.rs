@@ -10,6 +10,7 @@
 //! 3. Each request is answered once, in the end.
 //! 4. No commit index falls.
 
+mod events;
 mod extensions;
 mod hostile;
 mod records;

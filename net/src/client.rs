@@ -35,6 +35,7 @@ mod backoff;
 mod connection;
 mod copies;
 mod door;
+mod events;
 mod once;
 mod window;
 

@@ -82,6 +82,8 @@ enum Verb {
     Rejoin(RejoinArgs),
     /// Measure the latency of fenced writes, lease grants and lease notifications
     Leases(LeasesArgs),
+    /// Measure the throughput and memory of the delay buffer
+    Events(crate::events::Trial),
     /// Measure local reads and coherent writes
     Coherence(CoherenceArgs),
     /// Measure database sink throughput and its effect on write latency
@@ -350,6 +352,7 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Core(arguments) => run_core(&output, &arguments),
         Verb::Rejoin(arguments) => run_rejoin(&output, &arguments),
         Verb::Leases(arguments) => run_leases(&output, &arguments),
+        Verb::Events(trial) => run_events(&output, &trial),
         Verb::Coherence(arguments) => run_coherence(&output, &arguments),
         Verb::Sink(arguments) => run_sink(&output, &arguments),
         Verb::Fanout(arguments) => run_fanout(&output, &arguments),
@@ -475,6 +478,13 @@ fn run_leases(output: &OutputArgs, arguments: &LeasesArgs) -> Result<bool> {
     let trial = leases::Trial { leases, held, rounds, harness, daemon };
     let mut report = output.begin()?;
     trial.run(&mut report)?;
+    report.finish()
+}
+
+fn run_events(output: &OutputArgs, trial: &crate::events::Trial) -> Result<bool> {
+    let (harness, daemon) = find_programs(trial.quorate.as_ref())?;
+    let mut report = output.begin()?;
+    trial.run(&crate::nodes::Nodes::start_ready(&harness, &daemon, None)?, &mut report)?;
     report.finish()
 }
 

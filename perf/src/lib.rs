@@ -20,6 +20,7 @@ pub mod connection;
 pub mod core_commits;
 mod eager;
 pub mod embed;
+mod events;
 pub mod fanout;
 pub mod faults;
 pub mod floor;

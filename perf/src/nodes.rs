@@ -170,6 +170,17 @@ impl Nodes {
         })
     }
 
+    /// Returns the resident memory of each node.
+    pub(crate) fn resident_bytes(&self) -> Result<Vec<u64>> {
+        let of_node = |id| {
+            let metrics = http::get(self.door(ADMIN, id), "/metrics")?;
+            let value = metrics.lines().find_map(|line| line.strip_prefix("quorate_resident_memory_bytes "));
+            let bytes = value.and_then(|value| value.split('.').next()?.parse().ok());
+            bytes.ok_or_else(|| anyhow::anyhow!("node {id} reports no resident memory"))
+        };
+        (1..=self.shape.nodes).map(of_node).collect()
+    }
+
     /// Returns the RESP door of a node.
     #[must_use]
     pub fn resp(&self, id: u16) -> String {

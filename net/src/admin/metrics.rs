@@ -12,6 +12,7 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use quorate_engine::ids::NodeId;
+use quorate_engine::machine::events::EventCounts;
 use quorate_engine::{GroupState, GroupStatus};
 
 use crate::cli::version::{COMMIT, VERSION};
@@ -37,6 +38,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     let groups: Vec<&GroupCensus> = census.iter().flatten().flat_map(|census| &census.groups).collect();
     page.groups(&groups);
     page.replicas(facts, &groups);
+    page.events(census.iter().flatten().map(|census| census.events).sum());
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(page));
     let mut out = String::new();
@@ -198,6 +200,14 @@ impl Page {
         of_each("log_last_index", "The last entry in the log of a replica here", |status| status.last.0);
         of_each("log_commit_index", "The last entry known to be committed", |status| status.commit.0);
         of_each("log_applied_index", "The last entry that a replica here has executed", |status| status.applied.0);
+    }
+
+    /// Gauges, because they move with leadership and fall when a stream is dropped.
+    fn events(&mut self, counts: EventCounts) {
+        let EventCounts { applied, side, rejected, held, .. } = counts;
+        let states = [("applied", applied), ("side", side), ("rejected", rejected), ("held", held)];
+        let states = states.map(|(state, count)| (labelled("state", state), whole(count)));
+        self.gauge("delay_buffer_events", "Events of the streams led by this node, by state", states);
     }
 
     /// How far the others are behind in what is led here.

@@ -6,6 +6,7 @@ pub mod failover;
 pub mod insurer;
 pub mod scores;
 pub mod settlement;
+mod shop;
 pub mod trading;
 
 use clap::{Args, Subcommand};
@@ -32,6 +33,8 @@ enum Story {
     Scores(scores::Arguments),
     /// Hold trades until clearing and one other party have confirmed them
     Settlement(settlement::Arguments),
+    /// Apply promotions that arrive after their orders, through a delay buffer
+    Shop(shop::Arguments),
     /// Replicate market data by quorum, then verify it on every node
     Trading(trading::Arguments),
 }
@@ -62,6 +65,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         Story::Insurer(arguments) => insurer::run(arguments),
         Story::Scores(arguments) => scores::run(arguments),
         Story::Settlement(arguments) => settlement::run(arguments),
+        Story::Shop(arguments) => shop::run(arguments),
         Story::Trading(arguments) => trading::run(arguments),
     }
 }

@@ -5,6 +5,7 @@ pub mod sender;
 pub mod tally;
 
 mod order;
+mod stream;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::feed::Speed;
 use crate::wire::{DecodeError, RejectCode};
 use progress::{Progress, ReplayWatcher};
 use sender::{Finished, Sender};
+use stream::{StreamFlags, StreamSender};
 use tally::{PROBLEMS_MAX, Tally};
 
 /// Arguments of `quorate replay`.
@@ -37,6 +39,8 @@ pub struct Arguments {
     password: Option<String>,
     #[command(flatten)]
     options: ReplayOptions,
+    #[command(flatten)]
+    stream: StreamFlags,
     /// Maximum number of writes in flight
     #[arg(long, value_name = "WRITES", default_value_t = WINDOW_DEFAULT, value_parser = window)]
     window: usize,
@@ -63,7 +67,7 @@ pub fn window(text: &str) -> Result<usize, String> {
 /// # Errors
 /// What is wrong with the file or its mapping; [`Exit::Unreachable`] if there is no cluster.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let Replay { mut reader, speed } = arguments.options.open(&arguments.file, SPEED_DEFAULT)?;
+    let Replay { mut reader, speed } = arguments.stream.open(&arguments.options, &arguments.file, SPEED_DEFAULT)?;
     let client = connect(ClientOptions {
         addresses: arguments.connect.clone(),
         password: arguments.password.clone().unwrap_or_default(),
@@ -72,14 +76,23 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     })?;
     let is_interrupted = stop_flag()?;
     if !arguments.json {
-        write_output(&introduction(&arguments.file.display().to_string(), &client, reader.mapping(), speed))?;
+        let mapping = arguments.stream.description().unwrap_or_else(|| reader.mapping().to_string());
+        write_output(&introduction(&arguments.file.display().to_string(), &client, &mapping, speed))?;
     }
-    let mut sender = Sender::new(client, speed);
     let mut watcher = ReplayWatcher::new(Progress::new(arguments.json), clock::now(), Arc::clone(&is_interrupted));
-    let finished = sender.run(&mut reader, &mut watcher);
+    let (mut writes, mut events);
+    let (finished, tally) = if arguments.stream.is_given() {
+        events = StreamSender::new(client, &arguments.stream);
+        let finished = events.run(&mut reader, speed, &mut watcher);
+        warn(events.warnings());
+        (finished, events.tally())
+    } else {
+        writes = Sender::new(client, speed);
+        (writes.run(&mut reader, &mut watcher), writes.tally())
+    };
     watcher.progress().finish();
     warn(reader.take_warnings());
-    let (finished, tally) = (finished?, sender.tally());
+    let finished = finished?;
     if finished == Finished::AllRows && tally.rows + tally.errors == 0 {
         warn([format!("{} has no rows", arguments.file.display())]);
     }
@@ -145,7 +158,7 @@ pub fn problem_lines(tally: &Tally, paint: Paint) -> String {
     out
 }
 
-fn introduction(file: &str, client: &Client, mapping: &crate::feed::Mapping, speed: Speed) -> String {
+fn introduction(file: &str, client: &Client, mapping: &str, speed: Speed) -> String {
     let cluster = client.cluster().map_or_else(String::new, |cluster| {
         format!("cluster {}, write quorum {} of {}", cluster.name, cluster.write_quorum, cluster.replicas)
     });

@@ -145,13 +145,29 @@ impl ReplayOptions {
     /// [`Exit::Usage`] if the flags do not fit the file: an unknown column, a template that cannot be read, a speed
     /// without times. [`Exit::Failed`] if the file cannot be read.
     pub fn open(&self, path: &Path, speed_default: Speed) -> Result<Replay, Failure> {
+        self.open_with_fields(path, speed_default, &[])
+    }
+
+    /// Returns how many `--key` flags there are.
+    pub(super) fn key_count(&self) -> usize {
+        self.key.len()
+    }
+
+    /// As [`ReplayOptions::open`]. Each row gets one more write for each of `fields`, whose value is that template.
+    pub(super) fn open_with_fields(
+        &self,
+        path: &Path,
+        speed_default: Speed,
+        fields: &[&str],
+    ) -> Result<Replay, Failure> {
         let usage = |error: FeedError| {
             let exit = if matches!(error, FeedError::Mapping { .. }) { Exit::Usage } else { Exit::Failed };
             Failure::new(exit, error)
         };
         let file = path.display().to_string();
-        let writes = WriteText::pair(&self.key, &self.value)
+        let mut writes = WriteText::pair(&self.key, &self.value)
             .map_err(|problem| usage(FeedError::Mapping { file: file.clone(), problem }))?;
+        writes.extend(fields.iter().map(|field| WriteText { key: "{@line}".into(), value: Some((*field).into()) }));
         let options = Options { format: self.format.map(FormatName::format), writes, time: self.time.clone() };
         let dialect = Dialect { date_order: self.date_order, ..self.text.dialect() };
         let mut reader = Reader::open_with(path, &options, &dialect).map_err(usage)?;

@@ -107,6 +107,9 @@ pub enum RequestError {
     /// The answer has another form than this command's answers have.
     #[error("unexpected reply type for this command")]
     Unexpected,
+    /// A command of the delay buffer was not sent, because an argument is out of range.
+    #[error(transparent)]
+    InvalidEvent(#[from] quorate_engine::machine::events::InvalidEvent),
 }
 
 impl Client {
@@ -392,7 +395,7 @@ impl Value {
     }
 
     /// Writes the answer that this is a copy of.
-    fn write(&self, answer: &mut AnswerSink<'_>) {
+    pub(super) fn write(&self, answer: &mut AnswerSink<'_>) {
         match self {
             Self::Ok => answer.ok(),
             Self::Nil => answer.nil(),

@@ -2,6 +2,7 @@
 
 use quorate_engine::GroupStatus;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+use quorate_engine::machine::events::EventCounts;
 
 use super::Cpu;
 use super::directory::Route;
@@ -15,6 +16,8 @@ pub(crate) struct Census {
     pub(crate) groups: Vec<GroupCensus>,
     /// Whether it refuses new requests and has answered, and written to the sink, all that it executes.
     pub(crate) is_quiesced: bool,
+    /// Of the delay buffers in the groups it leads.
+    pub(crate) events: EventCounts,
 }
 
 /// A group, as one node sees it.
@@ -100,6 +103,6 @@ impl Cpu {
         let groups = groups.collect();
         let is_quiesced =
             front.is_stopping && !self.engine.has_waiters() && front.awaiting.is_empty() && !self.has_unwritten();
-        Census { run: front.run, groups, is_quiesced }
+        Census { run: front.run, groups, is_quiesced, events: self.engine.event_counts() }
     }
 }

@@ -3,6 +3,7 @@
 //! To add a command family, implement [`Family`] in one file and list it in [`FAMILIES`]. Arity and authentication checks,
 //! `COMMAND`, `COMMAND DOCS`, `ACL CAT` and `HELP` then follow from its specs.
 
+mod events;
 mod ordering;
 mod shards;
 mod transactions;
@@ -22,6 +23,7 @@ use crate::transport::ConnId;
 
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
+    &events::Events,
     &ordering::Ordering,
     &upgrade::Upgrade,
     &shards::Shards,

@@ -181,9 +181,16 @@ fn write_entry(entry: &Entry<'_>, sink: &mut AnswerSink<'_>) {
         extensions::write_transaction(entry, &transaction, brought, sink);
         return write_carried(&carried, sink);
     }
-    match super::commands::log_args(&command).or_else(|| words(&command)).or_else(|| records::words(&command)) {
+    let args = super::commands::log_args(&command);
+    if let Some(extension) = Extension::of(&command).filter(|_| args.is_none() && command.is_internal()) {
+        return extensions::write_internal(entry, command.key, &extension, sink);
+    }
+    match args.or_else(|| words(&command)).or_else(|| records::words(&command)) {
         Some(words) => {
-            let command = Extension::of(&command).and_then(|extension| extension.commands().next()).unwrap_or(command);
+            let command = Extension::of(&command)
+                .filter(|extension| !extension.defers())
+                .and_then(|extension| extension.commands().next())
+                .unwrap_or(command);
             let has_end = command.flags.has(Flags::TTL);
             write_fields(entry, "command", brought + if has_end { 3 } else { 1 }, sink);
             sink.bulk(b"command");
@@ -236,7 +243,7 @@ fn field(sink: &mut AnswerSink<'_>, name: &str, value: u64) {
 }
 
 /// Returns what a client would say for a command; `None` for what no client can say of one group.
-fn words<'a>(command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+pub(super) fn words<'a>(command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
     if let Some(extension) = Extension::of(command) {
         return extensions::words(&extension);
     }

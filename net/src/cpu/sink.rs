@@ -315,6 +315,10 @@ impl Cpu {
                         use a lease without PREFIX";
             return Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text));
         }
+        if outflow.keyspaces.defers_sync_write(&command) {
+            let text = "ERR DO cannot write a key in sync mode (sink.mode, sink.sync); write it when reading the event";
+            return Err(Failed::never(RefusalCode::NotBuilt, [0; 2], text));
+        }
         let mode = match outflow.keyspaces.mode_of(&command) {
             Ok(None) => return refuse("ERR this key is not written to the database; add it to sink.keys"),
             Ok(Some(SinkMode::Behind)) if !is_asked_for => return Ok(None),

@@ -28,6 +28,7 @@ mod keys;
 mod leases;
 mod machines;
 mod number;
+mod options;
 mod parts;
 mod requests;
 mod scan;
@@ -48,6 +49,7 @@ pub(super) use cursor::ScanCursor;
 pub(crate) use expiry::deadline_ms;
 pub(crate) use keys::{delete_if, delete_if_equal};
 pub(crate) use number::token;
+pub(crate) use options::{Options, unsigned};
 pub(crate) use transaction::{Scope, watch};
 
 use super::Args;

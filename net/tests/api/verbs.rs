@@ -409,6 +409,23 @@ fn the_settlement_demo_ends_each_trade_as_what_was_said_of_it_asks_for() {
 }
 
 #[test]
+fn the_shop_demo_gets_the_right_total_only_with_the_buffer() {
+    let ended = quorate(&["demo", "shop", "--sales", "600", "--seed", "7", "--port-base", "any"]);
+    assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);
+    for part in ["$100.00  wrong by $20.00", "reason watermark, and released at position 2", "PASSED"] {
+        assert!(ended.output.contains(part), "{}", ended.output);
+    }
+    assert_eq!(ended.output.matches("wrong by").count(), 2, "{}", ended.output);
+}
+
+#[test]
+fn the_shop_demo_prices_the_recorded_week() {
+    let Some(folder) = recording("promotions_completejourney") else { return };
+    let ended = quorate(&["demo", "shop", "--file", &folder, "--port-base", "any"]);
+    assert!(ended.code == Some(0) && ended.output.contains("31197 orders"), "{}{}", ended.output, ended.errors);
+}
+
+#[test]
 fn an_interrupted_demo_checks_what_was_sent() {
     let mut demo = Running::start(&["demo", "trading", "--seconds", "600", "--port-base", "any"]);
     demo.wait_for("writes/s");

@@ -43,7 +43,7 @@ fn exchange(address: &str, request: &[u8]) -> std::io::Result<Http> {
 }
 
 /// Samples by name and labels as they are written, of a text that keeps the rules of OpenMetrics.
-fn scrape(address: &str) -> BTreeMap<String, f64> {
+pub(crate) fn scrape(address: &str) -> BTreeMap<String, f64> {
     let http = get(address, "/metrics");
     assert_eq!(http.status, 200, "{http:?}");
     assert!(http.head.contains("content-type: application/openmetrics-text; version=1.0.0"), "{}", http.head);

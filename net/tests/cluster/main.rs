@@ -15,6 +15,7 @@ mod coherence;
 mod consistent_core;
 mod daemons;
 mod database;
+mod delay_buffer;
 mod divergence;
 mod endings;
 mod events;

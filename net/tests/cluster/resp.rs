@@ -172,7 +172,10 @@ impl Reply {
     /// Returns the value behind a name in a map.
     pub(crate) fn field(&self, name: &str) -> Option<&Self> {
         let Self::Map(pairs) = self else { panic!("expected a map, got {self:?}") };
-        pairs.iter().find(|(known, _)| *known == Self::bulk(name)).map(|(_, value)| value)
+        pairs
+            .iter()
+            .find(|(known, _)| [Self::bulk(name), Self::Word(name.into())].contains(known))
+            .map(|(_, value)| value)
     }
 
     /// Returns the number behind a name in a map.

@@ -24,13 +24,13 @@ fn show(reply: &Reply) -> String {
 }
 
 /// Pipelines commands that are separated by `; `, and shows all replies but `QUEUED`.
-fn run(client: &mut Resp, script: &str) -> String {
+pub(crate) fn run(client: &mut Resp, script: &str) -> String {
     let replies = client.pipeline(script.split("; ").map(|line| line.split(' ').collect()));
     replies.iter().map(show).filter(|reply| reply != "QUEUED").collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]
-fn check(client: &mut Resp, rows: &[(&str, &str)]) {
+pub(crate) fn check(client: &mut Resp, rows: &[(&str, &str)]) {
     for (script, expected) in rows {
         assert_eq!(run(client, script), *expected, "{script}");
     }
@@ -40,6 +40,7 @@ fn check(client: &mut Resp, rows: &[(&str, &str)]) {
 pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
     let client = &mut cluster.connect(1);
     check(client, &[("MULTI; INCR k; EXEC; SET k 1 IFNE 2", "OK -ERR -EXECABORT -ERR")]);
+    assert!(client.ask(&["EVENT.ADD", "s", "*", "p"]).error().contains("quorate upgrade finalize"));
     assert!(client.ask(&["WATCH", "k"]).error().contains("quorate upgrade finalize"));
     let native = Client::connect(ClientOptions { cluster: String::new(), ..cluster.client(1) })
         .expect("the node is up")

@@ -100,3 +100,15 @@ fn leases_are_taken_and_others_hear_of_each() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn the_delay_buffer_is_filled_and_compared_with_set() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    let flags = "--json events --requests 1000 --held 1000 --memory 1 --rounds 1".split(' ');
+    let output = std::process::Command::new(harness).args(flags).output()?;
+    assert!(output.status.success(), "{output:?}");
+    let outcome: serde_json::Value =
+        serde_json::from_str(String::from_utf8(output.stdout)?.lines().last().unwrap_or_default())?;
+    assert!(outcome["add_to_set"]["per_second"]["min"].as_f64() > Some(0.0), "{outcome}");
+    Ok(())
+}

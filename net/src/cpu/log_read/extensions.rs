@@ -1,4 +1,4 @@
-//! Transactions, conditional writes and decimal increments in `LOG READ`.
+//! Extension commands in `LOG READ`.
 
 use std::borrow::Cow;
 
@@ -23,6 +23,17 @@ pub(super) fn words<'a>(extension: &Extension<'a>) -> Option<Vec<Cow<'a, [u8]>>>
         words[0] = text("DELEX");
     }
     Some(words)
+}
+
+/// Writes an entry that the leader appended for a module, with the write that it executes, if any.
+pub(super) fn write_internal(entry: &Entry<'_>, key: &[u8], extension: &Extension<'_>, sink: &mut AnswerSink<'_>) {
+    let write = words(extension).unwrap_or_default();
+    write_fields(entry, "internal", 2, sink);
+    sink.bulk(b"key");
+    sink.bulk(key);
+    sink.bulk(b"write");
+    sink.array(write.len());
+    write.iter().for_each(|word| sink.bulk(word));
 }
 
 /// Writes the entry of a transaction; `more` fields follow. Answers cannot nest deeper, so the arguments of all writes

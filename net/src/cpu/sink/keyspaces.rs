@@ -1,6 +1,7 @@
 //! Which keys the database gets, and what a write to them waits for.
 
 use quorate_engine::machine::command::{Change, Command};
+use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::extension::transaction::watches;
 use quorate_engine::sink::Wanted;
 
@@ -49,6 +50,13 @@ impl Keyspaces {
         // Only writes to sync keys queue behind a transaction that waits for the database.
         has_others |= watches(command).any(|(key, _)| self.mode_of_key(key) != Some(SinkMode::Sync));
         if has_others && strictest == Some(SinkMode::Sync) { Err(Mixed) } else { Ok(strictest) }
+    }
+
+    /// Whether a command stores a write to sync keys for later, when the database could no longer refuse it.
+    pub(super) fn defers_sync_write(&self, command: &Command<'_>) -> bool {
+        let mut deferred =
+            Extension::of(&command.executed()).filter(Extension::defers).into_iter().flat_map(|of| of.commands());
+        deferred.any(|write| !matches!(self.mode_of(&write), Ok(mode) if mode != Some(SinkMode::Sync)))
     }
 
     fn mode_of_key(&self, key: &[u8]) -> Option<SinkMode> {

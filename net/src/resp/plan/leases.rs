@@ -152,4 +152,4 @@ pub(super) fn wait(text: &[u8]) -> Result<i64, PlanError> {
 }
 
 /// One hour: a client that is gone is noticed by nobody while it waits.
-const WAIT_MS_MAX: i64 = 3_600_000;
+pub(super) const WAIT_MS_MAX: i64 = 3_600_000;

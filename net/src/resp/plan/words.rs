@@ -1,7 +1,7 @@
 //! The words between the values of a request, in any case of letters.
 
 /// A word in upper case, to match on. What is longer than any word there is becomes empty, which is no word.
-pub(super) struct Word {
+pub(crate) struct Word {
     bytes: [u8; WORD_BYTES_MAX],
     len: usize,
 }
@@ -17,7 +17,7 @@ impl Word {
         word
     }
 
-    pub(super) fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 }
