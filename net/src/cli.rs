@@ -18,6 +18,7 @@ pub mod ingest;
 pub mod replay;
 pub mod replay_options;
 mod safe_to_stop;
+mod secrets;
 mod sink;
 pub mod start;
 pub mod start_flags;
@@ -34,6 +35,7 @@ use clap::{Parser, Subcommand};
 use thiserror::Error;
 
 use crate::config::ConfigErrors;
+use secrets::Secrets;
 use terminal::{Paint, Stream, Tone};
 
 /// A replicated in-memory store that acknowledges a write once a quorum of nodes holds it.
@@ -155,13 +157,14 @@ impl Failure {
     }
 
     /// Says on standard error what went wrong.
-    fn report(&self) {
+    fn report(&self, secrets: &Secrets) {
         let paint = Paint::of(Stream::Error);
-        match self {
-            Self::Config(errors) => eprint!("{}", config::render_errors(errors, paint)),
-            Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            Self::Output(_) | Self::Verb { .. } => eprintln!("{} {self}", paint.text(Tone::Bad, "error:")),
-        }
+        let text = match self {
+            Self::Config(errors) => config::render_errors(errors, paint),
+            Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => return,
+            Self::Output(_) | Self::Verb { .. } => format!("{} {self}\n", paint.text(Tone::Bad, "error:")),
+        };
+        eprint!("{}", secrets.hide(&text));
     }
 }
 
@@ -179,8 +182,14 @@ fn with_causes(error: &anyhow::Error) -> String {
 
 /// Runs the command line and returns how it ended. The first argument is the name of the program.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let secrets = Secrets::of(&arguments);
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
+        Err(error) if error.use_stderr() && secrets.hide(&error.to_string()) != error.to_string() => {
+            eprint!("{}", secrets.hide(&error.to_string()));
+            return Exit::Usage;
+        }
         Err(error) => {
             // Help that was asked for goes to standard output and is no error. A closed pipe is no reason to complain.
             let is_usage = error.use_stderr();
@@ -211,7 +220,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Verb::Version(arguments) => version::run(&arguments),
     };
     ended.unwrap_or_else(|failure| {
-        failure.report();
+        failure.report(&secrets);
         failure.exit()
     })
 }

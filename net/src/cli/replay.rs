@@ -13,6 +13,7 @@ use clap::Args;
 
 use super::dev::stop_flag;
 use super::replay_options::{Replay, ReplayOptions, warn};
+use super::secrets::{NOT_AN_ADDRESS, may_hold_password};
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
 use crate::client::polling::Client;
@@ -104,9 +105,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 /// # Errors
 /// Each with the exit code it means, and with what to do.
 pub fn connect(options: ClientOptions) -> Result<Client, Failure> {
-    // A URL may hold a password, which the resolver's error would echo.
-    if options.addresses.iter().any(|address| address.contains("://") && !address.starts_with("unix:")) {
-        return Err(Failure::new(Exit::Usage, anyhow::anyhow!("--connect takes HOST:PORT or unix:/PATH, not a URL")));
+    if options.addresses.iter().any(|address| may_hold_password(address)) {
+        return Err(Failure::new(Exit::Usage, anyhow::anyhow!(NOT_AN_ADDRESS)));
     }
     Client::connect(options).map_err(|error| {
         let (exit, advice) = match &error {

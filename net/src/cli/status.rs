@@ -45,7 +45,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 #[must_use]
 pub fn failure(error: AskError) -> Failure {
     let exit = match error {
-        AskError::Resolve { .. } => Exit::Usage,
+        AskError::Resolve { .. } | AskError::Url => Exit::Usage,
         AskError::Refused { .. } => Exit::Failed,
         _ => Exit::Unreachable,
     };

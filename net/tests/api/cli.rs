@@ -146,6 +146,24 @@ fn a_wrong_call_is_a_usage_error() {
 }
 
 #[test]
+fn a_password_in_a_misplaced_url_is_never_printed() {
+    for (line, code, expected) in [
+        ("status --connect redis://:hunter2@127.0.0.1:1", 2, "QUORATE_PASSWORD"),
+        ("events --connect :hunter2@127.0.0.1:1", 2, "QUORATE_PASSWORD"),
+        ("sink load --connect=redis://127.0.0.1:1?password=hunter2", 2, "QUORATE_PASSWORD"),
+        ("safe-to-stop 1 --wait 5 --connect me:hunter2@127.0.0.1:1", 2, "QUORATE_PASSWORD"),
+        ("ingest - --key k --connect me:hunter2@127.0.0.1:1", 2, "QUORATE_PASSWORD"),
+        ("sink load postgresql://me:hunter2@127.0.0.1:1/d", 2, "unexpected argument 'postgresql://(hidden)'"),
+        ("dev --nodes=postgresql://127.0.0.1:1/d?password=hunter2", 2, "invalid value"),
+        ("config check postgresql://me:hunter2@127.0.0.1:1/d", 1, "cannot be read"),
+    ] {
+        let Ended { code: found, output, errors } = quorate(&line.split(' ').collect::<Vec<_>>(), &[]);
+        assert!(found == Some(code) && errors.contains(expected), "{line}: {found:?} {errors}");
+        assert!(!(output + &errors).contains("hunter2"), "{line}: {errors}");
+    }
+}
+
+#[test]
 fn help_lists_only_what_is_built() {
     let ended = quorate(&["--help"], &[]);
     assert_eq!(ended.code, Some(0));

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use crate::cli::secrets::{NOT_AN_ADDRESS, may_hold_password};
 use crate::cli::terminal::escaped;
 
 /// A connection to the RESP door of one node.
@@ -96,6 +97,9 @@ pub enum AskError {
         /// The error as it came.
         text: String,
     },
+    /// The address is a URL or has a login. It is not quoted, because it may hold a password.
+    #[error("{}", NOT_AN_ADDRESS)]
+    Url,
 }
 
 fn advice(text: &str) -> &'static str {
@@ -113,6 +117,9 @@ impl Asker {
     /// # Errors
     /// See [`AskError`].
     pub fn connect(address: &str, password: Option<&str>, timeout: Duration) -> Result<Self, AskError> {
+        if may_hold_password(address) {
+            return Err(AskError::Url);
+        }
         let resolved = address.to_socket_addrs();
         let resolved = resolved.map_err(|error| AskError::Resolve { address: address.to_owned(), error })?;
         let mut failure = io::Error::from(ErrorKind::NotFound);
