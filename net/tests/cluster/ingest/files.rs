@@ -5,18 +5,15 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::processes::{Ingest, skip};
+use super::processes::Ingest;
 use super::{get, set};
 use crate::daemons::{Cluster, Shape, quorate};
 use crate::resp::Reply;
 
 #[test]
 fn each_sample_file_gives_its_keys_or_its_error() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/cases/inputs");
-    let Some(cases) = std::fs::read(folder.join("cases.json")).ok().or_else(|| skip("the folder of sample files"))
-    else {
-        return;
-    };
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/inputs");
+    let cases = std::fs::read(folder.join("cases.json")).expect("it is committed");
     let cluster = Cluster::start(&Shape::one());
     let mut resp = cluster.connect(1);
     let text = |value: &Value| value.as_str().expect("a string").to_owned();
