@@ -52,6 +52,12 @@ pub trait Feed {
     /// [`FeedError::Row`] for a row that cannot be used: the caller may go on with the next one. After any other error,
     /// and after the end, there is no more row.
     fn read(&mut self, row: &mut Row) -> Result<bool, FeedError>;
+
+    /// Waits at most `timeout` for input, and returns whether [`Feed::read`] would return without waiting. A feed that
+    /// cannot tell returns `true`.
+    fn wait_until_ready(&mut self, _timeout: std::time::Duration) -> bool {
+        true
+    }
 }
 
 /// One row of a feed. It is reused: reading the next row into it overwrites it and keeps its memory.

@@ -5,6 +5,7 @@ pub mod sender;
 pub mod tally;
 
 mod order;
+mod pipe;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::client::{ClientOptions, ConnectError, WINDOW_MAX};
 use crate::clock;
 use crate::feed::Speed;
 use crate::wire::{DecodeError, RejectCode};
+use pipe::Pipe;
 use progress::{Progress, ReplayWatcher};
 use sender::{Finished, Sender};
 use tally::{PROBLEMS_MAX, Tally};
@@ -77,9 +79,13 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     }
     let mut sender = Sender::new(client, speed);
     let mut watcher = ReplayWatcher::new(Progress::new(arguments.json), clock::now(), Arc::clone(&is_interrupted));
-    let finished = sender.run(&mut reader, &mut watcher);
+    let (finished, warnings) = if arguments.file.as_os_str() != "-" && arguments.file.is_file() {
+        (sender.run(&mut reader, &mut watcher), reader.take_warnings())
+    } else {
+        (sender.run(&mut Pipe::spawn(reader), &mut watcher), Vec::new())
+    };
     watcher.progress().finish();
-    warn(reader.take_warnings());
+    warn(warnings);
     let (finished, tally) = (finished?, sender.tally());
     if finished == Finished::AllRows && tally.rows + tally.errors == 0 {
         warn([format!("{} has no rows", arguments.file.display())]);

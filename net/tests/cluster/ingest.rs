@@ -217,6 +217,16 @@ fn a_row_that_the_database_refuses_is_an_error() {
 }
 
 #[test]
+fn replay_names_the_constraint_that_refuses_a_row() {
+    let Some(database) = crate::database::Database::start() else { return };
+    database.ask("CREATE TABLE scores (id integer PRIMARY KEY, score integer CONSTRAINT plausible CHECK (score <> 2))");
+    let shape = Shape::one().set_text("sink", "database", &database.address()).set_text("sink", "mode", "group");
+    let cluster = Cluster::start(&shape.set("sink", "tables", r#"["m:<id> -> scores(id, score)"]"#));
+    Ingest::start(&cluster, "-").input(set("m:1", 1)).exits(0, &["errors: 0"]);
+    Ingest::replay(&cluster).input(set("m:2", 2)).exits(1, &["key m:2: SINKREFUSED", "plausible"]);
+}
+
+#[test]
 fn a_secret_in_a_url_is_never_printed() {
     let cluster = Cluster::start(&Shape::one());
     // A server of our own that hangs up on every connection.

@@ -110,7 +110,8 @@ struct Flight {
 impl Sender {
     /// Sends over `client`.
     #[must_use]
-    pub fn new(client: Client, speed: Speed) -> Self {
+    pub fn new(mut client: Client, speed: Speed) -> Self {
+        client.report_sink_refusals();
         let now = clock::now();
         let ledger = Ledger {
             flights: HashMap::new(),
@@ -152,6 +153,9 @@ impl Sender {
                     finished = Some(Finished::AllRows);
                     break;
                 }
+                if self.next_write.is_none() {
+                    break;
+                }
                 if now < self.due && finished.is_none() || !self.submit_row(now) {
                     break;
                 }
@@ -160,7 +164,12 @@ impl Sender {
             if let Some(finished) = finished.take_if(|_| self.is_drained()) {
                 return Ok(finished);
             }
-            self.wait(ended + submitted > 0, now, &mut idle_since);
+            let has_worked = ended + submitted > 0;
+            if !has_worked && finished.is_none() && self.next_write.is_none() {
+                feed.wait_until_ready(INPUT_WAIT_MAX);
+            } else {
+                self.wait(has_worked, now, &mut idle_since);
+            }
         }
     }
 
@@ -189,10 +198,13 @@ impl Sender {
         now.since(*self.lost_since.get_or_insert(now)) > GIVE_UP_AFTER
     }
 
-    /// Reads the next row that can be used; `false` at the end.
+    /// Reads the next row that can be used, unless the input pauses first; `false` at the end.
     fn read(&mut self, feed: &mut dyn Feed, pacer: &mut Pacer, started: Instant) -> bool {
         let tally = &mut self.ledger.tally;
         loop {
+            if !feed.wait_until_ready(Duration::ZERO) {
+                return true;
+            }
             match feed.read(&mut self.row) {
                 Ok(false) => return false,
                 Ok(true) => break,
@@ -383,6 +395,8 @@ const SPIN_TIME: Duration = Duration::from_micros(200);
 const KERNEL_WAIT_MIN: Duration = Duration::from_millis(2);
 /// Longest single wait, so that whoever watches is called.
 const WAIT_MAX: Duration = Duration::from_millis(50);
+/// Longest single wait for input, during which no outcome is received.
+const INPUT_WAIT_MAX: Duration = Duration::from_millis(1);
 /// Without a connection for so long nobody will come back.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 

@@ -49,3 +49,24 @@ fn standard_input_may_be_gzip_or_csv() {
     csv.exits(1, &["standard input:3: unclosed quote"]);
     assert_eq!(["a", "ü", "c"].map(|key| get(&cluster, key)), [Some(1), Some(2), None]);
 }
+
+#[test]
+fn replay_sends_its_rows_and_can_be_stopped_while_a_pipe_pauses() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut replay = Ingest::replay(&cluster);
+    replay.write(set("a", 1));
+    replay.wait_for_key(&cluster, "a", 1);
+    // The pause follows an unusable row.
+    replay.write(set("a", 2) + "{}\n");
+    replay.stop_at(&cluster, "a", 2).exits(1, &["interrupted after 2 rows"]);
+}
+
+#[test]
+fn replay_reads_a_pipe_to_its_end() {
+    let cluster = Cluster::start(&Shape::one());
+    let rows: String = (1..=5_000).map(|number| set("a", number)).collect();
+    Ingest::replay(&cluster).input(&rows).exits(0, &["5,000 (5,000 acknowledged)"]);
+    assert_eq!(get(&cluster, "a"), Some(5_000));
+    Ingest::replay(&cluster).input(set("b", 1) + "{}\n" + &set("b", 2)).exits(1, &["standard input:2"]);
+    assert_eq!(get(&cluster, "b"), Some(2));
+}

@@ -97,6 +97,12 @@ impl Ingest {
         Self::spawn(quorate().args(common).args(arguments.split(' ')).env_clear().envs(variables.iter().copied()))
     }
 
+    /// As [`Ingest::start`], but runs `quorate replay -`.
+    pub(super) fn replay(cluster: &Cluster) -> Self {
+        let arguments = ["replay", "-", "--format", "ndjson", "--key", "k", "--value", "n"];
+        Self::spawn(quorate().args(arguments).args(["--connect", &cluster.native(1)]))
+    }
+
     pub(super) fn spawn(command: &mut Command) -> Self {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         command.stdin(Stdio::piped()).stdout(writer.try_clone().expect("a descriptor")).stderr(writer);
