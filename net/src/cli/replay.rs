@@ -5,6 +5,7 @@ pub mod sender;
 pub mod tally;
 
 mod order;
+mod pipe;
 mod stream;
 
 use std::path::PathBuf;
@@ -14,13 +15,15 @@ use clap::Args;
 
 use super::dev::stop_flag;
 use super::replay_options::{Replay, ReplayOptions, warn};
+use super::secrets::{NOT_AN_ADDRESS, may_hold_password};
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
 use crate::client::polling::Client;
 use crate::client::{ClientOptions, ConnectError, WINDOW_MAX};
 use crate::clock;
-use crate::feed::Speed;
+use crate::feed::{Feed, Reader, Speed};
 use crate::wire::{DecodeError, RejectCode};
+use pipe::Pipe;
 use progress::{Progress, ReplayWatcher};
 use sender::{Finished, Sender};
 use stream::{StreamFlags, StreamSender};
@@ -80,18 +83,24 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         write_output(&introduction(&arguments.file.display().to_string(), &client, &mapping, speed))?;
     }
     let mut watcher = ReplayWatcher::new(Progress::new(arguments.json), clock::now(), Arc::clone(&is_interrupted));
+    let (mut pipe, mut file) = match arguments.file.as_os_str() != "-" && arguments.file.is_file() {
+        true => (None, Some(reader)),
+        false => (Some(Pipe::spawn(reader)), None),
+    };
+    let feed: &mut dyn Feed = match &mut pipe {
+        Some(pipe) => pipe,
+        None => file.as_mut().expect("it is one or the other"),
+    };
     let (mut writes, mut events);
-    let (finished, tally) = if arguments.stream.is_given() {
+    let (finished, tally, warnings) = if arguments.stream.is_given() {
         events = StreamSender::new(client, &arguments.stream);
-        let finished = events.run(&mut reader, speed, &mut watcher);
-        warn(events.warnings());
-        (finished, events.tally())
+        (events.run(feed, speed, &mut watcher), events.tally(), events.warnings().collect())
     } else {
         writes = Sender::new(client, speed);
-        (writes.run(&mut reader, &mut watcher), writes.tally())
+        (writes.run(feed, &mut watcher), writes.tally(), Vec::new())
     };
     watcher.progress().finish();
-    warn(reader.take_warnings());
+    warn(file.iter_mut().flat_map(Reader::take_warnings).chain(warnings));
     let finished = finished?;
     if finished == Finished::AllRows && tally.rows + tally.errors == 0 {
         warn([format!("{} has no rows", arguments.file.display())]);
@@ -117,9 +126,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 /// # Errors
 /// Each with the exit code it means, and with what to do.
 pub fn connect(options: ClientOptions) -> Result<Client, Failure> {
-    // A URL may hold a password, which the resolver's error would echo.
-    if options.addresses.iter().any(|address| address.contains("://") && !address.starts_with("unix:")) {
-        return Err(Failure::new(Exit::Usage, anyhow::anyhow!("--connect takes HOST:PORT or unix:/PATH, not a URL")));
+    if options.addresses.iter().any(|address| may_hold_password(address)) {
+        return Err(Failure::new(Exit::Usage, anyhow::anyhow!(NOT_AN_ADDRESS)));
     }
     Client::connect(options).map_err(|error| {
         let (exit, advice) = match &error {

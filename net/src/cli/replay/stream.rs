@@ -152,7 +152,7 @@ impl<'a> StreamSender<'a> {
                 self.ledger.queued.clear();
                 finished = Some(Finished::Stopped);
             }
-            while self.submit_queued(now) && finished.is_none() {
+            while self.submit_queued(now) && finished.is_none() && feed.wait_until_ready(Duration::ZERO) {
                 match feed.read(&mut row) {
                     Ok(true) => self.queue(
                         &row,

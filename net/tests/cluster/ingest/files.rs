@@ -5,18 +5,15 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::processes::{Ingest, skip};
+use super::processes::Ingest;
 use super::{get, set};
 use crate::daemons::{Cluster, Shape, quorate};
 use crate::resp::Reply;
 
 #[test]
 fn each_sample_file_gives_its_keys_or_its_error() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/cases/inputs");
-    let Some(cases) = std::fs::read(folder.join("cases.json")).ok().or_else(|| skip("the folder of sample files"))
-    else {
-        return;
-    };
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/inputs");
+    let cases = std::fs::read(folder.join("cases.json")).expect("it is committed");
     let cluster = Cluster::start(&Shape::one());
     let mut resp = cluster.connect(1);
     let text = |value: &Value| value.as_str().expect("a string").to_owned();
@@ -51,4 +48,25 @@ fn standard_input_may_be_gzip_or_csv() {
     let csv = Ingest::start(&cluster, "- --format csv --encoding latin1").input(b"k;n\n\xfc; 2\nc;\"3\n");
     csv.exits(1, &["standard input:3: unclosed quote"]);
     assert_eq!(["a", "ü", "c"].map(|key| get(&cluster, key)), [Some(1), Some(2), None]);
+}
+
+#[test]
+fn replay_sends_its_rows_and_can_be_stopped_while_a_pipe_pauses() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut replay = Ingest::replay(&cluster);
+    replay.write(set("a", 1));
+    replay.wait_for_key(&cluster, "a", 1);
+    // The pause follows an unusable row.
+    replay.write(set("a", 2) + "{}\n");
+    replay.stop_at(&cluster, "a", 2).exits(1, &["interrupted after 2 rows"]);
+}
+
+#[test]
+fn replay_reads_a_pipe_to_its_end() {
+    let cluster = Cluster::start(&Shape::one());
+    let rows: String = (1..=5_000).map(|number| set("a", number)).collect();
+    Ingest::replay(&cluster).input(&rows).exits(0, &["5,000 (5,000 acknowledged)"]);
+    assert_eq!(get(&cluster, "a"), Some(5_000));
+    Ingest::replay(&cluster).input(set("b", 1) + "{}\n" + &set("b", 2)).exits(1, &["standard input:2"]);
+    assert_eq!(get(&cluster, "b"), Some(2));
 }
