@@ -14,6 +14,7 @@ pub mod local_cluster;
 #[cfg(test)]
 mod manual;
 pub mod node;
+mod private_file;
 pub mod report;
 pub mod resp;
 mod scheduler;

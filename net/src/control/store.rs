@@ -188,7 +188,8 @@ impl Store {
             Ok(()) | Err(_) => {}
         }
         let number = draw().map_err(io)?;
-        let database = redb::Builder::new().set_cache_size(CACHE_BYTES).create(&new);
+        let database =
+            redb::Builder::new().set_cache_size(CACHE_BYTES).create_file(crate::private_file::open(&new).map_err(io)?);
         let database = database.map_err(|error| failed(path, error.into()))?;
         let about = |table: &mut Table<&'static str, &'static [u8]>| -> Result<(), redb::Error> {
             table.insert("format", &*encode(&FORMAT))?;
@@ -222,7 +223,7 @@ impl Store {
         if !fs::exists(path).map_err(|source| StoreError::Io { path: path.to_owned(), source })? {
             return Ok(None);
         }
-        let file = fs::File::options().read(true).write(true).open(path);
+        let file = crate::private_file::open(path);
         let file = file.map_err(|source| StoreError::Io { path: path.to_owned(), source })?;
         let fallback = Arc::default();
         let backend = Backend::new(file, Arc::clone(&fallback)).map_err(|error| failed(path, error.into()))?;

@@ -9,10 +9,9 @@
 //! Keys and groups change in one transaction, which is on disk when it is answered.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io::ErrorKind;
 use std::ops::Bound;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
@@ -30,8 +29,6 @@ use super::{Database, Done, PAGE_ROWS_MAX, Request};
 const FORMAT: u32 = 1;
 /// The page cache is not counted in `node.memory_max`, and redb's default is 1 GiB.
 const CACHE_BYTES: usize = 16 << 20;
-/// The file holds all values, so only its owner may read it.
-const MODE: u32 = 0o600;
 
 const ABOUT: TableDefinition<'static, &'static str, u32> = TableDefinition::new("about");
 const KEYS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("keys");
@@ -60,14 +57,7 @@ impl Redb {
         if let Some(folder) = self.path.parent() {
             fs::create_dir_all(folder)?;
         }
-        let file =
-            fs::File::options().read(true).write(true).create(true).truncate(false).mode(MODE).open(&self.path)?;
-        // Earlier releases created it world-readable.
-        if file.metadata()?.permissions().mode() & 0o007 != 0
-            && let Err(error) = file.set_permissions(Permissions::from_mode(MODE))
-        {
-            tracing::warn!(path = ?self.path, %error, "cannot make the sink file private; set its mode to 0600");
-        }
+        let file = crate::private_file::open(&self.path)?;
         // By default redb verifies checksums only after a crash.
         let file = File::builder()
             .set_cache_size(CACHE_BYTES)

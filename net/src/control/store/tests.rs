@@ -310,3 +310,15 @@ fn a_flipped_byte_changes_nothing_or_is_found() {
     // Most of what is not zero is left over from earlier commits.
     assert!(damaged > 4, "{damaged}");
 }
+
+#[test]
+fn other_users_cannot_read_a_new_or_an_old_store() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let folder = Folder::new("private");
+    let mode = || fs::metadata(folder.file()).unwrap().permissions().mode() & 0o777;
+    drop(Store::create(&folder.file(), &identity(), Use::Found).unwrap());
+    assert_eq!(mode(), 0o600);
+    fs::set_permissions(folder.file(), fs::Permissions::from_mode(0o644)).unwrap();
+    drop(open(&folder.file()));
+    assert_eq!(mode(), 0o600);
+}
