@@ -180,7 +180,8 @@ fn shuffled_events_leave_in_order(count: u64) {
     };
     for batch in arrivals.chunks(1000) {
         for (_, number) in batch {
-            let (payload, source) = (number.to_le_bytes(), [b"abcdefgh"[usize::try_from(number % 8).unwrap()]]);
+            let (payload, source) =
+                (number.to_le_bytes(), [b"abcdefgh"[usize::try_from(number % 8).expect("below 8")]]);
             shop.submit(NewEvent::new(&payload).at(ts(*number)).source(&source, Some(number / 8 + 1)).build(STREAM));
         }
         read(&mut shop);

@@ -70,7 +70,7 @@ pub fn window(text: &str) -> Result<usize, String> {
 /// # Errors
 /// What is wrong with the file or its mapping; [`Exit::Unreachable`] if there is no cluster.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let Replay { mut reader, speed } = arguments.stream.open(&arguments.options, &arguments.file, SPEED_DEFAULT)?;
+    let Replay { reader, speed } = arguments.stream.open(&arguments.options, &arguments.file, SPEED_DEFAULT)?;
     let client = connect(ClientOptions {
         addresses: arguments.connect.clone(),
         password: arguments.password.clone().unwrap_or_default(),

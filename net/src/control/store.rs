@@ -188,8 +188,8 @@ impl Store {
             Ok(()) | Err(_) => {}
         }
         let number = draw().map_err(io)?;
-        let database =
-            redb::Builder::new().set_cache_size(CACHE_BYTES).create_file(crate::private_file::open(&new).map_err(io)?);
+        crate::private_file::open(&new).map_err(io)?;
+        let database = redb::Builder::new().set_cache_size(CACHE_BYTES).create(&new);
         let database = database.map_err(|error| failed(path, error.into()))?;
         let about = |table: &mut Table<&'static str, &'static [u8]>| -> Result<(), redb::Error> {
             table.insert("format", &*encode(&FORMAT))?;
