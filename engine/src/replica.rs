@@ -22,6 +22,7 @@ use crate::log::{Log, LogFull};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::hosted::Maker;
+use crate::machine::kv::PREFETCH_LEN;
 use crate::machine::state::State;
 use crate::message::Append;
 use crate::planted;
@@ -32,8 +33,6 @@ use crate::time::{LogTime, nanos};
 
 use effects::Effects;
 
-/// Entries whose tables are fetched from memory at one time: about as many as a processor looks ahead over.
-const FETCHED_AT_ONCE: usize = 16;
 /// Entries that a read looks at for one that changes what it asks for.
 const LOOKED_AT_MAX: u64 = 256;
 
@@ -183,8 +182,9 @@ impl Replica {
         for slice in self.log.slices(pool, first..=through, usize::MAX) {
             let mut ahead = StoredEntries::new(slice);
             for (number, entry) in StoredEntries::new(slice).enumerate() {
-                if number.is_multiple_of(FETCHED_AT_ONCE) {
-                    ahead.by_ref().take(FETCHED_AT_ONCE).for_each(|entry| self.state.fetch(entry.slot()));
+                if number.is_multiple_of(PREFETCH_LEN) {
+                    let next = ahead.by_ref().take(PREFETCH_LEN);
+                    self.state.prefetch(next.filter_map(|entry| Some((entry.slot(), Command::key_in(entry.body())?))));
                 }
                 debug_assert_eq!(entry.id().index, self.applied.index.next(), "L2: entries follow each other");
                 let before = self.state.change_count();

@@ -107,6 +107,7 @@ struct Head {
 /// Bytes in front of the key.
 pub const HEAD_BYTES: usize = 32;
 const FLAGS_AT: usize = 1;
+const KEY_LEN_AT: usize = 4;
 pub(super) const NUMBER_AT: usize = 16;
 pub(super) const TIME_AT: usize = 24;
 const _: () = assert!(size_of::<ArchivedHead>() == HEAD_BYTES, "the head is part of the log format");
@@ -351,6 +352,13 @@ impl<'a> Command<'a> {
         });
         keys.extend(transaction::watches(self).map(|(key, _)| key).filter(|key| known.insert(key)));
         keys
+    }
+
+    /// Returns the `key` of an encoded command without checking the rest.
+    #[inline]
+    pub(crate) fn key_in(bytes: &[u8]) -> Option<&[u8]> {
+        let len = u32::from_le_bytes(*bytes.get(KEY_LEN_AT..)?.first_chunk()?);
+        bytes.get(HEAD_BYTES..)?.get(..len as usize)
     }
 
     /// Whether an encoded command asks one replica what it holds, and no other one can answer for it.

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, Op, items};
-use super::key::Key;
-use super::kv::{FIELD_OVERHEAD_BYTES, Kv, Moment, Value, deadline_after, digest_of_field, overwrite, scan_page};
+use super::kv::{
+    FIELD_OVERHEAD_BYTES, Fields, Item, Kv, Moment, OwnedFields, OwnedValue, Value, deadline_after, scan_page,
+};
 use super::strings::{
     ExactSum, NOT_FINITE, OVERFLOW, STRING_BYTES_MAX, WRONG_TYPE, float_text, parse_float, parse_integer, with_decimal,
 };
@@ -18,107 +19,45 @@ const TOO_LONG: &str = "ERR hash exceeds maximum allowed size (64 MiB)";
 /// Most bytes of all fields of one hash, as they travel to a replica that lacks it: a key is sent as one piece. The same on every replica.
 const HASH_BYTES_MAX: usize = STRING_BYTES_MAX;
 
-/// The fields of one hash, sorted by name, with their share of the digest.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Fields {
-    fields: BTreeMap<Key, Vec<u8>>,
-    /// Wrapping sum of the digests of all fields.
-    digest: u64,
-    len_bytes: usize,
-}
-
-impl Fields {
-    pub(crate) fn len(&self) -> usize {
-        self.fields.len()
-    }
-
-    pub(crate) fn len_bytes(&self) -> usize {
-        self.len_bytes
-    }
-
-    pub(crate) fn digest(&self) -> u64 {
-        self.digest
-    }
-
-    /// Returns the digest, computed from every byte.
-    pub(crate) fn compute_digest(&self) -> u64 {
-        self.iter().fold(0, |sum, (field, value)| sum.wrapping_add(digest_of_field(field, value)))
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.fields.iter().map(|(field, value)| (field.as_bytes(), value.as_slice()))
-    }
-
-    /// Whether there is room for these fields, which may be there and are set in their order.
-    ///
-    /// Cost: a look at the lengths, as long as the hash is far from full.
-    fn has_room_for<'a>(&self, pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> bool {
-        let len_of = |field: &[u8], value: &[u8]| 2 * size_of::<u32>() + field.len() + value.len();
-        let len = self.len_bytes - (FIELD_OVERHEAD_BYTES - 2 * size_of::<u32>()) * self.len();
-        if len + pairs.clone().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX {
-            return true;
-        }
-        let last: BTreeMap<&[u8], &[u8]> = pairs.collect();
-        let freed = last.keys().filter_map(|field| self.value(field).map(|value| len_of(field, value))).sum::<usize>();
-        len - freed + last.iter().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX
-    }
-
-    fn value(&self, field: &[u8]) -> Option<&[u8]> {
-        self.fields.get(field).map(Vec::as_slice)
-    }
-
-    /// Sets a field; returns whether it is new.
-    pub(crate) fn put(&mut self, field: &[u8], value: &[u8]) -> bool {
-        self.digest = self.digest.wrapping_add(digest_of_field(field, value));
-        if let Some(old) = self.fields.get_mut(field) {
-            self.digest = self.digest.wrapping_sub(digest_of_field(field, old));
-            self.len_bytes = self.len_bytes - old.len() + value.len();
-            overwrite(old, value);
-            return false;
-        }
-        self.len_bytes += FIELD_OVERHEAD_BYTES + field.len() + value.len();
-        self.fields.insert(Key::new(field), value.to_vec());
-        true
-    }
-
-    fn remove(&mut self, field: &[u8]) -> bool {
-        let Some(value) = self.fields.remove(field) else { return false };
-        self.digest = self.digest.wrapping_sub(digest_of_field(field, &value));
-        self.len_bytes -= FIELD_OVERHEAD_BYTES + field.len() + value.len();
-        true
-    }
-}
-
 /// Returns the fields under `key`; `Ok(None)` if there is no such key.
-fn fields<'a>(kv: &'a Kv, key: &[u8]) -> Result<Option<&'a Fields>, &'static str> {
-    match kv.item(key).map(|item| &item.value) {
+fn fields<'a>(kv: &'a Kv, key: &[u8]) -> Result<Option<Fields<'a>>, &'static str> {
+    match kv.item(key).map(Item::value) {
         None => Ok(None),
         Some(Value::Hash(fields)) => Ok(Some(fields)),
-        Some(Value::Text(_) | Value::Integer(_)) => Err(WRONG_TYPE),
+        Some(Value::Text(_)) => Err(WRONG_TYPE),
     }
 }
 
-/// Whether the hash under `key` has room for these fields.
+/// Whether the hash under `key` has room for these fields, which may be there and are set in their order.
+///
+/// Cost: a look at the lengths, as long as the hash is far from full.
 fn has_room_for<'a>(kv: &Kv, key: &[u8], pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> bool {
     // What is no hash is refused for that.
-    let Ok(fields) = fields(kv, key) else { return true };
-    fields.unwrap_or(&Fields::default()).has_room_for(pairs)
+    let Ok(fields) = fields(kv, key).map(Option::unwrap_or_default) else { return true };
+    let len_of = |field: &[u8], value: &[u8]| 2 * size_of::<u32>() + field.len() + value.len();
+    let len = fields.len_bytes() - (FIELD_OVERHEAD_BYTES - 2 * size_of::<u32>()) * fields.len();
+    if len + pairs.clone().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX {
+        return true;
+    }
+    let last: BTreeMap<&[u8], &[u8]> = pairs.collect();
+    let freed = last.keys().filter_map(|field| fields.value(field).map(|value| len_of(field, value))).sum::<usize>();
+    len - freed + last.iter().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX
 }
 
 /// Changes the fields under `key`, which is created if need be and removed if it ends up empty.
-fn change<R>(kv: &mut Kv, key: &[u8], change: impl FnOnce(&mut Fields) -> R) -> Result<R, &'static str> {
-    let Some(item) = kv.item_mut(key) else {
-        let mut fields = Fields::default();
+fn change<R>(kv: &mut Kv, key: &[u8], change: impl FnOnce(&mut OwnedFields) -> R) -> Result<R, &'static str> {
+    if fields(kv, key)?.is_none() {
+        let mut fields = OwnedFields::default();
         let result = change(&mut fields);
-        if fields.len() > 0 {
-            kv.insert(key, Value::Hash(fields), None);
+        if fields.view().len() > 0 {
+            kv.insert(key, OwnedValue::Hash(fields));
         }
         return Ok(result);
-    };
-    let Value::Hash(fields) = &mut item.value else { return Err(WRONG_TYPE) };
-    let result = change(fields);
-    let is_empty = fields.len() == 0;
-    kv.settle(key);
+    }
+    let (result, is_empty) = kv.edit(key, |value| {
+        let OwnedValue::Hash(fields) = value else { unreachable!("the type is checked above") };
+        (change(fields), fields.view().len() == 0)
+    });
     if is_empty {
         kv.remove(key);
     }
@@ -133,7 +72,7 @@ fn answer_count(count: Result<usize, &'static str>, answer: &mut AnswerSink<'_>)
 }
 
 /// Whether there is a hash, and this is true of it. What changes nothing must not count as a change: others are told of those.
-fn holds(kv: &Kv, key: &[u8], is_true: impl Fn(&Fields) -> bool) -> bool {
+fn holds(kv: &Kv, key: &[u8], is_true: impl Fn(Fields<'_>) -> bool) -> bool {
     matches!(fields(kv, key), Ok(Some(fields)) if is_true(fields))
 }
 
@@ -157,7 +96,7 @@ pub(super) fn set(kv: &mut Kv, moment: Moment, command: &Command<'_>, answer: &m
     let count = change(kv, command.key, |fields| {
         let mut created = 0;
         for (field, value) in pairs(command.value) {
-            let is_refused = only_absent && fields.value(field).is_some();
+            let is_refused = only_absent && fields.view().value(field).is_some();
             created += usize::from(!is_refused && fields.put(field, value));
         }
         created
@@ -239,7 +178,7 @@ pub(super) fn read(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) 
 }
 
 /// Answers the fields, the values or both.
-fn list(op: Op, fields: Option<&Fields>, answer: &mut AnswerSink<'_>) {
+fn list(op: Op, fields: Option<Fields<'_>>, answer: &mut AnswerSink<'_>) {
     let count = fields.map_or(0, Fields::len);
     if op == Op::HashGetAll {
         answer.map(count)
@@ -257,7 +196,7 @@ fn list(op: Op, fields: Option<&Fields>, answer: &mut AnswerSink<'_>) {
 }
 
 /// Answers the next cursor and some fields with their values; see [`scan_page`].
-fn scan(fields: Option<&Fields>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+fn scan(fields: Option<Fields<'_>>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let wanted = usize::try_from(command.time).unwrap_or(1);
     let names = fields.into_iter().flat_map(Fields::iter).map(|(field, _)| field);
     let mut page = scan_page(names, fields.map_or(0, Fields::len), command.number, wanted);

@@ -1,6 +1,6 @@
 //! The key-value module: strings, counters and hashes with expiry, kept by slot.
 //!
-//! Every slot has its own sorted table. That is what lets a group be split, a snapshot be taken one slot at a time while
+//! Every slot has its own table. That is what lets a group be split, a snapshot be taken one slot at a time while
 //! writes go on, and a scan be resumed from a cursor that means the same on every replica. Each key adds one number to
 //! the digest of the state; the sum does not depend on the order of the keys, so it is kept up to date with every write.
 //! `scrub` computes it anew, a few keys at a time.
@@ -19,7 +19,10 @@
 //! Memory is limited by the leader before it appends; applying never refuses for lack of it. The length of a string is
 //! limited by the command that makes it longer and by what all builds share, never by a configuration.
 
+mod fields;
+mod item;
 mod listing;
+mod slot;
 
 use core::hash::{Hash, Hasher};
 use core::hint::black_box;
@@ -30,7 +33,7 @@ use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, Op, items};
 use super::extension::Extension;
-use super::hash::{self, Fields};
+use super::hash;
 use super::history::History;
 use super::key::Key;
 use super::scrub::ScrubCursor;
@@ -41,6 +44,10 @@ use crate::ids::{LogIndex, Slot};
 use crate::slots::{SlotRange, slot_of};
 use crate::time::LogTime;
 
+pub(crate) use fields::{Fields, OwnedFields};
+pub(crate) use item::{Item, OwnedValue, Value};
+pub(crate) use slot::SlotKeys;
+
 /// Bytes counted for each key beside the bytes of key and value: the item and its share of the table.
 pub const KEY_OVERHEAD_BYTES: usize = 96;
 /// Bytes counted for each hash field beside the bytes of field and value.
@@ -48,6 +55,9 @@ pub const FIELD_OVERHEAD_BYTES: usize = 56;
 
 /// The seeds of the digest. Part of the format: replicas of different builds must agree.
 const DIGEST_SECRETS: RapidSecrets = RapidSecrets::seed_cpp(0x5175_6f72_6174_6531);
+
+/// About as many cache misses as a processor can have in flight.
+pub(crate) const PREFETCH_LEN: usize = 16;
 
 /// Deadlines no further apart are the same: half of the unit they are named in.
 const SAME_DEADLINE_NS: u64 = 500_000;
@@ -60,7 +70,7 @@ pub(super) type Deadlines = BTreeMap<(LogTime, Slot, Key), i64>;
 pub struct Kv {
     slots: SlotRange,
     /// By slot. Nothing stands here that changes with every write: they are many, and each lies in memory of its own.
-    tables: Vec<BTreeMap<Key, Item>>,
+    tables: Vec<SlotKeys>,
     deadlines: Deadlines,
     /// For [`KeyStats`] only.
     deadline_sum_ns: u128,
@@ -75,48 +85,6 @@ pub struct Kv {
     history: History,
     /// During [`Kv::batch`]: the keys that are settled at its end.
     unsettled: Option<BTreeSet<Key>>,
-}
-
-/// What is kept under one key.
-#[derive(Debug)]
-pub(crate) struct Item {
-    pub(crate) value: Value,
-    pub(crate) deadline: Option<LogTime>,
-    /// What this key adds to the digest of the group, and the hash of the key alone, which is part of that.
-    digest: u64,
-    key_digest: u64,
-    /// What this key adds to the used bytes.
-    bytes: usize,
-    /// The last entry that changed it on this replica: see [`History`].
-    changed_at: LogIndex,
-}
-
-/// A value of one of the types there are.
-#[derive(Clone, Debug)]
-pub(crate) enum Value {
-    /// Bytes.
-    Text(Vec<u8>),
-    /// A string that an increment made: the same thing as its decimal text.
-    Integer(i64),
-    /// Fields and values.
-    Hash(Fields),
-}
-
-impl Value {
-    pub(crate) fn type_name(&self) -> &'static str {
-        match self {
-            Self::Text(_) | Self::Integer(_) => "string",
-            Self::Hash(_) => "hash",
-        }
-    }
-
-    fn len_bytes(&self) -> usize {
-        match self {
-            Self::Text(text) => text.len(),
-            Self::Integer(number) => strings::with_decimal(*number, <[u8]>::len),
-            Self::Hash(fields) => fields.len_bytes(),
-        }
-    }
 }
 
 /// How a test damages a state.
@@ -136,7 +104,7 @@ pub struct Moment {
 }
 
 /// Puts a value in the place of another one. What is counted is its length, so the memory of a much longer one is given back.
-pub(super) fn overwrite(old: &mut Vec<u8>, new: &[u8]) {
+fn overwrite(old: &mut Vec<u8>, new: &[u8]) {
     if old.capacity() > 2 * new.len() + SPARE_BYTES_MAX {
         *old = new.to_vec();
     } else {
@@ -154,7 +122,7 @@ impl Kv {
     pub fn new(slots: SlotRange) -> Self {
         Self {
             slots,
-            tables: (0..slots.len()).map(|_| BTreeMap::new()).collect(),
+            tables: (0..slots.len()).map(|_| SlotKeys::default()).collect(),
             deadlines: BTreeMap::new(),
             deadline_sum_ns: 0,
             expired_count: 0,
@@ -196,7 +164,8 @@ impl Kv {
 
     /// Returns an index at or after the last entry that this replica has applied to `key`.
     pub(super) fn changed_at(&self, key: &[u8]) -> LogIndex {
-        self.item(key).map_or_else(|| self.history.deleted_at(digest_of_key(key)), |item| item.changed_at)
+        self.item(key)
+            .map_or_else(|| self.history.deleted_at(digest_of_key(key)), |item| item.changed_at(self.history.current()))
     }
 
     /// Returns how many keys there are.
@@ -272,7 +241,7 @@ impl Kv {
     pub fn read(&self, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         match command.op {
             Op::Get => strings::get(self, command, answer),
-            Op::Held => match self.item(command.key).map(|item| &item.value) {
+            Op::Held => match self.item(command.key).map(Item::value) {
                 Some(Value::Hash(_)) => hash::read(self, &Command { op: Op::HashGetAll, ..*command }, answer),
                 _ => strings::get(self, command, answer),
             },
@@ -282,7 +251,7 @@ impl Kv {
             Op::GetRange => strings::get_range(self, command, answer),
             Op::TimeToLive => answer.int(self.time_to_live(moment, command.key)),
             Op::ExpireTime => self.expire_time(moment, command.key, answer),
-            Op::Type => answer.word(self.item(command.key).map_or("none", |item| item.value.type_name())),
+            Op::Type => answer.word(self.item(command.key).map_or("none", |item| item.value().type_name())),
             Op::HashGet
             | Op::HashGetMany
             | Op::HashGetAll
@@ -306,9 +275,9 @@ impl Kv {
     /// Changes one byte of the string at `key` behind the log's back, so that a test can show that this is noticed. Returns
     /// whether there was such a string.
     pub fn corrupt(&mut self, key: &[u8], damage: Damage) -> bool {
-        let Some(Item { value: Value::Text(text), .. }) = self.item_mut(key) else { return false };
-        let Some(byte) = text.first_mut() else { return false };
-        *byte ^= 1;
+        let Some(item) = self.item_mut(key) else { return false };
+        let Value::Text(text @ [_, ..]) = item.value() else { return false };
+        item.set_text(&[&[text[0] ^ 1], &text[1..]].concat(), item.deadline());
         match damage {
             Damage::Byte => {}
             Damage::Value => self.settle(key),
@@ -319,7 +288,7 @@ impl Kv {
     /// Whether each key is what it was written to be.
     #[cfg(feature = "testing")]
     pub(crate) fn is_sound(&self) -> bool {
-        self.tables.iter().flatten().all(|(key, item)| item.checked_digest(key.as_bytes()).is_some())
+        self.tables.iter().flat_map(SlotKeys::iter).all(|item| item.checked_digest().is_some())
     }
 
     /// Recomputes what is kept incrementally and compares (I1, I2, I3).
@@ -329,20 +298,24 @@ impl Kv {
     pub fn check(&self) {
         let mut sums = (0_u64, 0_usize, 0_usize, 0_usize);
         for (slot, table) in self.slots_and_tables() {
-            for (key, item) in table {
-                assert_eq!(slot_of(key.as_bytes()), slot, "I1: {key:?} lies in the table of another slot");
-                let key_digest = digest_of_key(key.as_bytes());
-                assert_eq!((item.key_digest, item.digest), (key_digest, digest_of(item)), "I1: digest of {key:?}");
-                sums.0 = sums.0.wrapping_add(item.digest);
+            for item in table.iter() {
+                let (key, key_digest) = (Key::new(item.key()), digest_of_key(item.key()));
+                assert_eq!(slot_of(item.key()), slot, "I1: {key:?} lies in the table of another slot");
+                assert!(
+                    table.get(key_digest, item.key()).is_some_and(|found| core::ptr::eq(found, item)),
+                    "I1: {key:?}"
+                );
+                assert_eq!(item.digest(), digest_of(key_digest, item), "I1: digest of {key:?}");
+                sums.0 = sums.0.wrapping_add(item.digest());
                 sums.1 += 1;
-                sums.2 += item.bytes;
-                if let Some(deadline) = item.deadline {
+                sums.2 += size_of_item(item);
+                if let Some(deadline) = item.deadline() {
                     sums.3 += 1;
                     let name = self.deadlines.get(&(deadline, slot, key.clone()));
                     let name = *name.unwrap_or_else(|| panic!("I2: {key:?}"));
-                    sums.0 = sums.0.wrapping_add(digest_of_name(key.as_bytes(), name));
+                    sums.0 = sums.0.wrapping_add(digest_of_name(item.key(), name));
                 }
-                if let Value::Hash(fields) = &item.value {
+                if let Value::Hash(fields) = item.value() {
                     assert!(fields.len() > 0, "I3: {key:?}");
                 }
             }
@@ -364,16 +337,16 @@ impl Kv {
         &self.coverage
     }
 
-    pub(crate) fn table(&self, slot: Slot) -> &BTreeMap<Key, Item> {
+    pub(crate) fn table(&self, slot: Slot) -> &SlotKeys {
         &self.tables[self.position(slot)]
     }
 
     /// Returns the tables of all slots, in their order, and where the scrub is.
-    pub(super) fn scrubbed(&mut self) -> (&[BTreeMap<Key, Item>], &mut ScrubCursor, &Deadlines) {
+    pub(super) fn scrubbed(&mut self) -> (&[SlotKeys], &mut ScrubCursor, &Deadlines) {
         (&self.tables, &mut self.scrub, &self.deadlines)
     }
 
-    fn slots_and_tables(&self) -> impl Iterator<Item = (Slot, &BTreeMap<Key, Item>)> {
+    fn slots_and_tables(&self) -> impl Iterator<Item = (Slot, &SlotKeys)> {
         (self.slots.first.0..).map(Slot).zip(&self.tables)
     }
 
@@ -382,20 +355,36 @@ impl Kv {
         usize::from(slot.0 - self.slots.first.0)
     }
 
-    /// Reads where the table of a slot begins.
+    /// Brings the items of up to [`PREFETCH_LEN`] keys into the processor's cache. Each pass has only independent loads, so
+    /// their misses overlap.
     #[inline]
-    pub(super) fn fetch(&self, slot: Slot) {
-        black_box(self.table(slot).first_key_value().map(|(_, item)| item.digest));
+    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = (Slot, &'a [u8])>) {
+        let mut hashes = [None; PREFETCH_LEN];
+        for (hash, (slot, key)) in hashes.iter_mut().zip(keys) {
+            *hash = Some((self.table(slot), digest_of_key(key)));
+        }
+        let items = hashes.map(|hash| hash.and_then(|(table, hash)| table.candidate(hash)));
+        black_box(items.into_iter().flatten().fold(0, |sum, item| sum ^ item.touch()));
     }
 
+    #[inline]
     pub(crate) fn item(&self, key: &[u8]) -> Option<&Item> {
-        self.tables[self.position(slot_of(key))].get(key)
+        self.table(slot_of(key)).get(digest_of_key(key), key)
     }
 
     /// Returns the item of `key` to be changed; [`Kv::settle`] must follow.
-    pub(crate) fn item_mut(&mut self, key: &[u8]) -> Option<&mut Item> {
+    fn item_mut(&mut self, key: &[u8]) -> Option<&mut Item> {
         let position = self.position(slot_of(key));
-        self.tables[position].get_mut(key)
+        self.tables[position].get_mut(digest_of_key(key), key)
+    }
+
+    /// Changes the value of a key that is there, and keeps its deadline.
+    pub(super) fn edit<R>(&mut self, key: &[u8], edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
+        let item = self.item_mut(key).expect("the caller has looked it up");
+        let (before, result, after) = (size_of_item(item), item.edit(edit), size_of_item(item));
+        self.used_bytes = self.used_bytes - before + after;
+        self.settle(key);
+        result
     }
 
     /// Notes that what a key adds to the digest is another number by `change`, wrapping.
@@ -424,60 +413,51 @@ impl Kv {
         if !self.covers(key) {
             return;
         }
-        let position = self.position(slot);
-        if let Some(item) = self.tables[position].get_mut(key) {
-            if let Value::Text(old) = &mut item.value {
-                overwrite(old, text);
-            } else {
-                item.value = Value::Text(text.to_vec());
-            }
-            let before = core::mem::replace(&mut item.deadline, deadline);
-            let (digest, bytes) = (digest_of(item), KEY_OVERHEAD_BYTES + key.len() + item.value.len_bytes());
-            let change = digest.wrapping_sub(item.digest);
-            self.used_bytes = self.used_bytes - item.bytes + bytes;
-            (item.digest, item.bytes, item.changed_at) = (digest, bytes, self.history.current());
-            self.add_to_digest(position, key, change);
-            if before != deadline {
-                self.move_deadline(slot, key, before, deadline);
-            }
-        } else {
-            self.insert_in(slot, key, Value::Text(text.to_vec()), deadline);
+        let (position, key_digest) = (self.position(slot), digest_of_key(key));
+        let Some(item) = self.tables[position].get_mut(key_digest, key) else {
+            return self.insert_in(slot, key, Item::text(key, text, deadline));
+        };
+        let (before, digest) =
+            (item.deadline(), digest_of_parts(key_digest, Value::Text(text), Fields::digest, deadline));
+        let change = digest.wrapping_sub(item.digest());
+        self.used_bytes = self.used_bytes - item.value().len_bytes() + text.len();
+        item.set_text(text, deadline);
+        item.set_stamp(digest, self.history.current());
+        self.add_to_digest(position, key, change);
+        if before != deadline {
+            self.move_deadline(slot, key, before, deadline);
         }
     }
 
-    /// Inserts a key that is not there.
-    pub(crate) fn insert(&mut self, key: &[u8], value: Value, deadline: Option<LogTime>) {
+    /// Inserts a key that is not there, without a deadline.
+    pub(super) fn insert(&mut self, key: &[u8], value: OwnedValue) {
         if self.covers(key) {
-            self.insert_in(slot_of(key), key, value, deadline);
+            self.insert_in(slot_of(key), key, Item::new(key, value, None));
         }
     }
 
-    /// Inserts a key that is not there, is covered, and is known to be in `slot`.
-    pub(super) fn insert_in(&mut self, slot: Slot, key: &[u8], value: Value, deadline: Option<LogTime>) {
-        let position = self.position(slot);
-        let key_digest = digest_of_key(key);
-        let mut item = Item { value, deadline, digest: 0, key_digest, bytes: 0, changed_at: self.history.current() };
-        item.digest = digest_of(&item);
-        item.bytes = KEY_OVERHEAD_BYTES + key.len() + item.value.len_bytes();
-        self.add_to_digest(position, key, item.digest);
-        self.used_bytes += item.bytes;
+    /// Inserts the item of a key that is not there, is covered, and is known to be in `slot`.
+    pub(super) fn insert_in(&mut self, slot: Slot, key: &[u8], mut item: Item) {
+        let (position, key_digest) = (self.position(slot), digest_of_key(key));
+        item.set_stamp(digest_of(key_digest, &item), self.history.current());
+        self.add_to_digest(position, key, item.digest());
+        self.used_bytes += size_of_item(&item);
         self.key_count += 1;
-        self.move_deadline(slot, key, None, deadline);
-        let before = self.tables[position].insert(Key::new(key), item);
-        assert!(before.is_none(), "I1: {} was there already", key.escape_ascii());
+        self.move_deadline(slot, key, None, item.deadline());
+        self.tables[position].insert(key_digest, item);
     }
 
-    /// Removes `key`; returns its value.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Value> {
-        let slot = slot_of(key);
+    /// Removes `key`; returns whether it was there.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
+        let (slot, key_digest) = (slot_of(key), digest_of_key(key));
         let position = self.position(slot);
-        let item = self.tables[position].remove(key)?;
-        self.add_to_digest(position, key, item.digest.wrapping_neg());
-        self.used_bytes -= item.bytes;
+        let Some(item) = self.tables[position].remove(key_digest, key) else { return false };
+        self.add_to_digest(position, key, item.digest().wrapping_neg());
+        self.used_bytes -= size_of_item(&item);
         self.key_count -= 1;
-        self.history.record_deletion(item.key_digest);
-        self.move_deadline(slot, key, item.deadline, None);
-        Some(item.value)
+        self.history.record_deletion(key_digest);
+        self.move_deadline(slot, key, item.deadline(), None);
+        true
     }
 
     /// Runs several writes, and digests each value that they change in place only once. Otherwise many appends to one
@@ -490,27 +470,26 @@ impl Kv {
         }
     }
 
-    /// Brings digest and tallies up to date after the value of `key` was changed in place.
-    pub(crate) fn settle(&mut self, key: &[u8]) {
-        let position = self.position(slot_of(key));
-        let Some(item) = self.tables[position].get_mut(key) else { return };
+    /// Brings the digest up to date after the item of `key` was changed in place.
+    fn settle(&mut self, key: &[u8]) {
+        let (position, key_digest) = (self.position(slot_of(key)), digest_of_key(key));
+        let Some(item) = self.tables[position].get_mut(key_digest, key) else { return };
         if let Some(unsettled) = &mut self.unsettled {
             unsettled.insert(Key::new(key));
             self.changes = self.changes.wrapping_add(1);
             return;
         }
-        let (digest, bytes) = (digest_of(item), KEY_OVERHEAD_BYTES + key.len() + item.value.len_bytes());
-        let change = digest.wrapping_sub(item.digest);
-        self.used_bytes = self.used_bytes - item.bytes + bytes;
-        (item.digest, item.bytes, item.changed_at) = (digest, bytes, self.history.current());
-        self.add_to_digest(position, key, change);
+        let (before, digest) = (item.digest(), digest_of(key_digest, item));
+        item.set_stamp(digest, self.history.current());
+        self.add_to_digest(position, key, digest.wrapping_sub(before));
     }
 
     /// Sets or clears the deadline of a key that is there.
     pub(crate) fn put_deadline(&mut self, key: &[u8], deadline: Option<LogTime>) {
         let slot = slot_of(key);
         let Some(item) = self.item_mut(key) else { return };
-        let before = core::mem::replace(&mut item.deadline, deadline);
+        let before = item.deadline();
+        item.set_deadline(deadline);
         self.move_deadline(slot, key, before, deadline);
         self.settle(key);
     }
@@ -532,7 +511,7 @@ impl Kv {
 
     /// Gives the deadline of `key`, if it has one, another name.
     pub(crate) fn name_deadline(&mut self, slot: Slot, key: &[u8], name: i64) {
-        let Some(deadline) = self.table(slot).get(key).and_then(|item| item.deadline) else { return };
+        let Some(deadline) = self.table(slot).get(digest_of_key(key), key).and_then(Item::deadline) else { return };
         let kept = self.deadlines.get_mut(&(deadline, slot, Key::new(key))).expect("I2: it has a deadline");
         let before = core::mem::replace(kept, name);
         let change = digest_of_name(key, name).wrapping_sub(digest_of_name(key, before));
@@ -546,24 +525,24 @@ impl Kv {
 
     /// Deletes all keys but those that stay; returns how many do.
     pub(super) fn delete_but(&mut self, stays: impl Fn(Slot, &[u8]) -> bool) -> usize {
-        let keys = self.slots_and_tables().flat_map(|(slot, table)| table.keys().map(move |key| (slot, key)));
-        let goes: Vec<Key> =
-            keys.filter(|(slot, key)| !stays(*slot, key.as_bytes())).map(|(_, key)| key.clone()).collect();
-        goes.iter().for_each(|key| drop(self.remove(key.as_bytes())));
+        for slot in self.slots.slots() {
+            let keys = self.table(slot).iter().map(Item::key);
+            for key in keys.filter(|key| !stays(slot, key)).map(Key::new).collect::<Vec<_>>() {
+                self.remove(key.as_bytes());
+            }
+        }
         self.key_count
     }
 
     // ---- commands that work on keys of any type ----
 
     fn delete_many(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let deleted = items(command.value).filter(|key| self.remove(key).is_some()).count();
+        let deleted = items(command.value).filter(|key| self.remove(key)).count();
         answer.count(deleted);
     }
 
     fn flush(&mut self, answer: &mut AnswerSink<'_>) {
-        for table in &mut self.tables {
-            table.clear();
-        }
+        self.tables.fill_with(SlotKeys::default);
         self.deadlines.clear();
         self.deadline_sum_ns = 0;
         self.history.record_flush();
@@ -575,7 +554,7 @@ impl Kv {
 
     fn expired(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let deadline = deadline_from(command.time);
-        let is_due = self.item(command.key).is_some_and(|item| item.deadline.is_some_and(|at| at <= deadline));
+        let is_due = self.item(command.key).is_some_and(|item| item.deadline().is_some_and(|at| at <= deadline));
         if is_due {
             self.expired_count += 1;
             self.remove(command.key);
@@ -586,7 +565,7 @@ impl Kv {
     fn expire(&mut self, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let Some(item) = self.item(command.key) else { return answer.int(0) };
         let deadline = deadline_after(moment, command.time);
-        let is_wanted = match item.deadline {
+        let is_wanted = match item.deadline() {
             None => !command.flags.has(Flags::IF_PRESENT) && !command.flags.has(Flags::IF_LATER),
             Some(before) => {
                 !command.flags.has(Flags::IF_ABSENT)
@@ -611,7 +590,7 @@ impl Kv {
     }
 
     fn persist(&mut self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let had_deadline = self.item(command.key).is_some_and(|item| item.deadline.is_some());
+        let had_deadline = self.item(command.key).is_some_and(|item| item.deadline().is_some());
         if had_deadline {
             self.put_deadline(command.key, None);
         }
@@ -619,7 +598,7 @@ impl Kv {
     }
 
     fn time_to_live(&self, moment: Moment, key: &[u8]) -> i64 {
-        match self.item(key).map(|item| item.deadline) {
+        match self.item(key).map(Item::deadline) {
             None => -2,
             Some(None) => -1,
             Some(Some(deadline)) => i64::try_from(deadline.0.saturating_sub(moment.time.0)).unwrap_or(i64::MAX),
@@ -628,7 +607,7 @@ impl Kv {
 
     fn expire_time(&self, moment: Moment, key: &[u8], answer: &mut AnswerSink<'_>) {
         let remaining = self.time_to_live(moment, key);
-        let Some(deadline) = self.item(key).and_then(|item| item.deadline) else { return answer.int(remaining) };
+        let Some(deadline) = self.item(key).and_then(Item::deadline) else { return answer.int(remaining) };
         answer.array(2);
         answer.int(remaining);
         answer.int(self.deadline_name(slot_of(key), key, deadline));
@@ -714,11 +693,16 @@ fn deadline_from(time: i64) -> LogTime {
 
 impl Item {
     /// Returns what this key adds to the digest, if that is what every byte of it says.
-    pub(super) fn checked_digest(&self, key: &[u8]) -> Option<u64> {
-        let key_digest = digest_of_key(key);
-        let computed = digest_of_parts(key_digest, &self.value, Fields::compute_digest, self.deadline);
-        (computed == self.digest).then_some(computed)
+    pub(super) fn checked_digest(&self) -> Option<u64> {
+        let computed =
+            digest_of_parts(digest_of_key(self.key()), self.value(), Fields::compute_digest, self.deadline());
+        (computed == self.digest()).then_some(computed)
     }
+}
+
+/// Returns what an item counts against the memory limit.
+fn size_of_item(item: &Item) -> usize {
+    KEY_OVERHEAD_BYTES + item.key().len() + item.value().len_bytes()
 }
 
 /// Returns the digest of a key's name.
@@ -726,21 +710,20 @@ pub(crate) fn digest_of_key(key: &[u8]) -> u64 {
     rapidhash_v3_seeded(key, &DIGEST_SECRETS)
 }
 
-/// Returns what one key adds to the digest: a hash of key, type, value and deadline. The integer form of a string
-/// counts as its text, so that it does not matter how a value came about.
-fn digest_of(item: &Item) -> u64 {
-    digest_of_parts(item.key_digest, &item.value, Fields::digest, item.deadline)
+/// Returns what one key adds to the digest: a hash of key, type, value and deadline.
+fn digest_of(key_digest: u64, item: &Item) -> u64 {
+    digest_of_parts(key_digest, item.value(), Fields::digest, item.deadline())
 }
 
-fn digest_of_parts(
+#[inline]
+fn digest_of_parts<'a>(
     key_digest: u64,
-    value: &Value,
-    digest_of_fields: impl Fn(&Fields) -> u64,
+    value: Value<'a>,
+    digest_of_fields: impl Fn(Fields<'a>) -> u64,
     deadline: Option<LogTime>,
 ) -> u64 {
     let content = match value {
         Value::Text(text) => rapidhash_v3_seeded(text, &DIGEST_SECRETS),
-        Value::Integer(number) => strings::with_decimal(*number, |text| rapidhash_v3_seeded(text, &DIGEST_SECRETS)),
         Value::Hash(fields) => !digest_of_fields(fields),
     };
     mix(mix(key_digest, content), deadline.map_or(0, |deadline| deadline.0))

@@ -142,8 +142,8 @@ impl Kv {
         let keys = write.changed_keys();
         for key in &keys {
             if let Some(item) = self.item(key) {
-                alone.insert_in(slot, key, item.value.clone(), item.deadline);
-                let name = item.deadline.map_or(0, |deadline| self.deadline_name(slot, key, deadline));
+                alone.insert_in(slot, key, item.clone());
+                let name = item.deadline().map_or(0, |deadline| self.deadline_name(slot, key, deadline));
                 alone.name_deadline(slot, key, name);
             }
         }

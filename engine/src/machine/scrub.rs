@@ -12,19 +12,12 @@
 //! A step takes as many keys as its budget says, counted in `cost_of`. A key is never divided: one large hash can take more
 //! than the budget, which is then owed by the steps that follow.
 
-use core::hint::black_box;
-use core::ops::Bound;
-
 use super::key::Key;
 use super::kv::{Item, Kv, Value, digest_of_name};
 use crate::ids::Slot;
 
 /// Bytes that take about as long to go through as finding the key they belong to.
 const BYTES_PER_UNIT: usize = 1 << 10;
-
-/// So many keys are fetched from memory at once: they come all at one time then, and computing the digest of one does not wait for
-/// that of the one before.
-const FETCHED_AT_ONCE: usize = 16;
 
 /// Where the scrub is.
 #[derive(Debug, Default)]
@@ -66,41 +59,30 @@ impl Kv {
     pub fn scrub(&mut self, budget: &mut i64) -> Scrubbed {
         let (first, digest) = (self.slots().first, self.digest());
         let (tables, cursor, deadlines) = self.scrubbed();
-        let start = cursor.position;
-        let from = cursor.after.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let rest_of_slot = tables.get(start).map(|table| table.range::<Key, _>((from, Bound::Unbounded)));
-        let rest_of_slot = rest_of_slot.into_iter().flatten().map(|(key, item)| (start, key, item));
-        let other_slots = tables.iter().enumerate().skip(start + 1);
-        let other_slots =
-            other_slots.flat_map(|(position, table)| table.iter().map(move |(key, item)| (position, key, item)));
-        let mut entries = rest_of_slot.chain(other_slots);
         let mut last = None;
-        loop {
-            let batch = fetch(&mut entries);
-            if batch[0].is_none() {
-                break;
-            }
-            for (position, key, item) in batch.into_iter().flatten() {
+        for (position, table) in tables.iter().enumerate().skip(cursor.position) {
+            let after = cursor.after.as_ref().filter(|_| position == cursor.position).map(Key::as_bytes);
+            for item in table.sorted_after(after) {
                 if *budget <= 0 {
                     if let Some((position, key)) = last {
-                        (cursor.position, cursor.after) = (position, Some(Key::clone(key)));
+                        (cursor.position, cursor.after) = (position, Some(Key::new(key)));
                     }
                     return Scrubbed::Partly;
                 }
                 *budget -= cost_of(item);
-                let name = match item.deadline {
+                let name = match item.deadline() {
                     None => 0,
                     Some(deadline) => {
                         let slot = Slot(first.0 + u16::try_from(position).expect("a slot of the group"));
-                        match deadlines.get(&(deadline, slot, key.clone())) {
+                        match deadlines.get(&(deadline, slot, Key::new(item.key()))) {
                             None => return Scrubbed::Damaged,
-                            Some(name) => digest_of_name(key.as_bytes(), *name),
+                            Some(name) => digest_of_name(item.key(), *name),
                         }
                     }
                 };
-                let Some(digest) = item.checked_digest(key.as_bytes()) else { return Scrubbed::Damaged };
+                let Some(digest) = item.checked_digest() else { return Scrubbed::Damaged };
                 cursor.sum = cursor.sum.wrapping_add(digest).wrapping_add(name);
-                last = Some((position, key));
+                last = Some((position, item.key()));
             }
         }
         let ScrubCursor { sum, .. } = core::mem::take(cursor);
@@ -108,28 +90,10 @@ impl Kv {
     }
 }
 
-/// A key, with the position of its slot.
-type Entry<'a> = (usize, &'a Key, &'a Item);
-
-/// Takes the next keys, and reads where the value of each begins.
-fn fetch<'a>(entries: &mut impl Iterator<Item = Entry<'a>>) -> [Option<Entry<'a>>; FETCHED_AT_ONCE] {
-    let mut batch = [None; FETCHED_AT_ONCE];
-    let mut first_bytes = 0;
-    for (place, entry) in batch.iter_mut().zip(entries) {
-        if let Value::Text(text) = &entry.2.value {
-            first_bytes ^= text.first().copied().unwrap_or_default();
-        }
-        *place = Some(entry);
-    }
-    black_box(first_bytes);
-    batch
-}
-
 /// Returns how much of a budget a key takes.
 fn cost_of(item: &Item) -> i64 {
-    let (fields, bytes) = match &item.value {
+    let (fields, bytes) = match item.value() {
         Value::Text(text) => (0, text.len()),
-        Value::Integer(_) => (0, 0),
         Value::Hash(fields) => (fields.len(), fields.len_bytes()),
     };
     i64::try_from(1 + fields + bytes / BYTES_PER_UNIT).unwrap_or(i64::MAX)

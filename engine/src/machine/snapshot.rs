@@ -16,14 +16,10 @@
 //! # Source
 //! `docs/replication.md`, "Snapshots".
 
-use core::ops::Bound;
-
 use super::command::{items, push_item};
-use super::hash::Fields;
 use super::key::Key;
-use super::kv::{Item, Kv, Value};
+use super::kv::{Item, Kv, OwnedFields, OwnedValue, Value};
 use super::state::State;
-use super::strings::with_decimal;
 use super::table::Changed;
 use crate::ids::Slot;
 use crate::slots::slot_of;
@@ -164,32 +160,30 @@ struct Pushed {
 /// Appends the keys of a slot behind `after` until `room` is taken; at least one, if there is one.
 fn push_keys(kv: &Kv, slot: Slot, after: Option<Key>, room: usize, out: &mut Vec<u8>) -> Result<Pushed, Damaged> {
     let start = out.len();
-    let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut last = None;
     let mut is_end = true;
-    for (key, item) in kv.table(slot).range::<Key, _>((from, Bound::Unbounded)) {
-        if item.checked_digest(key.as_bytes()).is_none() {
+    for item in kv.table(slot).sorted_after(after.as_ref().map(Key::as_bytes)) {
+        if item.checked_digest().is_none() {
             return Err(Damaged);
         }
-        let name = item.deadline.map_or(0, |deadline| kv.deadline_name(slot, key.as_bytes(), deadline));
-        push_key(out, key.as_bytes(), item, name);
-        last = Some(key);
+        let name = item.deadline().map_or(0, |deadline| kv.deadline_name(slot, item.key(), deadline));
+        push_key(out, item, name);
+        last = Some(item.key());
         if out.len() - start >= room {
             is_end = false;
             break;
         }
     }
-    Ok(Pushed { last: last.cloned(), is_end })
+    Ok(Pushed { last: last.map(Key::new), is_end })
 }
 
-fn push_key(out: &mut Vec<u8>, key: &[u8], item: &Item, deadline_name: i64) {
-    out.push(if let Value::Hash(_) = item.value { HASH } else { TEXT });
-    push_item(out, key);
-    out.extend_from_slice(&item.deadline.map_or(0, |deadline| deadline.0).to_le_bytes());
+fn push_key(out: &mut Vec<u8>, item: &Item, deadline_name: i64) {
+    out.push(if let Value::Hash(_) = item.value() { HASH } else { TEXT });
+    push_item(out, item.key());
+    out.extend_from_slice(&item.deadline().map_or(0, |deadline| deadline.0).to_le_bytes());
     out.extend_from_slice(&deadline_name.to_le_bytes());
-    match &item.value {
+    match item.value() {
         Value::Text(text) => push_item(out, text),
-        Value::Integer(number) => with_decimal(*number, |text| push_item(out, text)),
         Value::Hash(fields) => {
             let count = u32::try_from(fields.len()).expect("memory ends long before 2^32 fields");
             out.extend_from_slice(&count.to_le_bytes());
@@ -272,12 +266,12 @@ impl Kv {
         let (deadline, rest) = rest.split_first_chunk::<8>()?;
         let (name, rest) = rest.split_first_chunk::<8>()?;
         let deadline = Some(LogTime(u64::from_le_bytes(*deadline))).filter(|deadline| deadline.0 != 0);
-        let (value, rest) = if tag == TEXT {
+        let (item, rest) = if tag == TEXT {
             let (text, rest) = split_item(rest)?;
-            (Value::Text(text.to_vec()), rest)
+            (Item::text(key, text, deadline), rest)
         } else {
             let (count, mut rest) = rest.split_first_chunk::<4>()?;
-            let mut fields = Fields::default();
+            let mut fields = OwnedFields::default();
             for _ in 0..u32::from_le_bytes(*count) {
                 let (field, behind) = split_item(rest)?;
                 let (value, behind) = split_item(behind)?;
@@ -286,17 +280,17 @@ impl Kv {
                 }
                 rest = behind;
             }
-            if fields.len() == 0 {
+            if fields.view().len() == 0 {
                 return None;
             }
-            (Value::Hash(fields), rest)
+            (Item::new(key, OwnedValue::Hash(fields), deadline), rest)
         };
         let slot = slot_of(key);
         if !self.slots().contains(slot) || self.coverage().includes(slot, key) {
             return Some(Err(InstallError::OutOfOrder));
         }
         *self.coverage_mut() = Coverage::Through(Some((slot, Some(Key::new(key)))));
-        self.insert_in(slot, key, value, deadline);
+        self.insert_in(slot, key, item);
         if deadline.is_some() {
             self.name_deadline(slot, key, i64::from_le_bytes(*name));
         }

@@ -283,11 +283,10 @@ impl State {
 
     // ---- commands ----
 
-    /// Has the processor fetch what a write to a slot needs first. Where many slots are written, each lies somewhere else in memory:
-    /// those of several writes come at one time then.
+    /// Brings the keys of the next writes into the processor's cache.
     #[inline]
-    pub(crate) fn fetch(&self, slot: Slot) {
-        self.kv.fetch(slot);
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = (Slot, &'a [u8])>) {
+        self.kv.prefetch(keys);
     }
 
     /// Applies the committed write of entry `id`, which concerns `slot`.

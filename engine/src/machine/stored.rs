@@ -3,12 +3,9 @@
 //! # Time and units
 //! The end of a key's time is told in Unix time, by the clock of whoever set it.
 
-use core::ops::Bound;
-
-use super::key::Key;
-use super::kv::{Kv, Value};
+use super::kv::{Item, Kv, Value};
 use super::snapshot::Damaged;
-use super::strings::with_decimal;
+use super::strings::text_of;
 use crate::ids::{EntryId, Slot};
 use crate::slots::slot_of;
 use crate::sync::lines::LineWriter;
@@ -51,26 +48,20 @@ impl Kv {
     /// It is not what was written: see [`Damaged`].
     pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Stored>, Damaged> {
         let Some(item) = self.item(key) else { return Ok(None) };
-        item.checked_digest(key).ok_or(Damaged)?;
-        let value = match &item.value {
-            Value::Text(text) => StoredValue::Text(text.clone()),
-            Value::Integer(number) => StoredValue::Text(with_decimal(*number, <[u8]>::to_vec)),
+        item.checked_digest().ok_or(Damaged)?;
+        let value = match item.value() {
+            Value::Text(text) => StoredValue::Text(text.to_vec()),
             Value::Hash(fields) => {
                 StoredValue::Hash(fields.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect())
             }
         };
-        let name = item.deadline.map_or(0, |deadline| self.deadline_name(slot_of(key), key, deadline));
+        let name = item.deadline().map_or(0, |deadline| self.deadline_name(slot_of(key), key, deadline));
         Ok(Some(Stored { value, ends_at_ns: Some(name).filter(|name| *name != 0) }))
     }
 
     /// Calls `look` with the string under a key: `Ok(None)` if there is no such key, `Err` if it holds something else.
     pub(super) fn with_text(&self, key: &[u8], look: impl FnOnce(Result<Option<&[u8]>, ()>)) {
-        match self.item(key).map(|item| &item.value) {
-            None => look(Ok(None)),
-            Some(Value::Text(text)) => look(Ok(Some(text))),
-            Some(Value::Integer(number)) => with_decimal(*number, |text| look(Ok(Some(text)))),
-            Some(Value::Hash(_)) => look(Err(())),
-        }
+        look(text_of(self.item(key)));
     }
 
     /// Has other threads read what a key holds now.
@@ -81,14 +72,12 @@ impl Kv {
     /// The same for all keys.
     pub(super) fn publish_all(&self, id: EntryId, lines: &mut LineWriter) {
         for slot in self.slots().slots() {
-            self.table(slot).keys().for_each(|key| self.publish(id, key.as_bytes(), lines));
+            self.table(slot).iter().for_each(|item| lines.put(id, item.key(), text_of(Some(item))));
         }
     }
 
     /// Returns up to `max` keys of a slot, in their order, from the first one behind `after` on.
     pub(crate) fn names_behind(&self, slot: Slot, after: Option<&[u8]>, max: usize) -> Vec<Box<[u8]>> {
-        let from = after.map_or(Bound::Unbounded, |after| Bound::Excluded(Key::new(after)));
-        let keys = self.table(slot).range::<Key, _>((from, Bound::Unbounded));
-        keys.take(max).map(|(key, _)| key.as_bytes().into()).collect()
+        self.table(slot).sorted_after(after).take(max).map(Item::key).map(Box::from).collect()
     }
 }

@@ -5,7 +5,7 @@ use core::fmt::Write as _;
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, items};
 use super::growth::range_end;
-use super::kv::{Item, Kv, Moment, Value, deadline_after};
+use super::kv::{Item, Kv, Moment, OwnedValue, Value, deadline_after};
 use crate::ids::Slot;
 
 /// Largest string the state machine makes, in bytes: the same on every replica, whatever limits a node is configured
@@ -71,22 +71,22 @@ pub(super) fn float_text(number: f64) -> String {
     format!("{number}")
 }
 
-/// Calls `use_text` with the text of the string under an item, `None` if there is no item.
-pub(super) fn with_text<R>(item: Option<&Item>, use_text: impl FnOnce(Result<Option<&[u8]>, ()>) -> R) -> R {
-    match item.map(|item| &item.value) {
-        None => use_text(Ok(None)),
-        Some(Value::Text(text)) => use_text(Ok(Some(text))),
-        Some(Value::Integer(number)) => with_decimal(*number, |text| use_text(Ok(Some(text)))),
-        Some(Value::Hash(_)) => use_text(Err(())),
+/// Returns the string in an item: `Ok(None)` if there is no item, `Err` if it holds something else.
+#[inline]
+pub(super) fn text_of(item: Option<&Item>) -> Result<Option<&[u8]>, ()> {
+    match item.map(Item::value) {
+        None => Ok(None),
+        Some(Value::Text(text)) => Ok(Some(text)),
+        Some(Value::Hash(_)) => Err(()),
     }
 }
 
 fn answer_text(item: Option<&Item>, answer: &mut AnswerSink<'_>) {
-    with_text(item, |text| match text {
+    match text_of(item) {
         Ok(Some(text)) => answer.bulk(text),
         Ok(None) => answer.nil(),
         Err(()) => answer.error(WRONG_TYPE),
-    });
+    }
 }
 
 pub(super) fn get(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -97,22 +97,22 @@ pub(super) fn get_many(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'
     answer.array(items(command.value).count());
     for key in items(command.value) {
         // As in Redis, a key of another type is no error here.
-        with_text(kv.item(key), |text| match text {
+        match text_of(kv.item(key)) {
             Ok(Some(text)) => answer.bulk(text),
             Ok(None) | Err(()) => answer.nil(),
-        });
+        }
     }
 }
 
 pub(super) fn length(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    with_text(kv.item(command.key), |text| match text {
+    match text_of(kv.item(command.key)) {
         Ok(text) => answer.count(text.map_or(0, <[u8]>::len)),
         Err(()) => answer.error(WRONG_TYPE),
-    });
+    }
 }
 
 pub(super) fn get_range(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    with_text(kv.item(command.key), |text| match text {
+    match text_of(kv.item(command.key)) {
         Ok(text) => {
             let text = text.unwrap_or_default();
             let len = i64::try_from(text.len()).unwrap_or(i64::MAX);
@@ -124,7 +124,7 @@ pub(super) fn get_range(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<
             answer.bulk(if is_empty { &[] } else { &text[range] });
         }
         Err(()) => answer.error(WRONG_TYPE),
-    });
+    }
 }
 
 pub(super) fn set(kv: &mut Kv, slot: Slot, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -135,7 +135,7 @@ pub(super) fn set(kv: &mut Kv, slot: Slot, moment: Moment, command: &Command<'_>
     }
     let item = kv.item(command.key);
     let wants_old = command.flags.has(Flags::GET);
-    if wants_old && matches!(item, Some(Item { value: Value::Hash(_), .. })) {
+    if wants_old && text_of(item).is_err() {
         return answer.error(WRONG_TYPE);
     }
     let is_refused = match item {
@@ -153,7 +153,7 @@ pub(super) fn set(kv: &mut Kv, slot: Slot, moment: Moment, command: &Command<'_>
     let deadline = if command.flags.has(Flags::TTL) {
         Some(deadline_after(moment, command.time))
     } else if command.flags.has(Flags::KEEP_TTL) {
-        item.and_then(|item| item.deadline)
+        item.and_then(Item::deadline)
     } else {
         None
     };
@@ -181,19 +181,20 @@ pub(super) fn set_many(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSi
 /// Replaces the string of `key` by what `change` makes of it (from an empty one if there is none), keeping the deadline.
 /// Answers the new length.
 fn change_text(kv: &mut Kv, key: &[u8], answer: &mut AnswerSink<'_>, change: impl FnOnce(&mut Vec<u8>)) {
-    let Some(item) = kv.item_mut(key) else {
-        let mut text = Vec::new();
-        change(&mut text);
-        answer.count(text.len());
-        return kv.insert(key, Value::Text(text), None);
+    let apply = |value: &mut OwnedValue| {
+        let OwnedValue::Text(text) = value else { unreachable!("the type is checked below") };
+        change(text);
+        text.len()
     };
-    if let Value::Integer(number) = item.value {
-        item.value = Value::Text(with_decimal(number, <[u8]>::to_vec));
+    match text_of(kv.item(key)) {
+        Ok(Some(_)) => answer.count(kv.edit(key, apply)),
+        Ok(None) => {
+            let mut value = OwnedValue::Text(Vec::new());
+            answer.count(apply(&mut value));
+            kv.insert(key, value);
+        }
+        Err(()) => answer.error(WRONG_TYPE),
     }
-    let Value::Text(text) = &mut item.value else { return answer.error(WRONG_TYPE) };
-    change(text);
-    answer.count(text.len());
-    kv.settle(key);
 }
 
 pub(super) fn append(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -225,25 +226,16 @@ pub(super) fn set_range(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerS
 }
 
 fn text_len(kv: &Kv, key: &[u8]) -> usize {
-    with_text(kv.item(key), |text| text.ok().flatten().map_or(0, <[u8]>::len))
+    text_of(kv.item(key)).ok().flatten().map_or(0, <[u8]>::len)
 }
 
 pub(super) fn increment(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    let Some(item) = kv.item_mut(command.key) else {
-        kv.insert(command.key, Value::Integer(command.number), None);
-        return answer.int(command.number);
-    };
-    let before = match &item.value {
-        Value::Integer(number) => *number,
-        Value::Text(text) => match parse_integer(text) {
-            Some(number) => number,
-            None => return answer.error(NOT_INTEGER),
-        },
-        Value::Hash(_) => return answer.error(WRONG_TYPE),
-    };
+    let item = kv.item(command.key);
+    let Ok(text) = text_of(item) else { return answer.error(WRONG_TYPE) };
+    let Some(before) = text.map_or(Some(0), parse_integer) else { return answer.error(NOT_INTEGER) };
     let Some(after) = before.checked_add(command.number) else { return answer.error(OVERFLOW) };
-    item.value = Value::Integer(after);
-    kv.settle(command.key);
+    let deadline = item.and_then(Item::deadline);
+    with_decimal(after, |text| kv.put_text(command.key, text, deadline));
     answer.int(after);
 }
 
@@ -252,8 +244,8 @@ pub(super) type ExactSum = fn(&[u8], &[u8]) -> Option<String>;
 
 pub(super) fn increment_float(kv: &mut Kv, command: &Command<'_>, exact: ExactSum, answer: &mut AnswerSink<'_>) {
     let Some(delta) = parse_float(command.value) else { return answer.error(NOT_FLOAT) };
-    let sum = with_text(kv.item(command.key), |text| {
-        let before = text.map_err(|()| WRONG_TYPE)?.unwrap_or(b"0");
+    let sum = text_of(kv.item(command.key)).map_err(|()| WRONG_TYPE).and_then(|text| {
+        let before = text.unwrap_or(b"0");
         let sum = parse_float(before).ok_or(NOT_FLOAT)? + delta;
         sum.is_finite().then(|| exact(before, command.value).unwrap_or_else(|| float_text(sum))).ok_or(NOT_FINITE)
     });
@@ -261,14 +253,14 @@ pub(super) fn increment_float(kv: &mut Kv, command: &Command<'_>, exact: ExactSu
         Ok(text) => text,
         Err(text) => return answer.error(text),
     };
-    let deadline = kv.item(command.key).and_then(|item| item.deadline);
+    let deadline = kv.item(command.key).and_then(Item::deadline);
     kv.put_text(command.key, text.as_bytes(), deadline);
     answer.bulk(text.as_bytes());
 }
 
 pub(super) fn get_delete(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let item = kv.item(command.key);
-    let is_string = !matches!(item, Some(Item { value: Value::Hash(_), .. }));
+    let is_string = text_of(item).is_ok();
     answer_text(item, answer);
     if is_string {
         kv.remove(command.key);
@@ -277,7 +269,7 @@ pub(super) fn get_delete(kv: &mut Kv, command: &Command<'_>, answer: &mut Answer
 
 pub(super) fn get_expire(kv: &mut Kv, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let item = kv.item(command.key);
-    let is_string = matches!(item, Some(Item { value: Value::Text(_) | Value::Integer(_), .. }));
+    let is_string = matches!(text_of(item), Ok(Some(_)));
     answer_text(item, answer);
     if is_string && command.flags.has(Flags::TTL) {
         kv.put_or_end(moment, command, deadline_after(moment, command.time));

@@ -75,7 +75,7 @@ impl Wrapper for Conditionals {
     ) {
         let Some(write) = extension.only_command() else { return answer.error(UNKNOWN) };
         let item = kv.item(extension.command.key);
-        match strings::with_text(item, |text| text.map(|text| text == Some(extension.arguments()))) {
+        match strings::text_of(item).map(|text| text == Some(extension.arguments())) {
             Err(()) => answer.error(WRONG_TYPE),
             Ok(is_equal) if is_equal == (extension.subcommand == IF_EQUAL) => kv.apply_in(slot, moment, &write, answer),
             Ok(_) if write.op == Op::Delete => answer.int(0),

@@ -1,13 +1,12 @@
 //! Reads over all keys of a group. They skip keys that have expired and are not swept yet.
 
-use super::{Item, Kv, Moment, scan_page};
+use super::{Item, Kv, Moment, SlotKeys, digest_of_key, scan_page};
 use crate::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::key::Key;
 
 fn is_live(item: &Item, moment: Moment) -> bool {
-    item.deadline.is_none_or(|deadline| deadline > moment.time)
+    item.deadline().is_none_or(|deadline| deadline > moment.time)
 }
 
 impl Kv {
@@ -24,16 +23,19 @@ impl Kv {
         }
         let wanted = usize::try_from(command.time >> 16).unwrap_or(1).max(1);
         let is_wanted = |item: &Item| {
-            is_live(item, moment) && (command.value.is_empty() || item.value.type_name().as_bytes() == command.value)
+            is_live(item, moment) && (command.value.is_empty() || item.value().type_name().as_bytes() == command.value)
         };
         let mut found = Vec::new();
         let (mut slot, mut cursor, mut seen) = (first, command.number, 0);
         let next = loop {
             let table = self.table(slot);
-            let page = scan_page(table.keys().map(Key::as_bytes), table.len(), cursor, wanted - seen);
+            let page = scan_page(table.iter().map(Item::key), table.len(), cursor, wanted - seen);
             seen += page.names.len();
             found.extend(
-                page.names.iter().map(|(_, name)| *name).filter(|name| table.get(*name).is_some_and(is_wanted)),
+                page.names
+                    .iter()
+                    .map(|(_, name)| *name)
+                    .filter(|name| table.get(digest_of_key(name), name).is_some_and(is_wanted)),
             );
             if page.next != 0 {
                 break (slot, page.next);
@@ -60,8 +62,8 @@ impl Kv {
 
     pub(super) fn keys(&self, moment: Moment, answer: &mut AnswerSink<'_>) {
         answer.array(self.live_count(moment));
-        let live = self.tables.iter().flatten().filter(|(_, item)| is_live(item, moment));
-        live.for_each(|(key, _)| answer.bulk(key.as_bytes()));
+        let live = self.tables.iter().flat_map(SlotKeys::iter).filter(|item| is_live(item, moment));
+        live.for_each(|item| answer.bulk(item.key()));
     }
 
     /// Answers the first live key from a position that `number` chooses, wrapping around.
@@ -73,9 +75,10 @@ impl Kv {
             position -= self.tables[first].len();
             first += 1;
         }
-        let mut keys = self.tables[first..].iter().chain(&self.tables[..=first]).flatten().skip(position);
-        match keys.find(|(_, item)| is_live(item, moment)) {
-            Some((key, _)) => answer.bulk(key.as_bytes()),
+        let mut keys =
+            self.tables[first..].iter().chain(&self.tables[..=first]).flat_map(SlotKeys::iter).skip(position);
+        match keys.find(|item| is_live(item, moment)) {
+            Some(item) => answer.bulk(item.key()),
             None => answer.nil(),
         }
     }

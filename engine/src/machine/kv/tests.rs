@@ -103,8 +103,11 @@ fn a_value_that_becomes_short_gives_its_memory_back() {
         [b"state", value].into_iter().for_each(|item| push_item(&mut fields, item));
         apply(&mut kv, 0, Command { value: &fields, ..Command::new(Op::HashSet, b"jobs") });
     }
-    let Some(Item { value: Value::Text(text), .. }) = kv.item(b"job") else { panic!("a text") };
-    assert!(text.capacity() < 1024, "{}", text.capacity());
+    let item = kv.item(b"job").expect("it was set");
+    assert!(
+        matches!(item.value(), Value::Text(text) if text.as_ptr() == item.key().as_ptr_range().end),
+        "it is flat again"
+    );
     kv.check();
 }
 
@@ -316,4 +319,96 @@ fn a_scan_of_an_empty_group_takes_one_step_and_types_are_told_apart() {
     push_item(&mut fields, b"v");
     apply(&mut kv, 0, Command { value: &fields, ..Command::new(Op::HashSet, b"book") });
     assert_eq!(scan(&mut kv, 10, b"hash", |_| {}).0, BTreeSet::from([b"book".to_vec()]));
+}
+
+/// Random writes cross every change of layout, in both directions. A plain map says what must be there.
+#[test]
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of write")]
+fn every_layout_holds_what_a_plain_map_does() {
+    use super::super::stored::StoredValue;
+    type Model = BTreeMap<Vec<u8>, Result<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>>;
+    let (mut kv, mut model, mut state) = (empty(), Model::new(), 7_u64);
+    let mut below = |end: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        usize::try_from(state >> 40).unwrap() % end
+    };
+    let mut forms = Vec::new();
+    for step in 0..40_000 {
+        // The slot fills and empties by turns, while a few keys get most of the edits.
+        let number = if below(2) == 0 { below(6) } else { 6 + below(2 * slot::HASHED_LEN_MAX) };
+        let key = format!("{{t}}{number}{}", "k".repeat(300 * usize::from(number % 5 == 4))).into_bytes();
+        let value = vec![b'a' + u8::try_from(below(26)).unwrap(); [0, 3, 3, 3, 3, 3, 40, 40, 900, 2100][below(10)]];
+        let (field, mut list) = (below(40).to_string().into_bytes(), Vec::new());
+        let action = if number >= 6 {
+            [0, 9][step / 10_000 % 2]
+        } else if below(60) == 0 {
+            9 * below(2)
+        } else {
+            1 + below(6)
+        };
+        let command = match (action, model.get_mut(&key)) {
+            (0, _) => {
+                model.insert(key.clone(), Ok(value.clone()));
+                Command { flags: [Flags::KEEP_TTL, Flags::TTL, Flags(0)][below(3)], time: 9, ..set(&key, &value) }
+            }
+            (1, Some(_)) => {
+                Command { flags: Flags::TTL, time: 5, ..Command::new([Op::Expire, Op::Persist][below(2)], &key) }
+            }
+            (9, _) => {
+                model.remove(&key);
+                push_item(&mut list, &key);
+                Command { value: &list, ..Command::new(Op::Delete, b"") }
+            }
+            (_, Some(Ok(text))) => {
+                text.extend(&value);
+                Command { value: &value, ..Command::new(Op::Append, &key) }
+            }
+            (2, Some(Err(fields))) => {
+                fields.remove(&field);
+                fields.is_empty().then(|| model.remove(&key));
+                push_item(&mut list, &field);
+                Command { value: &list, ..Command::new(Op::HashDelete, &key) }
+            }
+            _ => {
+                let value = &value[..if number < 3 { value.len().min(3) } else { value.len() }];
+                model
+                    .entry(key.clone())
+                    .or_insert(Err(BTreeMap::new()))
+                    .as_mut()
+                    .unwrap_err()
+                    .insert(field.clone(), value.into());
+                [&field[..], value].into_iter().for_each(|item| push_item(&mut list, item));
+                Command { value: &list, ..Command::new(Op::HashSet, &key) }
+            }
+        };
+        apply(&mut kv, 0, command);
+        let expected = model.get(&key).cloned().map(|value| {
+            value.map_or_else(|fields| StoredValue::Hash(fields.into_iter().collect()), StoredValue::Text)
+        });
+        assert_eq!(kv.stored(&key).unwrap().map(|stored| stored.value), expected, "step {step}");
+        if step % 1000 == 999 {
+            kv.check();
+            let (table, after) = (kv.table(slot_of(b"t")), &b"{t}5"[..]);
+            assert!(
+                table
+                    .sorted_after(Some(after))
+                    .map(Item::key)
+                    .eq(model.keys().map(Vec::as_slice).filter(|key| *key > after))
+            );
+            forms.push(matches!(table, SlotKeys::Sorted(_)));
+        }
+    }
+    forms.dedup();
+    assert_eq!(forms, [false, true, false, true, false]);
+}
+
+#[test]
+fn the_index_of_a_change_is_never_too_early() {
+    let mut item = Item::text(b"k", b"v", None);
+    for (changed, current, expected) in
+        [(5, 9, 5), ((1 << 48) - 1, (1 << 48) + 3, (1 << 48) - 1), (5, (1 << 48) + 9, (1 << 48) + 5)]
+    {
+        item.set_stamp(u64::MAX, LogIndex(changed));
+        assert_eq!((item.changed_at(LogIndex(current)), item.digest()), (LogIndex(expected), u64::MAX));
+    }
 }

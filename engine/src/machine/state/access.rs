@@ -36,7 +36,7 @@ impl State {
 
     /// Returns the deadline of `key` if it is at or before `time`.
     pub(crate) fn overdue_key(&self, key: &[u8], time: LogTime) -> Option<LogTime> {
-        self.kv.item(key)?.deadline.filter(|deadline| *deadline <= time)
+        self.kv.item(key)?.deadline().filter(|deadline| *deadline <= time)
     }
 
     /// Returns the staged writes that take effect if `command` succeeds.

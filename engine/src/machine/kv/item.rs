@@ -1,0 +1,264 @@
+//! One key with its value and metadata, in a single allocation unless it is large.
+//!
+//! ```text
+//!  0        8            14        15      16
+//!  ┌────────┬────────────┬─────────┬───────┬─────┬────────────────────┬───────┐
+//!  │ digest │ changed_at │ key_len │ flags │ key │ deadline, if it has │ value │
+//!  └────────┴────────────┴─────────┴───────┴─────┴────────────────────┴───────┘
+//! ```
+//!
+//! This layout is private to a process; snapshots and digests do not depend on it.
+
+use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
+use super::overwrite;
+use crate::ids::LogIndex;
+use crate::time::LogTime;
+
+const CHANGED_AT: usize = 8;
+const KEY_LEN_AT: usize = 14;
+const FLAGS_AT: usize = 15;
+const HEAD_BYTES: usize = 16;
+const IS_HASH: u8 = 1;
+const HAS_DEADLINE: u8 = 2;
+/// The low bits of the index of an item's last change that are kept.
+const CHANGED_MASK: u64 = (1 << 48) - 1;
+
+/// A longer value has an allocation of its own, so that it can grow in place.
+const FLAT_VALUE_BYTES_MAX: usize = PACKED_BYTES_MAX;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Item(Layout);
+
+#[derive(Clone, Debug)]
+enum Layout {
+    Flat(Box<[u8]>),
+    Large(Box<Large>),
+}
+
+const _: () = assert!(size_of::<Item>() == size_of::<Box<[u8]>>(), "a table bucket is one slice pointer");
+
+#[derive(Clone, Debug)]
+struct Large {
+    stamp: Stamp,
+    key: Box<[u8]>,
+    value: OwnedValue,
+    deadline: Option<LogTime>,
+}
+
+/// The digest, and the low bits of the index of the last change.
+type Stamp = [u8; KEY_LEN_AT];
+
+/// The value of an item.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Value<'a> {
+    Text(&'a [u8]),
+    Hash(Fields<'a>),
+}
+
+/// A value that is being built or changed.
+#[derive(Clone, Debug)]
+pub(crate) enum OwnedValue {
+    Text(Vec<u8>),
+    Hash(OwnedFields),
+}
+
+impl Value<'_> {
+    pub(crate) fn type_name(self) -> &'static str {
+        match self {
+            Self::Text(_) => "string",
+            Self::Hash(_) => "hash",
+        }
+    }
+
+    /// Returns the bytes that count against the memory limit.
+    pub(crate) fn len_bytes(self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Hash(fields) => fields.len_bytes(),
+        }
+    }
+}
+
+impl OwnedValue {
+    fn view(&self) -> Value<'_> {
+        match self {
+            Self::Text(text) => Value::Text(text),
+            Self::Hash(fields) => Value::Hash(fields.view()),
+        }
+    }
+}
+
+/// Returns the flags and the value bytes of a flat item, or `None` if the key or value does not fit one.
+#[inline]
+fn flat_parts<'a>(key_len: usize, value: Value<'a>, deadline: Option<LogTime>) -> Option<(u8, &'a [u8])> {
+    let (kind, bytes) = match value {
+        Value::Text(text) => (0, text),
+        Value::Hash(fields) => (IS_HASH, fields.packed()?),
+    };
+    let fits = key_len <= usize::from(u8::MAX) && bytes.len() <= FLAT_VALUE_BYTES_MAX;
+    fits.then_some((kind | if deadline.is_some() { HAS_DEADLINE } else { 0 }, bytes))
+}
+
+#[inline]
+fn key_end(flat: &[u8]) -> usize {
+    HEAD_BYTES + usize::from(flat[KEY_LEN_AT])
+}
+
+#[inline]
+fn value_start(flat: &[u8]) -> usize {
+    key_end(flat) + if flat[FLAGS_AT] & HAS_DEADLINE == 0 { 0 } else { size_of::<u64>() }
+}
+
+impl Item {
+    /// Creates an item with the digest 0.
+    pub(crate) fn new(key: &[u8], value: OwnedValue, deadline: Option<LogTime>) -> Self {
+        Self::flat(key, value.view(), deadline).unwrap_or_else(|| {
+            Self(Layout::Large(Box::new(Large { stamp: Stamp::default(), key: key.into(), value, deadline })))
+        })
+    }
+
+    /// As [`Item::new`], with one allocation for a short text.
+    pub(crate) fn text(key: &[u8], text: &[u8], deadline: Option<LogTime>) -> Self {
+        Self::flat(key, Value::Text(text), deadline)
+            .unwrap_or_else(|| Self::new(key, OwnedValue::Text(text.into()), deadline))
+    }
+
+    fn flat(key: &[u8], value: Value<'_>, deadline: Option<LogTime>) -> Option<Self> {
+        let (flags, value) = flat_parts(key.len(), value, deadline)?;
+        let mut head = [0; HEAD_BYTES];
+        (head[KEY_LEN_AT], head[FLAGS_AT]) = (u8::try_from(key.len()).ok()?, flags);
+        let deadline = deadline.map(|deadline| deadline.0.to_le_bytes());
+        Some(Self(Layout::Flat([&head[..], key, deadline.as_slice().as_flattened(), value].concat().into())))
+    }
+
+    // ---- changes; none of them updates the digest ----
+
+    /// Sets a text and the deadline. Allocates nothing if the lengths stay the same.
+    #[inline]
+    pub(super) fn set_text(&mut self, text: &[u8], deadline: Option<LogTime>) {
+        if let Layout::Large(large) = &mut self.0
+            && let OwnedValue::Text(old) = &mut large.value
+            && flat_parts(large.key.len(), Value::Text(text), deadline).is_none()
+        {
+            overwrite(old, text);
+            large.deadline = deadline;
+        } else if !self.try_overwrite(Value::Text(text), deadline) {
+            self.replace(Self::text(self.key(), text, deadline));
+        }
+    }
+
+    pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>) {
+        match &mut self.0 {
+            Layout::Large(large) => large.deadline = deadline,
+            Layout::Flat(_) => {
+                self.replace(Self::flat(self.key(), self.value(), deadline).expect("it was flat before"))
+            }
+        }
+    }
+
+    /// Changes the value. Cost: two copies of a flat value, none of a large one.
+    pub(super) fn edit<R>(&mut self, edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
+        let mut value = match &mut self.0 {
+            Layout::Large(large) => return edit(&mut large.value),
+            Layout::Flat(flat) if flat[FLAGS_AT] & IS_HASH == 0 => OwnedValue::Text(flat[value_start(flat)..].into()),
+            Layout::Flat(flat) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
+        };
+        let (result, deadline) = (edit(&mut value), self.deadline());
+        if !self.try_overwrite(value.view(), deadline) {
+            self.replace(Self::new(self.key(), value, deadline));
+        }
+        result
+    }
+
+    #[inline]
+    fn try_overwrite(&mut self, value: Value<'_>, deadline: Option<LogTime>) -> bool {
+        let Layout::Flat(flat) = &mut self.0 else { return false };
+        let start = value_start(flat);
+        let fits = |(flags, bytes): &(u8, &[u8])| *flags == flat[FLAGS_AT] && start + bytes.len() == flat.len();
+        let Some((_, bytes)) = flat_parts(0, value, deadline).filter(fits) else { return false };
+        flat[start..].copy_from_slice(bytes);
+        if let Some(deadline) = deadline {
+            flat[start - size_of::<u64>()..start].copy_from_slice(&deadline.0.to_le_bytes());
+        }
+        true
+    }
+
+    fn replace(&mut self, mut new: Self) {
+        *new.stamp_mut() = *self.stamp();
+        *self = new;
+    }
+
+    /// Records what the item adds to the digest, and the entry that changed it.
+    #[inline]
+    pub(super) fn set_stamp(&mut self, digest: u64, changed_at: LogIndex) {
+        let stamp = self.stamp_mut();
+        stamp[..CHANGED_AT].copy_from_slice(&digest.to_le_bytes());
+        stamp[CHANGED_AT..].copy_from_slice(&changed_at.0.to_le_bytes()[..KEY_LEN_AT - CHANGED_AT]);
+    }
+
+    #[inline]
+    fn stamp_mut(&mut self) -> &mut Stamp {
+        match &mut self.0 {
+            Layout::Flat(flat) => flat.first_chunk_mut().expect("it starts with a head"),
+            Layout::Large(large) => &mut large.stamp,
+        }
+    }
+
+    // ---- queries ----
+
+    #[inline]
+    fn stamp(&self) -> &Stamp {
+        match &self.0 {
+            Layout::Flat(flat) => flat.first_chunk().expect("it starts with a head"),
+            Layout::Large(large) => &large.stamp,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &[u8] {
+        match &self.0 {
+            Layout::Flat(flat) => &flat[HEAD_BYTES..key_end(flat)],
+            Layout::Large(large) => &large.key,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn value(&self) -> Value<'_> {
+        match &self.0 {
+            Layout::Flat(flat) if flat[FLAGS_AT] & IS_HASH == 0 => Value::Text(&flat[value_start(flat)..]),
+            Layout::Flat(flat) => Value::Hash(Fields::Packed(&flat[value_start(flat)..])),
+            Layout::Large(large) => large.value.view(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn deadline(&self) -> Option<LogTime> {
+        match &self.0 {
+            Layout::Flat(flat) => {
+                flat[key_end(flat)..value_start(flat)].first_chunk().map(|at| LogTime(u64::from_le_bytes(*at)))
+            }
+            Layout::Large(large) => large.deadline,
+        }
+    }
+
+    /// Returns the digest as of the last [`Item::set_stamp`].
+    #[inline]
+    pub(super) fn digest(&self) -> u64 {
+        u64::from_le_bytes(*self.stamp().first_chunk().expect("8 of 14 bytes"))
+    }
+
+    /// Returns the entry of the last change, or a later one if that was 2^48 entries before `current`.
+    pub(super) fn changed_at(&self, current: LogIndex) -> LogIndex {
+        let low = u64::from_le_bytes(*self.stamp().last_chunk().expect("8 of 14 bytes")) >> 16;
+        LogIndex(current.0.saturating_sub(current.0.wrapping_sub(low) & CHANGED_MASK))
+    }
+
+    /// Reads the last byte, so that the processor fetches the cache line behind the key too.
+    #[inline]
+    pub(super) fn touch(&self) -> u8 {
+        match &self.0 {
+            Layout::Flat(flat) => flat[flat.len() - 1] ^ flat[0],
+            Layout::Large(large) => large.stamp[0],
+        }
+    }
+}
