@@ -66,6 +66,8 @@ enum Verb {
     Embed(EmbedArgs),
     /// Compare Quorate, the baseline and each installed system in interleaved rounds
     Peers(PeersArgs),
+    /// Compare SET and GET rates and memory per key with Valkey, through redis-benchmark
+    Throughput(crate::throughput::Trial),
     /// Find a system's saturation rate, then measure latency at 50, 70 and 90 % of it
     Sweep(SweepArgs),
     /// Inject faults into daemons in network namespaces and check linearizability (requires root)
@@ -352,6 +354,11 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Core(arguments) => run_core(&output, &arguments),
         Verb::Rejoin(arguments) => run_rejoin(&output, &arguments),
         Verb::Leases(arguments) => run_leases(&output, &arguments),
+        Verb::Throughput(trial) => {
+            let mut report = output.begin()?;
+            trial.run(&find_harness()?, &mut report)?;
+            report.finish()
+        }
         Verb::Events(trial) => run_events(&output, &trial),
         Verb::Coherence(arguments) => run_coherence(&output, &arguments),
         Verb::Sink(arguments) => run_sink(&output, &arguments),

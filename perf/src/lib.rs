@@ -42,3 +42,4 @@ mod rounds;
 pub mod sink;
 pub mod sweep;
 pub mod system;
+mod throughput;

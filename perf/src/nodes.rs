@@ -76,14 +76,29 @@ impl Nodes {
     /// # Errors
     /// There are too few nodes or too many, or one cannot be started.
     pub fn start(shape: Shape) -> Result<Self> {
+        Self::start_with(shape, "", 1)
+    }
+
+    /// As [`Nodes::start_ready`], with so many partitions, and data threads on each node.
+    pub(crate) fn start_sized(harness: &Path, daemon: &Path, partitions: u32, cpus: u16) -> Result<Self> {
+        let (harness, daemon) = (harness.to_path_buf(), daemon.to_path_buf());
+        let shape = Shape { nodes: CORE_NODES, suspicion: None, settings: "", database: None, harness, daemon };
+        let flags = format!("--set cluster.partitions={partitions} --set node.cpus={cpus} ");
+        let mut nodes = Self::start_with(shape, &flags, cpus)?;
+        nodes.wait_ready()?;
+        Ok(nodes)
+    }
+
+    fn start_with(shape: Shape, flags: &str, cpus: u16) -> Result<Self> {
         let count = shape.nodes;
         ensure!((CORE_NODES..=NODES_MAX).contains(&count), "{count} nodes: choose {CORE_NODES} to {NODES_MAX}");
-        let ports = free_ports(count * DOORS, PORTS_OF_DOOR, PORTS_OF_DOOR)?;
+        // Each listener has a base port and one for each CPU.
+        let ports = free_ports(count * DOORS, 1 + cpus, 1 + cpus)?;
         let mut nodes = Self { shape, ports, processes: Vec::new(), folder: TempFolder::in_memory()? };
         for id in 1..=count {
             let config = nodes.config_path(id);
             fs::write(&config, nodes.config(id)).with_context(|| format!("cannot write {}", config.display()))?;
-            nodes.start_next("start --create --config")?;
+            nodes.start_next(&format!("start --create {flags}--config"))?;
         }
         Ok(nodes)
     }
@@ -170,15 +185,13 @@ impl Nodes {
         })
     }
 
+    pub(crate) fn process(&self, id: u16) -> &Process {
+        &self.processes[usize::from(id - 1)]
+    }
+
     /// Returns the resident memory of each node.
     pub(crate) fn resident_bytes(&self) -> Result<Vec<u64>> {
-        let of_node = |id| {
-            let metrics = http::get(self.door(ADMIN, id), "/metrics")?;
-            let value = metrics.lines().find_map(|line| line.strip_prefix("quorate_resident_memory_bytes "));
-            let bytes = value.and_then(|value| value.split('.').next()?.parse().ok());
-            bytes.ok_or_else(|| anyhow::anyhow!("node {id} reports no resident memory"))
-        };
-        (1..=self.shape.nodes).map(of_node).collect()
+        self.processes.iter().map(Process::resident_bytes).collect()
     }
 
     /// Returns the RESP door of a node.
@@ -235,5 +248,3 @@ const NATIVE: u16 = 1;
 const PEER: u16 = 2;
 const ADMIN: u16 = 3;
 const DOORS: u16 = 4;
-/// A door's base port, and the one of its only CPU.
-const PORTS_OF_DOOR: u16 = 2;

@@ -116,6 +116,13 @@ impl Process {
         self.child.id()
     }
 
+    pub(crate) fn resident_bytes(&self) -> Result<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
+        let kibibytes =
+            status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
+        Ok(kibibytes.context("the process has ended")? << 10)
+    }
+
     /// Fails if the process has ended, with the end of its log.
     ///
     /// # Errors

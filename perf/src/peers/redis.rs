@@ -25,14 +25,29 @@ pub(crate) enum Way {
 
 /// Starts one server; returns its process, its folder and its address.
 pub(crate) fn serve_alone(path: &Path, harness: &Path) -> Result<(Process, TempFolder, String)> {
+    let (mut processes, folder, address) = serve_replicated(&Program::new(path), harness, 0)?;
+    Ok((processes.remove(0), folder, address.to_string()))
+}
+
+/// Starts a primary and its replicas, and waits until they are in step. Returns the primary's address.
+pub(crate) fn serve_replicated(
+    program: &Program,
+    harness: &Path,
+    replicas: u16,
+) -> Result<(Vec<Process>, TempFolder, Address)> {
     let folder = TempFolder::in_memory()?;
-    let port = free_ports(1, 1, 1)?[0];
-    let program = settings(Program::new(path), port, &folder);
-    let mut processes = [Process::start(harness, "redis", &program, folder.path())?];
-    let address = Address::Tcp(([127, 0, 0, 1], port).into());
-    await_ready("redis", &mut processes, || call(&address, &["PING"]))?;
-    let [process] = processes;
-    Ok((process, folder, format!("127.0.0.1:{port}")))
+    let ports = free_ports(replicas + 1, 1, 1)?;
+    let mut processes = Vec::new();
+    for (index, port) in ports.iter().enumerate() {
+        let mut program = settings(program.clone(), *port, &folder);
+        if index > 0 {
+            program = program.words(&format!("--replicaof 127.0.0.1 {}", ports[0]));
+        }
+        processes.push(Process::start(harness, &format!("redis-{index}"), &program, folder.path())?);
+    }
+    let primary = Address::Tcp(([127, 0, 0, 1], ports[0]).into());
+    await_ready("redis", &mut processes, || ensure_replicated(&primary, replicas))?;
+    Ok((processes, folder, primary))
 }
 
 fn settings(program: Program, port: u16, folder: &TempFolder) -> Program {
@@ -46,18 +61,7 @@ fn settings(program: Program, port: u16, folder: &TempFolder) -> Program {
 /// Starts the servers, waits until the replicas are in step, and connects.
 pub(crate) fn start(program: &Program, setup: &Setup, way: Way) -> Result<Running> {
     let replicas = if way == Way::Set { 0 } else { setup.nodes - 1 };
-    let folder = TempFolder::in_memory()?;
-    let ports = free_ports(replicas + 1, 1, 1)?;
-    let mut processes = Vec::new();
-    for (index, port) in ports.iter().enumerate() {
-        let mut program = settings(program.clone(), *port, &folder);
-        if index > 0 {
-            program = program.words(&format!("--replicaof 127.0.0.1 {}", ports[0]));
-        }
-        processes.push(Process::start(&setup.harness, &format!("redis-{index}"), &program, folder.path())?);
-    }
-    let primary = Address::Tcp(([127, 0, 0, 1], ports[0]).into());
-    await_ready("redis", &mut processes, || ensure_replicated(&primary, replicas))?;
+    let (processes, folder, primary) = serve_replicated(program, &setup.harness, replicas)?;
     let needed = setup.write_quorum() - 1;
     let (connections, promise, note) = match way {
         Way::Set => (1, Promise::Reply, "one server, no replication".to_owned()),

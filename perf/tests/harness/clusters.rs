@@ -112,3 +112,25 @@ fn the_delay_buffer_is_filled_and_compared_with_set() -> Result<()> {
     assert!(outcome["add_to_set"]["per_second"]["min"].as_f64() > Some(0.0), "{outcome}");
     Ok(())
 }
+
+#[test]
+fn throughput_is_compared_across_partition_counts() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    if quorate_perf::process::find_program("redis-benchmark").is_none() {
+        assert!(std::env::var_os("CI").is_none(), "this test needs redis-benchmark where CI is set");
+        return Ok(writeln!(std::io::stderr(), "SKIPPED: redis-benchmark is not installed")?);
+    }
+    let flags = "--json throughput --partitions 1,4 --cpus 2 --keys 2000 --requests 2000 --rounds 1".split(' ');
+    let output = std::process::Command::new(harness).args(flags).output()?;
+    assert!(output.status.success(), "{output:?}");
+    let lines = output
+        .stdout
+        .split(|byte| *byte == b'\n')
+        .filter_map(|line| serde_json::from_slice::<serde_json::Value>(line).ok());
+    let ours = lines.filter(|line| line["system"].as_str().is_some_and(|system| system.ends_with("partitions")));
+    assert_eq!(
+        ours.filter(|line| line["figure"] == "GET/s" && line["value"]["median"].as_f64() > Some(0.0)).count(),
+        2
+    );
+    Ok(())
+}
