@@ -33,6 +33,7 @@ use crate::group::{Group, GroupStatus, Offers, Request, Shared, Submitted, Timer
 use crate::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::links::Links;
 use crate::log::LogFull;
+use crate::machine::kv::Garbage;
 use crate::machine::scrub::Scrubbed;
 use crate::message::{Envelope, Message};
 use crate::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
@@ -104,6 +105,7 @@ pub struct Engine {
     queue: BinaryHeap<Reverse<(Instant, usize)>>,
     alarms: Vec<Option<Instant>>,
     scrub: Scrub,
+    garbage: Garbage,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
     cache: Option<Cache>,
     /// Groups that have ended a turn since they were asked for, if anybody asks.
@@ -178,6 +180,7 @@ impl Engine {
             alarms: vec![None; groups.len()],
             groups,
             scrub: Scrub::default(),
+            garbage: Garbage::default(),
             followed: None,
             offers: Vec::new(),
         };
@@ -256,8 +259,12 @@ impl Engine {
             self.ask_peers(now);
         }
         self.scrub(now);
+        if !self.garbage.is_empty() {
+            self.garbage.free_slice();
+        }
         while let Some(position) = self.dirty.pop() {
             self.groups[position].end_turn(&mut self.shared, now);
+            self.groups[position].take_garbage(&mut self.garbage);
             if let Some(offers) = self.offers.get_mut(position) {
                 offers.review(&self.shared, now, &self.groups[position]);
             }
@@ -291,7 +298,7 @@ impl Engine {
     /// Whether a turn has something to end.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.dirty.is_empty()
+        !self.dirty.is_empty() || !self.garbage.is_empty()
     }
 
     /// Refuses all who wait for something else than the log: a host that ends would have to wait as long as they do.

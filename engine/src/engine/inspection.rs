@@ -25,8 +25,19 @@ impl Engine {
     pub(crate) fn fingerprint(&self, hasher: &mut impl Hasher) {
         // The scrub decides when damage is found, and nothing where there is none.
         // What a cache keeps is judged by what it answers.
-        let Self { shared, groups, positions: _, dirty, queue, alarms, scrub: _, cache: _, followed: _, offers: _ } =
-            self;
+        let Self {
+            shared,
+            groups,
+            positions: _,
+            dirty,
+            queue,
+            alarms,
+            scrub: _,
+            garbage: _,
+            cache: _,
+            followed: _,
+            offers: _,
+        } = self;
         // What has a timer says until when it waits.
         let Shared {
             settings: _,

@@ -10,7 +10,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::events::{EventCounts, Streams};
 use crate::machine::extension::{Extension, for_each_plain};
-use crate::machine::kv::Damage;
+use crate::machine::kv::{Damage, Garbage};
 use crate::machine::state::State;
 use crate::replica::Replica;
 use crate::sync::lines::LineReader;
@@ -20,6 +20,15 @@ use crate::time::LogTime;
 use super::{Group, Role, Shared};
 
 impl Group {
+    /// Moves what a flush has left to free into `garbage`.
+    #[inline]
+    pub(crate) fn take_garbage(&mut self, garbage: &mut Garbage) {
+        let own = self.replica.state.garbage_mut();
+        if !own.is_empty() {
+            garbage.append(own);
+        }
+    }
+
     pub(crate) fn event_counts(&self) -> EventCounts {
         self.replica.state.module::<Streams>().counts()
     }

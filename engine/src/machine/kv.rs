@@ -20,6 +20,7 @@
 //! limited by the command that makes it longer and by what all builds share, never by a configuration.
 
 mod fields;
+mod garbage;
 mod item;
 mod listing;
 mod slot;
@@ -45,6 +46,7 @@ use crate::slots::{SlotRange, slot_of};
 use crate::time::LogTime;
 
 pub(crate) use fields::{Fields, OwnedFields};
+pub(crate) use garbage::Garbage;
 pub(crate) use item::{Item, OwnedValue, Value};
 pub(crate) use slot::SlotKeys;
 
@@ -83,6 +85,8 @@ pub struct Kv {
     used_bytes: usize,
     scrub: ScrubCursor,
     history: History,
+    /// Of the last flush, until the engine takes it.
+    garbage: Garbage,
     /// During [`Kv::batch`]: the keys that are settled at its end.
     unsettled: Option<BTreeSet<Key>>,
 }
@@ -133,6 +137,7 @@ impl Kv {
             used_bytes: 0,
             scrub: ScrubCursor::default(),
             history: History::default(),
+            garbage: Garbage::default(),
             unsettled: None,
         }
     }
@@ -152,6 +157,10 @@ impl Kv {
     /// Returns a number that is another one once a key was written, be it to what it was.
     pub(super) fn change_count(&self) -> u64 {
         self.changes
+    }
+
+    pub(super) fn garbage_mut(&mut self) -> &mut Garbage {
+        &mut self.garbage
     }
 
     pub(super) fn history(&self) -> &History {
@@ -202,6 +211,7 @@ impl Kv {
     /// Applies a committed write.
     pub fn apply(&mut self, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         self.apply_in(slot_of(command.routing_key()), moment, command, answer);
+        self.garbage = Garbage::default();
     }
 
     /// Applies a committed write whose keys are in `slot`.
@@ -542,8 +552,10 @@ impl Kv {
     }
 
     fn flush(&mut self, answer: &mut AnswerSink<'_>) {
-        self.tables.fill_with(SlotKeys::default);
-        self.deadlines.clear();
+        let garbage = Garbage::of(&mut self.tables, core::mem::take(&mut self.deadlines));
+        if !garbage.is_empty() {
+            self.garbage = garbage;
+        }
         self.deadline_sum_ns = 0;
         self.history.record_flush();
         self.scrub = ScrubCursor::default();
@@ -631,6 +643,7 @@ impl Hash for Kv {
             deadline_sum_ns: _,
             expired_count: _,
             history: _,
+            garbage: _,
             unsettled: _,
         } = self;
         (slots, deadlines, coverage, digest, key_count, used_bytes).hash(state);

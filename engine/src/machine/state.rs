@@ -23,7 +23,7 @@ use super::command::{Change, Command, Op};
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::key::Key;
-use super::kv::{Damage, Kv, Moment};
+use super::kv::{Damage, Garbage, Kv, Moment};
 use super::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
 use super::module::{Context, Keys, Notice};
 use super::proposed::{self, ACCEPTED, Effect, Proposed};
@@ -227,6 +227,12 @@ impl State {
     /// Takes what has happened to leases and state machines since it was taken last, or entries were applied again.
     pub(crate) fn take_news(&mut self) -> Vec<News> {
         core::mem::take(&mut self.news)
+    }
+
+    /// Returns what the last flush has left to free.
+    #[inline]
+    pub(crate) fn garbage_mut(&mut self) -> &mut Garbage {
+        self.kv.garbage_mut()
     }
 
     /// Forgets what nobody has taken.

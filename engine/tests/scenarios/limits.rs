@@ -3,7 +3,7 @@
 use quorate_engine::config::Config;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::Answer;
-use quorate_engine::machine::command::{Command, Op, push_item};
+use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::output::{Refusal, Token};
 use quorate_engine::testing::cluster::{Cluster, End};
 
@@ -231,4 +231,26 @@ fn an_answer_longer_than_the_limit_is_an_error_that_says_what_to_do() {
         cluster.settle();
         assert!(matches!(cluster.answer(read), Answer::Array { count: found, .. } if found == count), "{command:?}");
     }
+}
+
+#[test]
+fn a_flush_frees_its_keys_over_several_turns() {
+    let (mut cluster, leader) = (crate::transactions::three(Config::default()), NodeId(1));
+    for number in 0..6000 {
+        let key = if number % 2 == 0 { format!("{{tag}}{number}") } else { number.to_string() };
+        cluster.submit(Command { flags: Flags::TTL, time: 1 << 40, ..Command::new(Op::Set, key.as_bytes()) });
+    }
+    cluster.run_for(5);
+    let flush = cluster.submit(Command::new(Op::Flush, b""));
+    cluster.end_turn(leader);
+    cluster.deliver_at_once(leader, NodeId(2));
+    cluster.deliver_at_once(NodeId(2), leader);
+    cluster.assert_done(flush);
+    assert_eq!(cluster.engine(leader).used_bytes(), 0);
+    let turns = (0..100).take_while(|_| {
+        cluster.end_turn(leader);
+        cluster.engine(leader).has_work()
+    });
+    assert_eq!(turns.count(), 11, "6,000 keys and as many deadlines, 1,024 at a time");
+    cluster.check();
 }

@@ -62,7 +62,7 @@ impl Kv {
 
     pub(super) fn keys(&self, moment: Moment, answer: &mut AnswerSink<'_>) {
         answer.array(self.live_count(moment));
-        let live = self.tables.iter().flat_map(SlotKeys::iter).filter(|item| is_live(item, moment));
+        let live = self.tables.iter().flat_map(|table| table.sorted_after(None)).filter(|item| is_live(item, moment));
         live.for_each(|item| answer.bulk(item.key()));
     }
 
