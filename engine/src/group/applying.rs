@@ -24,7 +24,7 @@ use super::readers::HeldAnswer;
 use super::{Leading, Level, Shared, Timer};
 
 /// Bytes of answers after which the reads that waited together wait for the next turn.
-const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
+pub(super) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
 
 impl Leading<'_> {
     /// Applies what is committed, and answers reads where they stand between writes: whoever asks for several things at once finds what was there

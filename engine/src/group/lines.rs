@@ -31,9 +31,11 @@ use crate::machine::state::News;
 use crate::output::{Bottleneck, Ended, Refusal, Token};
 use crate::slots::slot_of;
 use crate::time::Instant;
+use crate::waiting::ReadWaiter;
 use crate::wheel::TimerId;
 
 use super::admission::RETRY_AFTER;
+use super::applying::ANSWER_BYTES_PER_TURN;
 use super::leader::NewEntry;
 use super::{Leading, Level, Request, Shared, Submitted, Timer};
 
@@ -326,7 +328,22 @@ impl Leading<'_> {
             let waiter = self.leader.lines.take(number).expect("it is in the line");
             waiter.timer.map(|timer| shared.timers.cancel(timer));
             shared.parked_count -= 1;
-            self.answer_read(shared, now, waiter.token, &waiter.command(), waiter.level);
+            if shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN {
+                self.answer_read(shared, now, waiter.token, &waiter.command(), waiter.level);
+                continue;
+            }
+            // The rest are answered over the next turns, like reads that waited for a lease.
+            let (token, is_coherent) = (waiter.token, waiter.level == Level::Coherent);
+            let deadline = now.saturating_add(shared.settings.request_timeout);
+            self.leader.waiting.add_read(ReadWaiter {
+                after: LogIndex(0),
+                token,
+                deadline,
+                command: waiter.command,
+                is_coherent,
+            });
+            self.leader.has_ready_reads = true;
+            shared.waiter_count += 1;
         }
     }
 

@@ -303,6 +303,7 @@ fn refused_commands_change_nothing() {
         (event(7_258_118_400_000_000_000, "in 2200").build(b"new"), "TOOEARLY"),
         (event(1, "x").source(b"b", None).build(STREAM), "ERR"),
         (sequenced(1, "x", 1).build(b"new"), "ERR"),
+        (Heartbeat::at(1).build(b"new"), "ERR"),
         (event(1, "x").build(STREAM), "ERR"),
         (NewEvent::new(&[0; 600]).at(1).source(b"a", None).build(STREAM), "ERR"),
         (without_a.build(STREAM), "ERR"),

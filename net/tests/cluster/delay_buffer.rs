@@ -125,10 +125,10 @@ fn the_native_client_reads_on_after_the_leader_is_killed() -> Result<(), Request
 fn replay_feeds_a_stream_through_backpressure_and_only_once() {
     let cluster = Cluster::start(&Shape::one());
     let client = &mut cluster.connect(1);
-    // Neighbours are swapped, and the last row has no time.
+    // Neighbours are swapped, and one row has no time at first.
     let rows: String = (0..1000).map(|n| format!("{},e{1},{1}\n", 1_700_000_000 + (n ^ 1), n ^ 1)).collect();
     let file = cluster.folder().join("events.csv");
-    std::fs::write(&file, format!("at,name,price\n{rows}soon,bad,0\n")).expect("the folder is ours");
+    let write = |rows: &str| std::fs::write(&file, format!("at,name,price\n{rows}")).expect("the folder is ours");
     let replay = |flags: &str| {
         let mut command = quorate();
         command.arg("replay").arg(&file).args(["--connect", &cluster.native(1), "--stream", "s", "--speed", "max"]);
@@ -137,14 +137,17 @@ fn replay_feeds_a_stream_through_backpressure_and_only_once() {
     };
     let flags = "--source file --time at:s --id name --key {{s}}:last --value price";
     check(client, &[("EVENT.CONFIG s SOURCES file LAG 2000 IDLE 600000 GAP 600000 MEMORY 131072", "OK")]);
+    write(&rows.replace("1700000600", "soon"));
     let (code, errors) = replay(flags);
-    assert!(code == Some(1) && errors.contains("events.csv:1002") && !errors.contains("warning"), "{errors}");
-    run(client, "EVENT.WATERMARK s * SOURCE file; EVENT.WHY s e999 BLOCK 30000");
+    assert!(code == Some(1) && errors.contains("events.csv:603") && errors.contains("stopped at"), "{errors}");
+    write(&rows);
+    let (code, errors) = replay(flags);
+    assert!(code == Some(0) && errors.contains("601 events were duplicates"), "{errors}");
+    run(client, "EVENT.WHY s e999 BLOCK 30000");
     check(
         client,
-        &[("GET {s}:last; EVENT.PENDING s", "999 [in 1000 applied 1000 side 0 rejected 0 held 0 events []]")],
+        &[("GET {s}:last; EVENT.PENDING s", "999 [in 1601 applied 1000 side 0 rejected 601 held 0 events []]")],
     );
-    assert!(replay(flags).1.contains("1000 events were duplicates"));
     assert_eq!(replay("--id name").0, Some(2), "no time column");
 }
 

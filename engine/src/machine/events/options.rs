@@ -47,7 +47,7 @@ const MISSING_POLICIES: [MissingPolicy; 2] = [MissingPolicy::Side, MissingPolicy
 pub struct StreamOptions {
     /// The producers, each with a mark of its own. Sources can be added but not removed. Default: none.
     pub sources: Option<Vec<Vec<u8>>>,
-    /// How far the events of one source may be out of order. Default: 0.
+    /// How far the events of one source may be out of order; without sources it has no effect. Default: 0.
     pub lag: Option<Duration>,
     /// How long a silent source holds the watermark back. Default: 100 ms.
     pub idle: Option<Duration>,

@@ -65,6 +65,8 @@ pub(super) struct Entry<'a, 'b> {
 /// Why a command changed nothing. The texts can enter digests as stored answers, so they must not change.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refused {
+    #[error("ERR no such stream; create it with EVENT.CONFIG or EVENT.ADD")]
+    NoStream,
     #[error("ERR unknown source '{0}'; declare it with EVENT.CONFIG stream SOURCES")]
     UnknownSource(String),
     #[error("ERR the stream declares sources; name one with SOURCE")]

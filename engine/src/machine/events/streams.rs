@@ -174,6 +174,9 @@ impl Streams {
             self.sums.replace(&name, &core::mem::replace(&mut row.summary, summary), &summary);
         } else if matches!(logged, Logged::Tick | Logged::Release { .. }) {
             answer.ok();
+        } else if matches!(logged, Logged::Heartbeat(_)) {
+            // A heartbeat passes the memory limit, so it must not create anything.
+            return Err(Refused::NoStream);
         } else if entry.has_room {
             let mut stream = Stream::new(entry.context.at);
             execute(&mut stream, entry, logged, answer)?;
@@ -200,7 +203,7 @@ fn execute(
             match stream.add(entry, &event)? {
                 Some(admission) => answer.word(admission.word()),
                 None => answer.error_with(|| {
-                    format!("TOOLATE the timestamp is below the watermark {watermark}; raise LAG or IDLE, or set LATE")
+                    format!("TOOLATE the timestamp is below the watermark {watermark}; raise IDLE or the sources' LAG, or set LATE")
                 }),
             }
         }

@@ -223,3 +223,18 @@ fn readers_of_changes_see_a_write_when_it_is_released() {
     shop.0.run_for(60);
     assert_eq!(changes(&shop), ["incrby"]);
 }
+
+#[test]
+fn many_blocked_readers_are_answered_over_several_turns() {
+    let mut shop = Shop::start("a", |options| options.idle = HOUR);
+    shop.add(&NewEvent::new(&[0; 60_000]).at(1).source(b"a", None));
+    let readers = [0; 200].map(|_| shop.submit(events::read(STREAM, (List::Applied, "0"), 1, Duration::from_secs(9))));
+    shop.submit(Heartbeat::at(2).source(b"a", None).build(STREAM));
+    shop.0.end_turn(A);
+    shop.0.deliver_at_once(A, B);
+    shop.0.deliver_at_once(B, A);
+    assert!((1..100).contains(&readers.iter().filter(|reader| shop.0.end(**reader).is_some()).count()));
+    shop.0.run_for(20);
+    assert!(readers.into_iter().all(|reader| shop.parsed(reader, Page::parse).events.len() == 1));
+    shop.0.check();
+}

@@ -1,7 +1,8 @@
 //! `quorate replay --stream`: sends each row as an event of a delay buffer.
 //!
-//! With `--source` the rows are numbered, so the stream restores their order after a retry and drops duplicates. An event
-//! whose outcome is unknown is then sent again; without a source or an id it is reported.
+//! With `--source` the rows are numbered, so the stream restores their order after a retry and drops duplicates. Heartbeats
+//! keep the source active, and the first error ends the replay, so that a corrected file keeps its numbering. An event whose
+//! outcome is unknown is sent again if it has a number or an id, and reported otherwise.
 //!
 //! # Bounds
 //! The client's window bounds the events in flight. No row is read while one waits for a retry.
@@ -14,7 +15,7 @@ use clap::Args;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::events::reply::Admission;
-use quorate_engine::machine::events::{InvalidEvent, NewEvent};
+use quorate_engine::machine::events::{Heartbeat, InvalidEvent, NewEvent};
 use quorate_engine::machine::extension::Encoded;
 use quorate_engine::time::Instant;
 
@@ -28,7 +29,10 @@ use crate::clock;
 use crate::feed::{Feed, FeedError, Pacer, Row, Speed};
 use crate::wire::RefusalCode;
 
+/// Stands for a line in the heartbeat after the last row.
+const END: u64 = u64::MAX;
 const RETRY_AFTER: Duration = Duration::from_millis(5);
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(20);
 /// The replay ends when events have been outstanding for so long without a final answer.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 
@@ -82,6 +86,14 @@ impl StreamFlags {
         std::iter::once(payload).chain(self.id.iter().chain(&self.after).map(String::as_str))
     }
 
+    /// Returns a heartbeat of the source, if there is one.
+    fn heartbeat(&self, ts: u64, sequence: Option<u64>) -> Option<Encoded> {
+        Heartbeat::at(ts)
+            .source(self.source.as_ref()?.as_bytes(), sequence)
+            .build(self.stream.as_ref()?.as_bytes())
+            .ok()
+    }
+
     /// Returns the event of a row, and whether it is safe to send twice.
     fn event(&self, row: &Row, sequence: u64) -> Result<(Encoded, bool), InvalidEvent> {
         let (write, fields) = row.writes().split_at(row.writes().len() - self.fields().count());
@@ -103,6 +115,9 @@ pub(super) struct StreamSender<'a> {
     client: Client,
     flags: &'a StreamFlags,
     sequence: u64,
+    /// The greatest timestamp sent.
+    last_ts: u64,
+    heartbeat_at: Instant,
     ledger: Ledger,
 }
 
@@ -134,7 +149,7 @@ impl<'a> StreamSender<'a> {
         let (now, queued, in_flight) = (clock::now(), BTreeMap::new(), HashMap::new());
         let ledger =
             Ledger { queued, in_flight, progress_at: now, last_refusal: None, unusual: [0; 3], tally: Tally::new(now) };
-        Self { client, flags, sequence: 0, ledger }
+        Self { client, flags, sequence: 0, last_ts: 0, heartbeat_at: now, ledger }
     }
 
     /// Sends all rows and waits for their outcomes.
@@ -152,13 +167,17 @@ impl<'a> StreamSender<'a> {
                 self.ledger.queued.clear();
                 finished = Some(Finished::Stopped);
             }
+            self.keep_active(now);
             while self.submit_queued(now) && finished.is_none() && feed.wait_until_ready(Duration::ZERO) {
-                match feed.read(&mut row) {
+                match if self.has_failed() { Ok(false) } else { feed.read(&mut row) } {
                     Ok(true) => self.queue(
                         &row,
                         if speed == Speed::Max { now } else { started.saturating_add(pacer.due(row.time_ns)) },
                     ),
-                    Ok(false) => finished = Some(Finished::AllRows),
+                    Ok(false) => {
+                        self.queue_last_heartbeat(now);
+                        finished = Some(Finished::AllRows);
+                    }
                     Err(error) => {
                         self.ledger.tally.record_error(|| error.to_string());
                         finished = (!matches!(error, FeedError::Row { .. })).then_some(Finished::AllRows);
@@ -179,12 +198,38 @@ impl<'a> StreamSender<'a> {
         }
     }
 
+    fn has_failed(&self) -> bool {
+        self.flags.source.is_some() && self.ledger.tally.errors > 0
+    }
+
+    /// Keeps the source from going idle while rows wait, which would make the following ones late.
+    fn keep_active(&mut self, now: Instant) {
+        if now >= self.heartbeat_at
+            && let Some(heartbeat) = self.flags.heartbeat(0, None)
+        {
+            self.heartbeat_at = now.saturating_add(HEARTBEAT_EVERY);
+            // With a full window, the events in flight are activity enough.
+            let _ = self.client.submit(&heartbeat.command());
+        }
+    }
+
+    /// Releases the last events of a complete file without waiting for `IDLE`.
+    fn queue_last_heartbeat(&mut self, now: Instant) {
+        let heartbeat = self.flags.heartbeat(self.last_ts + 1, Some(self.sequence));
+        if let Some(command) = heartbeat.filter(|_| self.sequence > 0 && !self.has_failed()) {
+            let flight =
+                Flight { line: END, command, is_idempotent: true, is_uncertain: false, due: now, send_at: now };
+            self.ledger.queued.insert(END, flight);
+        }
+    }
+
     fn queue(&mut self, row: &Row, due: Instant) {
         let (line, tally) = (row.number, &mut self.ledger.tally);
         tally.rows += 1;
         match self.flags.event(row, self.sequence + 1) {
             Ok((command, is_idempotent)) => {
                 self.sequence += 1;
+                self.last_ts = self.last_ts.max(row.time_ns.unwrap_or(0).unsigned_abs());
                 tally.writes += 1;
                 self.ledger
                     .queued
@@ -227,16 +272,18 @@ impl<'a> StreamSender<'a> {
     /// Describes the events that the stream took, but not in order.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         let texts = [
-            "were late and released out of order; raise the stream's LAG",
+            "were late and released out of order; use --source and raise the stream's LAG",
             "were late and put on the side list; see EVENT.LATE",
             "were duplicates and ignored; a different file needs its own --source and ids",
         ];
+        let stopped = "stopped at the first error; correct it and replay the file again, which skips what was added";
         self.ledger
             .unusual
             .into_iter()
             .zip(texts)
             .filter(|(count, _)| *count > 0)
             .map(|(count, text)| format!("{count} events {text}"))
+            .chain(self.has_failed().then(|| stopped.to_owned()))
     }
 }
 
@@ -245,6 +292,7 @@ impl Ledger {
         let Some(mut flight) = self.in_flight.remove(&ticket) else { return };
         let (now, line) = (clock::now(), flight.line);
         let (text, can_retry) = match outcome {
+            Outcome::Done { .. } if line == END => return,
             Outcome::Done { answer: Answer::Word(word), .. } => {
                 let unusual =
                     [Admission::Late, Admission::Side, Admission::Duplicate].into_iter().zip(&mut self.unusual);

@@ -12,6 +12,8 @@ pub(super) const SOURCES: [&str; 3] = ["orders", "promotions", "coupons"];
 
 const SECOND: u64 = 1_000_000_000;
 const MINUTE: u64 = 60 * SECOND;
+/// An earlier time is probably a spreadsheet's day number.
+const YEAR_1980: u64 = 315_532_800 * SECOND;
 const COLUMNS: [&str; 4] = ["transaction_timestamp", "sales_value", "retail_disc", "coupon_disc"];
 
 /// Amounts are cents.
@@ -99,7 +101,7 @@ pub(super) fn read(path: &Path, dialect: &Dialect) -> anyhow::Result<Vec<Sale>> 
     let (mut sales, now) = (Vec::new(), crate::clock::wall_clock_ns());
     while table.advance()? {
         let ts = TimeUnit::Unknown.read(table.text(time)?.as_bytes()).and_then(|ns| u64::try_from(ns).ok());
-        let ts = ts.filter(|ts| (MINUTE..now).contains(ts));
+        let ts = ts.filter(|ts| (YEAR_1980..now).contains(ts));
         let ts = ts.ok_or_else(|| table.invalid(time, "a past time like 2017-05-01 10:01:00"))?;
         // Some editions give discounts as negative numbers.
         let (promotion, coupon) = (cents(&mut table, promotion)?.abs(), cents(&mut table, coupon)?.abs());
