@@ -177,10 +177,11 @@ impl Stream {
         let (ts, origin) = self.check_origin(heartbeat, entry.wall)?;
         self.begin(entry.context.at);
         if let Some(origin) = origin {
-            self.sources.hear(origin.source, self.clock.now);
-            // Behind a gap in a full buffer it only counts as activity; a later heartbeat repeats the promise.
+            // Behind a gap in a full buffer it is ignored. As mere activity it would keep a source from going idle
+            // whose gap has no record to time out.
             let bytes = self.sources.promise_bytes(origin);
             if bytes == 0 || (entry.has_room && self.fits(bytes, HELD_ORDINARY)) {
+                self.sources.hear(origin.source, self.clock.now);
                 self.sources.record_promise(origin, ts, self.clock.now);
             }
         } else {

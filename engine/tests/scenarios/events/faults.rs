@@ -131,6 +131,22 @@ fn a_full_buffer_pushes_back_and_still_takes_what_drains_it() {
 }
 
 #[test]
+fn heartbeats_after_a_refused_event_do_not_stall_a_full_buffer() {
+    // The sizes leave room for the heartbeat's record in some rounds and none in others.
+    for len in (0..200).step_by(20) {
+        let mut shop = Shop::start("a", |options| options.memory = Some(8192));
+        let payload = vec![0; len];
+        let numbered = |sequence| NewEvent::new(&payload).at(7).source(b"a", Some(sequence));
+        let refused = (1..1000).find(|sequence| shop.add(&numbered(*sequence)) == "OVERLOAD").unwrap();
+        for _ in 0..100 {
+            shop.told(Heartbeat::at(8).source(b"a", Some(refused)).build(STREAM));
+            shop.0.run_for(30);
+        }
+        assert_eq!(shop.counts(), [refused - 1, refused - 1, 0, 0, 0], "with payloads of {len} bytes");
+    }
+}
+
+#[test]
 fn evicted_history_is_reported_and_never_mistaken() {
     let mut shop = Shop::start("a", |options| (options.memory, options.idle) = (Some(8192), HOUR));
     shop.add(&sequenced(1, "first", 1));
