@@ -22,6 +22,7 @@
 mod content;
 #[cfg(feature = "testing")]
 mod inspection;
+mod versions;
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -26,6 +26,7 @@ mod renewals;
 mod requests;
 mod sending;
 mod status;
+mod versions;
 
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;

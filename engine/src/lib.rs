@@ -32,6 +32,7 @@ pub mod sync;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod time;
+pub mod versions;
 pub mod waiting;
 pub mod wheel;
 

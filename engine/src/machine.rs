@@ -32,3 +32,4 @@ pub mod stats;
 pub mod stored;
 pub mod strings;
 mod table;
+pub(crate) mod versions;

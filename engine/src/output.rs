@@ -484,6 +484,13 @@ impl OutputQueue {
         self.queue.push_back(Queued::Reply { token, ended });
     }
 
+    /// Takes back the latest reply to `token`, which the engine has asked for itself.
+    pub(crate) fn take_reply(&mut self, token: Token) -> Option<Ended> {
+        let at =
+            self.queue.iter().rposition(|queued| matches!(queued, Queued::Reply { token: of, .. } if *of == token));
+        if let Queued::Reply { ended, .. } = self.queue.remove(at?)? { Some(ended) } else { None }
+    }
+
     /// Publishes a message on the channel whose name are these parts.
     pub(crate) fn publish(&mut self, channel: &[&[u8]], message: &[u8]) {
         let channel = self.write(|out| channel.iter().for_each(|part| out.extend_from_slice(part)));

@@ -34,6 +34,8 @@
 //! | 32 | what "failed" has happened | a write that was not confirmed in time is said to be refused | simulator |
 //! | 36 | the database says it is further than it is | the mark moves with the first batch of a round | simulator |
 //! | 37 | the database is written to out of order | after a batch that failed the group is not claimed anew | simulator |
+//! | 39 | an actor is reused after a restart | a version vector's actor ignores the incarnation | simulator |
+//! | 40 | a late put undoes a delete | a delete keeps no tombstone for a put that has not arrived | simulator |
 //! | 41 | an answer overtaken by news is kept | a cache keeps whatever the leader has answered | simulator |
 //! | 42 | a cache that misses news is stale for ever | a cache needs no lease | simulator |
 //! | 43 | a gap over a reconnection | a reader of changes goes on from any id | simulator |
@@ -95,7 +97,7 @@ pub const ALL: [u32; 33] = [
 ];
 
 /// More bugs. The length of [`ALL`] is part of the public API.
-pub const ADDED: &[u32] = &[30];
+pub const ADDED: &[u32] = &[30, versions::ACTOR_REUSED, versions::TOMBSTONE_DROPPED];
 
 /// Rules of the replication protocol that can be taken away, as numbers above those of the bugs. `docs/replication.md` says what
 /// happens then; the model finds it (`tests/model/main.rs`).
@@ -221,6 +223,14 @@ pub mod coherence {
         END_FIRST,
         LINES_MARKED,
     ];
+}
+
+/// Bugs of [version vectors](crate::versions).
+pub(crate) mod versions {
+    /// A restarted node is the same actor, so it reuses dots.
+    pub(crate) const ACTOR_REUSED: u32 = 39;
+    /// A delete leaves no tombstone for a put that arrives after it.
+    pub(crate) const TOMBSTONE_DROPPED: u32 = 40;
 }
 
 /// Orderings of [`lines`](crate::sync::lines) that can be weakened by one step: all that are stronger than relaxed. Loom finds each

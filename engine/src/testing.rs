@@ -8,4 +8,5 @@ pub mod model;
 mod parcel;
 pub mod sim;
 pub mod store;
+pub mod versions;
 pub mod wheel_model;

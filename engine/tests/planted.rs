@@ -59,6 +59,9 @@ const FOUND: [(u32, u64); 27] = [
 const COHERENCE: [(u32, u64); 10] =
     [(201, 9), (202, 110), (203, 105), (204, 888), (205, 136), (208, 11), (209, 136), (210, 11), (211, 136), (221, 9)];
 
+/// Bugs of version vectors, and the same for each of them.
+const VERSIONS: [(u32, u64); 2] = [(39, 4_000_004), (40, 4_000_001)];
+
 /// Bugs that are found otherwise, and how. Each is a story that has to end well without the bug, and not with it.
 const STORIES: [(u32, fn()); 17] = [
     (2, a_late_acknowledgement_renews_no_read_lease),
@@ -350,7 +353,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     let mut wrong = Vec::new();
     // What fails says so at length, and is meant to.
     std::panic::set_hook(Box::new(|_| ()));
-    for (bug, first) in FOUND.into_iter().chain(COHERENCE) {
+    for (bug, first) in FOUND.into_iter().chain(COHERENCE).chain(VERSIONS) {
         choose(bug);
         let found = (first..first + SEEDS).find(|seed| fails_with(*seed));
         choose(0);
@@ -377,7 +380,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
 
 #[test]
 fn every_bug_is_accounted_for() {
-    let seeds = FOUND.into_iter().chain(COHERENCE).map(|(bug, _)| bug);
+    let seeds = FOUND.into_iter().chain(COHERENCE).chain(VERSIONS).map(|(bug, _)| bug);
     let mut found: Vec<u32> = seeds.chain(STORIES.map(|(bug, _)| bug)).chain([TRANSPORT]).collect();
     found.sort_unstable();
     let mut planted = [&ALL[..], ADDED, &coherence::ALL].concat();

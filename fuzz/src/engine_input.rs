@@ -14,6 +14,7 @@ mod events;
 mod extensions;
 mod hostile;
 mod records;
+mod versions;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -38,6 +39,10 @@ use crate::script::Script;
 /// # Panics
 /// If a check fails.
 pub fn check(data: &[u8]) {
+    // A first byte of 0xF0 or more chooses the script of version vectors.
+    if let [0xF0..=0xFF, rest @ ..] = data {
+        return versions::check(&mut Script::new(rest));
+    }
     let mut script = Script::new(data);
     let mut host = Host::new();
     while !script.is_at_end() {

@@ -16,6 +16,7 @@ static MODULES: &[(Option<u8>, &dyn Module)] = &[
     // One line per module.
     (None, &super::pending::WaitingList),
     (Some(super::events::MODULE), &super::events::Events),
+    (Some(super::versions::MODULE), &super::versions::VersionVectors),
 ];
 
 #[inline]

@@ -39,6 +39,7 @@ mod plan;
 mod producer;
 mod sink;
 mod transactor;
+mod versions;
 mod watchers;
 
 use core::cmp::Reverse;
@@ -74,6 +75,9 @@ pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
 /// The seeds whose clients also feed and read delay buffers.
 pub const EVENT_SEEDS: core::ops::Range<u64> = 3_000_000..4_000_000;
+
+/// The seeds whose clients also write version vectors, if there is a consistent core.
+pub const VERSION_SEEDS: core::ops::Range<u64> = 4_000_000..5_000_000;
 
 /// Longest time after the chaos, in nanoseconds of true time.
 const HEALED_NS: u64 = 20_000 * MS;
@@ -194,6 +198,7 @@ struct Sim {
     commits: transactor::Commits,
     /// The database, in a third of the seeds.
     outlet: Option<Outlet>,
+    versions: Option<versions::Workload>,
     watchers: Vec<Watcher>,
     watchers_rng: Rng,
     judge: Judge,
@@ -292,6 +297,7 @@ enum Event {
         number: u64,
         answer: DatabaseAnswer,
     },
+    Versions(versions::Event),
     Fault(Fault),
     Heal,
 }
@@ -359,6 +365,7 @@ impl Sim {
             histories: Histories::new(),
             guests: GuestBook::new(plan.faults.losses.is_some()),
             commits: transactor::Commits::default(),
+            versions: versions::Workload::of(seed, mode),
             watchers: Watcher::all((0..plan.partitions).map(GroupId)),
             watchers_rng: Rng::with_seed(seed ^ 0x3a7c_4e25),
             outlet: plan.has_database.then(|| Outlet::new(Rng::with_seed(seed ^ 0xda7a_ba5e))),
@@ -477,6 +484,7 @@ impl Sim {
             Event::SinkTurn(run) => self.turn_sink(run),
             Event::SinkAsk { run, ask, back } => self.ask_database(run, &ask, back),
             Event::SinkAnswer { run, group, number, answer } => self.hear_database(run, (group, number), answer),
+            Event::Versions(event) => self.handle_versions(event),
             Event::Fault(fault) => self.fail(fault),
             Event::Heal => self.heal(),
         }

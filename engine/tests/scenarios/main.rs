@@ -25,4 +25,5 @@ mod sink;
 mod takeover;
 mod timer_wheel;
 mod transactions;
+mod versions;
 mod waiting_list;

@@ -15,4 +15,9 @@ proptest! {
     fn any_script_keeps_the_promises(data in prop::collection::vec(any::<u8>(), 0..600)) {
         check(&data);
     }
+
+    #[test]
+    fn any_script_of_version_vectors_keeps_the_promises(data in prop::collection::vec(any::<u8>(), 0..600)) {
+        check(&[&[0xF0], &data[..]].concat());
+    }
 }

@@ -145,6 +145,7 @@ impl Sim {
         let wants_turn = !node.inbox.is_empty() || engine.has_work();
         let wake_at = engine.wake_at();
         self.watch(id);
+        self.turn_versions(id);
         self.trace(1, u64::from(id.0) << 32 | count as u64, clock.0);
         for sent in sent {
             self.dispatch(sent);
@@ -248,6 +249,7 @@ impl Sim {
         }
         self.want_turn(id, self.now);
         self.begin_sink(me);
+        self.start_versions(me);
     }
 
     pub(super) fn other_nodes(&self, id: NodeId) -> Vec<NodeId> {

@@ -63,7 +63,7 @@ impl Sim {
                 applied.entry(status.group).or_default().insert(status.applied);
             }
         }
-        applied.values().all(|indexes| indexes.len() == 1) && self.is_written()
+        applied.values().all(|indexes| indexes.len() == 1) && self.is_written() && self.are_versions_settled()
     }
 
     /// Whether a group has lost the only leader that it can have.
@@ -101,6 +101,7 @@ impl Sim {
         }
         self.check_database();
         self.check_watchers();
+        self.check_versions();
         self.revive_writes();
         for client in &mut self.clients {
             client.lose(LossGen::MAX, None, &mut self.histories);
@@ -134,6 +135,7 @@ impl Sim {
             let record = self.core.as_ref().and_then(|core| core.state.group(group));
             lines.push(format!("core: group {group}: {record:?}"));
         }
+        lines.extend(self.versions.iter().flat_map(super::versions::Workload::describe));
         let busy = self.clients.iter().filter(|client| !client.is_idle());
         lines.extend(busy.map(|client| format!("{client:?}")));
         panic!(

@@ -153,6 +153,9 @@ impl Plan {
         if super::EVENT_SEEDS.contains(&seed) {
             plan.add_producers(&mut Rng::with_seed(seed ^ 0xe7e7_75b0));
         }
+        if super::VERSION_SEEDS.contains(&seed) {
+            plan.config.memory_bytes_max = plan.config.memory_bytes_max.max(1 << 16);
+        }
         if super::TRANSACTION_SEEDS.contains(&seed) {
             plan.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
         }

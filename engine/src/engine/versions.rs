@@ -1,0 +1,41 @@
+//! What the engine offers to [version vectors](crate::versions).
+
+use super::{Engine, Input};
+use crate::group::{Level, Request};
+use crate::ids::{EntryId, GroupId, LogIndex};
+use crate::machine::versions::Kind;
+use crate::machine::versions::write::Operation;
+use crate::output::{Ended, Refusal, Token};
+use crate::slots::slot_of;
+use crate::time::Instant;
+use crate::versions::Site;
+
+impl Engine {
+    pub(crate) fn site(&self, group: GroupId) -> Option<Site<'_>> {
+        self.groups[self.position(group)?].site(&self.shared)
+    }
+
+    pub(crate) fn sites(&self) -> impl Iterator<Item = Site<'_>> {
+        self.groups.iter().filter_map(|group| group.site(&self.shared))
+    }
+
+    /// Appends an entry for which no client of this engine waits. Other outputs stay queued for the host.
+    pub(crate) fn append_operation(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        key: &[u8],
+        operation: &Operation,
+    ) -> Result<EntryId, Refusal> {
+        let mut command = Vec::new();
+        Kind::Operation.encode(key, operation).command().encode_into(&mut command);
+        let (token, level, after) = (Token(u64::MAX), Level::Accepted, LogIndex(0));
+        let request = Request { token, group, slot: slot_of(key), command: &command, level, after };
+        let _ = self.handle(now, Input::Request(request));
+        match self.shared.outputs.take_reply(token) {
+            Some(Ended::Accepted { id }) => Ok(id),
+            Some(Ended::Refused(refusal)) => Err(refusal),
+            ended @ (Some(Ended::Unknown { .. }) | None) => unreachable!("an accepted write ended as {ended:?}"),
+        }
+    }
+}
