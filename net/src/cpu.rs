@@ -63,6 +63,7 @@ mod subscribe;
 mod token;
 mod tracking;
 mod transaction;
+mod versions;
 mod view;
 mod written;
 
@@ -78,6 +79,7 @@ use quorate_engine::message::Message;
 use quorate_engine::output::{Output, Token};
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
+use quorate_engine::versions::Versions;
 use quorate_engine::{Level, Request as EngineRequest};
 
 use crate::clock;
@@ -116,6 +118,7 @@ const CHORES_EVERY: std::time::Duration = std::time::Duration::from_millis(1);
 /// See the module.
 pub(crate) struct Cpu {
     engine: Engine,
+    versions: Versions,
     front: Front,
     /// What the database gets of it, if there is one.
     outflow: Option<Outflow>,
@@ -167,9 +170,11 @@ impl Cpu {
             lines::share(&mut engine, &shared);
         }
         let outflow = facts.settings.sink().map(Outflow::new);
+        let versions = Versions::new(&facts.settings.cluster().id);
         let front = Front::new(id, facts, shared, links, transport);
         Self {
             engine,
+            versions,
             outflow,
             front,
             scratch: Vec::new(),
@@ -213,6 +218,7 @@ impl Cpu {
                 self.front.perform(output);
             }
         }
+        self.end_versions_turn();
         let is_tracked = self.front.shared.trackers.load(Ordering::Relaxed) > 0 || self.front.trackers.is_following();
         if is_tracked || self.outflow.is_some() {
             self.follow_log(is_tracked);
@@ -254,6 +260,7 @@ impl Cpu {
         }
         let next = [
             self.engine.wake_at(),
+            self.versions.wake_at(),
             self.front.requests.next_deadline(),
             (!self.front.parked.is_empty() || self.front.admission.has_refused()).then_some(self.chores_at),
             self.front.has_events_left.then_some(self.chores_at),
@@ -272,7 +279,7 @@ impl Cpu {
         let is_waiting = self.engine.has_waiters() || !self.front.awaiting.is_empty() || self.has_unwritten();
         let is_idle = self.front.requests.len() == 0 && self.front.parked.is_empty() && !is_waiting;
         // Followers are told what was committed last: nobody will be there to tell them later.
-        is_idle && !self.engine.owes_notices() && self.front.all_flushed()
+        is_idle && self.versions.is_idle() && !self.engine.owes_notices() && self.front.all_flushed()
     }
 
     /// Refuses new work from now on.
@@ -323,6 +330,9 @@ impl Cpu {
                 self.front.pass_to_cpu(origin, home, RecordKind::Frame, task);
             }
             return;
+        }
+        if Versions::takes(task.command) {
+            return self.execute_versioned(origin, task);
         }
         if Command::asks_replica(task.command) {
             return self.ask_replica(origin, task);
@@ -433,6 +443,7 @@ impl Cpu {
     #[cold]
     fn receive_mail(&mut self) {
         let mail = self.front.shared.exchange.take_mail(self.front.id);
+        let is_news = !mail.groups.is_empty() || mail.members.is_some() || mail.run.is_some();
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, news) in mail.groups {
             let before = self.front.directory.active(group).map(|config| config.leader);
@@ -469,6 +480,9 @@ impl Cpu {
                     self.front.perform(output);
                 }
             }
+        }
+        if is_news {
+            self.review_versions();
         }
         if !mail.database.is_empty() {
             self.hear_database(mail.database);
@@ -650,6 +664,7 @@ impl Cpu {
             for output in self.engine.handle(now, Input::PeerConnected(connected)) {
                 self.front.perform(output);
             }
+            self.review_versions();
         }
         self.front.note_hearing(&self.engine, self.front.facts.groups());
     }

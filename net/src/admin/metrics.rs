@@ -3,6 +3,8 @@
 //! Each scrape is read anew from what is counted anyway. What cannot be told truthfully is left out: a group that is not held
 //! here has no log, a CPU that does not answer says nothing of its groups.
 
+mod versions;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,6 +38,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     page.core(shared);
     page.sink(shared);
     let groups: Vec<&GroupCensus> = census.iter().flatten().flat_map(|census| &census.groups).collect();
+    page.versions(census);
     page.groups(&groups);
     page.replicas(facts, &groups);
     page.events(census.iter().flatten().map(|census| census.events).sum());

@@ -8,6 +8,7 @@ pub mod scores;
 pub mod settlement;
 mod shop;
 pub mod trading;
+mod warehouse;
 
 use clap::{Args, Subcommand};
 
@@ -37,6 +38,8 @@ enum Story {
     Shop(shop::Arguments),
     /// Replicate market data by quorum, then verify it on every node
     Trading(trading::Arguments),
+    /// Change stock at separated nodes, and merge the changes with version vectors
+    Warehouse(warehouse::Arguments),
 }
 
 /// Starts nodes, has a story play on them, and stops them however it ends.
@@ -67,5 +70,6 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         Story::Settlement(arguments) => settlement::run(arguments),
         Story::Shop(arguments) => shop::run(arguments),
         Story::Trading(arguments) => trading::run(arguments),
+        Story::Warehouse(arguments) => warehouse::run(arguments),
     }
 }

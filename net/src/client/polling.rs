@@ -231,6 +231,10 @@ impl Client {
         self.map.map(|map| map.group_of(quorate_engine::slots::slot_of(key)))
     }
 
+    pub(super) fn slot_map(&self) -> Option<SlotMap> {
+        self.map
+    }
+
     fn wake_at(&self) -> Option<Instant> {
         let attempt = self.connection.as_ref().map_or_else(|| Some(self.doors.due_at()), Connection::ends_at);
         self.window.wake_at().into_iter().chain(attempt).min()

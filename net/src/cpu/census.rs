@@ -18,6 +18,7 @@ pub(crate) struct Census {
     pub(crate) is_quiesced: bool,
     /// Of the delay buffers in the groups it leads.
     pub(crate) events: EventCounts,
+    pub(crate) versions: quorate_engine::versions::Stats,
 }
 
 /// A group, as one node sees it.
@@ -103,6 +104,12 @@ impl Cpu {
         let groups = groups.collect();
         let is_quiesced =
             front.is_stopping && !self.engine.has_waiters() && front.awaiting.is_empty() && !self.has_unwritten();
-        Census { run: front.run, groups, is_quiesced, events: self.engine.event_counts() }
+        Census {
+            run: front.run,
+            groups,
+            is_quiesced,
+            events: self.engine.event_counts(),
+            versions: self.versions.stats(&self.engine),
+        }
     }
 }

@@ -8,6 +8,7 @@ mod ordering;
 mod shards;
 mod transactions;
 mod upgrade;
+pub(super) mod versions;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -29,6 +30,7 @@ static FAMILIES: &[&dyn Family] = &[
     &shards::Shards,
     &transactions::Transactions,
     &super::sink::SinkProgress,
+    &versions::VersionVectors,
 ];
 
 /// Every command that a node serves.

@@ -5,6 +5,7 @@
 
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::versions::Versions;
 
 use crate::node::facts::Facts;
 use crate::node::greeting::{self, DoorKind, Objection};
@@ -173,6 +174,10 @@ impl Cpu {
                 if request.command.needs_upgrade(self.front.shared.feature_version()) =>
             {
                 self.refuse(conn, request.head.number, RefusalCode::NotBuilt, &PlanError::NeedsUpgrade.to_string());
+                Next::Stay
+            }
+            (Body::Request(request), Party::Peer { replica }) if Versions::is_message(&request.command) => {
+                self.receive_versions(replica, frame.about.group, &request.command);
                 Next::Stay
             }
             (Body::Request(request), Party::Client | Party::Peer { .. }) => {

@@ -85,6 +85,8 @@ pub(super) struct Resp {
     /// What its writes bring with them.
     pub(super) brings: Brings,
     pub(super) transaction: TransactionState,
+    /// Whether its latest `VV` command must be answered before the next one starts.
+    pub(super) awaits_versioned: bool,
     /// Where its writes are in the logs.
     pub(super) writes: Writes,
     /// Whether it was answered before something was committed.
@@ -142,6 +144,7 @@ impl Front {
             subscriptions: Vec::new(),
             brings: Brings::default(),
             transaction: TransactionState::default(),
+            awaits_versioned: false,
             writes: Writes::default(),
             has_accepted: false,
             seen: None,
@@ -522,7 +525,7 @@ impl Cpu {
         args: Args<'_>,
         (is_wanted, is_tracked): (bool, bool),
     ) -> Step {
-        if self.front.is_held_back(conn, spec) {
+        if self.front.is_held_back(conn, spec) || self.front.delays_versioned(conn, spec) {
             return Step::Stall;
         }
         if transaction::is_control(spec)

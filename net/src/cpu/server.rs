@@ -32,6 +32,8 @@ pub(super) enum Finish {
     Status(status::View),
     /// What each replica holds.
     Versions,
+    /// At most so many keys of the lists of all groups.
+    Conflicts(u32),
     /// Streams with what has changed.
     Streams,
     /// What has changed in one stream.
@@ -46,7 +48,7 @@ impl Finish {
                 let wall_now = if shape.needs_clock() { clock::wall_clock_ns() } else { 0 };
                 write_one(shape, answer, pattern, wall_now, out);
             }
-            Self::Status(_) | Self::Versions | Self::Streams | Self::Changes => {
+            Self::Status(_) | Self::Versions | Self::Conflicts(_) | Self::Streams | Self::Changes => {
                 self.write_many(&[answer.to_vec()], pattern, out)
             }
         }
@@ -67,6 +69,7 @@ impl Finish {
             }
             Self::Status(view) => view.write(answers, pattern, out),
             Self::Versions => coherence::write(answers, pattern, out),
+            Self::Conflicts(count) => commands::versions::write_conflicts(answers, count, out),
             Self::Streams => streams::write_streams(answers, pattern, out),
             Self::Changes => streams::write_changes(answers, out),
         }

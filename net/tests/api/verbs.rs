@@ -426,6 +426,15 @@ fn the_shop_demo_prices_the_recorded_week() {
 }
 
 #[test]
+fn the_warehouse_demo_ends_with_90_everywhere() {
+    let ended = quorate(&["demo", "warehouse", "--seed", "7", "--port-base", "any"]);
+    assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);
+    for line in ["[2,0,0] and [1,1,0] are CONCURRENT", "node 3: stock 90, vector [2,1,0], conflicts 1", "PASSED"] {
+        assert!(ended.output.contains(line), "{}", ended.output);
+    }
+}
+
+#[test]
 fn an_interrupted_demo_checks_what_was_sent() {
     let mut demo = Running::start(&["demo", "trading", "--seconds", "600", "--port-base", "any"]);
     demo.wait_for("writes/s");

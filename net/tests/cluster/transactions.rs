@@ -41,6 +41,9 @@ pub(crate) fn assert_refused_before_finalize(cluster: &Cluster) {
     let client = &mut cluster.connect(1);
     check(client, &[("MULTI; INCR k; EXEC; SET k 1 IFNE 2", "OK -ERR -EXECABORT -ERR")]);
     assert!(client.ask(&["EVENT.ADD", "s", "*", "p"]).error().contains("quorate upgrade finalize"));
+    for request in [&["VV.DELTA", "n", "1"][..], &["VV", "SYNC"], &["VV", "CONFLICTS"]] {
+        assert!(client.ask(request).error().contains("quorate upgrade finalize"), "{request:?}");
+    }
     assert!(client.ask(&["WATCH", "k"]).error().contains("quorate upgrade finalize"));
     let native = Client::connect(ClientOptions { cluster: String::new(), ..cluster.client(1) })
         .expect("the node is up")

@@ -111,6 +111,9 @@ pub enum PlanError {
         "ERR this command or transaction needs cluster feature version 2; upgrade every node, then run `quorate upgrade finalize`"
     )]
     NeedsUpgrade,
+    /// Not a version vector, or not a rule.
+    #[error("ERR {0}")]
+    Versions(#[from] quorate_engine::versions::ParseError),
     /// The keys of a transaction lie in different slots.
     #[error(
         "CROSSSLOT Keys in request don't hash to the same slot; give all keys of a transaction one hash tag, as in \

@@ -1,0 +1,130 @@
+//! Hosts [`Versions`] on a CPU: routes requests to a replica, and carries messages between nodes.
+//!
+//! A message travels as a request frame that is never answered, so the wire format needs no new kind of frame.
+
+use quorate_engine::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
+use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::machine::command::Command;
+use quorate_engine::machine::extension::Encoded;
+use quorate_engine::output::Token;
+use quorate_engine::versions::{Error, Output, Submission};
+
+use super::ending::{Ending, Failed};
+use super::front::{Front, overload};
+use super::requests::{Executor, Key, Origin, Underway};
+use super::{Cpu, Task};
+use crate::clock;
+use crate::wire::{self, About, Level, RefusalCode, RequestHead};
+
+impl Cpu {
+    /// Serves a request at this node's replica, or forwards it once to another.
+    #[inline(never)]
+    pub(super) fn execute_versioned(&mut self, origin: Origin, task: &Task<'_>) {
+        let Task { group, effect, .. } = *task;
+        let Some(key) = self.front.add_request(Underway { origin, executor: Executor::Here, effect, group }) else {
+            return;
+        };
+        let command = Command::decode(task.command).expect("checked where it entered");
+        let submission = Submission::new(Token(key.0), group, command, clock::wall_clock_ns());
+        if let Err(elsewhere) = self.versions.submit(&self.engine, self.front.now, &submission) {
+            self.front.requests.take(key);
+            self.front.forward_versioned(origin, task, elsewhere.replica.filter(|_| task.hops == 0));
+        }
+        self.perform_versions();
+    }
+
+    #[inline(never)]
+    pub(super) fn receive_versions(&mut self, from: ReplicaId, group: GroupId, message: &Command<'_>) {
+        self.versions.receive(&mut self.engine, self.front.now, (from, group), message);
+        self.perform_versions();
+    }
+
+    #[inline]
+    pub(super) fn end_versions_turn(&mut self) {
+        if self.versions.wake_at().is_some() {
+            if self.front.is_stopping {
+                self.versions.resume();
+            }
+            self.versions.end_turn(&mut self.engine, self.front.now);
+            self.perform_versions();
+        }
+    }
+
+    /// Follows a change of news, members or connections.
+    pub(super) fn review_versions(&mut self) {
+        self.versions.set_nodes(self.front.members.nodes().map(|(node, _)| node));
+        self.versions.review();
+    }
+
+    fn perform_versions(&mut self) {
+        while let Some(output) = self.versions.next_output() {
+            match output {
+                Output::Send { to, group, message } => self.front.send_versions(to, group, &message),
+                Output::Reply { token, applied, result } => {
+                    let Some(underway) = self.front.requests.take(Key(token.0)) else { continue };
+                    let about = About { group: underway.group, epoch: applied.epoch };
+                    let loss_gen = self.front.directory.loss_gen(underway.group);
+                    let result = result.or_else(refuse);
+                    let ending = match &result {
+                        Ok(answer) => Ending::Done { about, loss_gen, index: applied.index, answer },
+                        Err(failed) => Ending::Failed(failed.clone()),
+                    };
+                    self.front.finish_underway(&underway, &ending);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Front {
+    fn forward_versioned(&mut self, origin: Origin, task: &Task<'_>, replica: Option<NodeId>) {
+        let Task { group, effect, .. } = *task;
+        let Some((node, conn)) = replica.and_then(|node| Some((node, self.way_to(node, group)?))) else {
+            let failed = Failed::never(RefusalCode::Unavailable, [0; 2], Error::Unavailable.to_string());
+            return self.finish(origin, &Ending::Failed(failed));
+        };
+        let Some(key) = self.add_request(Underway { origin, executor: Executor::Node(node), effect, group }) else {
+            return;
+        };
+        match self.outbox.buffer(conn) {
+            Ok(buffer) => encode(buffer.as_vec(), group, key.0, task.command),
+            Err(_) => self.complete(key, &Ending::Failed(overload("the connection to the replica"))),
+        }
+    }
+
+    /// Drops the message if the connection is congested: the log has priority, and pending writes are sent again.
+    fn send_versions(&mut self, to: ReplicaId, group: GroupId, message: &Encoded) {
+        let conn = self.peers.conn_to(to, group).filter(|conn| self.outbox.queued_bytes(*conn) <= self.high_water);
+        if let Some(buffer) = conn.and_then(|conn| self.outbox.buffer(conn).ok()) {
+            let mut command = Vec::new();
+            message.command().encode_into(&mut command);
+            encode(buffer.as_vec(), group, 0, &command);
+        }
+    }
+}
+
+fn encode(out: &mut Vec<u8>, group: GroupId, number: u64, command: &[u8]) {
+    let head = RequestHead { number, level: Level::Commit, hops: 1, timeout_us: 0, read_after: LogIndex(0) };
+    wire::encode_request_bytes(out, About { group, epoch: Epoch(0) }, &head, command);
+}
+
+/// What the node or the cluster cannot do is a refusal. What is wrong with the request is an error answer, as it is for
+/// ordinary commands.
+fn refuse(error: Error) -> Result<Vec<u8>, Failed> {
+    let (code, details) = match error {
+        Error::Limit(refusal) => return Err((&refusal).into()),
+        Error::Unknown => return Err(Failed::unknown(RefusalCode::Timeout, error.to_string())),
+        Error::NoQuorum { have, need } => (RefusalCode::NoQuorum, [have as u64, need as u64]),
+        Error::ValueTooLarge { len, max } => (RefusalCode::TooLarge, [len as u64, max as u64]),
+        Error::PendingFull => (RefusalCode::Overload, [100_000, 0]),
+        Error::SlotFull => (RefusalCode::OutOfMemory, [0; 2]),
+        Error::NoLeader | Error::Unavailable => (RefusalCode::Unavailable, [0; 2]),
+        _ => {
+            let mut answer = Vec::new();
+            AnswerSink::into(&mut answer).error(&error.to_string());
+            return Ok(answer);
+        }
+    };
+    Err(Failed::never(code, details, error.to_string()))
+}

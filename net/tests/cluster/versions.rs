@@ -1,0 +1,215 @@
+//! Version vectors between processes.
+
+use nix::sys::signal::Signal;
+use quorate::client::blocking::{Client, RequestError};
+use quorate_engine::ids::NodeId;
+use quorate_engine::versions::{Acknowledge, Rule};
+
+use super::daemons::{Cluster, Shape, until};
+use super::relays::Network;
+use super::resp::{Reply, Resp};
+
+/// Formats a reply like `redis-cli --json`, with `...` for a context.
+fn json(reply: &Reply) -> String {
+    let list = |items: Vec<String>| items.join(",");
+    match reply {
+        Reply::Word(text) => format!("{text:?}"),
+        Reply::Error(text) => text.clone(),
+        Reply::Int(number) => number.to_string(),
+        Reply::Bulk(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
+        Reply::Nil => "null".into(),
+        Reply::Array(items) | Reply::Push(items) => format!("[{}]", list(items.iter().map(json).collect())),
+        Reply::Map(pairs) => {
+            let field = |(name, value): &(Reply, Reply)| match json(name) {
+                name if name == "\"context\"" => format!("{name}:\"...\""),
+                name => format!("{name}:{}", json(value)),
+            };
+            format!("{{{}}}", list(pairs.iter().map(field).collect()))
+        }
+        Reply::Attributed(_, reply) => json(reply),
+    }
+}
+
+fn ask(client: &mut Resp, line: &str) -> String {
+    json(&client.ask(&line.split(' ').collect::<Vec<_>>()))
+}
+
+/// Connects with RESP3 to a node that serves versioned keys.
+fn connect(cluster: &Cluster, node: u16) -> Resp {
+    until("the node is a member and has caught up", || {
+        let mut client = Resp::try_connect(&cluster.resp(node))?;
+        let report = client.try_status()?;
+        let is_member = report.groups.iter().all(|group| group.members.contains(&node));
+        client.ask(&["HELLO", "3"]);
+        (is_member && ask(&mut client, "VV SYNC") == "\"OK\"").then_some(client)
+    })
+}
+
+fn wait_for(client: &mut Resp, key: &str, wanted: &str) {
+    until(wanted, || ask(client, &format!("VV.GET {key}")).contains(wanted).then_some(()));
+}
+
+#[test]
+fn the_documented_session_runs_as_written() {
+    let cluster = Cluster::start(&Shape::three().partitions(4).cpus(&[2, 1, 2]));
+    let mut clients = [1, 2].map(|node| connect(&cluster, node));
+    let page = include_str!("../../../docs/version-vectors.md");
+    let session = page.split("```text\n").nth(1).and_then(|block| block.split("```").next()).unwrap();
+    let lines: Vec<&str> = session.lines().collect();
+    assert_eq!(lines.len(), 18);
+    for step in lines.chunks(2) {
+        let (nodes, command) = step[0].split_once("> ").unwrap();
+        for node in nodes.split(',') {
+            assert_eq!(ask(&mut clients[node.parse::<usize>().unwrap() - 1], command), step[1], "{}", step[0]);
+        }
+    }
+}
+
+#[test]
+fn every_side_of_a_partition_accepts_writes_and_the_conflict_is_published_once() {
+    let (cluster, network) = Network::launch(Shape::three().set_text("limits", "request_timeout", "1 s"));
+    let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
+    let mut subscriber = cluster.connect(1);
+    subscriber.ask(&["SUBSCRIBE", "vv:conflict"]);
+    let empty = r#"{"value":null,"siblings":[],"vector":[0,0,0],"conflicts":0,"context":"..."}"#;
+    assert_eq!(ask(&mut clients[2], "VV.GET stock:1"), empty);
+
+    network.isolate(&[1, 2, 3]);
+    assert_eq!(ask(&mut clients[0], "VV.DELTA stock:1 100"), "[1,0,0]");
+    assert_eq!(ask(&mut clients[0], "VV.DELTA stock:1 20"), "[2,0,0]");
+    assert_eq!(ask(&mut clients[1], "VV.DELTA stock:1 -30"), "[0,1,0]");
+    assert_eq!(ask(&mut clients[1], "VV.COMPARE stock:1 2,0,0 0,1,0"), "\"CONCURRENT\"");
+    clients.iter_mut().for_each(|client| client.send(&["SET", "plain", "1"]));
+    for client in &mut clients {
+        assert!(matches!(client.receive(), Reply::Error(_)));
+    }
+    assert_eq!(ask(&mut clients[2], "VV.GET stock:1"), empty);
+
+    network.isolate(&[]);
+    for client in &mut clients {
+        wait_for(client, "stock:1", r#"{"value":"90","siblings":[],"vector":[2,1,0],"conflicts":1,"#);
+    }
+    assert_eq!(json(&subscriber.receive()), r#"["message","vv:conflict","stock:1 2,0,0 0,1,0"]"#);
+    clients[0].ask(&["PUBLISH", "vv:conflict", "end"]);
+    assert_eq!(json(&subscriber.receive()), r#"["message","vv:conflict","end"]"#);
+}
+
+#[test]
+fn an_isolated_leader_keeps_accepting_writes_through_a_failover() {
+    let shape = Shape::three().suspicion("1 s").set_text("limits", "request_timeout", "1 s");
+    let (cluster, network) = Network::launch(shape);
+    let mut clients = [1, 2, 3].map(|node| connect(&cluster, node));
+    network.isolate(&[1]);
+    until("the majority takes over", || (ask(&mut clients[1], "SET plain 1") == "\"OK\"").then_some(()));
+    assert!(matches!(clients[0].ask(&["SET", "plain", "2"]), Reply::Error(_)));
+    assert_eq!(ask(&mut clients[0], "VV.PUT owner minority"), "[1,0,0]");
+    assert_eq!(ask(&mut clients[1], "VV.PUT owner majority"), "[0,1,0]");
+    network.isolate(&[]);
+    for client in &mut clients {
+        wait_for(
+            client,
+            "owner",
+            r#"{"value":null,"siblings":["minority","majority"],"vector":[1,1,0],"conflicts":1,"#,
+        );
+        assert_eq!(ask(client, "VV CONFLICTS"), r#"["owner"]"#);
+    }
+}
+
+#[test]
+fn restarts_lose_no_write_and_replaced_actors_are_retired() {
+    let mut cluster = Cluster::start(&Shape::three());
+    assert_eq!(ask(&mut connect(&cluster, 2), "VV.DELTA n 1 W 2"), "[0,1,0]");
+    cluster.node_mut(2).kill();
+    cluster.node_mut(2).start();
+    cluster.wait_for_member(1, 2);
+    let mut client = connect(&cluster, 2);
+    // A clean stop hands over even what a pause has held back.
+    ask(&mut client, "VV SYNC PAUSE");
+    assert!(ask(&mut client, "VV.DELTA n 10").starts_with('['));
+    cluster.node(2).signal(Signal::SIGTERM);
+    cluster.node_mut(2).end();
+    wait_for(&mut connect(&cluster, 3), "n", r#"{"value":"11","siblings":[],"vector":[0,2,0],"conflicts":0,"#);
+    cluster.node_mut(2).start();
+    let mut leader = connect(&cluster, 1);
+    until("a retirement is logged", || {
+        ask(&mut leader, "LOG READ 0 FROM 1 COUNT 1000").contains("VV.RETIRE").then_some(())
+    });
+}
+
+#[test]
+fn a_node_without_a_replica_forwards() {
+    let mut cluster = Cluster::start(&Shape::three().joiners(1));
+    cluster.node_mut(4).start();
+    let mut client = until("the new node listens", || Resp::try_connect(&cluster.resp(4)));
+    until("it reaches a replica", || (ask(&mut client, "VV SYNC") == "\"OK\"").then_some(()));
+    assert!(ask(&mut client, "VV.DELTA n 7 W COMMIT").starts_with("[1,0,0"));
+    assert!(ask(&mut client, "VV.GET n").starts_with(r#"["value","7","#));
+}
+
+#[test]
+fn pipelined_commands_take_effect_in_order() {
+    let cluster = Cluster::start(&Shape::three().partitions(4).cpus(&[2, 2, 2]));
+    let mut client = connect(&cluster, 2);
+    for key in ["a", "b", "c", "d"] {
+        let lines = ["VV.DELTA _ 5", "VV.DEL _", "VV.DELTA _ 2", "VV.GET _"].map(|line| line.replace('_', key));
+        let replies = client.pipeline(lines.iter().map(|line| line.split(' ').collect()));
+        assert_eq!(replies[3].field("value"), Some(&Reply::bulk("2")), "{replies:?}");
+    }
+}
+
+#[test]
+fn bad_input_is_refused_without_effect() {
+    let cluster = Cluster::start(&Shape::one());
+    let mut client = connect(&cluster, 1);
+    ask(&mut client, "VV.PUT k v W COMMIT");
+    let before = client.ask(&["VV.GET", "k"]);
+    for (line, error) in [
+        ("VV.PUT k x CONTEXT 00ff", "ERR the context is damaged"),
+        ("VV.PUT k x CONTEXT", "ERR syntax error"),
+        ("VV.PUT k x W 1 W 1", "ERR syntax error"),
+        ("VV.PUT k x W 0", "ERR W is out of range"),
+        ("VV.PUT k x W 2", "ERR W is out of range"),
+        ("VV.DEL k W -1", "ERR W is out of range"),
+        ("VV.DELTA k 1", "WRONGTYPE"),
+        ("VV.DELTA k 9223372036854775808", "ERR value is not an integer or out of range"),
+        ("VV.POLICY k priority 1,1", "ERR invalid rule"),
+        ("VV.POLICY k newest", "ERR invalid rule"),
+        ("VV.COMPARE k 1,x 1", "ERR invalid vector"),
+        ("VV CONFLICTS COUNT 0", "ERR COUNT is out of range"),
+        ("VV SYNC NOW", "ERR syntax error"),
+        ("REQUEST.ID 0-a", "\"OK\""),
+        ("VV.DEL k", "ERR VV commands take no request id"),
+        ("MULTI", "\"OK\""),
+        ("VV.DEL k", "ERR 'vv.del' is not allowed in a transaction"),
+        ("EXEC", "EXECABORT"),
+    ] {
+        let reply = ask(&mut client, line);
+        assert!(reply.starts_with(error), "{line}: {reply}");
+    }
+    assert_eq!(ask(&mut client, "FLUSHALL"), "\"OK\"");
+    assert_eq!(client.ask(&["VV.GET", "k"]), before);
+}
+
+#[test]
+fn the_native_client_resolves_a_conflict_and_metrics_count_it() -> Result<(), RequestError> {
+    let cluster = Cluster::start(&Shape::three().partitions(4));
+    let [mut one, mut two] = [1, 2].map(|node| Client::connect(cluster.client(node)).unwrap());
+    one.vv_put(b"cart", b"tea", None, Acknowledge::Commit)?;
+    assert_eq!(two.vv_put(b"cart", b"milk", None, Acknowledge::Copies(3))?.counts()[1], 1);
+    two.vv_sync()?;
+    assert_eq!(two.vv_conflicts(10)?, [b"cart"]);
+    two.vv_set_policy(b"cart", Rule::Priority(vec![NodeId(1)]))?;
+    assert_eq!(
+        (two.vv_policy(b"cart")?.to_string(), two.vv_get(b"cart")?.value()),
+        ("priority 1".into(), Some(&b"tea"[..]))
+    );
+    let merged = two.vv_resolve(b"cart", Acknowledge::Commit, |siblings| siblings.join(&b'+'))?;
+    assert_eq!((merged.siblings(), merged.conflicts()), (&[b"tea+milk".to_vec()][..], 1));
+    two.vv_del(b"cart", Some(merged.context()), Acknowledge::Commit)?;
+    assert_eq!(two.vv_get(b"cart")?.value(), None);
+    let metrics = super::admin::get(&cluster.admin(2), "/metrics").body;
+    for line in ["quorate_vv_writes_total 3.0", "quorate_vv_conflicts_total 1.0", "quorate_vv_pending_bytes 0.0"] {
+        assert!(metrics.lines().any(|known| known == line), "{line}:\n{metrics}");
+    }
+    Ok(())
+}
