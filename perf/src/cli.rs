@@ -92,6 +92,8 @@ enum Verb {
     Sink(SinkArgs),
     /// Measure pub/sub fan-out throughput, compared with Redis
     Fanout(FanoutArgs),
+    /// Measure the latency of version vector writes and reads, relative to SET
+    Versions(VersionsArgs),
     /// Plot saved histograms as SVG percentile curves
     Plot(PlotArgs),
     #[command(hide = true)]
@@ -241,6 +243,8 @@ struct RejoinArgs {
     quorate: Option<PathBuf>,
 }
 
+type VersionsArgs = CoherenceArgs;
+
 #[derive(Debug, Args)]
 struct LeasesArgs {
     /// Sequential lease grants per round
@@ -363,6 +367,7 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Coherence(arguments) => run_coherence(&output, &arguments),
         Verb::Sink(arguments) => run_sink(&output, &arguments),
         Verb::Fanout(arguments) => run_fanout(&output, &arguments),
+        Verb::Versions(arguments) => run_versions(&output, &arguments),
         Verb::Plot(arguments) => run_plot(&arguments),
         Verb::ExecChild { parent, program, arguments } => exec_child(parent, &program, &arguments).map(|()| true),
         Verb::FloorNode(FloorNode::Lead(options)) => lead(&options).map(|()| true),
@@ -474,6 +479,14 @@ fn run_rejoin(output: &OutputArgs, arguments: &RejoinArgs) -> Result<bool> {
     let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
     let RejoinArgs { keys, rate, rounds, .. } = *arguments;
     let trial = rejoin::Trial { keys, rate, rounds, harness, daemon };
+    let mut report = output.begin()?;
+    trial.run(&mut report)?;
+    report.finish()
+}
+
+fn run_versions(output: &OutputArgs, arguments: &VersionsArgs) -> Result<bool> {
+    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
+    let trial = crate::versions::Trial { requests: arguments.requests, rounds: arguments.rounds, harness, daemon };
     let mut report = output.begin()?;
     trial.run(&mut report)?;
     report.finish()

@@ -43,3 +43,4 @@ pub mod sink;
 pub mod sweep;
 pub mod system;
 mod throughput;
+mod versions;

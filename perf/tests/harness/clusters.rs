@@ -89,6 +89,18 @@ fn a_node_that_lost_its_memory_counts_again_while_clients_write() -> Result<()> 
 }
 
 #[test]
+fn versioned_writes_are_measured_and_counted_once() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    let ended = std::process::Command::new(harness).args(["versions", "--requests", "50", "--rounds", "2"]).output()?;
+    assert!(
+        ended.status.success() && String::from_utf8(ended.stdout)?.contains("VV.DELTA W 1: p50"),
+        "{:?}",
+        ended.stderr
+    );
+    Ok(())
+}
+
+#[test]
 fn leases_are_taken_and_others_hear_of_each() -> Result<()> {
     let Some((_turn, harness, daemon)) = find_programs() else { return Ok(()) };
     let trial = leases::Trial { leases: 50, held: 500, rounds: 2, harness, daemon };
