@@ -22,6 +22,7 @@
 mod content;
 #[cfg(feature = "testing")]
 mod inspection;
+mod quorums;
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -29,7 +30,7 @@ use std::collections::BinaryHeap;
 use crate::cache::Cache;
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
-use crate::group::{Group, GroupStatus, Offers, Request, Shared, Submitted, Timer};
+use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Timer};
 use crate::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::links::Links;
 use crate::log::LogFull;
@@ -159,6 +160,7 @@ impl Engine {
             connected: Vec::new(),
             busy: Vec::new(),
             timers,
+            quorums: SharedQuorums::default(),
         };
         let position_count = groups.iter().map(|group| group.group.0 as usize + 1).max().unwrap_or(0);
         let mut positions = vec![None; position_count];

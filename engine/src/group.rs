@@ -20,6 +20,7 @@ mod left;
 mod lines;
 mod news;
 mod offers;
+mod quorums;
 mod readers;
 mod reading;
 mod renewals;
@@ -51,6 +52,7 @@ use left::LeftWrites;
 use readers::Readers;
 
 pub(crate) use offers::Offers;
+pub(crate) use quorums::SharedQuorums;
 pub(crate) use reading::Reading;
 
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
@@ -81,6 +83,7 @@ pub(crate) struct Shared {
     pub(crate) pace: Pace,
     /// What is to happen at a time of its own.
     pub(crate) timers: Wheel<Timer>,
+    pub(crate) quorums: SharedQuorums,
 }
 
 /// What a timer is about.
@@ -581,6 +584,11 @@ impl Group {
             Role::Candidate(_) => false,
             Role::Follower(_) => true,
         }
+    }
+
+    /// Whether `me` is an active member whose state is not known to be wrong.
+    pub(crate) fn is_sound_member(&self, me: ReplicaId) -> bool {
+        self.diverged.is_none() && self.news.as_ref().is_none_or(|news| news.active.counts(me))
     }
 
     pub(crate) fn leads(&self) -> bool {

@@ -23,6 +23,7 @@ pub mod machine;
 pub mod message;
 pub mod output;
 pub mod planted;
+pub mod quorum;
 mod replica;
 pub mod replication;
 pub mod sink;

@@ -223,6 +223,19 @@ pub mod coherence {
     ];
 }
 
+/// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
+pub mod quorum {
+    /// A read lease does not replace the confirmation.
+    pub const NO_LEASE: u32 = 601;
+    /// Only the echo of an append sent strictly after the read confirms it.
+    pub const LATER_ECHO: u32 = 602;
+    /// While a change may be active, its members confirm too.
+    pub const NEXT_MEMBERS: u32 = 603;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[NO_LEASE, LATER_ECHO, NEXT_MEMBERS];
+}
+
 /// Orderings of [`lines`](crate::sync::lines) that can be weakened by one step: all that are stronger than relaxed. Loom finds each
 /// (`tests/loom/lines.rs`).
 pub mod ordering {
@@ -254,7 +267,7 @@ pub fn choose(bug: u32) {
 #[must_use]
 pub fn is(bug: u32) -> bool {
     debug_assert!(
-        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL].iter().any(|all| all.contains(&bug)),
+        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL].iter().any(|all| all.contains(&bug)),
         "{bug} is not listed"
     );
     CHOSEN.load(Ordering::Relaxed) == bug

@@ -20,6 +20,7 @@ use crate::control::planner::NotLost;
 use crate::control::roster::{Doors, RosterError};
 use crate::control::state::Planned;
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::quorum::QuorumError;
 
 /// What is wanted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -204,4 +205,7 @@ pub enum Refusal {
     /// The node cannot be spared, or is none.
     #[error(transparent)]
     Roster(#[from] RosterError),
+    /// The cluster cannot have this N, R and W.
+    #[error(transparent)]
+    Quorum(#[from] QuorumError),
 }

@@ -4,7 +4,7 @@
 //!
 //! | a change is pending | the active leader is well | then |
 //! |---|---|---|
-//! | no | yes | a learner is counted, or the epoch renewed, if the leader asks for that; a member that is not to hold the group any more goes once those hold it that are to come, and if that is the leader, another one takes over first |
+//! | no | yes | a learner is counted, or the epoch renewed, if the leader asks for that; a member that is not to hold the group any more goes once those hold it that are to come, and if that is the leader, another one takes over first; then the group gets the configured W |
 //! | no | no | a member that is well takes over |
 //! | yes, and its leader is well and in time | | wait |
 //! | yes, but not in time, or its leader is suspected | yes | the active leader goes on in a new epoch |
@@ -152,6 +152,7 @@ impl Planner {
                     asked
                         .and_then(|(_, ask)| view.answer(ask))
                         .or_else(|| view.leave(&load, |node| self.is_behind(group, node, now)))
+                        .or_else(|| view.change_write_quorum())
                 }
                 // A leader that was deposed for nothing may be the only one that is well, or the only one that can lead: then it
                 // leads again.
@@ -373,8 +374,20 @@ impl View<'_> {
         runs.filter(|run| !active.counts(*run))
     }
 
+    /// Returns the W of the next change. A lower W applies at once, so that it can revive a group that lacks its old quorum;
+    /// a higher one waits for [`View::change_write_quorum`].
     fn write_quorum(&self) -> usize {
-        self.state.birth().write_quorum
+        self.record.active().write_quorum.min(self.state.quorum_config().write_quorum())
+    }
+
+    /// Gives the group the configured W, once all new members have joined and that many are well.
+    fn change_write_quorum(&self) -> Option<Planned> {
+        let (active, write_quorum) = (self.record.active(), self.state.quorum_config().write_quorum());
+        let staying = || self.well().iter().filter(|member| self.is_placed(member.node)).count();
+        if active.write_quorum == write_quorum || self.awaited() > 0 || staying() < write_quorum {
+            return None;
+        }
+        Some(Planned { write_quorum, ..self.change_live(active.members.clone())? })
     }
 
     /// Whether the leader of the pending change reports a snapshot transfer that any other leader would have to repeat. If a

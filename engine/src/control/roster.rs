@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::GroupConfig;
 use crate::control::state::JUMP;
 use crate::ids::{GroupId, NodeId};
 
@@ -214,6 +215,20 @@ pub(super) fn place(
         nodes.sort_unstable();
     }
     placed
+}
+
+/// Takes nodes off each group's list until `replicas` are left: first those that are down, then those that are still
+/// copying it, then those that hold the most groups. A leader that is up stays, so no takeover is needed.
+pub(super) fn shrink(groups: Vec<(&GroupConfig, &mut Vec<NodeId>)>, able: &BTreeSet<NodeId>, replicas: usize) {
+    let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
+    groups.iter().flat_map(|(_, nodes)| nodes.iter()).for_each(|node| *load.entry(*node).or_default() += 1);
+    for (active, nodes) in groups {
+        nodes.sort_by_key(|node| (!able.contains(node), !active.has_node(*node), *node != active.leader, load[node]));
+        for node in nodes.drain(replicas.min(nodes.len())..) {
+            load.entry(node).and_modify(|held| *held -= 1);
+        }
+        nodes.sort_unstable();
+    }
 }
 
 #[cfg(test)]

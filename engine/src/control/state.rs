@@ -25,6 +25,7 @@
 mod birth;
 mod groups;
 mod nodes;
+mod quorums;
 mod restored;
 mod versions;
 
@@ -42,6 +43,7 @@ use crate::control::roster::{NODES_MAX, Roster, Unwelcome};
 use crate::control::upgrade::VERSION_KEY;
 use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::quorum::QuorumConfig;
 use crate::replication::quorum::seal_quorum;
 
 pub use self::birth::Birth;
@@ -72,6 +74,9 @@ pub struct State {
     /// Omitted at version 1, so that old and new builds write the same snapshots.
     #[serde(default, skip_serializing_if = "FeatureVersion::is_v1")]
     feature_version: FeatureVersion,
+    /// Set once an operator has changed N, R or W, which needs version 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    quorum_config: Option<QuorumConfig>,
 }
 
 /// How the last operation of a run ended.
@@ -248,6 +253,7 @@ impl State {
             roster: Roster::default(),
             replaced: None,
             feature_version: FeatureVersion::V1,
+            quorum_config: None,
         }
     }
 
@@ -494,12 +500,12 @@ impl State {
             Decision::Set { key, value, .. } if key == VERSION_KEY && !self.try_finalize(value) => {
                 Outcome::Refused(Refusal::Overtaken)
             }
-            Decision::Set { key, value, version } => match self.keyspace.set(key, value, *version) {
+            Decision::Set { key, value, version } => match self.store(key, value, *version) {
                 Ok(version) => {
                     happened.push(Event::Stored { key: key.clone(), version });
                     Outcome::Stored { version }
                 }
-                Err(error) => Outcome::Refused(error.into()),
+                Err(refusal) => Outcome::Refused(refusal),
             },
             Decision::Delete { key, version } => match self.keyspace.delete(key, *version) {
                 Ok(was_there) => {
@@ -532,6 +538,13 @@ impl State {
         };
         self.answered.insert(caller.node, Answered { run: caller, number, outcome: outcome.clone() });
         Some(outcome)
+    }
+
+    fn store(&mut self, key: &str, value: &[u8], expected: Option<u64>) -> Result<u64, Refusal> {
+        if expected.is_none() {
+            self.try_configure(key, value)?;
+        }
+        Ok(self.keyspace.set(key, value, expected)?)
     }
 }
 

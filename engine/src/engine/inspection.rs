@@ -53,6 +53,7 @@ impl Engine {
             links,
             pace,
             timers: _,
+            quorums: _,
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");
         (me, waiter_count, parked_count, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms)

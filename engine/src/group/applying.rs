@@ -51,7 +51,7 @@ impl Leading<'_> {
     /// Applies what is committed up to an entry, and answers who has waited for it.
     fn apply(&mut self, shared: &mut Shared, now: Instant, through: LogIndex) {
         let used_before = self.replica.state.used_bytes();
-        let Leader { waiting, lines, uncommitted, coherence, .. } = &mut *self.leader;
+        let Leader { waiting, lines, uncommitted, coherence, quorums, .. } = &mut *self.leader;
         let answer_bytes_max = shared.settings.answer_bytes_max;
         let has_readers = !self.readers.is_empty();
         let (group, at_all) = (self.config.group, &mut *shared);
@@ -60,7 +60,7 @@ impl Leading<'_> {
             *reserved_bytes -= uncommitted.take(entry.raw().len());
             let called = lines.take_called(entry.id().index);
             let Some(token) = waiting.take_write(entry.id().index) else {
-                return apply(state, entry, &mut AnswerSink::discard());
+                return apply(state, entry, &mut quorums.writes.answer_sink(entry.id().index));
             };
             let is_crowded = outputs.answer_bytes() + coherence.held_bytes > answer_bytes_max;
             let execute = |state: &mut State, out: &mut Vec<u8>| {

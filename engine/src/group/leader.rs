@@ -38,6 +38,7 @@ use super::divergence::{Dispute, OwnFault};
 use super::expiry::Expiry;
 use super::hearing::Hearing;
 use super::lines::Lines;
+use super::quorums::QuorumRequests;
 use super::readers::Coherence;
 use super::renewals::Spread;
 use super::sending::next_chunk_at;
@@ -51,6 +52,7 @@ pub(super) struct Leader {
     pub(super) waiting: WaitingList,
     /// Who waits for leases and business requests.
     pub(super) lines: Lines,
+    pub(super) quorums: QuorumRequests,
     pub(super) uncommitted: Uncommitted,
     /// How far those who answer reads agree.
     pub(super) coherence: Coherence,
@@ -155,6 +157,7 @@ impl Leader {
             status,
             waiting: WaitingList::default(),
             lines: Lines::default(),
+            quorums: QuorumRequests::default(),
             uncommitted: Uncommitted::default(),
             coherence: Coherence::default(),
             spread: Spread::default(),
@@ -215,6 +218,7 @@ impl Leader {
             shared.outputs.reply(waiter.token, Ended::Refused(refusal));
         }
         self.coherence.end_all(shared, refusal);
+        self.end_quorum_requests(shared, refusal);
         self.refuse_lines(shared, refusal);
         shared.reserved_bytes -= self.reserved_bytes();
     }
@@ -379,6 +383,7 @@ impl Leader {
         let waiting = earlier(self.waiting.next_deadline(), earlier(self.found_at, self.ask_at));
         let waiting = earlier(waiting, self.next_listening(config, replica, settings, set));
         let waiting = earlier(waiting, earlier(self.lines.next_alarm(), self.spread.next_alarm()));
+        let waiting = earlier(waiting, self.quorums.next_alarm(settings));
         earlier(earlier(waiting, expiry), earlier(self.notice_due, probe))
     }
 }
@@ -723,6 +728,7 @@ impl Leading<'_> {
             self.advance_coherent(shared, now);
         }
         self.serve_reads(shared, now);
+        let awaits_confirmation = self.advance_quorums(shared, now);
         let wants_lease = core::mem::take(&mut self.leader.wants_lease);
         let mut is_behind = false;
         for peer in 0..self.leader.peers.len() {
@@ -744,6 +750,7 @@ impl Leading<'_> {
         // A leader that reaches too few members refuses what it is asked, and yet is waited for.
         let is_waiting = self.replica.commit < self.replica.log.last()
             || self.leader.waiting.has_reads()
+            || awaits_confirmation
             || self.check_quorum(shared).is_err();
         self.leader.waits_since = self.leader.waits_since.or(Some(now)).filter(|_| is_waiting);
     }

@@ -10,6 +10,7 @@ use crate::entry::EntryKind;
 use crate::ids::{LogIndex, ReplicaId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, limit_at};
+use crate::machine::extension::quorum::QuorumCommand;
 use crate::machine::extension::transaction;
 use crate::machine::proposed;
 use crate::output::{Bottleneck, Ended, Refusal, Token};
@@ -59,6 +60,11 @@ impl Leading<'_> {
         if matches!(command.op, Op::Machine | Op::Carry) && transaction::within(&command).is_some() {
             return self.submit_transaction(shared, now, request, &command);
         }
+        if matches!(command.op, Op::Machine | Op::Carry | Op::Settle)
+            && let Some(QuorumCommand::Set { quorum, .. }) = QuorumCommand::of(&command.executed())
+        {
+            return self.submit_quorum_write(shared, now, request, (command, quorum));
+        }
         self.submit_write(shared, now, request, command)
     }
 
@@ -78,7 +84,7 @@ impl Leading<'_> {
     }
 
     #[inline(always)]
-    fn submit_write(
+    pub(super) fn submit_write(
         &mut self,
         shared: &mut Shared,
         now: Instant,
@@ -168,7 +174,8 @@ impl Leading<'_> {
         let after = request.after.min(self.replica.log.last());
         let may_read = self.leader.may_read(self.replica.commit);
         let is_leased = now < lease_end || planted::is(1);
-        if may_read && is_leased && after <= self.replica.applied.index {
+        let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));
+        if may_read && (is_leased || confirms_itself()) && after <= self.replica.applied.index {
             self.answer_read(shared, now, request.token, command, request.level);
             return Ok(Submitted::Taken);
         }
@@ -194,6 +201,9 @@ impl Leading<'_> {
     ) {
         if self.park_read(shared, now, (token, level), command) {
             return;
+        }
+        if let Some(QuorumCommand::Get { key, options }) = QuorumCommand::of(command) {
+            return self.begin_quorum_read(shared, now, (token, level), (key, options));
         }
         // What has become of a request is known by what is logged: the time of this leader is not that of the next one.
         // The same goes for listings, which skip what has expired.

@@ -20,6 +20,7 @@
 
 pub mod conditional;
 pub mod decimal;
+pub mod quorum;
 pub mod transaction;
 
 use super::answer::AnswerSink;
@@ -39,6 +40,7 @@ fn wrapper_of(id: u8) -> Option<&'static dyn Wrapper> {
         transaction::MODULE => Some(&transaction::Transactions),
         conditional::MODULE => Some(&conditional::Conditionals),
         decimal::MODULE => Some(&decimal::Decimals),
+        quorum::MODULE => Some(&quorum::Quorums),
         _ => None,
     }
 }

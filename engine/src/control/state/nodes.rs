@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::quorums::zone_key;
 use super::{Holder, Registered, State};
 use crate::control::journal::Event;
 use crate::control::operation::Left;
@@ -49,7 +50,7 @@ impl State {
     }
 
     /// Has each group held by as many nodes as there are replicas, if there are so many, and by none that is to hold nothing.
-    fn place(&mut self) {
+    pub(super) fn place(&mut self) {
         let placed = self.placed_without(&self.roster.idle());
         for (group, nodes) in self.groups.iter_mut().zip(placed) {
             group.nodes = nodes;
@@ -59,8 +60,11 @@ impl State {
     /// Returns the nodes that would hold each group if these ones held none.
     fn placed_without(&self, leaving: &BTreeSet<NodeId>) -> Vec<Vec<NodeId>> {
         let held: Vec<&[NodeId]> = self.groups.iter().map(|group| group.nodes.as_slice()).collect();
-        let able = self.runs().filter(|run| !self.down.contains(run)).map(|run| run.node).collect();
-        place(&held, leaving, &able, self.birth.replicas)
+        place(&held, leaving, &self.nodes_up(), self.quorum_config().replicas())
+    }
+
+    pub(super) fn nodes_up(&self) -> BTreeSet<NodeId> {
+        self.runs().filter(|run| !self.down.contains(run)).map(|run| run.node).collect()
     }
 
     /// Has a node hold nothing, or groups again like any other.
@@ -75,7 +79,7 @@ impl State {
         }
         if is_wanted {
             let leaving = self.roster.idle().into_iter().chain([node]).collect();
-            let need = self.birth.write_quorum;
+            let need = self.quorum_config().write_quorum();
             let placed = (0..).map(GroupId).zip(self.placed_without(&leaving));
             let up = |nodes: &[NodeId]| {
                 nodes.iter().filter(|node| self.current(**node).is_some_and(|run| !self.down.contains(&run))).count()
@@ -114,6 +118,7 @@ impl State {
         self.answered.remove(&node);
         self.forget_condition(node);
         self.roster.remove(node);
+        self.keyspace.delete(&zone_key(node), None).expect("no version is expected");
         happened.push(Event::NodeRemoved { node });
         Ok(())
     }

@@ -1,0 +1,72 @@
+//! N, R, W and zones in the core's state.
+//!
+//! Both are written to reserved keys of the core, so the log has no new kind of entry. Below feature version 2 nodes propose
+//! neither, and the key of the configuration is a key like any other.
+
+use std::collections::BTreeSet;
+
+use super::State;
+use crate::control::operation::Operation;
+use crate::control::roster::shrink;
+use crate::feature::FeatureVersion;
+use crate::ids::NodeId;
+use crate::quorum::{QuorumConfig, QuorumError, QuorumPolicy};
+
+const CONFIG_KEY: &str = "quorate:quorum";
+
+impl Operation {
+    /// Returns the operation that changes N, R and W. It needs feature version 2.
+    #[must_use]
+    pub fn configure_quorums(config: QuorumConfig) -> Self {
+        Self::Set { key: CONFIG_KEY.to_owned(), value: <[u8; 4]>::from(config).into(), version: None }
+    }
+
+    /// Returns the operation that records the zone of a node, or that it has none.
+    #[must_use]
+    pub fn register_zone(node: NodeId, zone: Option<&str>) -> Self {
+        let key = zone_key(node);
+        match zone {
+            Some(zone) => Self::Set { key, value: zone.into(), version: None },
+            None => Self::Delete { key, version: None },
+        }
+    }
+}
+
+pub(super) fn zone_key(node: NodeId) -> String {
+    format!("quorate:zone:{node}")
+}
+
+impl State {
+    /// Returns the N, R and W that groups are to have. [`State::birth`] keeps those that the cluster began with.
+    #[must_use]
+    pub fn quorum_config(&self) -> QuorumConfig {
+        self.quorum_config.unwrap_or_else(|| QuorumConfig::initial(self.birth.replicas, self.birth.write_quorum))
+    }
+
+    /// Returns what leaders need to serve quorum requests; `None` below feature version 2.
+    #[must_use]
+    pub fn quorum_policy(&self) -> Option<QuorumPolicy> {
+        let zone = |node: &NodeId| {
+            let stored = self.keyspace.get(&zone_key(*node))?;
+            Some((*node, String::from_utf8_lossy(&stored.value).into_owned()))
+        };
+        (self.feature_version >= FeatureVersion::V2)
+            .then(|| QuorumPolicy::new(self.quorum_config()).with_zones(self.nodes.keys().filter_map(zone)))
+    }
+
+    /// If a write to the core's keys is a configuration, adopts it and places each group on N nodes. The planner then moves
+    /// the groups there.
+    pub(super) fn try_configure(&mut self, key: &str, value: &[u8]) -> Result<(), QuorumError> {
+        let is_config = key == CONFIG_KEY && self.feature_version >= FeatureVersion::V2;
+        let Some(config) = QuorumConfig::decode(value).filter(|_| is_config) else { return Ok(()) };
+        let able: BTreeSet<NodeId> = &self.nodes_up() - &self.roster.idle();
+        if able.len() < config.replicas() {
+            return Err(QuorumError::TooFewNodes { have: able.len(), need: config.replicas() });
+        }
+        self.quorum_config = Some(config);
+        let groups = self.groups.iter_mut().map(|group| (group.record.active(), &mut group.nodes));
+        shrink(groups.collect(), &able, config.replicas());
+        self.place();
+        Ok(())
+    }
+}
