@@ -37,6 +37,7 @@ mod copies;
 mod door;
 mod events;
 mod once;
+mod quorums;
 mod window;
 
 use std::io;

@@ -35,6 +35,7 @@ pub(crate) mod exchange;
 mod links;
 pub mod meeting;
 mod probes;
+pub(crate) mod quorums;
 mod restoring;
 mod run;
 mod standing;
@@ -108,6 +109,7 @@ pub(crate) struct Control {
     told_events_at: Instant,
     said: Said,
     upgrade: Upgrade,
+    register_zone_at: Instant,
 }
 
 /// What becomes of a connection after a frame.
@@ -158,6 +160,7 @@ impl Control {
             next_event: 1,
             told_events_at: Instant(0),
             said: Said::default(),
+            register_zone_at: Instant(0),
         };
         // A core of one has nobody to wait for.
         control.end_meeting();

@@ -51,6 +51,7 @@ mod parked;
 mod peers;
 mod pubsub;
 mod questions;
+mod quorums;
 mod replies;
 mod requests;
 mod resp;
@@ -74,8 +75,10 @@ use quorate_engine::engine::{Engine, Input};
 use quorate_engine::ids::{CpuId, EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, resolve_absolute};
+use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::message::Message;
 use quorate_engine::output::{Output, Token};
+use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, Request as EngineRequest};
@@ -162,6 +165,7 @@ impl Cpu {
         // The core says which run this is.
         let me = ReplicaId { node: facts.node, incarnation: Incarnation(0) };
         let mut engine = Engine::new(facts.engine.clone(), me, facts.groups_on(id));
+        engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
         engine.follow(facts.settings.sink().is_some());
         if facts.cpu_count > 1 {
             lines::share(&mut engine, &shared);
@@ -303,6 +307,7 @@ impl Cpu {
             let unled = self.engine.unled(now).collect();
             self.front.shared.exchange.set_unled(self.front.id, unled);
             self.follow_leaders();
+            self.report_quorums();
             // One more connection to a node that is connected is no change by itself.
             self.front.note_hearing(&self.engine, self.front.facts.groups());
         }
@@ -317,6 +322,9 @@ impl Cpu {
 
     /// Has a command executed wherever its group is led; the answer comes to `origin`.
     fn execute(&mut self, origin: Origin, task: &Task<'_>) {
+        if QuorumCommand::of_bytes(task.command).is_some_and(|command| self.intercept_quorum(origin, task, command)) {
+            return;
+        }
         let home = self.front.facts.home_of(task.group);
         if home != self.front.id {
             if !self.read_line(origin, task) {
@@ -449,6 +457,9 @@ impl Cpu {
                 self.front.requests.hasten(Executor::Node(before), group, late);
             }
         }
+        if let Some(policy) = mail.quorum_policy {
+            self.set_quorum_policy(policy);
+        }
         if let Some(members) = mail.members {
             self.follow_members(members);
         }
@@ -504,6 +515,7 @@ impl Cpu {
             Ok(Some(until @ Until::Written)) if self.front.has_agreed_keys(task.command) => {
                 (Level::Coherent, Some(until))
             }
+            Ok(Some(until @ Until::Written)) if level == Level::Commit => (Level::Sink, Some(until)),
             Ok(Some(until @ Until::Written)) => (level, Some(until)),
             Ok(Some(until @ Until::Settled)) => (Level::Decided, Some(until)),
             Err(failed) => return self.front.finish(origin, &Ending::Failed(failed)),

@@ -35,6 +35,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     page.cpus(shared);
     page.core(shared);
     page.sink(shared);
+    page.quorums(facts, shared);
     let groups: Vec<&GroupCensus> = census.iter().flatten().flat_map(|census| &census.groups).collect();
     page.groups(&groups);
     page.replicas(facts, &groups);
@@ -139,6 +140,29 @@ impl Page {
         ] {
             self.counter(name, help, [(Labels::new(), whole(count))]);
         }
+    }
+
+    fn quorums(&mut self, facts: &Facts, shared: &Shared) {
+        let config = shared.exchange.quorums.config(facts);
+        let sizes = [("n", config.replicas()), ("r", config.read_quorum()), ("w", config.write_quorum())];
+        let sizes = sizes.map(|(name, size)| (labelled("parameter", name), whole(size as u64)));
+        self.gauge("quorum_config", "The cluster's replica count, read quorum and write quorum", sizes);
+        let measured = shared.exchange.quorums.measured();
+        let (counts, outcome) = (measured.counts, |(name, count)| (labelled("outcome", name), whole(count)));
+        let reads = [
+            ("confirmed", counts.reads_confirmed),
+            ("stale", measured.stale_reads),
+            ("noquorum", counts.reads_refused),
+        ];
+        self.counter("quorum_reads", "QUORUM.GET requests that this node has led or polled", reads.map(outcome));
+        let writes = [
+            ("committed", counts.writes_committed),
+            ("accepted", counts.writes_accepted),
+            ("underreplicated", counts.writes_underreplicated),
+        ];
+        self.counter("quorum_writes", "QUORUM.SET requests that this node has led", writes.map(outcome));
+        let help = "Replicas that caught up while a quorum read waited for them";
+        self.counter("quorum_repairs", help, [(Labels::new(), whole(counts.repairs))]);
     }
 
     fn core(&mut self, shared: &Shared) {

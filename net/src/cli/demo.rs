@@ -1,5 +1,6 @@
 //! `quorate demo`: stories that run by themselves on this machine, and check themselves at the end.
 
+mod clinic;
 mod desk;
 pub mod factory;
 pub mod failover;
@@ -23,6 +24,8 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Story {
+    /// Share patient records by quorum: five nodes work with two down and refuse with three
+    Clinic(clinic::Arguments),
     /// A replicated state machine shuts down an overheating machine
     Factory(factory::Arguments),
     /// Kill leaders under write load, time each failover and check that no acknowledged write is lost
@@ -60,6 +63,7 @@ fn on_nodes(
 /// As the story.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     match &arguments.story {
+        Story::Clinic(arguments) => clinic::run(arguments),
         Story::Factory(arguments) => factory::run(arguments),
         Story::Failover(arguments) => failover::run(arguments),
         Story::Insurer(arguments) => insurer::run(arguments),

@@ -110,6 +110,12 @@ pub enum RequestError {
     /// A command of the delay buffer was not sent, because an argument is out of range.
     #[error(transparent)]
     InvalidEvent(#[from] quorate_engine::machine::events::InvalidEvent),
+    /// [`Client::quorum_set`] only: the write is committed, but fewer replicas hold it than requested.
+    #[error("{text}")]
+    Underreplicated {
+        /// How many do.
+        text: String,
+    },
 }
 
 impl Client {

@@ -11,6 +11,7 @@ use super::value::ValueProblem;
 pub(super) static NAMED: &[&Key] = &[
     // One line per key.
     &CLIENTS_ORDERED,
+    &NODE_ZONE,
 ];
 
 pub(crate) static CLIENTS_ORDERED: Key = named(
@@ -18,6 +19,13 @@ pub(crate) static CLIENTS_ORDERED: Key = named(
     Kind::Flag,
     Fallback::Text("false"),
     "whether RESP connections start with CLIENT ORDERED ON, which runs pipelined commands one at a time",
+);
+
+pub(crate) static NODE_ZONE: Key = named(
+    ("node", "zone"),
+    Kind::Name { len_max: 64 },
+    Fallback::Absent("no zone"),
+    "the failure domain of this node, such as a data center; QUORUM.SET with W LOCAL or W EACH needs one on every node",
 );
 
 /// Defines a key that is identified by its name alone. Its `id` is a placeholder and must not leave the crate.

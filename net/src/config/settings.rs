@@ -239,6 +239,11 @@ impl Settings {
         self.named(&registry::CLIENTS_ORDERED) == Some(&Value::Flag(true))
     }
 
+    /// Returns `node.zone`.
+    pub(crate) fn zone(&self) -> Option<&str> {
+        if let Value::Name(zone) = self.named(&registry::NODE_ZONE)? { Some(zone) } else { None }
+    }
+
     /// Returns what is the same on every node.
     #[must_use]
     pub fn cluster(&self) -> &ClusterSettings {

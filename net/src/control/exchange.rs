@@ -22,11 +22,13 @@ use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::state::REPORTS_MAX;
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
+use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::sink::{Answer, Kept, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
 
 use super::declines::Declines;
+use super::quorums::QuorumView;
 use super::tally::{NodeRun, Tally};
 use crate::cpu::{Bell, Census, Key};
 use crate::node::members::Members;
@@ -47,6 +49,7 @@ pub(crate) struct Exchange {
     /// What has happened at this node and the core has not been told yet.
     reports: Mutex<Vec<Event>>,
     pub(crate) declines: Declines,
+    pub(crate) quorums: QuorumView,
     /// Wakes the control thread, once it runs.
     pub(crate) waker: OnceLock<Waker>,
     /// What this node has to do with the core, for those who ask.
@@ -143,6 +146,8 @@ pub(crate) struct Mail {
     pub(crate) run: Option<ReplicaId>,
     /// Who belongs to the cluster, if that has changed.
     pub(crate) members: Option<Arc<Members>>,
+    /// N, R, W and zones, if they have changed.
+    pub(crate) quorum_policy: Option<QuorumPolicy>,
     /// What was said last of groups.
     pub(crate) groups: BTreeMap<GroupId, GroupNews>,
     /// How operations of this CPU have ended.
@@ -223,6 +228,7 @@ impl Exchange {
             tally: Mutex::default(),
             reports: Mutex::default(),
             declines: Declines::default(),
+            quorums: QuorumView::default(),
             waker: OnceLock::new(),
             core: Mutex::default(),
             is_over: AtomicBool::new(false),
@@ -239,6 +245,11 @@ impl Exchange {
     /// Tells all CPUs who belongs to the cluster.
     pub(crate) fn post_members(&self, members: &Arc<Members>) {
         self.post(|mail| mail.members = Some(Arc::clone(members)));
+    }
+
+    /// Tells all CPUs of N, R, W and zones.
+    pub(super) fn post_quorum_policy(&self, policy: &QuorumPolicy) {
+        self.post(|mail| mail.quorum_policy = Some(policy.clone()));
     }
 
     /// Tells all CPUs what the core says about a group. The caller sees to it that news only get newer.

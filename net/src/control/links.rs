@@ -142,7 +142,10 @@ impl Control {
             }
             FromCore::Operated { to, number, outcome } => self.hear_outcome(to, number, outcome),
             FromCore::Unwelcome(why) => self.hear_unwelcome(why),
-            FromCore::Roster { version, doors, removed, upgrade } => {
+            FromCore::Roster { version, doors, removed, upgrade, quorums } => {
+                if let Some((index, policy)) = quorums {
+                    self.record_quorum_policy(index, policy);
+                }
                 if let Some((index, status)) = upgrade {
                     self.shared.upgrade.record(index, status);
                 }

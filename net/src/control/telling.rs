@@ -160,7 +160,8 @@ impl Control {
 pub(super) fn roster_words(state: &State) -> FromCore {
     let (roster, upgrade) = (state.roster(), Some((state.journal().next(), state.upgrade_status())));
     let removed = roster.removed().iter().copied().collect();
-    FromCore::Roster { version: roster.version(), doors: roster.doors().clone(), removed, upgrade }
+    let quorums = state.quorum_policy().map(|policy| (state.journal().next(), policy));
+    FromCore::Roster { version: roster.version(), doors: roster.doors().clone(), removed, upgrade, quorums }
 }
 
 /// Returns the members of a group that are gone, if it cannot be led again without them.

@@ -10,6 +10,7 @@ use quorate_engine::control::operation::Operation;
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
+use quorate_engine::quorum::QuorumPolicy;
 
 use super::telling::roster_words;
 use super::{Control, Part};
@@ -58,6 +59,8 @@ pub(super) struct Upgrade {
     index: u64,
     status: UpgradeStatus,
     step: Option<Operation>,
+    /// The quorum policy that was sent with `status`.
+    quorums: Option<QuorumPolicy>,
     /// Nodes whose next handshake is rejected: version 1 logs the reason only if it comes in the handshake.
     outdated: BTreeSet<NodeId>,
 }
@@ -96,13 +99,18 @@ impl Upgrade {
 }
 
 impl Control {
-    /// Follows the local core's state and sends a changed status to all connected nodes.
+    /// Follows the local core's state and sends a changed status or quorum policy to all connected nodes.
     pub(super) fn advance_upgrade(&mut self) {
         let Some(core) = self.core() else { return };
         let Some(state) = core.state().filter(|state| state.journal().next() != self.upgrade.index) else { return };
         let (index, status, step) = (state.journal().next(), state.upgrade_status(), core.upgrade_step());
-        if status != self.upgrade.status {
+        let quorums = state.quorum_policy();
+        if status != self.upgrade.status || quorums != self.upgrade.quorums {
             self.say_to_all(&roster_words(state));
+            if let Some(policy) = &quorums {
+                self.record_quorum_policy(index, policy.clone());
+            }
+            self.upgrade.quorums = quorums;
             self.shared.upgrade.record(index, status.clone());
         }
         (self.upgrade.index, self.upgrade.status, self.upgrade.step) = (index, status, step);

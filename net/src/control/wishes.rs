@@ -35,6 +35,7 @@ impl Control {
             let wanted = self
                 .announcement()
                 .or_else(|| self.upgrade.take_step().map(own))
+                .or_else(|| self.take_zone_step().map(own))
                 .or_else(|| self.shared.exchange.take_wanted(self.now))
                 .or_else(|| self.reports());
             let Some(wanted) = wanted else { return };

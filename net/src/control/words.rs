@@ -16,6 +16,7 @@ use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+use quorate_engine::quorum::QuorumPolicy;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::Control;
@@ -114,6 +115,9 @@ pub(super) enum FromCore {
         /// The upgrade status, with the index of the core's next event. Version 1 neither sends nor reads it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         upgrade: Option<(u64, UpgradeStatus)>,
+        /// N, R, W and zones, with the same index. Absent below version 2.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        quorums: Option<(u64, QuorumPolicy)>,
     },
     /// What is known about a group.
     News {

@@ -47,6 +47,9 @@ impl Cpu {
     /// Has the replica of one node say what it holds, or that of this node if the command names none. Only the CPU on which a group lives is
     /// connected to all others that hold it.
     pub(super) fn ask_replica(&mut self, origin: Origin, task: &Task<'_>) {
+        if let Some(poll) = Command::decode(task.command).ok().filter(super::quorums::is_poll) {
+            return self.answer_poll(origin, task.group, poll.key);
+        }
         let asked = Command::decode(task.command).map_or(0, |command| command.number);
         let node = NodeId(u16::try_from(asked).unwrap_or_default());
         if task.hops > 0 || node == NodeId(0) || node == self.front.facts.node {

@@ -5,6 +5,7 @@
 
 mod events;
 mod ordering;
+mod quorums;
 mod shards;
 mod transactions;
 mod upgrade;
@@ -25,6 +26,7 @@ static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &events::Events,
     &ordering::Ordering,
+    &quorums::Quorums,
     &upgrade::Upgrade,
     &shards::Shards,
     &transactions::Transactions,

@@ -2,6 +2,7 @@
 
 use quorate_engine::ids::{EntryId, GroupId, LogIndex};
 use quorate_engine::output::{Outcome, Refusal as EngineRefusal};
+use quorate_engine::quorum::WriteReply;
 
 use crate::wire::{About, Certainty, Level, Refusal, RefusalCode, Reply, ReplyHead};
 
@@ -79,6 +80,16 @@ impl<'a> Ending<'a> {
                     "UNKNOWN entry {id} of group {group} was appended and not confirmed in time; it may still take effect"
                 ),
             )),
+        }
+    }
+
+    /// Whether it acknowledges a write that may not be committed yet.
+    #[inline]
+    pub(crate) fn is_uncommitted(&self) -> bool {
+        match self {
+            Self::Done { answer, .. } => WriteReply::is_accepted(answer),
+            Self::Accepted { .. } => true,
+            Self::Failed(_) => false,
         }
     }
 

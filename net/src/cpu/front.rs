@@ -36,6 +36,7 @@ use super::parked::{Parked, Resend};
 use super::peers::{Change, Peers};
 use super::pubsub::Subscriptions;
 use super::questions::Questions;
+use super::quorums::Polls;
 use super::requests::{Effect, Executor, Key, Origin, Requests, Underway};
 use super::sink::{Awaiting, Loading};
 use super::streams::Readers;
@@ -69,6 +70,7 @@ pub(super) struct Front {
     pub(super) trackers: Trackers,
     pub(super) readers: Readers,
     pub(super) questions: Questions,
+    pub(super) polls: Polls,
     pub(super) awaiting: Awaiting,
     pub(super) loading: Loading,
     pub(super) doors: Vec<(ListenerId, DoorKind)>,
@@ -132,6 +134,7 @@ impl Front {
             has_events_left: false,
             takeovers: BTreeMap::new(),
             run: None,
+            polls: Polls::new(facts.initial_quorums()),
             facts,
             shared,
             outbox: Outbox::new(transport),
@@ -390,7 +393,7 @@ impl Front {
             Origin::Resp { conn, .. } => self.conns.resp_mut(conn).map(|resp| resp.replies.len() == 1),
             Origin::Cpu { .. } => Some(false),
             // These retry by themselves.
-            Origin::Native { .. } | Origin::Settled { .. } | Origin::Loaded { .. } => None,
+            Origin::Native { .. } | Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => None,
         };
         match (kept.filter(|_| is_alone.is_some()), underway.executor) {
             (Some(kept), _) if kept.deadline > self.now => {
@@ -485,7 +488,7 @@ impl Front {
             Origin::Native { conn, .. } => (conn, 0),
             Origin::Cpu { cpu, .. } => return self.link(cpu).large_bytes() > all,
             // It is looked at again for whoever asked.
-            Origin::Settled { .. } | Origin::Loaded { .. } => return false,
+            Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => return false,
         };
         let (own, total) =
             (self.outbox.queued_bytes(conn) + held, self.outbox.queued_bytes_total() + self.held_bytes.get());
@@ -507,6 +510,7 @@ impl Front {
             Origin::Resp { conn, place, part } => self.finish_resp(conn, place, part, ending),
             Origin::Settled { group, index } => self.answer_settled(group, index, ending),
             Origin::Loaded { group } => self.loading.note(group, ending),
+            Origin::Poll { number } => self.record_poll_answer(number, ending),
             Origin::Native { conn, number } if self.conns.get(conn).is_none() => {
                 self.orphans.note(conn, number, ending);
             }

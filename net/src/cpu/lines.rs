@@ -59,7 +59,7 @@ impl Cpu {
                     && self.front.conns.resp_mut(conn).is_some_and(|resp| !resp.is_tracking)
             }
             Origin::Native { .. } => task.level == Level::Coherent,
-            Origin::Cpu { .. } | Origin::Settled { .. } | Origin::Loaded { .. } => false,
+            Origin::Cpu { .. } | Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => false,
         }
     }
 }

@@ -38,6 +38,8 @@ pub(crate) enum Origin {
     Settled { group: GroupId, index: LogIndex },
     /// The same: it loads a group from the database.
     Loaded { group: GroupId },
+    /// The same: it asks a member for the stale read of this number.
+    Poll { number: u64 },
 }
 
 /// Who executes it.

@@ -211,7 +211,7 @@ impl Front {
             if let Ending::Done { about, index, loss_gen, .. } | Ending::Accepted { about, index, loss_gen } = ending
                 && waiting.effect == Effect::Write
             {
-                resp.has_accepted |= matches!(ending, Ending::Accepted { .. });
+                resp.has_accepted |= ending.is_uncommitted();
                 let written = Written { index: *index, epoch: about.epoch, loss_gen: *loss_gen };
                 resp.writes.note(place, about.group, written);
                 if waiting.is_spared && resp.spares_own {

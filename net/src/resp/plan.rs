@@ -30,6 +30,7 @@ mod machines;
 mod number;
 mod options;
 mod parts;
+pub(crate) mod quorums;
 mod requests;
 mod scan;
 mod strings;

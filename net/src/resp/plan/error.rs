@@ -132,6 +132,15 @@ pub enum PlanError {
     /// A transaction or other extension command exceeds a fixed limit.
     #[error("ERR transaction or command exceeds 16 MiB, 50000 commands, 16 HSCANs or 50000 watched keys; split it")]
     TooLarge,
+    /// The options of a quorum command are malformed.
+    #[error("ERR syntax error; use {usage}")]
+    QuorumSyntax {
+        /// The command's syntax.
+        usage: &'static str,
+    },
+    /// N, R and W do not fit together.
+    #[error(transparent)]
+    Quorum(#[from] quorate_engine::quorum::QuorumError),
 }
 
 /// The beginning of a word of a client, for an error text.

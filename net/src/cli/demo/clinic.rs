@@ -1,0 +1,200 @@
+//! `quorate demo clinic`: five clinics share patient records with N = 5 and R = W = 3.
+//!
+//! Each prescription is written at one clinic and read at another, with zero, one and two nodes down. With three down, reads
+//! and writes must be refused. After they return, every record is compared with a chart that the demo keeps itself.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+
+use super::desk::{are_equal, field, text};
+use super::on_nodes;
+use crate::cli::dev::{self, LocalArguments, stop_flag};
+use crate::cli::status::ask::{AskError, Asker, Reply};
+use crate::cli::status::failure;
+use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
+use crate::cli::{Exit, Failure};
+use crate::feed::Random;
+use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
+
+const NODES: u16 = 5;
+const DRUGS: [&str; 6] = ["insulin", "warfarin", "metformin", "lisinopril", "amoxicillin", "salbutamol"];
+/// Longer than a node takes to refuse a request.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Arguments of `quorate demo clinic`.
+#[derive(Debug, Args)]
+#[command(mut_arg("nodes", |nodes| nodes.default_value("5").hide(true)))]
+pub(super) struct Arguments {
+    /// Number of patients
+    #[arg(long, value_name = "NUMBER", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    patients: u32,
+    /// Random seed for the prescriptions [default: random, printed at start]
+    #[arg(long, value_name = "NUMBER")]
+    seed: Option<u64>,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    let options = LocalOptions { is_interrupted: stop_flag()?, ..arguments.local.options() };
+    if options.nodes != NODES {
+        return Err(Failure::new(Exit::Usage, anyhow::anyhow!("this demo runs {NODES} nodes; omit --nodes")));
+    }
+    let seed = arguments.seed.unwrap_or_else(|| random_number() % 1_000_000);
+    on_nodes(&options, |cluster| play(arguments.patients, seed, cluster, &options))
+}
+
+fn play(patients: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptions) -> Result<Exit, Failure> {
+    let paint = Paint::of(Stream::Output);
+    let say = |tone: Tone, text: &str| write_output(&format!("  {}\n", paint.text(tone, text)));
+    write_output(&format!(
+        "Quorate demo: clinic\n\n{}\x20 input      {patients} patients; reproduce with --seed {seed}\n\x20 quorums    \
+         N = 5, R = 3, W = 3\n\n",
+        dev::node_lines(cluster)
+    ))?;
+    let mut ward = Ward::new(cluster, patients, seed)?;
+    for down in 0..3 {
+        if down > 0 {
+            let node = ward.close_clinic();
+            cluster.kill(node);
+            say(Tone::Bad, &format!("killed node {node}"))?;
+        }
+        let wrong = ward.prescribe(cluster)?;
+        let tone = if wrong == 0 { Tone::Good } else { Tone::Bad };
+        say(
+            tone,
+            &format!("{down} down: {patients} records written at one clinic and read at another, {wrong} wrong"),
+        )?;
+    }
+
+    // Killing a third node could destroy every copy of a write, so this one keeps its memory.
+    let paused = ward.close_clinic();
+    cluster.pause(paused);
+    say(Tone::Bad, &format!("paused node {paused}"))?;
+    let attempts = ward.try_without_quorum();
+    cluster.resume(paused);
+    let mut refused = 0;
+    for (request, reply) in attempts? {
+        refused += usize::from(is_refusal(&reply));
+        say(Tone::Faint, &format!("3 down: {request}: {}", escaped(&text(&reply))))?;
+    }
+
+    for node in paused + 1..=NODES {
+        cluster.start_again(node, options).map_err(dev::failure)?;
+    }
+    say(Tone::Good, "all five nodes are back")?;
+    let wrong = ward.audit(cluster)?;
+    let are_equal = are_equal(cluster)?;
+    let is_passed = wrong == 0 && refused == 2 && are_equal;
+    let (tone, verdict) = match is_passed {
+        true => (Tone::Good, "PASSED: every read matched the chart with two nodes down, and three down was refused"),
+        false => (Tone::Bad, "FAILED"),
+    };
+    write_output(&format!(
+        "\n{} reads, {wrong} wrong; {refused} of 2 requests refused without a quorum; all nodes equal: {are_equal}\n{}\n",
+        ward.reads,
+        paint.text(tone, verdict)
+    ))?;
+    Ok(if is_passed { Exit::Done } else { Exit::Failed })
+}
+
+/// The clinics that are open, and what their records must say.
+struct Ward {
+    /// A connection to each open clinic, in node order.
+    clinics: Vec<Asker>,
+    /// The last acknowledged prescription of each patient.
+    chart: BTreeMap<String, String>,
+    random: Random,
+    reads: usize,
+    wrong: usize,
+}
+
+impl Ward {
+    fn new(cluster: &LocalCluster, patients: u32, seed: u64) -> Result<Self, Failure> {
+        let chart = (1..=patients).map(|patient| (format!("patient:{patient}"), String::new())).collect();
+        Ok(Self { clinics: connect(cluster)?, chart, random: Random::new(seed), reads: 0, wrong: 0 })
+    }
+
+    /// Stops using the last open clinic and returns its node.
+    fn close_clinic(&mut self) -> u16 {
+        let node = u16::try_from(self.clinics.len()).expect("five nodes");
+        self.clinics.pop();
+        node
+    }
+
+    /// Gives every patient a new prescription and reads it at the next clinic. Returns the wrong reads so far.
+    fn prescribe(&mut self, cluster: &LocalCluster) -> Result<usize, Failure> {
+        for (turn, patient) in self.patients() {
+            let drug = DRUGS[usize::try_from(self.random.below(DRUGS.len() as u64)).expect("below six")];
+            let prescription = format!("{drug} {} mg", 1 + self.random.below(500));
+            let reply = self.insist(cluster, turn, &["QUORUM.SET", &patient, &prescription])?;
+            self.wrong += usize::from(field(&reply, "state") != "COMMITTED");
+            self.chart.insert(patient.clone(), prescription);
+            self.check(cluster, turn + 1, &patient)?;
+        }
+        Ok(self.wrong)
+    }
+
+    /// Tries a read and then a write. The read makes the leader notice the silence, so the write is not even appended.
+    fn try_without_quorum(&mut self) -> Result<Vec<(String, Reply)>, Failure> {
+        let requests: [&[&str]; 2] = [&["QUORUM.GET", "patient:1"], &["QUORUM.SET", "patient:1", "placebo"]];
+        let attempt = |request: &[&str]| Ok((request.join(" "), ask(&mut self.clinics[0], request)?));
+        requests.into_iter().map(attempt).collect()
+    }
+
+    /// Reads every record once more, across all five clinics. Returns the wrong reads of the whole run.
+    fn audit(&mut self, cluster: &LocalCluster) -> Result<usize, Failure> {
+        self.clinics = connect(cluster)?;
+        self.patients().try_for_each(|(turn, patient)| self.check(cluster, turn, &patient))?;
+        Ok(self.wrong)
+    }
+
+    fn patients(&self) -> impl Iterator<Item = (usize, String)> + use<> {
+        self.chart.keys().cloned().collect::<Vec<_>>().into_iter().enumerate()
+    }
+
+    fn check(&mut self, cluster: &LocalCluster, turn: usize, patient: &str) -> Result<(), Failure> {
+        let reply = self.insist(cluster, turn, &["QUORUM.GET", patient])?;
+        self.reads += 1;
+        self.wrong += usize::from(field(&reply, "value") != self.chart[patient] || field(&reply, "acks") != "3");
+        Ok(())
+    }
+
+    /// Repeats a request at one clinic while a failover is in progress.
+    fn insist(&mut self, cluster: &LocalCluster, turn: usize, request: &[&str]) -> Result<Reply, Failure> {
+        let (clinic, deadline) = (turn % self.clinics.len(), Instant::now() + RECOVERY_TIMEOUT);
+        loop {
+            let error = match ask(&mut self.clinics[clinic], request)? {
+                _ if cluster.is_interrupted().load(Ordering::Relaxed) => String::from("interrupted"),
+                Reply::Error(error) if Instant::now() > deadline => error,
+                Reply::Error(_) => {
+                    std::thread::sleep(Duration::from_millis(10));
+                    continue;
+                }
+                reply => return Ok(reply),
+            };
+            return Err(Failure::new(Exit::Failed, anyhow::anyhow!("{}", escaped(&error))));
+        }
+    }
+}
+
+fn connect(cluster: &LocalCluster) -> Result<Vec<Asker>, Failure> {
+    let connect = |address: String| Asker::connect(&address, None, REPLY_TIMEOUT).map_err(failure);
+    cluster.nodes().iter().map(|node| connect(node.resp_address())).collect()
+}
+
+fn ask(clinic: &mut Asker, request: &[&str]) -> Result<Reply, Failure> {
+    match clinic.ask(&request.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()) {
+        Err(AskError::Refused { text, .. }) => Ok(Reply::Error(text)),
+        reply => reply.map_err(failure),
+    }
+}
+
+/// Whether the reply says that the request had no effect for lack of replicas.
+fn is_refusal(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("NOQUORUM") || text.starts_with("UNAVAILABLE"))
+}
