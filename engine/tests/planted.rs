@@ -2,6 +2,9 @@
 
 #![cfg(planted)]
 
+#[path = "scenarios/quorums/deposed.rs"]
+mod deposed;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -12,7 +15,7 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
-use quorate_engine::planted::{ADDED, ALL, choose, coherence};
+use quorate_engine::planted::{ADDED, ALL, choose, coherence, quorum};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
@@ -78,6 +81,13 @@ const STORIES: [(u32, fn()); 17] = [
     (coherence::COHERENT_STAYS, a_change_of_members_ends_no_wait_for_readers),
     (coherence::END_FIRST, a_copy_is_not_made_right_by_a_later_lease),
     (coherence::LEASES_STAY, a_change_of_members_ends_no_wait_for_readers),
+];
+
+/// Rules of quorum reads: those that the simulator detects, and the others.
+const QUORUM_FOUND: [(u32, u64); 1] = [(quorum::NO_LEASE, 5_000_000)];
+const QUORUM_STORIES: [(u32, fn()); 2] = [
+    (quorum::LATER_ECHO, deposed::a_slow_clock_and_replayed_acks_confirm_nothing),
+    (quorum::NEXT_MEMBERS, deposed::old_members_confirm_nothing_while_an_activation_is_unanswered),
 ];
 
 /// Found by a test of the transport, which is no part of the engine.
@@ -350,7 +360,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     let mut wrong = Vec::new();
     // What fails says so at length, and is meant to.
     std::panic::set_hook(Box::new(|_| ()));
-    for (bug, first) in FOUND.into_iter().chain(COHERENCE) {
+    for (bug, first) in FOUND.into_iter().chain(COHERENCE).chain(QUORUM_FOUND) {
         choose(bug);
         let found = (first..first + SEEDS).find(|seed| fails_with(*seed));
         choose(0);
@@ -361,7 +371,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
             Some(_) => {}
         }
     }
-    for (bug, story) in STORIES {
+    for (bug, story) in STORIES.into_iter().chain(QUORUM_STORIES) {
         choose(bug);
         let has_found = fails(&story);
         choose(0);
@@ -383,4 +393,9 @@ fn every_bug_is_accounted_for() {
     let mut planted = [&ALL[..], ADDED, &coherence::ALL].concat();
     planted.sort_unstable();
     assert_eq!(found, planted);
+}
+
+#[test]
+fn every_rule_of_quorum_reads_is_accounted_for() {
+    assert_eq!([&QUORUM_FOUND.map(|(rule, _)| rule)[..], &QUORUM_STORIES.map(|(rule, _)| rule)].concat(), quorum::ALL);
 }

@@ -7,6 +7,7 @@
 //! in the daemon, a process has one connection to each node: when another run of a node connects, the one before is
 //! closed, which that run learns when it has read what was sent to it before.
 
+mod quorums;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,6 +18,7 @@ use crate::control::record::{Ask, ChangeKind, News, Record};
 use crate::control::state::Command::{Activate, Change, Operate, Place, Register};
 use crate::control::state::{Activation, Birth, Planned, State};
 use crate::engine::{Engine, Input};
+use crate::feature::FeatureVersion;
 use crate::group::{GroupStatus, Level, Request};
 use crate::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::machine::answer::{Answer, AnswerSink};
@@ -27,6 +29,7 @@ use crate::slots::{SlotMap, slot_of};
 use crate::time::Instant;
 
 use super::parcel::OwnedMessage;
+pub(super) use quorums::configuring;
 use words::in_words;
 
 /// How a request ended.
@@ -68,6 +71,7 @@ pub struct Cluster {
     cut: BTreeSet<(NodeId, NodeId)>,
     paused: BTreeSet<NodeId>,
     now: Instant,
+    stopped_clock: Option<(NodeId, Instant)>,
     next_token: u64,
 }
 
@@ -100,6 +104,7 @@ impl Cluster {
             cut: BTreeSet::new(),
             paused: BTreeSet::new(),
             now: Instant(1_000_000_000),
+            stopped_clock: None,
             next_token: 1,
         }
     }
@@ -356,7 +361,7 @@ impl Cluster {
 
     /// Ends the turn of a node.
     pub fn end_turn(&mut self, node: NodeId) {
-        let now = self.now;
+        let now = self.clock(node);
         if self.paused.contains(&node) {
             return;
         }
@@ -404,17 +409,17 @@ impl Cluster {
     /// # Panics
     /// If that does not happen within 100,000 messages.
     pub fn settle(&mut self) {
-        for _ in 0..100_000 {
-            for node in self.node_ids() {
-                self.end_turn(node);
-            }
-            let links: Vec<(NodeId, NodeId)> = self.stage.links.keys().copied().collect();
-            let delivered = links.into_iter().filter(|(from, to)| self.deliver(*from, *to)).count();
-            if delivered == 0 && !self.answer_asks() {
-                return;
-            }
+        assert!((0..100_000).any(|_| !self.step()), "messages without end");
+    }
+
+    /// Ends all turns and delivers one message per link, or else has the core answer. Returns whether anything happened.
+    pub fn step(&mut self) -> bool {
+        for node in self.node_ids() {
+            self.end_turn(node);
         }
-        panic!("messages without end");
+        let links: Vec<(NodeId, NodeId)> = self.stage.links.keys().copied().collect();
+        let delivered = links.into_iter().filter(|(from, to)| self.deliver(*from, *to)).count();
+        delivered > 0 || self.answer_asks()
     }
 
     /// Lets time pass, in steps of a millisecond, delivering everything.
@@ -617,7 +622,7 @@ impl Cluster {
         let slots = self.placement.slots();
         let groups = (0..slots.group_count()).map(GroupId);
         let settings = self.config.clone().build().expect("valid settings");
-        let register = Register { node, nonce: self.next_token, is_cache: false };
+        let register = Register { node, nonce: FeatureVersion::LATEST.nonce(self.next_token), is_cache: false };
         let (me, groups) = match &mut self.core {
             Some(core) => {
                 let me = core.apply(&register).registered.expect("a registration");
@@ -726,7 +731,7 @@ impl Cluster {
     }
 
     fn input(&mut self, place: NodeId, input: Input<'_>) {
-        let now = self.now;
+        let now = self.clock(place);
         let Some((me, engine)) = self.nodes.get_mut(&place) else { return };
         self.stage.perform((place, *me), engine.handle(now, input));
     }

@@ -37,6 +37,7 @@ mod order;
 mod peace;
 mod plan;
 mod producer;
+mod quorums;
 mod sink;
 mod transactor;
 mod watchers;
@@ -69,6 +70,7 @@ use sink::Outlet;
 use watchers::Watcher;
 
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
+pub use quorums::QUORUM_SEEDS;
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
@@ -552,6 +554,7 @@ impl Sim {
     }
 
     fn send_request(&mut self, client: usize, request: Request) {
+        let request = self.with_quorum(client, request);
         let group = self.placement.slots().group_of(slot_of(request.key.as_bytes()));
         let is_read_anywhere = request.read_anywhere().is_some() && self.rng.bool();
         let node = match &self.core {
@@ -673,6 +676,7 @@ impl Sim {
             &SOMETIMES_WITHOUT_CORE,
             &transactor::SOMETIMES,
             &producer::SOMETIMES,
+            &quorums::SOMETIMES,
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

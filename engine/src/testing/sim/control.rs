@@ -8,6 +8,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::plan::MS;
+use super::quorums::Clocks;
 use super::{Event, LossGen, Sim};
 use crate::config::{GroupConfig, Member};
 use crate::control::detector::{Detector, Heartbeat};
@@ -15,6 +16,7 @@ use crate::control::operation::Decision;
 use crate::control::planner::Planner;
 use crate::control::record::{Ask, ChangeKind, News};
 use crate::control::state::{Activation, Applied, Birth, Command, Planned, State};
+use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::replication::quorum::seal_quorum;
 use crate::time::Instant;
@@ -88,10 +90,11 @@ impl Core {
         self.state.group(group).map(|record| record.active())
     }
 
-    /// Whether nothing is left to be done: every group is held by the current runs of all these nodes.
+    /// Whether nothing is left to be done: every group is held by the current runs of all these nodes, with the configured W.
     pub(super) fn is_settled(&self, nodes: &[NodeId]) -> bool {
         let is_held = |config: &GroupConfig| {
             nodes.iter().all(|node| self.state.current(*node).is_some_and(|run| config.counts(run)))
+                && config.write_quorum == self.state.quorum_config().write_quorum()
         };
         self.state.groups().len() > 0
             && self.state.groups().all(|record| record.pending().is_none() && is_held(record.active()))
@@ -133,6 +136,7 @@ impl Sim {
     pub(super) fn register(&mut self, node: NodeId, nonce: u64) -> Option<ReplicaId> {
         let now = Instant(self.now);
         let core = self.core.as_mut()?;
+        let nonce = if self.plan.quorums.is_some() { FeatureVersion::LATEST.nonce(nonce) } else { nonce };
         let applied = core.apply(&Command::Register { node, nonce, is_cache: false });
         let run = applied.registered.expect("a registration");
         core.detector.expect(run, now);
@@ -180,8 +184,8 @@ impl Sim {
             if !self.is_healed && self.rng.u32(..1000) < REFUSED_PERMILLE {
                 return self.schedule(at, Event::Gone(run));
             }
-            let heartbeat =
-                Heartbeat { from: run, turns: vec![number], without_quorum, silent: Vec::new(), clock_ns: now.0 };
+            let clock_ns = if self.plan.quorums == Some(Clocks::Arbitrary) { self.now } else { now.0 };
+            let heartbeat = Heartbeat { from: run, turns: vec![number], without_quorum, silent: Vec::new(), clock_ns };
             self.schedule(at, Event::Heard(Box::new(heartbeat)));
         }
     }
@@ -274,6 +278,9 @@ impl Sim {
 
     /// Places a group elsewhere for no reason: on one node more, or one less.
     pub(super) fn place_elsewhere(&mut self) {
+        if self.plan.quorums.is_some() {
+            return self.reconfigure();
+        }
         let group = GroupId(self.rng.u32(..self.plan.partitions));
         let Some(core) = self.core.as_ref().filter(|core| core.state.group(group).is_some()) else { return };
         let mut nodes = core.state.nodes_of(group).to_vec();

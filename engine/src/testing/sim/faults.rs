@@ -180,6 +180,9 @@ impl Sim {
     }
 
     fn split(&mut self, length: u64) {
+        if self.try_stall_leader() {
+            return;
+        }
         let until = self.now + length;
         let (inside, outside): (Vec<NodeId>, Vec<NodeId>) =
             self.nodes.keys().copied().partition(|_| self.rng.u8(..3) == 0);

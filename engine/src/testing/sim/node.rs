@@ -179,6 +179,7 @@ impl Sim {
                 self.schedule(at, Event::Answered { request, end });
             }
             Sent::Reply { token, end, read_by } => {
+                let end = self.without_quorum(end);
                 if let Some(who) = read_by {
                     self.note(who);
                 }
@@ -243,6 +244,7 @@ impl Sim {
         let mut engine = Engine::new(settings, me, groups.collect());
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         self.nodes.insert(id, Node { incarnation: me.incarnation, engine: Some(engine), lines, ..Node::down() });
+        self.spread_quorum_policy();
         for other in self.other_nodes(id) {
             self.schedule_connect(id, other);
         }

@@ -30,6 +30,8 @@ pub(super) struct Plan {
     pub(super) transactors: u32,
     /// Clients that feed and read delay buffers.
     pub(super) producers: u32,
+    /// Set if clients use quorum reads and writes.
+    pub(super) quorums: Option<super::quorums::Clocks>,
     /// Whether the host has a state machine of its own. Guests use it then, and stage writes.
     pub(super) is_hosting: bool,
     pub(super) keys: u32,
@@ -117,6 +119,7 @@ impl Plan {
             guests: 0,
             transactors: 0,
             producers: 0,
+            quorums: None,
             is_hosting: false,
             // Few, so that clients get in each other's way; many, so that a snapshot takes long.
             keys: if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) },
@@ -152,6 +155,9 @@ impl Plan {
         plan.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
         if super::EVENT_SEEDS.contains(&seed) {
             plan.add_producers(&mut Rng::with_seed(seed ^ 0xe7e7_75b0));
+        }
+        if super::QUORUM_SEEDS.contains(&seed) {
+            plan.add_quorums(&mut Rng::with_seed(seed ^ 0x9002_0a11));
         }
         if super::TRANSACTION_SEEDS.contains(&seed) {
             plan.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
