@@ -13,6 +13,7 @@ use crate::coherence;
 use crate::core_commits::Trial;
 use crate::embed::EmbedRun;
 use crate::fanout;
+use crate::faults::clients::Commands;
 use crate::faults::nodes::Shape;
 use crate::faults::plan::Selection;
 use crate::faults::{Limit, Run};
@@ -86,6 +87,8 @@ enum Verb {
     Leases(LeasesArgs),
     /// Measure the throughput and memory of the delay buffer
     Events(crate::events::Trial),
+    /// Measure QUORUM.GET and QUORUM.SET against SET
+    QuorumReads(QuorumReadsArgs),
     /// Measure local reads and coherent writes
     Coherence(CoherenceArgs),
     /// Measure database sink throughput and its effect on write latency
@@ -195,6 +198,9 @@ struct FaultsArgs {
     /// Inject only these faults; kill-leader also reports write downtime
     #[arg(long, value_enum, default_value_t = Selection::All)]
     only: Selection,
+    /// Read and write registers with QUORUM.GET and QUORUM.SET
+    #[arg(long)]
+    quorum: bool,
     /// Clients, each with one request at a time
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=64))]
     clients: u16,
@@ -235,6 +241,19 @@ struct RejoinArgs {
     rate: u64,
     /// Number of times to kill the node
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+    /// The daemon's binary [default: quorate beside this program]
+    #[arg(long, value_name = "PATH")]
+    quorate: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct QuorumReadsArgs {
+    /// Sequential requests of each kind per round
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    requests: u32,
+    /// Rounds
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
     /// The daemon's binary [default: quorate beside this program]
     #[arg(long, value_name = "PATH")]
@@ -360,6 +379,7 @@ pub fn run(cli: Cli) -> Result<bool> {
             report.finish()
         }
         Verb::Events(trial) => run_events(&output, &trial),
+        Verb::QuorumReads(arguments) => run_quorum_reads(&output, &arguments),
         Verb::Coherence(arguments) => run_coherence(&output, &arguments),
         Verb::Sink(arguments) => run_sink(&output, &arguments),
         Verb::Fanout(arguments) => run_fanout(&output, &arguments),
@@ -448,7 +468,8 @@ fn run_faults(output: &OutputArgs, arguments: &FaultsArgs) -> Result<bool> {
         keep: arguments.keep.clone(),
     };
     eprintln!("seed {}, {} nodes", run.seed, run.shape.nodes);
-    let summary = run.run(|round, outcome| match outcome {
+    let commands = if arguments.quorum { Commands::Quorum } else { Commands::Plain };
+    let summary = run.run_with(commands, |round, outcome| match outcome {
         None => eprintln!("{round}"),
         Some(outcome) if output.json => print_json(outcome),
         Some(outcome) => println!("{}", outcome.told()),
@@ -476,6 +497,13 @@ fn run_rejoin(output: &OutputArgs, arguments: &RejoinArgs) -> Result<bool> {
     let trial = rejoin::Trial { keys, rate, rounds, harness, daemon };
     let mut report = output.begin()?;
     trial.run(&mut report)?;
+    report.finish()
+}
+
+fn run_quorum_reads(output: &OutputArgs, arguments: &QuorumReadsArgs) -> Result<bool> {
+    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
+    let mut report = output.begin()?;
+    crate::quorum_reads::run(&mut report, (&harness, &daemon), arguments.rounds, arguments.requests)?;
     report.finish()
 }
 

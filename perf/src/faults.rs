@@ -30,7 +30,7 @@ use quorate::report::Report;
 use quorate_engine::slots::slot_of;
 use serde::Serialize;
 
-use clients::{Clients, Load};
+use clients::{Clients, Commands, Load};
 use history::{COUNTER, Call, Ending, Tally, text_of, violations};
 use network::Cut;
 use nodes::{Nodes, Shape};
@@ -113,7 +113,15 @@ impl Run {
     ///
     /// # Errors
     /// The cluster does not start, or the harness fails; what is wrong with the cluster is in the outcomes.
-    pub fn run(&self, mut told: impl FnMut(&Round, Option<&Outcome>)) -> Result<Summary> {
+    pub fn run(&self, told: impl FnMut(&Round, Option<&Outcome>)) -> Result<Summary> {
+        self.run_with(Commands::Plain, told)
+    }
+
+    /// As [`Run::run`], with clients that use these commands.
+    ///
+    /// # Errors
+    /// As [`Run::run`].
+    pub fn run_with(&self, commands: Commands, mut told: impl FnMut(&Round, Option<&Outcome>)) -> Result<Summary> {
         let mut nodes = Nodes::start(self.shape.clone())?;
         let (began, mut gaps) = (Instant::now(), Vec::new());
         let (seed, requests) = (self.seed, Tally::default());
@@ -130,7 +138,7 @@ impl Run {
         while summary.violations == 0 && self.limit.has_room(summary.rounds, began.elapsed()) {
             let round = Round::draw(seed, summary.rounds + 1, self.shape.nodes, self.selection);
             told(&round, None);
-            let outcome = self.run_round(&mut nodes, &round)?;
+            let outcome = self.run_round(&mut nodes, &round, commands)?;
             summary.add(&outcome);
             gaps.extend(outcome.gap_ms);
             told(&round, Some(&outcome));
@@ -141,13 +149,13 @@ impl Run {
         Ok(summary)
     }
 
-    fn run_round(&self, nodes: &mut Nodes, round: &Round) -> Result<Outcome> {
+    fn run_round(&self, nodes: &mut Nodes, round: &Round, commands: Commands) -> Result<Outcome> {
         let probe = match round.faults[..] {
             [Fault { victim: Victim::Leader(group), kind: Kind::Kill, .. }] => Some(probe(round.number, group)?),
             _ => None,
         };
         let load = Load { round: round.number, nodes: self.shape.nodes, clients: self.clients, seed: self.seed, probe };
-        let (watch, mut clients) = (Watch::start(self.shape.nodes), Clients::start(&load));
+        let (watch, mut clients) = (Watch::start(self.shape.nodes), Clients::start_with(&load, commands));
         perform(nodes, round)?;
         let mut found = Vec::new();
         let healed = Instant::now();

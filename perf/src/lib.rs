@@ -35,6 +35,7 @@ pub mod peers;
 pub mod plot;
 pub mod process;
 pub mod quorum;
+mod quorum_reads;
 pub mod rejoin;
 pub mod report;
 pub mod resp;

@@ -4,8 +4,10 @@ use quorate_engine::ids::{EntryId, LogIndex};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::conditional::Condition;
+use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::machine::extension::{Encoded, decimal};
+use quorate_engine::quorum::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum};
 
 use super::EPOCH;
 use crate::script::Script;
@@ -33,7 +35,9 @@ pub(super) fn command(script: &mut Script<'_>, keys: &[&[u8]]) -> Vec<u8> {
 }
 
 fn envelope(script: &mut Script<'_>, keys: &[&[u8]], depth: u8) -> Encoded {
-    match script.byte() % 5 {
+    let choice = script.byte();
+    match choice % 5 {
+        _ if choice >= 192 => quorum(script, keys),
         0 | 1 if depth > 0 => {
             let mut transaction = Transaction::default();
             for _ in 0..script.below(5) {
@@ -50,6 +54,26 @@ fn envelope(script: &mut Script<'_>, keys: &[&[u8]], depth: u8) -> Encoded {
         3 => Condition::Equal(value(script)).delete(script.choose(keys)),
         _ => decimal::exact(&Command { op: Op::IncrementFloat, ..plain(script, keys) }),
     }
+}
+
+fn quorum(script: &mut Script<'_>, keys: &[&[u8]]) -> Encoded {
+    let (key, count) = (script.choose(keys), script.byte() % 5);
+    let command = match script.byte() % 8 {
+        0..3 => {
+            let quorum = script.choose(&[ReadQuorum::Default, ReadQuorum::Count(count), ReadQuorum::All]);
+            QuorumCommand::Get { key, options: script.choose(&[ReadOptions::new(quorum), ReadOptions::stale(quorum)]) }
+        }
+        3..7 => {
+            use WriteQuorum::{All, Count, Default, Each, Local, Majority};
+            let quorum = script.choose(&[Default, Count(count), Majority, All, Local, Each]);
+            QuorumCommand::Set { key, value: value(script), quorum }
+        }
+        _ => {
+            let configure = QuorumCommand::Configure(QuorumConfig::initial(3, count.into()));
+            script.choose(&[configure, QuorumCommand::Status, QuorumCommand::Advise])
+        }
+    };
+    command.encode()
 }
 
 fn plain<'a>(script: &mut Script<'_>, keys: &[&'a [u8]]) -> Command<'a> {

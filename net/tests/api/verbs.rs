@@ -389,6 +389,15 @@ fn the_trading_demo_plays_the_recording() {
 }
 
 #[test]
+fn the_clinic_demo_works_with_two_nodes_down_and_is_refused_with_three() {
+    let ended = quorate(&["demo", "clinic", "--patients", "30", "--seed", "7", "--port-base", "any"]);
+    assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);
+    for line in ["2 down: 30 records", "121 reads, 0 wrong; 2 of 2 requests refused", "PASSED"] {
+        assert!(ended.output.contains(line), "{}", ended.output);
+    }
+}
+
+#[test]
 fn the_factory_demo_takes_the_steps_that_the_readings_ask_for() {
     let ended = quorate(&["demo", "factory", "--seed", "7", "--port-base", "any"]);
     assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);

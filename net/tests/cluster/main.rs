@@ -36,6 +36,7 @@ mod many_cpus;
 mod membership;
 mod meta;
 mod promises;
+mod quorums;
 mod redis_tools;
 mod resp;
 mod restored_core;

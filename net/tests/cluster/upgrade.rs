@@ -84,6 +84,7 @@ fn released_core_stores_open_whole_and_can_be_finalized() {
     wait_for_status(&cluster, 1, 1, &json!({"1": 2, "2": 2, "3": 1}));
     assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
     super::transactions::assert_refused_before_finalize(&cluster);
+    super::quorums::assert_refused_before_finalize(&cluster);
 
     cluster.node_mut(3).start();
     let upgraded = json!({"1": 2, "2": 2, "3": 2});

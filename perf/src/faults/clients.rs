@@ -14,6 +14,7 @@ use quorate::cli::status::ask::{AskError, Asker, Reply};
 use quorate::client::ClientOptions;
 use quorate::client::blocking::{Client as Native, RequestError, Value};
 use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::quorum::{ReadOptions, WriteQuorum};
 
 use super::history::{COUNTER, Call, Ending, Order, Question};
 use super::nodes::{CLUSTER, Nodes};
@@ -28,11 +29,22 @@ pub struct Clients {
 /// What they have in common.
 #[derive(Debug)]
 struct Shared {
+    commands: Commands,
     order: Order,
     began: Instant,
     is_over: AtomicBool,
     /// How many requests were acknowledged.
     done: AtomicU64,
+}
+
+/// How clients read and write registers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Commands {
+    /// `GET` and `SET`.
+    Plain,
+    /// `QUORUM.GET` and `QUORUM.SET`, with the configured R and W.
+    Quorum,
 }
 
 /// What the clients are to do.
@@ -54,7 +66,12 @@ impl Clients {
     /// Starts them. They are in the network of the calling thread.
     #[must_use]
     pub fn start(load: &Load) -> Self {
+        Self::start_with(load, Commands::Plain)
+    }
+
+    pub(super) fn start_with(load: &Load, commands: Commands) -> Self {
         let shared = Arc::new(Shared {
+            commands,
             order: Order::default(),
             began: Instant::now(),
             is_over: AtomicBool::new(false),
@@ -201,8 +218,8 @@ impl Door {
         let called = shared.order.next();
         let ending = match self.connected() {
             Err(error) => Ending::Refused(format!("{error:#}")),
-            Ok(Connection::Native(client)) => ask_native(client, key.as_bytes(), &question)?,
-            Ok(Connection::Resp(asker)) => ask_resp(asker, &key, &question)?,
+            Ok(Connection::Native(client)) => ask_native(client, key.as_bytes(), &question, shared.commands)?,
+            Ok(Connection::Resp(asker)) => ask_resp(asker, &key, &question, shared.commands)?,
         };
         let returned = shared.order.next();
         let returned_ns = u64::try_from(shared.began.elapsed().as_nanos()).expect("a round is short");
@@ -237,18 +254,27 @@ impl Door {
     }
 }
 
-fn ask_native(client: &mut Native, key: &[u8], question: &Question) -> Result<Ending> {
+fn ask_native(client: &mut Native, key: &[u8], question: &Question, commands: Commands) -> Result<Ending> {
     let command = match question {
         Question::Put(value) => Command { value: value.as_bytes(), ..Command::new(Op::Set, key) },
         Question::Get => Command::new(Op::Get, key),
         Question::Increment => Command { number: 1, ..Command::new(Op::Increment, key) },
     };
-    Ok(match client.execute(&command) {
-        Ok(response) => match (question, response.value) {
-            (Question::Put(_), Some(Value::Ok)) => Ending::Written(Some(response.token)),
+    let answered = match (commands, question) {
+        (Commands::Quorum, Question::Put(_)) => {
+            client.quorum_set(key, command.value, WriteQuorum::Default).map(|_| (Some(Value::Ok), None))
+        }
+        (Commands::Quorum, Question::Get) => client
+            .quorum_get(key, ReadOptions::default())
+            .map(|read| (Some(read.value.map_or(Value::Nil, Value::Bulk)), None)),
+        _ => client.execute(&command).map(|response| (response.value, Some(response.token))),
+    };
+    Ok(match answered {
+        Ok((value, token)) => match (question, value) {
+            (Question::Put(_), Some(Value::Ok)) => Ending::Written(token),
             (Question::Get, Some(Value::Nil)) => Ending::Read(None),
             (Question::Get, Some(Value::Bulk(bytes))) => Ending::Read(Some(String::from_utf8(bytes)?)),
-            (Question::Increment, Some(Value::Int(sum))) => Ending::Sum(sum, Some(response.token)),
+            (Question::Increment, Some(Value::Int(sum))) => Ending::Sum(sum, token),
             (_, value) => bail!("{question:?} was answered {value:?}"),
         },
         Err(RequestError::Refused { text, .. }) => Ending::Refused(text),
@@ -257,14 +283,21 @@ fn ask_native(client: &mut Native, key: &[u8], question: &Question) -> Result<En
     })
 }
 
-fn ask_resp(asker: &mut Asker, key: &str, question: &Question) -> Result<Ending> {
+fn ask_resp(asker: &mut Asker, key: &str, question: &Question, commands: Commands) -> Result<Ending> {
+    let [set, get] = if commands == Commands::Quorum { ["QUORUM.SET", "QUORUM.GET"] } else { ["SET", "GET"] };
     let answered = match question {
-        Question::Put(value) => asker.ask(&[b"SET", key.as_bytes(), value.as_bytes()]),
-        Question::Get => asker.ask(&[b"GET", key.as_bytes()]),
+        Question::Put(value) => asker.ask(&[set.as_bytes(), key.as_bytes(), value.as_bytes()]),
+        Question::Get => asker.ask(&[get.as_bytes(), key.as_bytes()]),
         Question::Increment => asker.ask(&[b"INCR", key.as_bytes()]),
     };
-    Ok(match answered {
+    // The first field of a quorum reply is the state or the value.
+    let first_field = |reply| match reply {
+        Reply::Array(mut fields) if fields.len() > 1 => fields.swap_remove(1),
+        reply => reply,
+    };
+    Ok(match answered.map(first_field) {
         Ok(reply) => match (question, reply) {
+            (Question::Put(_), Reply::Bulk(state)) if state == b"COMMITTED" => Ending::Written(None),
             (Question::Put(_), Reply::Word(word)) if word == "OK" => Ending::Written(None),
             (Question::Get, Reply::Nil) => Ending::Read(None),
             (Question::Get, Reply::Bulk(bytes)) => Ending::Read(Some(String::from_utf8(bytes)?)),

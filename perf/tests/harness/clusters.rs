@@ -134,3 +134,14 @@ fn throughput_is_compared_across_partition_counts() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn quorum_requests_are_compared_with_set() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    let arguments = ["quorum-reads", "--requests", "50", "--rounds", "2", "--json"];
+    let output = std::process::Command::new(harness).args(arguments).output()?;
+    assert!(output.status.success(), "{output:?}");
+    let outcome: serde_json::Value = serde_json::from_str(str::from_utf8(&output.stdout)?.lines().last().unwrap())?;
+    assert!(outcome["quorum_get_to_set"]["p50"]["min"].as_f64() > Some(0.0), "{outcome}");
+    Ok(())
+}

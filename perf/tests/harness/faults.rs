@@ -15,9 +15,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate::cli::status::ask::{AskError, Asker, Reply};
+use quorate_perf::faults::clients::Commands;
 use quorate_perf::faults::network::{Cut, Network};
 use quorate_perf::faults::nodes::{Nodes, PEER, Shape};
-use quorate_perf::faults::plan::Selection;
+use quorate_perf::faults::plan::{Fault, Kind, Round, Selection, Victim};
 use quorate_perf::faults::watch::Watch;
 use quorate_perf::faults::{Limit, Run, Summary};
 use quorate_perf::quorum::find_daemon;
@@ -49,11 +50,15 @@ fn shape(nodes: u16, partitions: u32) -> Option<(MutexGuard<'static, ()>, Shape)
 }
 
 fn run(nodes: u16, seed: u64, selection: Selection, rounds: u32) -> Option<Summary> {
+    run_with(Commands::Plain, nodes, seed, selection, Limit::Rounds(rounds))
+}
+
+fn run_with(commands: Commands, nodes: u16, seed: u64, selection: Selection, limit: Limit) -> Option<Summary> {
     let (_turn, shape) = shape(nodes, 8)?;
     let keep = Path::new(env!("CARGO_TARGET_TMPDIR")).join("faults");
-    let run = Run { shape, seed, selection, limit: Limit::Rounds(rounds), clients: 6, keep };
+    let run = Run { shape, seed, selection, limit, clients: 6, keep };
     let mut told = String::new();
-    let summary = run.run(|round, outcome| {
+    let summary = run.run_with(commands, |round, outcome| {
         let line = outcome.map_or_else(|| round.to_string(), |outcome| outcome.told());
         println!("{line}");
         told.push_str(&line);
@@ -386,6 +391,21 @@ fn refuse_while_still(nodes: &mut Nodes, leader: u16, still: &[u16], before: &st
     ensure!(value == "appended" || value == before, "read {value}");
     ensure!(read("never")? == Reply::Nil, "what was refused has happened");
     Ok(())
+}
+
+#[test]
+fn qrw_3_quorum_reads_are_linearizable_across_a_network_partition() {
+    let isolates_a_leader = |fault: &Fault| {
+        matches!((fault.victim, fault.kind), (Victim::Leader(_), Kind::Isolate)) && fault.length.as_secs() >= 1
+    };
+    let seed = (0..).find(|seed| Round::draw(*seed, 1, 5, Selection::Network).faults.iter().any(isolates_a_leader));
+    run_with(Commands::Quorum, 5, seed.unwrap(), Selection::Network, Limit::Rounds(1));
+}
+
+#[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
+fn qrw_3_quorum_reads_are_linearizable_through_a_minute_of_faults() {
+    run_with(Commands::Quorum, 5, 33, Selection::All, Limit::Time(Duration::from_secs(60)));
 }
 
 /// The slowest two of five are waited for by nobody, and have everything when they go on.

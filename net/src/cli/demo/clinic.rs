@@ -8,12 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorate_engine::slots::slot_of;
 
 use super::desk::{are_equal, field, text};
 use super::on_nodes;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
 use crate::cli::status::ask::{AskError, Asker, Reply};
-use crate::cli::status::failure;
+use crate::cli::status::{ask_node, failure};
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::feed::Random;
@@ -24,6 +25,7 @@ const DRUGS: [&str; 6] = ["insulin", "warfarin", "metformin", "lisinopril", "amo
 /// Longer than a node takes to refuse a request.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 /// Arguments of `quorate demo clinic`.
 #[derive(Debug, Args)]
@@ -72,10 +74,10 @@ fn play(patients: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOpt
     }
 
     // Killing a third node could destroy every copy of a write, so this one keeps its memory.
-    let paused = ward.close_clinic();
+    let (patient, paused) = (ward.new_patient()?, ward.close_clinic());
     cluster.pause(paused);
     say(Tone::Bad, &format!("paused node {paused}"))?;
-    let attempts = ward.try_without_quorum();
+    let attempts = ward.try_without_quorum(&patient);
     cluster.resume(paused);
     let mut refused = 0;
     for (request, reply) in attempts? {
@@ -139,11 +141,24 @@ impl Ward {
         Ok(self.wrong)
     }
 
-    /// Tries a read and then a write. The read makes the leader notice the silence, so the write is not even appended.
-    fn try_without_quorum(&mut self) -> Result<Vec<(String, Reply)>, Failure> {
-        let requests: [&[&str]; 2] = [&["QUORUM.GET", "patient:1"], &["QUORUM.SET", "patient:1", "placebo"]];
+    /// Tries to read and then to admit a new patient. The read makes the leader notice the silence,
+    /// so the write is not even appended.
+    fn try_without_quorum(&mut self, patient: &str) -> Result<Vec<(String, Reply)>, Failure> {
+        self.chart.insert(patient.to_owned(), String::new());
+        let requests: [&[&str]; 2] = [&["QUORUM.GET", patient], &["QUORUM.SET", patient, "placebo"]];
         let attempt = |request: &[&str]| Ok((request.join(" "), ask(&mut self.clinics[0], request)?));
         requests.into_iter().map(attempt).collect()
+    }
+
+    /// Returns a patient without a record, in a group that the first clinic leads.
+    fn new_patient(&mut self) -> Result<String, Failure> {
+        let report = ask_node(&mut self.clinics[0]).map_err(failure)?;
+        let is_led_there = |patient: &String| {
+            let mut led = report.groups.iter().filter(|group| group.leader == report.node);
+            led.any(|group| (group.slots[0]..=group.slots[1]).contains(&slot_of(patient.as_bytes()).0))
+        };
+        let mut patients = (self.chart.len() + 1..).take(10_000).map(|number| format!("patient:{number}"));
+        patients.find(is_led_there).ok_or_else(|| failed("node 1 leads no group; run the demo again"))
     }
 
     /// Reads every record once more, across all five clinics. Returns the wrong reads of the whole run.
@@ -172,19 +187,30 @@ impl Ward {
                 _ if cluster.is_interrupted().load(Ordering::Relaxed) => String::from("interrupted"),
                 Reply::Error(error) if Instant::now() > deadline => error,
                 Reply::Error(_) => {
-                    std::thread::sleep(Duration::from_millis(10));
+                    std::thread::sleep(RETRY_AFTER);
                     continue;
                 }
                 reply => return Ok(reply),
             };
-            return Err(Failure::new(Exit::Failed, anyhow::anyhow!("{}", escaped(&error))));
+            return Err(failed(&error));
         }
     }
 }
 
+/// Connects to every node, waiting for those that are starting.
 fn connect(cluster: &LocalCluster) -> Result<Vec<Asker>, Failure> {
-    let connect = |address: String| Asker::connect(&address, None, REPLY_TIMEOUT).map_err(failure);
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    let connect = |address: String| loop {
+        match Asker::connect(&address, None, REPLY_TIMEOUT) {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(RETRY_AFTER),
+            connected => return connected.map_err(failure),
+        }
+    };
     cluster.nodes().iter().map(|node| connect(node.resp_address())).collect()
+}
+
+fn failed(why: &str) -> Failure {
+    Failure::new(Exit::Failed, anyhow::anyhow!("{}", escaped(why)))
 }
 
 fn ask(clinic: &mut Asker, request: &[&str]) -> Result<Reply, Failure> {

@@ -54,7 +54,7 @@ const SUBCOMMANDS: &[(&str, &str, &str)] = &[
 ];
 
 /// Families of ours that are designed and not built: `VV.PUT`, `JOB LIST`.
-pub const NOT_BUILT_FAMILIES: &[&str] = &["partition", "event", "vv", "quorum", "core", "job", "trace"];
+pub const NOT_BUILT_FAMILIES: &[&str] = &["partition", "event", "vv", "core", "job", "trace"];
 
 /// Everything Redis has that is refused with advice.
 pub const REFUSED: &[RefusedFamily] = &[

@@ -1,0 +1,89 @@
+//! The latency of quorum requests relative to a plain `SET`.
+//!
+//! One client sends each kind of request in turn to one node of three, for keys spread over all groups.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quorate::cli::status::ask::{Asker, Reply};
+use serde::Serialize;
+
+use crate::clock::{Clock as _, OsClock};
+use crate::load::Figures;
+use crate::nodes::{Nodes, VALUE};
+use crate::peers::ratios::Ratios;
+use crate::report::Report;
+use crate::rounds::Rounds;
+
+const KINDS: [&str; 5] = ["set", "quorum-get", "get", "quorum-set", "quorum-set-all"];
+const KEYS: u32 = 1_000;
+/// Longer than a daemon lets a request wait.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Each kind of request divided by `SET`, round by round.
+#[derive(Debug, Serialize)]
+struct Outcome {
+    rounds: u32,
+    quorum_get_to_set: Ratios,
+    get_to_set: Ratios,
+    quorum_set_to_set: Ratios,
+    quorum_set_all_to_set: Ratios,
+}
+
+/// Starts the cluster, runs `count` rounds of `requests` requests of each kind, and reports them.
+pub(crate) fn run(report: &mut Report, (harness, daemon): (&Path, &Path), count: u32, requests: u32) -> Result<()> {
+    let nodes = Nodes::start_ready(harness, daemon, None)?;
+    let mut client = Asker::connect(&nodes.resp(1), None, REPLY_TIMEOUT)?;
+    let rounds = Rounds { kinds: KINDS, count, requests };
+    let [set, quorum_get, get, quorum_set, all] = rounds.run(report, || run_round(&mut client, requests))?;
+    let outcome = Outcome {
+        rounds: count,
+        quorum_get_to_set: Ratios::new(&quorum_get, &set),
+        get_to_set: Ratios::new(&get, &set),
+        quorum_set_to_set: Ratios::new(&quorum_set, &set),
+        quorum_set_all_to_set: Ratios::new(&all, &set),
+    };
+    report.show_object(&outcome, &outcome.to_string())
+}
+
+fn run_round(client: &mut Asker, requests: u32) -> Result<[Figures; KINDS.len()]> {
+    let (clock, mut figures) = (OsClock::start(), <[Figures; KINDS.len()]>::default());
+    let (value, committed) = (Reply::Bulk(VALUE.into()), Reply::Bulk(b"COMMITTED".into()));
+    let ok = Reply::Word("OK".into());
+    for number in 0..requests {
+        let key = format!("patient:{}", number % KEYS);
+        let key = key.as_bytes();
+        let turns: [(&[&[u8]], &Reply); KINDS.len()] = [
+            (&[b"SET", key, VALUE], &ok),
+            (&[b"QUORUM.GET", key], &value),
+            (&[b"GET", key], &value),
+            (&[b"QUORUM.SET", key, VALUE], &committed),
+            (&[b"QUORUM.SET", key, VALUE, b"W", b"ALL"], &committed),
+        ];
+        for ((request, expected), figures) in turns.into_iter().zip(&mut figures) {
+            let sent_ns = clock.now_ns();
+            let reply = client.ask(request)?;
+            figures.note(clock.now_ns() - sent_ns);
+            let first = if let Reply::Array(fields) = &reply { fields.get(1) } else { Some(&reply) };
+            ensure!(first == Some(expected), "{} was answered {reply:?}", request[0].escape_ascii());
+        }
+    }
+    Ok(figures)
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "quorum requests, {} rounds: latency relative to SET, median (min-max)", self.rounds)?;
+        for (request, Ratios { p50, p99, .. }) in [
+            ("QUORUM.GET", &self.quorum_get_to_set),
+            ("GET", &self.get_to_set),
+            ("QUORUM.SET", &self.quorum_set_to_set),
+            ("QUORUM.SET W ALL", &self.quorum_set_all_to_set),
+        ] {
+            write!(f, "\n  {request}: p50 {p50}, p99 {p99}")?;
+        }
+        Ok(())
+    }
+}
