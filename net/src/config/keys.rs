@@ -298,7 +298,8 @@ pub const KEYS: &[Key] = &[
         ("cluster", "replicas"),
         Kind::Count { min: 1, max: 7 },
         Fallback::Text("3"),
-        "replicas of each group; with a majority write quorum, 3 tolerate one lost node and 5 tolerate two",
+        "replicas of each group; with a majority write quorum, 3 tolerate one lost node and 5 tolerate two; \
+         to change it in a running cluster, use QUORUM CONFIG and leave this key as it is",
     ),
     key(
         KeyId::WriteQuorum,
@@ -306,7 +307,7 @@ pub const KEYS: &[Key] = &[
         Kind::Count { min: 1, max: 7 },
         Fallback::Derived("a majority of cluster.replicas"),
         "replicas (W) that must hold a write before it is acknowledged; the write survives W - 1 lost nodes; at \
-         most cluster.replicas",
+         most cluster.replicas; changed with QUORUM CONFIG, like cluster.replicas",
     ),
     key(
         KeyId::NodeId,
