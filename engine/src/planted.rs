@@ -267,7 +267,9 @@ pub fn choose(bug: u32) {
 #[must_use]
 pub fn is(bug: u32) -> bool {
     debug_assert!(
-        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL].iter().any(|all| all.contains(&bug)),
+        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL]
+            .iter()
+            .any(|all| all.contains(&bug)),
         "{bug} is not listed"
     );
     CHOSEN.load(Ordering::Relaxed) == bug

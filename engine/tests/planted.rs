@@ -84,7 +84,7 @@ const STORIES: [(u32, fn()); 17] = [
 ];
 
 /// Rules of quorum reads: those that the simulator detects, and the others.
-const QUORUM_FOUND: [(u32, u64); 1] = [(quorum::NO_LEASE, 5_000_000)];
+const QUORUM_FOUND: [(u32, u64); 1] = [(quorum::NO_LEASE, 5_000_596)];
 const QUORUM_STORIES: [(u32, fn()); 2] = [
     (quorum::LATER_ECHO, deposed::a_slow_clock_and_replayed_acks_confirm_nothing),
     (quorum::NEXT_MEMBERS, deposed::old_members_confirm_nothing_while_an_activation_is_unanswered),

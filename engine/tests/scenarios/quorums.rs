@@ -50,7 +50,7 @@ fn written(cluster: &Cluster, token: Token) -> (WriteState, usize) {
 #[track_caller]
 fn value(cluster: &Cluster, token: Token) -> String {
     let reply = ReadReply::parse(answer(cluster, token).1).unwrap_or_else(|| panic!("{}", cluster.told(token)));
-    String::from_utf8(reply.value.unwrap()).unwrap()
+    String::from_utf8_lossy(&reply.value.expect("the key exists")).into_owned()
 }
 
 #[track_caller]

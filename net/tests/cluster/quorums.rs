@@ -62,7 +62,7 @@ pub(super) fn assert_refused_before_finalize(cluster: &Cluster) {
         assert!(ask(&mut client, line).error().contains("upgrade finalize"), "{line}");
     }
     let options = ClientOptions { cluster: String::new(), ..cluster.client(1) };
-    let refused = Client::connect(options).unwrap().set_quorum_config(QuorumConfig::initial(3, 3));
+    let refused = Client::connect(options).expect("node 1 is up").set_quorum_config(QuorumConfig::initial(3, 3));
     assert!(matches!(&refused, Err(RequestError::Refused { text, .. }) if text.contains("upgrade finalize")));
 }
 
@@ -195,8 +195,8 @@ fn groups_grow_and_shrink_under_load_and_a_restarted_node_learns_the_configurati
     expect(client, "QUORUM.SET k v", &write_reply("COMMITTED", 2));
     (4..=5).for_each(|node| cluster.node_mut(node).start());
     let (load, mut native) = (Load::start(cluster.client(1), 100), Client::connect(cluster.client(2)).unwrap());
-    for (replicas, write_quorum) in [(5, 4), (3, 3)] {
-        let config = QuorumConfig::initial(replicas, write_quorum);
+    for (replicas, write_quorum) in [(5, 4), (3, 2)] {
+        let config = QuorumConfig::new(replicas, 3, write_quorum).unwrap();
         until("the core accepts it", || native.set_quorum_config(config).ok());
         until("every group has it", || (native.quorum_config().unwrap().groups_pending == 0).then_some(()));
         assert!(cluster.status(2).groups.iter().all(|group| group.members.len() == replicas));
@@ -213,7 +213,7 @@ fn groups_grow_and_shrink_under_load_and_a_restarted_node_learns_the_configurati
         let mut client = Resp::try_connect(&cluster.resp(3))?;
         client.ask(&["HELLO", "3"]);
         let config = json(&ask(&mut client, "QUORUM CONFIG"), &[]);
-        (config == r#"{"n":3,"r":1,"w":3,"stale":0,"groups_pending":0}"#).then_some(())
+        (config == r#"{"n":3,"r":3,"w":2,"stale":0,"groups_pending":0}"#).then_some(())
     });
     until("the value is read", || {
         (json(&ask(client, "QUORUM.GET k"), &["index", "repaired"]) == read_reply("v", 3, 0)).then_some(())
