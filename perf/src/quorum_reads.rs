@@ -1,6 +1,6 @@
 //! The latency of quorum requests relative to a plain `SET`.
 //!
-//! One client sends each kind of request in turn to one node of three, for keys spread over all groups.
+//! One client sends the kinds of requests in random order to one node of three, for random keys of all groups.
 
 use std::fmt;
 use std::path::Path;
@@ -36,6 +36,9 @@ struct Outcome {
 pub(crate) fn run(report: &mut Report, (harness, daemon): (&Path, &Path), count: u32, requests: u32) -> Result<()> {
     let nodes = Nodes::start_ready(harness, daemon, None)?;
     let mut client = Asker::connect(&nodes.resp(1), None, REPLY_TIMEOUT)?;
+    for number in 0..KEYS {
+        client.ask(&[b"SET", &key_of(number), VALUE])?;
+    }
     let rounds = Rounds { kinds: KINDS, count, requests };
     let [set, quorum_get, get, quorum_set, all] = rounds.run(report, || run_round(&mut client, requests))?;
     let outcome = Outcome {
@@ -52,25 +55,33 @@ fn run_round(client: &mut Asker, requests: u32) -> Result<[Figures; KINDS.len()]
     let (clock, mut figures) = (OsClock::start(), <[Figures; KINDS.len()]>::default());
     let (value, committed) = (Reply::Bulk(VALUE.into()), Reply::Bulk(b"COMMITTED".into()));
     let ok = Reply::Word("OK".into());
-    for number in 0..requests {
-        let key = format!("patient:{}", number % KEYS);
-        let key = key.as_bytes();
-        let turns: [(&[&[u8]], &Reply); KINDS.len()] = [
-            (&[b"SET", key, VALUE], &ok),
-            (&[b"QUORUM.GET", key], &value),
-            (&[b"GET", key], &value),
-            (&[b"QUORUM.SET", key, VALUE], &committed),
-            (&[b"QUORUM.SET", key, VALUE, b"W", b"ALL"], &committed),
-        ];
-        for ((request, expected), figures) in turns.into_iter().zip(&mut figures) {
+    let mut rng = fastrand::Rng::with_seed(1);
+    for _ in 0..requests {
+        // A request is faster right after another one to the same group, so neither the order nor the key may favour a kind.
+        let mut order: [usize; KINDS.len()] = std::array::from_fn(|kind| kind);
+        rng.shuffle(&mut order);
+        for kind in order {
+            let key = key_of(rng.u32(..KEYS));
+            let turns: [(&[&[u8]], &Reply); KINDS.len()] = [
+                (&[b"SET", &key, VALUE], &ok),
+                (&[b"QUORUM.GET", &key], &value),
+                (&[b"GET", &key], &value),
+                (&[b"QUORUM.SET", &key, VALUE], &committed),
+                (&[b"QUORUM.SET", &key, VALUE, b"W", b"ALL"], &committed),
+            ];
+            let (request, expected) = turns[kind];
             let sent_ns = clock.now_ns();
             let reply = client.ask(request)?;
-            figures.note(clock.now_ns() - sent_ns);
+            figures[kind].note(clock.now_ns() - sent_ns);
             let first = if let Reply::Array(fields) = &reply { fields.get(1) } else { Some(&reply) };
             ensure!(first == Some(expected), "{} was answered {reply:?}", request[0].escape_ascii());
         }
     }
     Ok(figures)
+}
+
+fn key_of(number: u32) -> Vec<u8> {
+    format!("patient:{number}").into_bytes()
 }
 
 impl fmt::Display for Outcome {
