@@ -216,7 +216,7 @@ pub struct Completion<'a> {
 /// How a command ended. Borrows from the receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome<'a> {
-    /// It was executed on what a write quorum holds.
+    /// It was executed on what a write quorum holds. The exception is a quorum write whose answer says `ACCEPTED`.
     Done {
         /// Where.
         token: Token,
@@ -398,9 +398,9 @@ pub struct Cluster {
     pub node: NodeId,
     /// How many partitions there are.
     pub partitions: u32,
-    /// How many replicas each group has.
+    /// How many replicas each group had when the cluster was created; `QUORUM CONFIG` can change that.
     pub replicas: u16,
-    /// How many of them make a write quorum.
+    /// How many of them made a write quorum.
     pub write_quorum: u16,
     /// The native doors of its nodes.
     pub addresses: Vec<(NodeId, String)>,

@@ -16,6 +16,7 @@ use crate::machine::command::{Command, Op, items};
 use crate::machine::extension::{Extension, transaction};
 use crate::machine::growth::{growth_max, range_end};
 use crate::machine::registry::oversized;
+use crate::machine::versions::Kind;
 use crate::output::{Bottleneck, Refusal};
 
 use super::{Leading, Request, Shared};
@@ -67,7 +68,7 @@ impl Leading<'_> {
         }
         let (len, uncommitted_max) = (request.command.len(), settings.uncommitted_bytes_max());
         let max = uncommitted_max.min(BODY_BYTES_MAX).min(settings.command_bytes_max());
-        if len > max {
+        if len > max && !(is_acknowledged(command) && len <= uncommitted_max.min(BODY_BYTES_MAX)) {
             // No waiting would make room for it.
             return Err(Refusal::CommandTooLarge { len, max });
         }
@@ -80,4 +81,9 @@ impl Leading<'_> {
         }
         Ok(growth)
     }
+}
+
+/// Whether another node, whose limits on keys and values may be higher, has already acknowledged the command.
+fn is_acknowledged(command: &Command<'_>) -> bool {
+    matches!(Kind::of(command), Some((Kind::Operation, _)))
 }

@@ -222,6 +222,11 @@ impl Cluster {
         }
     }
 
+    /// Sets the configuration of the nodes that start from now on.
+    pub fn set_config(&mut self, config: Config) {
+        self.config = config;
+    }
+
     /// Starts a node without memory, as a new incarnation, and connects it.
     ///
     /// # Panics

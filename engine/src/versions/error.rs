@@ -35,6 +35,15 @@ pub enum Error {
     /// A delta to a key with values.
     #[error("WRONGTYPE the key holds values, not a counter; use VV.PUT, or delete it first")]
     IsNotCounter,
+    /// A delete of a counter with a context, which could not spare the deltas that the client has not seen.
+    #[error("WRONGTYPE the key is a counter, which can only be deleted as a whole; omit CONTEXT to do that")]
+    CounterContext,
+    /// The put would be acknowledged and then ignored.
+    #[error(
+        "ERR the key was written with a context of an earlier cluster that hides this node's writes; write at another \
+         node, or restart this one"
+    )]
+    Shadowed,
     /// The put would add a sibling too many.
     #[error("CONFLICT the key already has {max} siblings; read it with VV.GET and write with its CONTEXT")]
     Siblings {

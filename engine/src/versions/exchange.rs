@@ -122,7 +122,7 @@ impl Group {
                 Some(_) => bytes <= site.pending_bytes_max() || self.pending.is_logged_through(u64::MAX),
                 None => bytes <= site.backlog_bytes_max(),
             };
-            let is_valid = write.is_valid(id.slot) && codec::encoded_len(&write) <= site.entry_bytes_max();
+            let is_valid = write.is_valid(id.slot) && codec::encoded_len(&write) <= site.peer_write_bytes_max();
             if !(has_room && is_valid && (write.n - 1 == held || may_skip)) {
                 break;
             }

@@ -68,10 +68,14 @@ impl Site<'_> {
         Actor::new(self.me, self.news.active.loss_gen)
     }
 
-    /// Returns how many bytes of writes fit one log entry.
+    /// Returns how many bytes of writes this node puts into one log entry.
     pub(super) fn entry_bytes_max(&self) -> usize {
-        let max = self.settings.uncommitted_bytes_max().min(self.settings.command_bytes_max()).min(BODY_BYTES_MAX);
-        max.saturating_sub(ENTRY_HEAD_BYTES).min(TURN_BYTES)
+        self.peer_write_bytes_max().min(self.settings.command_bytes_max().saturating_sub(ENTRY_HEAD_BYTES))
+    }
+
+    /// Returns the longest write that it takes from a node with higher limits on keys and values.
+    pub(super) fn peer_write_bytes_max(&self) -> usize {
+        self.settings.uncommitted_bytes_max().min(BODY_BYTES_MAX).saturating_sub(ENTRY_HEAD_BYTES).min(TURN_BYTES)
     }
 
     /// Returns how much memory pending writes may take on this CPU.
@@ -144,7 +148,10 @@ impl Group {
     /// Follows a change of members or leaders. Returns whether that gives it work.
     pub(super) fn review(&mut self, node: &Node, site: &Site<'_>, now: Instant) -> bool {
         self.has_copied = site.news.active.counts(site.me) || (self.has_copied && site.is_named(site.me));
-        self.retirement.review(node, site, now)
+        // A drained node must hand over its writes.
+        let resumes = self.is_paused && !site.is_named(site.me);
+        self.set_paused(self.is_paused && !resumes);
+        self.retirement.review(node, site, now) || resumes
     }
 
     /// Returns the logged state if this replica may serve clients from it.

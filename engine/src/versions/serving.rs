@@ -99,6 +99,7 @@ impl Group {
         match verb {
             Verb::Get => read(call, &view, rule, &seen),
             Verb::Rule => answer(call.site, |out| out.bulk(rule.to_string().as_bytes())),
+            Verb::SetRule(Rule::Sum) if view.total.is_none() && !view.siblings.is_empty() => Err(Error::IsNotCounter),
             Verb::SetRule(rule) if rule.is_valid() => {
                 call.check_memory(call.key.len())?;
                 self.propose(call, Operation::SetRule(rule))
@@ -107,9 +108,10 @@ impl Group {
             Verb::Write(edit, context, acknowledge) => {
                 let given = context.map(|text| self.read_context(call, &text)).transpose()?;
                 let (change, context) = match edit {
+                    Edit::Delete if view.total.is_some() && given.is_some() => return Err(Error::CounterContext),
                     Edit::Delete if view.total.is_some() => {
                         self.check_acknowledge(call, acknowledge)?;
-                        return self.propose(call, Operation::Reset(given.unwrap_or(seen)));
+                        return self.propose(call, Operation::Reset(seen));
                     }
                     Edit::Delete => (Change::Delete, given.unwrap_or(seen)),
                     Edit::Delta(_) if view.total.is_none() && !view.siblings.is_empty() => {
@@ -117,6 +119,7 @@ impl Group {
                     }
                     Edit::Delta(amount) => (Change::Delta(amount), seen),
                     Edit::Put(_) if *rule == Rule::Sum => return Err(Error::IsCounter),
+                    Edit::Put(_) if self.is_shadowed(call, &view) => return Err(Error::Shadowed),
                     Edit::Put(value) => {
                         let context = given.unwrap_or(if *rule == Rule::Siblings { Clock::default() } else { seen });
                         (put(call.site, &view, &context, value, wall_clock_ns)?, context)
@@ -126,6 +129,12 @@ impl Group {
             }
             Verb::SetRule(_) | Verb::Conflicts(_) | Verb::SetPaused(_) => Err(Error::Malformed),
         }
+    }
+
+    /// Whether the key has a tombstone for this node's next write. Only a context of an earlier cluster can leave one.
+    fn is_shadowed(&self, call: &Call<'_>, view: &View) -> bool {
+        let actor = call.site.actor();
+        view.dots.get(actor) > self.counters.get(actor, call.slot)
     }
 
     fn read_context(&self, call: &Call<'_>, text: &[u8]) -> Result<Clock, Error> {

@@ -324,6 +324,14 @@ fn a_lower_w_revives_a_group_that_has_lost_its_write_quorum() {
 }
 
 #[test]
+fn a_default_r_does_not_wait_for_a_member_that_is_down() {
+    let mut cluster = start(5, 5, 2);
+    cluster.crash(D);
+    cluster.crash(E);
+    assert_eq!(read(&mut cluster), "old");
+}
+
+#[test]
 fn advice_comes_from_the_acknowledgements_of_plain_writes() {
     let mut cluster = start(3, 3, 2);
     cluster.run_for(20);

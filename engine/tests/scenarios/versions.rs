@@ -162,7 +162,9 @@ fn a_deleted_key_restarts_its_vector_and_frees_its_memory() {
 #[test]
 fn a_counter_is_deleted_after_earlier_deltas_and_only_with_a_quorum() {
     let mut nodes = start();
+    let before = nodes.read(B, KEY);
     add(&mut nodes, B, 5);
+    assert_eq!(nodes.call(B, &Request::delete(KEY, Some(before.context()), ONE)), Err(Error::CounterContext));
     nodes.call(B, &Request::delete(KEY, None, ONE)).unwrap();
     assert_eq!(value(&mut nodes, B), None);
     add(&mut nodes, B, -2);
@@ -209,10 +211,32 @@ fn refused_writes_have_no_effect() {
         (Request::put(KEY, b"x", context, Acknowledge::Copies(4)), Error::Copies { max: 3 }),
         (Request::put(KEY, b"x", context, Acknowledge::Copies(3)), Error::NoQuorum { have: 2, need: 3 }),
         (Request::set_rule(KEY, Rule::Priority(vec![A, A])), Error::Malformed),
+        (Request::set_rule(KEY, Rule::Sum), Error::IsNotCounter),
     ] {
         assert_eq!(nodes.call(B, &request), Err(error));
     }
     assert_eq!(nodes.read(B, KEY), before);
+}
+
+#[test]
+fn a_put_that_a_foreign_context_would_hide_is_refused() {
+    let (mut earlier_cluster, mut nodes) = (start(), start());
+    put(&mut earlier_cluster, B, "x", None);
+    put(&mut nodes, A, "kept", Some(earlier_cluster.read(B, KEY).context()));
+    drain(&mut nodes);
+    assert_eq!(nodes.call(B, &Request::put(KEY, b"hidden", None, ONE)), Err(Error::Shadowed));
+}
+
+#[test]
+fn a_leader_with_lower_limits_logs_what_another_node_has_acknowledged() {
+    let mut nodes = VersionedCluster::start(3, 1, Config { key_bytes_max: 64, value_bytes_max: 64, ..config() });
+    nodes.cluster().set_config(config());
+    nodes.restart(B);
+    nodes.run_for(1000);
+    let long = "x".repeat(20_000);
+    put(&mut nodes, B, &long, None);
+    drain(&mut nodes);
+    assert_eq!(siblings(&mut nodes, C), [long]);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use crate::node::Shared;
 use crate::node::facts::Facts;
 use crate::node::greeting::DoorKind;
 use crate::node::members::Members;
+use crate::resp::plan::PlanError;
 use crate::transport::{Close, CloseReason, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
 use crate::wire::{self, About, FrameReader, Publish, RefusalCode, RequestHead, Stage};
 
@@ -95,7 +96,7 @@ pub(super) struct Front {
     /// Queued bytes above which a connection counts as congested.
     pub(super) high_water: usize,
     /// Queued bytes above which a connection, and all of them together, take no large replies.
-    reply_room: [usize; 2],
+    pub(super) reply_room: [usize; 2],
     /// Longest reply that is put together from the answers of many, in bytes.
     pub(super) reply_bytes_max: usize,
     /// What all RESP connections hold back, in bytes.
@@ -502,6 +503,11 @@ impl Front {
         let Origin::Native { conn, .. } = origin else { return false };
         let is_node = self.conns.native_mut(conn).is_some_and(|native| native.peer().is_some());
         is_node && self.outbox.queued_bytes(conn) > self.reply_room[0] + self.reply_room[0] / 2
+    }
+
+    /// Checks that every node understands extension commands.
+    pub(super) fn check_extensions(&self) -> Result<(), PlanError> {
+        PlanError::check_version(self.shared.feature_version(), self.run.is_none())
     }
 
     /// Brings an ending to whoever asked.

@@ -173,7 +173,11 @@ impl Cpu {
             (Body::Request(request), Party::Client)
                 if request.command.needs_upgrade(self.front.shared.feature_version()) =>
             {
-                self.refuse(conn, request.head.number, RefusalCode::NotBuilt, &PlanError::NeedsUpgrade.to_string());
+                let (code, error) = match self.front.run {
+                    Some(_) => (RefusalCode::NotBuilt, PlanError::NeedsUpgrade),
+                    None => (RefusalCode::Unavailable, PlanError::Starting),
+                };
+                self.refuse(conn, request.head.number, code, &error.to_string());
                 Next::Stay
             }
             (Body::Request(request), Party::Peer { replica }) if Versions::is_message(&request.command) => {

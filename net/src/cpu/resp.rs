@@ -580,7 +580,7 @@ impl Cpu {
     /// Prepares for planning a request.
     #[inline]
     pub(super) fn plan_context(&mut self) -> Context {
-        self.parts.set_version(self.front.shared.feature_version());
+        self.parts.set_version(self.front.shared.feature_version(), self.front.run.is_none());
         Context {
             map: self.front.facts.placement.slots(),
             wall_now_ns: self.front.wall_now_ns,

@@ -92,6 +92,36 @@ fn the_documented_session_runs_and_qrw_5_stale_reads_must_be_asked_for() {
 }
 
 #[test]
+fn a_flood_of_large_stale_reads_is_refused_as_overload() {
+    let cluster = Cluster::start(&five().partitions(1));
+    let mut client = connect(&cluster, 2);
+    client.ask(&["QUORUM.SET", "big", &"x".repeat(1 << 20), "W", "ALL"]);
+    let replies = client.pipeline(std::iter::repeat_n(vec!["QUORUM.GET", "big", "R", "2", "STALE"], 150));
+    let errors: Vec<_> = replies.iter().filter(|reply| matches!(reply, Reply::Error(_))).collect();
+    assert!(errors.iter().all(|error| error.is_error("OVERLOAD")), "{errors:?}");
+}
+
+#[test]
+fn w_can_be_lowered_while_a_node_is_down() {
+    let mut cluster = Cluster::start(&five().partitions(1).suspicion("1s"));
+    let client = &mut connect(&cluster, 1);
+    cluster.node_mut(5).kill();
+    until("node 5 is known to be down", || {
+        ask(client, "QUORUM CONFIG N 5 R 1 W 5").is_error("UNAVAILABLE").then_some(())
+    });
+    until("W is lowered", || (ask(client, "QUORUM CONFIG N 5 R 4 W 2") == Reply::ok()).then_some(()));
+}
+
+#[test]
+fn a_node_that_has_not_joined_does_not_ask_for_an_upgrade() {
+    let cluster = Cluster::launch(&Shape::three(), &[true, false, false]);
+    let mut client = until("node 1 listens", || Resp::try_connect(&cluster.resp(1)));
+    for line in ["QUORUM.SET k v", "QUORUM CONFIG", "VV.DELTA k 1", "VV SYNC", "EVENT.PENDING s"] {
+        assert!(ask(&mut client, line).is_error("UNAVAILABLE"), "{line}");
+    }
+}
+
+#[test]
 fn qrw_4_a_read_repairs_the_replica_that_it_waits_for() {
     let cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "60 s"));
     let (client, subscriber) = (&mut connect(&cluster, 1), &mut connect(&cluster, 2));

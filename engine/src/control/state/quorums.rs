@@ -60,7 +60,9 @@ impl State {
         let is_config = key == CONFIG_KEY && self.feature_version >= FeatureVersion::V2;
         let Some(config) = QuorumConfig::decode(value).filter(|_| is_config) else { return Ok(()) };
         let able: BTreeSet<NodeId> = &self.nodes_up() - &self.roster.idle();
-        if able.len() < config.replicas() {
+        // Lowering W must work while nodes are down.
+        let grows = config.replicas() > self.quorum_config().replicas();
+        if able.len() < if grows { config.replicas() } else { config.write_quorum() } {
             return Err(QuorumError::TooFewNodes { have: able.len(), need: config.replicas() });
         }
         self.quorum_config = Some(config);

@@ -22,7 +22,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::output::{Bottleneck, Ended, Refusal, Token};
 use crate::planted::{self, quorum};
-use crate::quorum::{Evidence, REPAIR_CHANNEL, ReadOptions, ReadPlan};
+use crate::quorum::{Evidence, REPAIR_CHANNEL, ReadOptions, ReadPlan, ReadQuorum};
 use crate::replication::progress::Peer;
 use crate::time::Instant;
 
@@ -111,6 +111,10 @@ impl Leading<'_> {
         (key, options): (&[u8], ReadOptions),
     ) {
         let need = match shared.quorums.config(self.config).plan_read(self.config, options) {
+            // Confirmations above W add no consistency, so a default R does not wait for a member that is down.
+            Ok(ReadPlan::Confirm(need)) if options.quorum == ReadQuorum::Default => {
+                need.min(self.leader.reachable(&shared.links)).max(self.config.write_quorum)
+            }
             Ok(ReadPlan::Confirm(need)) => need,
             // A host that does not poll gets the stronger read.
             Ok(ReadPlan::Poll(_)) => self.config.write_quorum,

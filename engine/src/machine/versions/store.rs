@@ -4,6 +4,7 @@
 //! Every dot in a key's `ahead` has a marker record, so that the tombstone goes when the log reaches that dot.
 
 use core::ops::Bound;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -89,24 +90,34 @@ impl Store {
         self.conflicts
     }
 
+    /// Edits each key once, as an edit costs as much as the key's siblings are long.
     fn apply_writes(&mut self, context: &mut Context<'_>, actor: Actor, writes: &[Write]) {
         let slot = context.at.slot;
-        let mut logged = self.clock(slot).clone();
+        let before = self.clock(slot).clone();
+        let (mut logged, mut by_key) = (before.clone(), BTreeMap::<&[u8], Vec<(Dot, &Write)>>::new());
         for write in writes {
             let dot = Dot { actor, n: write.n };
-            if logged.covers(dot) {
-                continue;
+            if !logged.covers(dot) {
+                logged.advance(dot);
+                by_key.entry(&write.key).or_default().push((dot, write));
             }
-            logged.advance(dot);
-            let conflict = self.edit(slot, &write.key, &logged, |state| {
-                let stored = state.counts().clone();
-                state.apply(dot, write, &logged).then_some(stored)
+        }
+        for (key, writes) in by_key {
+            self.conflicts += self.edit(slot, key, &logged, |state| {
+                let (mut reached, mut conflicts) = (before.clone(), 0);
+                for (dot, write) in writes {
+                    reached.advance(dot);
+                    let stored = state.counts().clone();
+                    if state.apply(dot, write, &reached) {
+                        conflicts += 1;
+                        let vectors =
+                            format!(" {} {}", stored.aligned_with(&write.counts), write.counts.aligned_with(&stored));
+                        context.publish(CONFLICT_CHANNEL.to_vec(), [key, vectors.as_bytes()].concat());
+                    }
+                    state.compact(&reached);
+                }
+                conflicts
             });
-            if let Some(stored) = conflict {
-                self.conflicts += 1;
-                let vectors = format!(" {} {}", stored.aligned_with(&write.counts), write.counts.aligned_with(&stored));
-                context.publish(CONFLICT_CHANNEL.to_vec(), [&write.key, vectors.as_bytes()].concat());
-            }
         }
         let end = Dot { actor, n: logged.clock().get(actor).saturating_add(1) };
         self.commit(slot, logged, actor, end);

@@ -1,6 +1,5 @@
 //! `QUORUM.GET`, `QUORUM.SET`, `QUORUM CONFIG` and `QUORUM ADVISE`.
 
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 
 use super::Family;
@@ -10,7 +9,7 @@ use crate::cpu::requests::Origin;
 use crate::cpu::resp::Step;
 use crate::cpu::server::Finish;
 use crate::resp::Args;
-use crate::resp::plan::{PlanError, Planner, quorums};
+use crate::resp::plan::{Planner, quorums};
 use crate::resp::render::Shape;
 use crate::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
 use crate::transport::ConnId;
@@ -82,12 +81,11 @@ impl Family for Quorums {
     }
 
     fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        let command = match name {
-            _ if cpu.front.shared.feature_version() < FeatureVersion::V2 => Err(PlanError::NeedsUpgrade),
+        let command = cpu.front.check_extensions().and_then(|()| match name {
             "quorum|advise" => Ok(QuorumCommand::Advise),
             _ if args.len() == 2 => Ok(QuorumCommand::Status),
             _ => quorums::config(args).map(QuorumCommand::Configure),
-        };
+        });
         let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Step::Close };
         match command {
             // A pipelined query must see the change before it.

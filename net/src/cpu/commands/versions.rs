@@ -128,7 +128,7 @@ impl Family for VersionVectors {
     }
 
     fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        let served = Parts::for_version(cpu.front.shared.feature_version()).check_extensions().and_then(|()| {
+        let served = cpu.front.check_extensions().and_then(|()| {
             if name == "vv|conflicts" {
                 return list_conflicts(cpu, conn, args);
             }

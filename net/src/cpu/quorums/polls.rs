@@ -2,7 +2,8 @@
 //!
 //! # Bounds
 //! An open poll has at least one row in the table of in-flight requests, which limits them and times them out. A finished
-//! poll gives its rows back, so a paused member does not fill the table.
+//! poll gives its rows back, so a paused member does not fill the table. The values that open polls hold take no more memory
+//! than one connection's replies may, plus one value.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::quorum::{QuorumConfig, ReadOptions, ReadPlan, ReadReply};
 
 use crate::cpu::ending::{Ending, Failed};
-use crate::cpu::front::Front;
+use crate::cpu::front::{Front, overload};
 use crate::cpu::requests::{Effect, Executor, Key, Origin, Underway};
 use crate::cpu::{Cpu, Task};
 use crate::wire::{self, About, RefusalCode, RequestHead};
@@ -26,6 +27,8 @@ const POLL: Flags = Flags(1);
 pub(in crate::cpu) struct Polls {
     config: QuorumConfig,
     open: BTreeMap<u64, Poll>,
+    /// Of the values in `open`.
+    held_bytes: usize,
     last_number: u64,
     served: u64,
 }
@@ -41,11 +44,13 @@ struct Poll {
     /// The last entry applied by the most advanced member, and its answer.
     newest: (EntryId, Vec<u8>),
     requests: Vec<Key>,
+    /// Whether an answer is missing only for lack of room.
+    is_overloaded: bool,
 }
 
 impl Polls {
     pub(in crate::cpu) fn new(config: QuorumConfig) -> Self {
-        Self { config, open: BTreeMap::new(), last_number: 0, served: 0 }
+        Self { config, open: BTreeMap::new(), held_bytes: 0, last_number: 0, served: 0 }
     }
 
     pub(super) fn set_config(&mut self, config: QuorumConfig) {
@@ -77,7 +82,8 @@ impl Cpu {
         let polls = &mut self.front.polls;
         polls.last_number += 1;
         let (number, newest) = (polls.last_number, (EntryId::START, Vec::new()));
-        let poll = Poll { origin, group, need, answered: 0, possible: nodes.len(), newest, requests: Vec::new() };
+        let (possible, requests) = (nodes.len(), Vec::new());
+        let poll = Poll { origin, group, need, answered: 0, possible, newest, requests, is_overloaded: false };
         polls.open.insert(number, poll);
         for node in nodes {
             if !self.front.polls.open.contains_key(&number) {
@@ -111,7 +117,7 @@ impl Front {
         // The log shares this connection, so polls must not fill it.
         let has_room = self.outbox.queued_bytes(conn) <= self.high_water;
         let Some(buffer) = self.outbox.buffer(conn).ok().filter(|_| has_room) else {
-            return self.complete(request, &no_answer());
+            return self.complete(request, &Ending::Failed(overload("the connection to a replica")));
         };
         let mut command = Vec::new();
         Command { flags: POLL, ..Command::new(Op::Held, key) }.encode_into(&mut command);
@@ -123,24 +129,33 @@ impl Front {
     /// Counts one member's answer or failure, and replies once the outcome is certain.
     pub(in crate::cpu) fn record_poll_answer(&mut self, number: u64, ending: &Ending<'_>) {
         let Some(mut poll) = self.polls.open.remove(&number) else { return };
-        if let Ending::Done { about, index, answer, .. } = *ending {
-            let id = EntryId { epoch: about.epoch, index };
-            if poll.answered == 0 || id > poll.newest.0 {
-                poll.newest = (id, answer.to_vec());
+        self.polls.held_bytes -= poll.newest.1.len();
+        match ending {
+            Ending::Done { about, index, answer, .. } => {
+                let id = EntryId { epoch: about.epoch, index: *index };
+                if poll.answered == 0 || id > poll.newest.0 {
+                    poll.newest = (id, answer.to_vec());
+                }
+                poll.answered += 1;
             }
-            poll.answered += 1;
-        } else {
-            poll.possible -= 1;
+            failure => {
+                poll.possible -= 1;
+                poll.is_overloaded |= matches!(failure, Ending::Failed(failed) if failed.code == RefusalCode::Overload);
+            }
         }
-        if poll.answered < poll.need && poll.possible >= poll.need {
+        let is_open = poll.answered < poll.need && poll.possible >= poll.need;
+        if is_open && self.polls.held_bytes <= self.reply_room[0] {
+            self.polls.held_bytes += poll.newest.1.len();
             self.polls.open.insert(number, poll);
             return;
         }
-        let Poll { origin, group, need, possible, newest: (id, value), requests, .. } = poll;
+        let Poll { origin, group, need, possible, newest: (id, value), requests, is_overloaded, .. } = poll;
         for request in requests {
             self.requests.take(request);
         }
-        if possible < need {
+        if is_open || (possible < need && is_overloaded) {
+            return self.finish(origin, &Ending::Failed(overload("the buffer for stale reads")));
+        } else if possible < need {
             let text = format!(
                 "NOQUORUM have {possible} need {need}: too few replicas of group {group} answered this node; lower R or \
                  see `quorate status`"

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use quorate_engine::feature::FeatureVersion;
 use thiserror::Error;
 
 /// Why a request is not sent to any group. The text is the reply, without the leading `-`.
@@ -111,6 +112,9 @@ pub enum PlanError {
         "ERR this command or transaction needs cluster feature version 2; upgrade every node, then run `quorate upgrade finalize`"
     )]
     NeedsUpgrade,
+    /// An extension command before the node knows whether the upgrade is finalized.
+    #[error("UNAVAILABLE this node has not joined the cluster yet; retry, or see `quorate status`")]
+    Starting,
     /// Not a version vector, or not a rule.
     #[error("ERR {0}")]
     Versions(#[from] quorate_engine::versions::ParseError),
@@ -183,3 +187,14 @@ impl fmt::Debug for RejectedWord {
 
 /// Bytes of a rejected word that are shown: no word of ours is longer.
 const REJECTED_BYTES_MAX: usize = 64;
+
+impl PlanError {
+    /// Checks that a cluster at `version` has extension commands.
+    pub(crate) fn check_version(version: FeatureVersion, is_starting: bool) -> Result<(), Self> {
+        if version >= FeatureVersion::V2 {
+            Ok(())
+        } else {
+            Err(if is_starting { Self::Starting } else { Self::NeedsUpgrade })
+        }
+    }
+}

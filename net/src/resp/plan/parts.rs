@@ -29,6 +29,8 @@ pub struct Parts {
     /// For `EXEC`: how each element of the reply is made.
     queued: Option<Arc<[QueuedReply]>>,
     version: FeatureVersion,
+    /// Whether the node has yet to learn the cluster's feature version.
+    is_starting: bool,
 }
 
 /// One engine command, for the keys of one slot.
@@ -47,8 +49,8 @@ impl Parts {
         Self { version, ..Self::default() }
     }
 
-    pub(crate) fn set_version(&mut self, version: FeatureVersion) {
-        self.version = version;
+    pub(crate) fn set_version(&mut self, version: FeatureVersion, is_starting: bool) {
+        (self.version, self.is_starting) = (version, is_starting);
     }
 
     /// Forgets the request.
@@ -132,7 +134,7 @@ impl Parts {
 
     /// Checks that every node understands extension commands.
     pub(crate) fn check_extensions(&self) -> Result<(), PlanError> {
-        if self.version >= FeatureVersion::V2 { Ok(()) } else { Err(PlanError::NeedsUpgrade) }
+        PlanError::check_version(self.version, self.is_starting)
     }
 
     /// Appends an extension command. Planners add them only this way, so that the feature version is checked.
