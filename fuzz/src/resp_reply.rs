@@ -1,6 +1,6 @@
 //! Requests at the RESP door of one small node: each gets one whole reply, in the version that the connection speaks.
 //!
-//! The bytes choose commands out of the table and arguments near to what each takes. A session answers what needs no data;
+//! The bytes choose commands out of the table or the registered families, and arguments near to what each takes. A session answers what needs no data;
 //! the rest is planned, executed by an engine that is its own quorum, and rendered.
 //!
 //! Checked:
@@ -9,7 +9,8 @@
 //! 2. What a session answers and what is rendered never says that we broke an answer of our own.
 //! 3. Nothing is written only where nothing is wanted.
 
-use quorate::resp::plan::{Context, Parts, Plan, plan};
+use quorate::families;
+use quorate::resp::plan::{Context, Parts, Plan};
 use quorate::resp::render::write_many;
 use quorate::resp::session::{
     AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
@@ -21,7 +22,8 @@ use quorate_engine::engine::{Engine, Input};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use quorate_engine::machine::answer::Answer;
-use quorate_engine::machine::command::resolve_absolute;
+use quorate_engine::machine::command::{Command, resolve_absolute};
+use quorate_engine::machine::extension::Extension;
 use quorate_engine::output::{Outcome as EngineOutcome, Output, Token};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::Instant;
@@ -35,9 +37,14 @@ use crate::script::Script;
 /// If a check fails.
 pub fn check(data: &[u8]) {
     let mut script = Script::new(data);
-    let mut node = Node::new(script.byte());
+    let choice = script.byte();
+    let mut node = Node::new(choice);
+    let mut specs: Vec<&CommandSpec> = CommandId::ALL.iter().map(|id| id.spec()).collect();
+    if choice & 4 != 0 {
+        specs = families::specs().collect();
+    }
     while !script.is_at_end() && node.reply_bytes < REPLY_BYTES_MAX {
-        let args = request(&mut script);
+        let args = request(&mut script, &specs);
         node.now.0 += u64::from(script.byte()) * 10_000_000;
         node.run(&args);
     }
@@ -55,6 +62,8 @@ struct Node {
     server: Server,
     parts: Parts,
     requests: u64,
+    /// Reads that wait for an event; they end during later requests.
+    blocked: Vec<Token>,
     reply_bytes: usize,
 }
 
@@ -71,7 +80,7 @@ impl Node {
         let engine = Engine::new(settings.build().expect("small and valid"), me, configs);
         let server = Server { now_us: WALL_START_NS / 1000, password: (choice & 2 != 0).then(|| Password::new(b"a")) };
         let record = ClientRecord::new(9, "127.0.0.1:40009".to_owned(), "127.0.0.1:7400".to_owned(), server.now_us);
-        let session = Session::new(record, &server);
+        let session = families::session(record, &server);
         let now = Instant(1_000_000_000);
         let mut node = Self {
             engine,
@@ -82,6 +91,7 @@ impl Node {
             server,
             parts: Parts::for_version(FeatureVersion::LATEST),
             requests: 0,
+            blocked: Vec::new(),
             reply_bytes: 0,
         };
         node.turn(&mut |_, _| {});
@@ -128,7 +138,7 @@ impl Node {
     ) -> bool {
         let context = Context { map: self.map, wall_now_ns: self.wall_now_ns(), random: self.requests };
         let mut parts = std::mem::take(&mut self.parts);
-        match plan(spec, args, &context, &mut parts) {
+        match families::plan(spec, args, &context, &mut parts) {
             Ok(Plan::Elsewhere) => {
                 self.parts = parts;
                 return false;
@@ -195,7 +205,12 @@ impl Node {
         let (token, after) = (Token(self.requests), LogIndex(0));
         let request = Request { token, group, slot, command: &command, level, after };
         let mut ended = None;
+        let mut blocked = std::mem::take(&mut self.blocked);
         let mut note = |of: Token, outcome: EngineOutcome<'_>| {
+            if let Some(at) = blocked.iter().position(|other| *other == of) {
+                blocked.swap_remove(at);
+                return;
+            }
             assert_eq!(of, token);
             assert!(ended.is_none(), "answered twice");
             ended = Some(match outcome {
@@ -215,7 +230,15 @@ impl Node {
             }
         }
         self.turn(&mut note);
-        ended.expect("one replica is a quorum")
+        self.blocked = blocked;
+        ended.unwrap_or_else(|| {
+            assert!(
+                Command::decode(&command).is_ok_and(|command| Extension::of(&command).is_some()),
+                "one replica is a quorum"
+            );
+            self.blocked.push(token);
+            Err("BLOCKED the read waits".into())
+        })
     }
 
     fn turn(&mut self, note: &mut dyn FnMut(Token, EngineOutcome<'_>)) {
@@ -255,8 +278,8 @@ fn check_reply(reply: &[u8], protocol: Protocol) {
 }
 
 /// Returns a command and arguments, mostly those that it takes.
-fn request<'a>(script: &mut Script<'a>) -> Vec<&'a [u8]> {
-    let spec = CommandId::ALL[script.below(CommandId::COUNT)].spec();
+fn request<'a>(script: &mut Script<'a>, specs: &[&'static CommandSpec]) -> Vec<&'a [u8]> {
+    let spec = specs[script.below(specs.len())];
     let mut args: Vec<&[u8]> = spec.name.split('|').map(str::as_bytes).collect();
     for argument in spec.arguments {
         push_argument(script, argument, &mut args);

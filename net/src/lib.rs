@@ -21,3 +21,9 @@ mod scheduler;
 mod sink;
 pub mod transport;
 pub mod wire;
+
+/// The command families, for the fuzz targets. Not a stable API.
+#[doc(hidden)]
+pub mod families {
+    pub use crate::cpu::commands::{plan, session, specs};
+}

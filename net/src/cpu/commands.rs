@@ -20,7 +20,8 @@ use super::Cpu;
 use super::resp::Step;
 use crate::resp::catalog::Catalog;
 use crate::resp::plan::{self, Context, Parts, Plan, PlanError, Planner};
-use crate::resp::{Args, CommandId, CommandSpec};
+use crate::resp::session::{ClientRecord, ServerView};
+use crate::resp::{Args, CommandId, CommandSpec, Session};
 use crate::transport::ConnId;
 
 static FAMILIES: &[&dyn Family] = &[
@@ -36,8 +37,7 @@ static FAMILIES: &[&dyn Family] = &[
 ];
 
 /// Every command that a node serves.
-pub(crate) static CATALOG: LazyLock<Catalog> =
-    LazyLock::new(|| Catalog::new(FAMILIES.iter().flat_map(|family| family.specs())));
+pub(crate) static CATALOG: LazyLock<Catalog> = LazyLock::new(|| Catalog::new(specs()));
 
 /// Related commands. `name` is always the full lower-case name from the spec, such as `client|ordered`.
 pub(super) trait Family: Sync {
@@ -71,9 +71,23 @@ pub(super) fn family_of(spec: &CommandSpec) -> Option<&'static dyn Family> {
     FAMILIES.iter().copied().find(|family| family.specs().iter().any(|own| own.name == spec.name))
 }
 
-/// Like [`plan::plan`], for any command of the [`CATALOG`].
+/// Iterates over the commands of all families.
+pub fn specs() -> impl Iterator<Item = &'static CommandSpec> {
+    FAMILIES.iter().flat_map(|family| family.specs())
+}
+
+/// Starts a session that accepts every command that a node serves.
+#[must_use]
+pub fn session(record: ClientRecord, view: &dyn ServerView) -> Session {
+    Session::with_catalog(record, view, &CATALOG)
+}
+
+/// Like [`plan::plan`], for every command that a node serves.
+///
+/// # Errors
+/// [`PlanError`], whose text is the reply.
 #[inline]
-pub(super) fn plan(
+pub fn plan(
     spec: &'static CommandSpec,
     args: Args<'_>,
     context: &Context,
@@ -96,7 +110,7 @@ mod tests {
 
     #[test]
     fn registered_commands_are_documented_and_dispatched() {
-        for spec in FAMILIES.iter().flat_map(|family| family.specs()) {
+        for spec in specs() {
             assert!(spec.summary.ends_with('.') && !spec.since.is_empty(), "{}", spec.name);
             assert!(spec.subcommands.is_empty(), "{}: list subcommands as rows of their own", spec.name);
             let found = CATALOG.find_full(spec.name.to_ascii_uppercase().as_bytes()).unwrap();

@@ -31,7 +31,7 @@ use crate::resp::{Args, Encoder, Parsed, Parser, Protocol, Trust};
 use crate::transport::{Close, ConnId, ListenerId, PeerAddr};
 
 use super::brings::Brings;
-use super::commands::{CATALOG, plan};
+use super::commands::{self, plan};
 use super::conns::Conn;
 use super::ending::Ending;
 use super::front::Front;
@@ -122,7 +122,7 @@ impl Front {
         let now_us = clock::wall_clock_ns() / 1000;
         let record = ClientRecord::new(self.client_number(conn), peer.to_string(), local, now_us);
         self.shared.clients.insert(record.id, record.clone());
-        let session = Session::with_catalog(record, &View::new(self), &CATALOG);
+        let session = commands::session(record, &View::new(self));
         let resp = Resp {
             parser: Some(Parser::new(limits)),
             input: Vec::new(),
