@@ -101,7 +101,6 @@ fn what_is_not_built_is_refused_by_name() {
     let cluster = Cluster::start(&Shape::one());
     let mut resp = cluster.connect(1);
     for (line, expected) in [
-        ("EVENT.ADD s 1 x", "ERR EVENT.ADD is not built yet"),
         ("JOB LIST", "ERR JOB is not built yet"),
         ("EVAL x 0", "ERR EVAL is not supported: there are no scripts"),
         ("LPUSH l x", "ERR LPUSH is not supported: there are no lists"),
@@ -119,7 +118,7 @@ fn what_is_not_built_is_refused_by_name() {
 
 fn assert_not_announced(resp: &mut Resp) {
     let Reply::Array(commands) = resp.ask(&["COMMAND", "LIST"]) else { panic!("COMMAND LIST gives an array") };
-    for name in ["eval", "lpush", "debug", "event.add"] {
+    for name in ["eval", "lpush", "debug", "job"] {
         assert!(!commands.contains(&Reply::bulk(name)), "{name} is announced");
     }
     assert!(commands.contains(&Reply::bulk("cache.peek")));

@@ -53,8 +53,8 @@ const SUBCOMMANDS: &[(&str, &str, &str)] = &[
     ("config", "rewrite", "edit the configuration file"),
 ];
 
-/// Families of ours that are designed and not built: `VV.PUT`, `JOB LIST`.
-pub const NOT_BUILT_FAMILIES: &[&str] = &["partition", "event", "vv", "core", "job", "trace"];
+/// Families of ours that are designed and not built, such as `JOB LIST`.
+pub const NOT_BUILT_FAMILIES: &[&str] = &["partition", "core", "job", "trace"];
 
 /// Everything Redis has that is refused with advice.
 pub const REFUSED: &[RefusedFamily] = &[
