@@ -45,7 +45,12 @@ impl Catalog {
     /// Like [`table::resolve`]. Registered commands are searched only after a miss in the hashed table.
     #[inline]
     pub(crate) fn resolve(&'static self, args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
-        table::resolve(args).or_else(|reject| table::resolve_in(self.find(&args[0]).ok_or(reject)?, args))
+        let name = args.first().expect("an empty request is not looked up");
+        if let Some(spec) = table::find(name).and_then(|command| table::resolve_in(command, args).ok()) {
+            return Ok(spec);
+        }
+        // Explaining an unknown name is slow, so it comes last.
+        self.find(name).map_or_else(|| table::resolve(args), |command| table::resolve_in(command, args))
     }
 
     /// Finds a command or subcommand by its full name: `get`, `client|id`.
