@@ -213,3 +213,13 @@ fn the_native_client_resolves_a_conflict_and_metrics_count_it() -> Result<(), Re
     }
     Ok(())
 }
+
+#[test]
+fn a_drained_node_ends_its_pause_and_hands_over_its_writes() {
+    let cluster = Cluster::start(&Shape::three());
+    let [mut one, mut three] = [1, 3].map(|node| connect(&cluster, node));
+    assert_eq!(ask(&mut three, "VV SYNC PAUSE"), "\"OK\"");
+    assert_eq!(ask(&mut three, "VV.DELTA stock 7"), "[0,0,1]");
+    one.ask(&["CORE", "DRAIN", "3"]);
+    wait_for(&mut one, "stock", r#""value":"7""#);
+}
