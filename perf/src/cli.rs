@@ -88,15 +88,15 @@ enum Verb {
     /// Measure the throughput and memory of the delay buffer
     Events(crate::events::Trial),
     /// Measure QUORUM.GET and QUORUM.SET against SET
-    QuorumReads(QuorumReadsArgs),
+    QuorumReads(RoundsArgs),
     /// Measure local reads and coherent writes
-    Coherence(CoherenceArgs),
+    Coherence(RoundsArgs),
     /// Measure database sink throughput and its effect on write latency
     Sink(SinkArgs),
     /// Measure pub/sub fan-out throughput, compared with Redis
     Fanout(FanoutArgs),
     /// Measure the latency of version vector writes and reads, relative to SET
-    Versions(VersionsArgs),
+    Versions(RoundsArgs),
     /// Plot saved histograms as SVG percentile curves
     Plot(PlotArgs),
     #[command(hide = true)]
@@ -249,21 +249,6 @@ struct RejoinArgs {
     quorate: Option<PathBuf>,
 }
 
-type VersionsArgs = CoherenceArgs;
-
-#[derive(Debug, Args)]
-struct QuorumReadsArgs {
-    /// Sequential requests of each kind per round
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    requests: u32,
-    /// Rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
-}
-
 #[derive(Debug, Args)]
 struct LeasesArgs {
     /// Sequential lease grants per round
@@ -281,7 +266,7 @@ struct LeasesArgs {
 }
 
 #[derive(Debug, Args)]
-struct CoherenceArgs {
+struct RoundsArgs {
     /// Sequential requests of each kind per round
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     requests: u32,
@@ -505,7 +490,7 @@ fn run_rejoin(output: &OutputArgs, arguments: &RejoinArgs) -> Result<bool> {
     report.finish()
 }
 
-fn run_versions(output: &OutputArgs, arguments: &VersionsArgs) -> Result<bool> {
+fn run_versions(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
     let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
     let trial = crate::versions::Trial { requests: arguments.requests, rounds: arguments.rounds, harness, daemon };
     let mut report = output.begin()?;
@@ -513,7 +498,7 @@ fn run_versions(output: &OutputArgs, arguments: &VersionsArgs) -> Result<bool> {
     report.finish()
 }
 
-fn run_quorum_reads(output: &OutputArgs, arguments: &QuorumReadsArgs) -> Result<bool> {
+fn run_quorum_reads(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
     let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
     let mut report = output.begin()?;
     crate::quorum_reads::run(&mut report, (&harness, &daemon), arguments.rounds, arguments.requests)?;
@@ -536,9 +521,9 @@ fn run_events(output: &OutputArgs, trial: &crate::events::Trial) -> Result<bool>
     report.finish()
 }
 
-fn run_coherence(output: &OutputArgs, arguments: &CoherenceArgs) -> Result<bool> {
+fn run_coherence(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
     let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let CoherenceArgs { requests, rounds, .. } = *arguments;
+    let RoundsArgs { requests, rounds, .. } = *arguments;
     let trial = coherence::Trial { requests, rounds, harness, daemon };
     let mut report = output.begin()?;
     trial.run(&mut report)?;

@@ -371,7 +371,7 @@ impl fmt::Display for Outcome {
             ("time to reach all nodes / time to acknowledge (at 50,000 writes/s)", &self.everywhere_to_acknowledged),
             ("quorum write with a paused reader / without", &self.paused_to_healthy),
         ];
-        rows.iter().try_for_each(|(what, Ratios { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))?;
+        Ratios::write_rows(f, &rows)?;
         write!(f, "\n  coherent write stall caused by the paused reader, ms: {}", self.paused_coherent_ms)
     }
 }

@@ -201,7 +201,7 @@ impl fmt::Display for Outcome {
             ("grant, until notification on another node", &self.news_to_write),
             ("write during bulk renewals / without", &self.beside_renewals),
         ];
-        rows.iter().try_for_each(|(what, Ratios { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))
+        Ratios::write_rows(f, &rows)
     }
 }
 

@@ -87,14 +87,12 @@ fn key_of(number: u32) -> Vec<u8> {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "quorum requests, {} rounds: latency relative to SET, median (min-max)", self.rounds)?;
-        for (request, Ratios { p50, p99, .. }) in [
+        let rows = [
             ("QUORUM.GET", &self.quorum_get_to_set),
             ("GET", &self.get_to_set),
             ("QUORUM.SET", &self.quorum_set_to_set),
             ("QUORUM.SET W ALL", &self.quorum_set_all_to_set),
-        ] {
-            write!(f, "\n  {request}: p50 {p50}, p99 {p99}")?;
-        }
-        Ok(())
+        ];
+        Ratios::write_rows(f, &rows)
     }
 }

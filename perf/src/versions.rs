@@ -102,6 +102,6 @@ impl fmt::Display for Outcome {
             ("VV.DELTA W COMMIT", &self.delta_commit_to_set),
             ("VV.GET", &self.get_to_set),
         ];
-        rows.iter().try_for_each(|(what, Ratios { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))
+        Ratios::write_rows(f, &rows)
     }
 }

@@ -118,6 +118,11 @@ impl Ratios {
         };
         Self { p50: ratio(|s| s.p50), p99: ratio(|s| s.p99), per_second: ratio(|s| s.per_second) }
     }
+
+    /// Writes the labelled latency ratios, each on a new line.
+    pub(crate) fn write_rows(f: &mut fmt::Formatter<'_>, rows: &[(&str, &Self)]) -> fmt::Result {
+        rows.iter().try_for_each(|(what, Self { p50, p99, .. })| write!(f, "\n  {what}: p50 {p50}, p99 {p99}"))
+    }
 }
 
 /// Redis as fast as either of its ways was in each round.
