@@ -173,8 +173,7 @@ impl Client {
         let Some(keeper) = &mut self.keeper else { return executed };
         match &executed {
             Ok(Response { token, value: Some(value) }) if is_kept => {
-                let mut answer = Vec::new();
-                value.write(&mut AnswerSink::into(&mut answer));
+                let answer = value.to_answer();
                 keeper.keep(*token, command, &answer);
             }
             _ if command.op.is_write() => {
@@ -400,7 +399,13 @@ impl Value {
         Some((value, behind))
     }
 
-    /// Writes the answer that this is a copy of.
+    /// Encodes the answer that this is a copy of.
+    pub(super) fn to_answer(&self) -> Vec<u8> {
+        let mut answer = Vec::new();
+        self.write(&mut AnswerSink::into(&mut answer));
+        answer
+    }
+
     pub(super) fn write(&self, answer: &mut AnswerSink<'_>) {
         match self {
             Self::Ok => answer.ok(),

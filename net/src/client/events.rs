@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::machine::answer::{Answer, AnswerSink};
+use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::events::reply::{Admission, EventInfo, Page, Pending};
 use quorate_engine::machine::events::{self, Heartbeat, InvalidEvent, List, NewEvent, StreamOptions};
 use quorate_engine::machine::extension::Encoded;
@@ -88,9 +88,7 @@ impl Client {
         parse: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, RequestError> {
         let response = self.execute_with(&Submission { level, ..Submission::new(command?.command()) })?;
-        let mut answer = Vec::new();
-        response.value.inspect(|value| value.write(&mut AnswerSink::into(&mut answer)));
-        parse(&answer).ok_or(RequestError::Unexpected)
+        parse(&response.value.map(|value| value.to_answer()).unwrap_or_default()).ok_or(RequestError::Unexpected)
     }
 }
 

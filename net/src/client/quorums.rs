@@ -1,6 +1,5 @@
 //! Quorum reads and writes on the blocking client.
 
-use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::quorum::{Advice, ConfigStatus, QuorumConfig, ReadOptions, ReadReply, WriteQuorum, WriteReply};
 
@@ -70,8 +69,6 @@ impl Client {
         parse: impl FnOnce(&[u8]) -> Option<T>,
     ) -> Result<T, RequestError> {
         let value = self.execute(&command.encode().command())?.value.ok_or(RequestError::Unexpected)?;
-        let mut answer = Vec::new();
-        value.write(&mut AnswerSink::into(&mut answer));
-        parse(&answer).ok_or(RequestError::Unexpected)
+        parse(&value.to_answer()).ok_or(RequestError::Unexpected)
     }
 }

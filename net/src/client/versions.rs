@@ -1,7 +1,6 @@
 //! Typed methods for [version vectors](quorate_engine::versions).
 
 use quorate_engine::ids::GroupId;
-use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::extension::Encoded;
 use quorate_engine::slots::SlotRange;
 use quorate_engine::versions::{Acknowledge, Reading, Request, Rule, VersionVector};
@@ -25,9 +24,7 @@ use super::blocking::{Client, RequestError, Value};
 impl Client {
     /// Reads a key.
     pub fn vv_get(&mut self, key: &[u8]) -> Result<Reading, RequestError> {
-        let mut answer = Vec::new();
-        self.versioned(&Request::get(key))?.write(&mut AnswerSink::into(&mut answer));
-        Reading::of(&answer).ok_or(RequestError::Unexpected)
+        Reading::of(&self.versioned(&Request::get(key))?.to_answer()).ok_or(RequestError::Unexpected)
     }
 
     /// Writes a value in place of the siblings that `context` was read with. Returns the key's vector.

@@ -21,6 +21,7 @@ use super::resp::Step;
 use crate::resp::catalog::Catalog;
 use crate::resp::plan::{self, Context, Parts, Plan, PlanError, Planner};
 use crate::resp::session::{ClientRecord, ServerView};
+use crate::resp::table::{Categories, Flags, Group};
 use crate::resp::{Args, CommandId, CommandSpec, Session};
 use crate::transport::ConnId;
 
@@ -60,6 +61,11 @@ pub(super) trait Family: Sync {
     fn log_args<'a>(&self, _command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
         None
     }
+}
+
+/// Starts the spec of a command that Redis does not have.
+const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
+    CommandSpec::named(name, arity, Group::Quorate).flags(flags).category(Categories::QUORATE)
 }
 
 /// Returns the family that registered `spec`.

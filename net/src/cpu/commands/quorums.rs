@@ -2,7 +2,7 @@
 
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 
-use super::Family;
+use super::{Family, row};
 use crate::cpu::Cpu;
 use crate::cpu::replies::{Parts, Waiting};
 use crate::cpu::requests::Origin;
@@ -11,7 +11,7 @@ use crate::cpu::server::Finish;
 use crate::resp::Args;
 use crate::resp::plan::{Planner, quorums};
 use crate::resp::render::Shape;
-use crate::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
+use crate::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
 use crate::transport::ConnId;
 
 pub(super) struct Quorums;
@@ -62,10 +62,6 @@ const CONFIG: &[Argument] = &[
     Argument::integer("write-quorum").token("W"),
     STALE,
 ];
-
-const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
-    CommandSpec::named(name, arity, Group::Quorate).flags(flags).category(Categories::QUORATE)
-}
 
 impl Family for Quorums {
     fn specs(&self) -> &'static [CommandSpec] {

@@ -10,7 +10,7 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Encoded;
 use quorate_engine::versions::{Acknowledge, ParseError, Request as Versioned, VersionVector, describe_entry};
 
-use super::Family;
+use super::{Family, row};
 use crate::cpu::front::Front;
 use crate::cpu::replies::{Parts as ReplyParts, Waiting};
 use crate::cpu::requests::{Effect, Origin};
@@ -19,7 +19,7 @@ use crate::cpu::server::Finish;
 use crate::cpu::{Cpu, Task};
 use crate::resp::plan::{Parts, Plan, PlanError, Planner, Request};
 use crate::resp::render::Shape;
-use crate::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
+use crate::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
 use crate::resp::{Args, Encoder};
 use crate::transport::ConnId;
 
@@ -91,10 +91,6 @@ const RULE: Argument = Argument::one_of(
 
 const CONFLICTS_DEFAULT: u32 = 100;
 const CONFLICTS_MAX: u32 = 10_000;
-
-const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
-    CommandSpec::named(name, arity, Group::Quorate).flags(flags).category(Categories::QUORATE)
-}
 
 const fn write(name: &'static str, arity: i16) -> CommandSpec {
     row(name, arity, &[Flags::WRITE]).one_key(&[KeyFlags::RW, KeyFlags::UPDATE])

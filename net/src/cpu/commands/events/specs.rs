@@ -1,6 +1,7 @@
 //! The command table of the delay buffer.
 
-use crate::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags, tips};
+use crate::cpu::commands::row;
+use crate::resp::table::{Argument, CommandSpec, Flags, KeyFlags, tips};
 
 pub(super) static SPECS: &[CommandSpec] = &[
     write("event.add", -4)
@@ -77,17 +78,9 @@ const APPLY: Argument = Argument::word("apply", "APPLY");
 const SIDE: Argument = Argument::word("side", "SIDE");
 
 const fn write(name: &'static str, arity: i16) -> CommandSpec {
-    CommandSpec::named(name, arity, Group::Quorate).flags(&[Flags::WRITE]).category(Categories::QUORATE).one_key(&[
-        KeyFlags::RW,
-        KeyFlags::ACCESS,
-        KeyFlags::UPDATE,
-    ])
+    row(name, arity, &[Flags::WRITE]).one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
 }
 
 const fn read(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
-    CommandSpec::named(name, arity, Group::Quorate)
-        .flags(flags)
-        .category(Categories::QUORATE)
-        .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
-        .tips(&[tips::NONDETERMINISTIC])
+    row(name, arity, flags).one_key(&[KeyFlags::RO, KeyFlags::ACCESS]).tips(&[tips::NONDETERMINISTIC])
 }
