@@ -64,7 +64,7 @@ use pacing::Pacing;
 /// How often peers are asked again about unacknowledged writes and unanswered questions.
 const RESEND_EVERY: Duration = Duration::from_millis(100);
 
-/// The pending writes of one CPU, and the protocol that gets them into the logs. See the module.
+/// The pending writes of one CPU, and the protocol that gets them into the logs.
 #[derive(Debug)]
 pub struct Versions {
     node: Node,

@@ -11,7 +11,7 @@ use crate::output::Token;
 use crate::slots::{SlotMap, slot_of};
 use crate::versions::{Error, Output, Reading, Request, Stats, Submission, Versions};
 
-/// See the module.
+/// A test cluster whose nodes also run [`Versions`].
 #[derive(Debug)]
 pub struct VersionedCluster {
     cluster: Cluster,

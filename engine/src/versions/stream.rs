@@ -142,7 +142,7 @@ impl Stream {
                     usize::from(need) <= holders.max(if is_committed { write_quorum } else { 0 })
                 }
             };
-            // A retirement may have skipped the write, whoever held it.
+            // A retirement may have skipped the write, whichever replicas held it.
             if logged == Logged::Retired || (!is_done && waiter.deadline <= now) {
                 reply(waiter.token, Err(Error::Unknown));
                 return false;

@@ -145,7 +145,7 @@ fn a_dependency_overrides_timestamps_and_blocks_nobody_else() {
 
 /// TMP-3: a million events of eight sources, each delayed by up to 50 ms, under a `LAG` of 60 ms.
 #[test]
-#[ignore = "long"]
+#[ignore = "takes a minute"]
 fn a_million_shuffled_events_leave_in_order() {
     shuffled_events_leave_in_order(1_000_000);
 }
