@@ -73,7 +73,8 @@ pub struct Config {
     /// How long a leader that waits for a write quorum may hear none before it refuses what it is asked. Not shorter than the
     /// read lease, so that whoever is far away is heard in time.
     pub quorum_silence: Duration,
-    /// How long after it rose the commit index is sent by itself, if nothing else carried it.
+    /// How long after it rose the commit index is sent by itself, if nothing else carried it. A CPU that is busy with many
+    /// groups at once waits up to 200 times as long, because their next appends will carry it.
     pub commit_notice: Duration,
     /// How long a peer may owe an acknowledgement before the leader probes it.
     pub probe_after: Duration,

@@ -22,7 +22,9 @@
 mod content;
 #[cfg(feature = "testing")]
 mod inspection;
+mod prefetch;
 mod quorums;
+mod read_index;
 mod versions;
 
 use core::cmp::Reverse;
@@ -106,6 +108,8 @@ pub struct Engine {
     /// When a group wants to be looked at. A group can be here more than once; `alarms` has its earliest.
     queue: BinaryHeap<Reverse<(Instant, usize)>>,
     alarms: Vec<Option<Instant>>,
+    /// By position: the last entry whose key was prefetched.
+    prefetched: Vec<LogIndex>,
     scrub: Scrub,
     garbage: Garbage,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
@@ -136,6 +140,12 @@ const QUICK_STEPS: u32 = 100;
 /// What a turn takes of a step at most, so that requests wait for some 50 µs of it and not for all.
 const SCRUBBED_AT_ONCE: i64 = 128;
 
+/// Returns by how much commit notices are delayed in a turn whose inputs concerned `group_count` groups. A notice costs as
+/// many messages as a write, and under such a load the group's next append soon makes it unnecessary.
+fn notice_factor(group_count: usize) -> u32 {
+    if group_count < 8 { 1 } else { u32::try_from(8 * group_count).map_or(200, |factor| factor.min(200)) }
+}
+
 impl Engine {
     /// Creates the engine of one CPU with the groups that live on it.
     ///
@@ -151,6 +161,7 @@ impl Engine {
             pool: Pool::new(size),
             links: Links::new(&settings),
             pace: Pace::default(),
+            notice_delay: settings.commit_notice,
             settings,
             me,
             outputs: OutputQueue::default(),
@@ -181,6 +192,7 @@ impl Engine {
             dirty: Vec::with_capacity(groups.len()),
             queue: BinaryHeap::with_capacity(2 * groups.len()),
             alarms: vec![None; groups.len()],
+            prefetched: vec![LogIndex(0); groups.len()],
             groups,
             scrub: Scrub::default(),
             garbage: Garbage::default(),
@@ -247,6 +259,8 @@ impl Engine {
     /// that a turn touches costs anew: with all of it in between, a write took up to a tenth longer.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
+        self.shared.notice_delay = self.shared.settings.commit_notice * notice_factor(self.dirty.len());
+        self.prefetch_writes();
         while let Some(&Reverse((at, position))) = self.queue.peek()
             && at <= now
         {

@@ -397,7 +397,7 @@ pub enum EntryError {
 
 /// Returns the checksum of an entry, given as header and body; what the header says about the checksum does not matter.
 pub(crate) fn checksum(header_and_body: &[u8]) -> u32 {
-    crc32c::crc32c(&header_and_body[4..])
+    crate::sync::hardware::crc32c(&header_and_body[4..])
 }
 
 /// Returns whether the last `count` bytes of `raw`, at most 15, are zero. `raw` is an entry and so at least 48 long.

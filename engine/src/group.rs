@@ -20,7 +20,9 @@ mod left;
 mod lines;
 mod news;
 mod offers;
+mod prefetch;
 mod quorums;
+mod read_index;
 mod readers;
 mod reading;
 mod renewals;
@@ -54,6 +56,7 @@ use readers::Readers;
 
 pub(crate) use offers::Offers;
 pub(crate) use quorums::SharedQuorums;
+pub(crate) use read_index::ReadIndex;
 pub(crate) use reading::Reading;
 
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
@@ -85,6 +88,8 @@ pub(crate) struct Shared {
     /// What is to happen at a time of its own.
     pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
+    /// How long a commit index that rose in this turn may wait for an append to carry it.
+    pub(crate) notice_delay: core::time::Duration,
 }
 
 /// What a timer is about.

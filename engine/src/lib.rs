@@ -26,6 +26,8 @@ pub mod planted;
 pub mod quorum;
 mod replica;
 pub mod replication;
+#[doc(hidden)]
+pub mod router;
 pub mod sink;
 mod slab;
 pub mod slots;

@@ -35,6 +35,7 @@ use crate::entry::{
     BODY_BYTES_MAX, ENTRY_ALIGN, Entry, EntryHeader, EntryKind, HEADER_BYTES, StoredEntries, checksum, padded_len,
 };
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
+use crate::sync::hardware::prefetch;
 use crate::sync::pool::{Link, Pool, Run};
 use crate::time::LogTime;
 
@@ -480,6 +481,19 @@ impl Log {
         assert_eq!(bytes, self.bytes, "L1: the bytes of all entries");
         assert!(self.base.index <= self.published_last, "L3: base {} published {}", self.base, self.published_last);
         assert!(self.published_last <= self.last.index, "L3: published {} last {}", self.published_last, self.last);
+    }
+
+    /// Starts loading the description of the last page.
+    #[inline]
+    pub(crate) fn prefetch_page(&self) {
+        prefetch(self.pages.back().map_or(core::ptr::null(), core::ptr::from_ref));
+        prefetch(Arc::as_ptr(&self.published));
+    }
+
+    /// Starts loading the last entries, and the memory of the next one.
+    #[inline]
+    pub(crate) fn prefetch_tail(&self, pool: &Pool) {
+        self.pages.back().inspect(|page| page.prefetch_tail(pool));
     }
 
     /// Makes room for the next entry, `id`, of `len` bytes and counts it in. Returns where its bytes go.

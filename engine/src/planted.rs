@@ -233,6 +233,20 @@ pub(crate) mod versions {
     pub(crate) const TOMBSTONE_DROPPED: u32 = 40;
 }
 
+/// Bugs of the [router](crate::router). The simulator finds each (`tests/planted.rs`).
+#[doc(hidden)]
+pub mod router {
+    /// A forwarded write whose answer is lost is sent again.
+    pub const WRITE_RESENT: u32 = 701;
+    /// A read does not wait for its connection's writes in flight.
+    pub const READ_IGNORES_WRITES: u32 = 702;
+    /// A follower answers before it has applied the read index.
+    pub const READ_INDEX_IGNORED: u32 = 703;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[WRITE_RESENT, READ_IGNORES_WRITES, READ_INDEX_IGNORED];
+}
+
 /// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
 pub mod quorum {
     /// A read lease does not replace the confirmation.
@@ -277,7 +291,7 @@ pub fn choose(bug: u32) {
 #[must_use]
 pub fn is(bug: u32) -> bool {
     debug_assert!(
-        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL]
+        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL, router::ALL]
             .iter()
             .any(|all| all.contains(&bug)),
         "{bug} is not listed"

@@ -22,7 +22,6 @@ use crate::log::{Log, LogFull};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::hosted::Maker;
-use crate::machine::kv::PREFETCH_LEN;
 use crate::machine::state::State;
 use crate::message::Append;
 use crate::planted;
@@ -180,12 +179,7 @@ impl Replica {
         }
         self.state.forget_news();
         for slice in self.log.slices(pool, first..=through, usize::MAX) {
-            let mut ahead = StoredEntries::new(slice);
-            for (number, entry) in StoredEntries::new(slice).enumerate() {
-                if number.is_multiple_of(PREFETCH_LEN) {
-                    let next = ahead.by_ref().take(PREFETCH_LEN);
-                    self.state.prefetch(next.filter_map(|entry| Some((entry.slot(), Command::key_in(entry.body())?))));
-                }
+            for entry in StoredEntries::new(slice) {
                 debug_assert_eq!(entry.id().index, self.applied.index.next(), "L2: entries follow each other");
                 let before = self.state.change_count();
                 apply(&mut self.state, &entry);

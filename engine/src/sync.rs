@@ -7,6 +7,7 @@
 //!
 //! This is the only module of the crate with `unsafe`: views of words as bytes, whose contract is in `words` and is kept by
 //! `pool` and `mailbox`, and the length of what `lines` have been copied to. It is checked by `tests/loom*.rs`, where the atomics are loom's.
+//! So `thin` and `hardware` are here too, although they share nothing between threads.
 //!
 //! # Threads
 //! [`pool::Pool`]: one owner, any number of `PoolReader`s. [`mailbox`]: one producer, one consumer.
@@ -15,10 +16,13 @@
 
 mod atomic;
 pub mod doorbell;
+#[doc(hidden)]
+pub mod hardware;
 pub mod lines;
 pub mod mailbox;
 pub mod pool;
 pub mod sleeper;
+pub(crate) mod thin;
 mod words;
 
 pub(crate) use atomic::{AtomicU64, Ordering, fence};

@@ -151,6 +151,12 @@ impl WaitingList {
         self.writes.pop_front().map(|waiter| waiter.token)
     }
 
+    /// Starts loading the first waiting write.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        crate::sync::hardware::prefetch(self.writes.as_slices().0.as_ptr());
+    }
+
     /// Takes the first write whose deadline has come.
     pub fn take_late_write(&mut self, now: Instant) -> Option<(LogIndex, Token)> {
         let waiter = self.writes.pop_front_if(|waiter| waiter.deadline <= now)?;

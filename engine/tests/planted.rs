@@ -15,7 +15,7 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
-use quorate_engine::planted::{ADDED, ALL, choose, coherence, quorum};
+use quorate_engine::planted::{ADDED, ALL, choose, coherence, quorum, router};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
@@ -91,6 +91,12 @@ const QUORUM_FOUND: [(u32, u64); 1] = [(quorum::NO_LEASE, 5_000_596)];
 const QUORUM_STORIES: [(u32, fn()); 2] = [
     (quorum::LATER_ECHO, deposed::a_slow_clock_and_replayed_acks_confirm_nothing),
     (quorum::NEXT_MEMBERS, deposed::old_members_confirm_nothing_while_an_activation_is_unanswered),
+];
+
+const ROUTER: [(u32, u64); 3] = [
+    (router::WRITE_RESENT, 6_000_000),
+    (router::READ_IGNORES_WRITES, 6_000_000),
+    (router::READ_INDEX_IGNORED, 6_000_000),
 ];
 
 /// Found by a test of the transport, which is no part of the engine.
@@ -363,7 +369,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     let mut wrong = Vec::new();
     // What fails says so at length, and is meant to.
     std::panic::set_hook(Box::new(|_| ()));
-    for (bug, first) in FOUND.into_iter().chain(COHERENCE).chain(VERSIONS).chain(QUORUM_FOUND) {
+    for (bug, first) in FOUND.into_iter().chain(COHERENCE).chain(VERSIONS).chain(QUORUM_FOUND).chain(ROUTER) {
         choose(bug);
         let found = (first..first + SEEDS).find(|seed| fails_with(*seed));
         choose(0);
@@ -401,4 +407,9 @@ fn every_bug_is_accounted_for() {
 #[test]
 fn every_rule_of_quorum_reads_is_accounted_for() {
     assert_eq!([&QUORUM_FOUND.map(|(rule, _)| rule)[..], &QUORUM_STORIES.map(|(rule, _)| rule)].concat(), quorum::ALL);
+}
+
+#[test]
+fn every_bug_of_the_router_is_accounted_for() {
+    assert_eq!(ROUTER.map(|(bug, _)| bug), router::ALL);
 }

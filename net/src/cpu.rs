@@ -23,18 +23,19 @@ mod admission;
 mod agreed;
 mod backlog;
 mod brings;
-mod bus;
+mod budget;
 mod census;
 mod clients;
 mod cluster;
 mod coherence;
 pub(crate) mod commands;
+mod completion;
 mod conns;
 mod core_status;
-mod directory;
+mod dispatch;
 mod ending;
 mod events;
-mod forwarding;
+mod failures;
 mod front;
 mod info;
 mod key_counters;
@@ -42,18 +43,18 @@ mod key_events;
 mod lines;
 mod links;
 mod log_read;
+mod mailboxes;
 mod meta;
 mod native;
 mod notes;
 mod operations;
+mod origin;
 mod orphans;
-mod parked;
 mod peers;
 mod pubsub;
 mod questions;
 mod quorums;
 mod replies;
-mod requests;
 mod resp;
 mod server;
 mod shard;
@@ -66,24 +67,20 @@ mod tracking;
 mod transaction;
 mod versions;
 mod view;
-mod written;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_engine::control::record::Ask;
 use quorate_engine::engine::{Engine, Input};
-use quorate_engine::ids::{CpuId, EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
-use quorate_engine::machine::answer::AnswerSink;
-use quorate_engine::machine::command::{Command, resolve_absolute};
-use quorate_engine::machine::extension::quorum::QuorumCommand;
+use quorate_engine::ids::{CpuId, GroupId, Incarnation, ReplicaId};
 use quorate_engine::message::Message;
 use quorate_engine::output::{Output, Token};
 use quorate_engine::quorum::QuorumPolicy;
+use quorate_engine::router::Task;
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 use quorate_engine::versions::Versions;
-use quorate_engine::{Level, Request as EngineRequest};
 
 use crate::clock;
 use crate::node::Shared;
@@ -92,28 +89,20 @@ use crate::node::greeting::DoorKind;
 use crate::node::members::Members;
 use crate::resp::plan::Parts;
 use crate::transport::{Address, Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings};
-use crate::wire::{self, About, Audience, Publish, RefusalCode, RequestHead};
+use crate::wire::{self, About, Audience, Publish, RequestHead};
 
 use conns::Conn;
-use directory::Route;
-use ending::{Ending, Failed};
+use ending::Ending;
 use front::Front;
 use links::RecordKind;
+use origin::Origin;
 use peers::Change;
-use requests::{Effect, Executor, Origin, Underway};
-use sink::{Outflow, Until};
+use sink::Outflow;
 
 pub(crate) use census::{Census, GroupCensus, Lead, run_names};
 pub(crate) use key_counters::KeyCounters;
 pub(crate) use links::{Bell, Link};
 pub(crate) use pubsub::Channels;
-pub(crate) use requests::Key;
-
-/// How much longer than the leader a node waits for the answer of another one before it gives up.
-const EXECUTOR_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
-
-/// How long a leader that has a successor may still say what has become of a request: it knows that within milliseconds, or is lost.
-const SUCCEEDED_GRACE: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// How often a CPU looks for nodes to dial, requests that took too long, and clients to be closed or let go on.
 const CHORES_EVERY: std::time::Duration = std::time::Duration::from_millis(1);
@@ -134,27 +123,6 @@ pub(crate) struct Cpu {
     spare: Vec<Vec<u8>>,
     /// When to look again at what can wait a little.
     chores_at: Instant,
-}
-
-/// What to execute, and how.
-#[derive(Clone, Copy, Debug)]
-struct Task<'a> {
-    group: GroupId,
-    slot: Slot,
-    command: &'a [u8],
-    level: Level,
-    after: LogIndex,
-    hops: u8,
-    effect: Effect,
-}
-
-/// Who executes a request.
-#[derive(Clone, Copy, Debug)]
-enum Way {
-    /// The engine of this CPU.
-    Here,
-    /// Another node, over this connection.
-    Node(NodeId, ConnId),
 }
 
 impl Cpu {
@@ -191,8 +159,8 @@ impl Cpu {
 
     /// Records what a listener is for.
     pub(crate) fn add_door(&mut self, listener: ListenerId, door: DoorKind, address: &Address) {
-        self.front.record_listener(listener, address);
-        self.front.doors.push((listener, door));
+        let scope = self.front.listener_scope(address);
+        self.front.admission.add_listener(listener, door, scope);
     }
 
     /// Does what is to be done after a turn of the transport: messages of other CPUs, the engine's batched sends, new
@@ -207,12 +175,14 @@ impl Cpu {
         if self.front.is_stopping {
             // Whoever stands in line for what is free one day would hold up the end, and can wait elsewhere.
             self.engine.refuse_lines();
-            self.front.end_patient();
+            let blocking = self.front.router.cancel_blocking();
+            self.front.fail_all(blocking);
         }
         if self.front.shared.exchange.has_mail(self.front.id) {
             has_worked = true;
             self.receive_mail();
         }
+        has_worked |= self.front.backlog.has_due_reads() && self.answer_queued_reads();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         let (alarm_at, wake_at) = self.engine.wakes_at();
         let has_work = self.engine.has_work() || is_due(alarm_at);
@@ -241,6 +211,7 @@ impl Cpu {
             self.chores_at = now.saturating_add(CHORES_EVERY);
             self.do_chores(now);
         }
+        self.front.send_read_index_queries();
         self.front.end_turn();
         has_worked
     }
@@ -257,7 +228,8 @@ impl Cpu {
             || self.engine.has_work()
             || !self.front.outbox.is_idle()
             || !self.front.backlog.is_empty()
-            || self.front.has_records()
+            || self.front.backlog.has_due_reads()
+            || self.front.mailboxes.has_records()
             || self.front.readers.has_due()
         {
             return None;
@@ -265,9 +237,10 @@ impl Cpu {
         let next = [
             self.engine.wake_at(),
             self.versions.wake_at(),
-            self.front.requests.next_deadline(),
-            (!self.front.parked.is_empty() || self.front.admission.has_refused()).then_some(self.chores_at),
-            self.front.has_events_left.then_some(self.chores_at),
+            self.front.router.next_deadline(),
+            (self.front.router.has_parked() || self.front.backlog.has_reads() || self.front.admission.has_refused())
+                .then_some(self.chores_at),
+            self.front.watchers.has_events_left().then_some(self.chores_at),
             self.front.run.and_then(|_| self.front.peers.next_dial(&self.front.facts, self.front.id)),
             self.outflow.as_ref().and_then(Outflow::wakes_at),
             self.front.awaiting.next_deadline(),
@@ -281,7 +254,10 @@ impl Cpu {
     /// Whether nothing is under way any more, so that the thread may end.
     pub(crate) fn is_finished(&mut self) -> bool {
         let is_waiting = self.engine.has_waiters() || !self.front.awaiting.is_empty() || self.has_unwritten();
-        let is_idle = self.front.requests.len() == 0 && self.front.parked.is_empty() && !is_waiting;
+        let is_idle = self.front.router.in_flight_len() == 0
+            && !self.front.router.has_parked()
+            && !self.front.backlog.has_reads()
+            && !is_waiting;
         // Followers are told what was committed last: nobody will be there to tell them later.
         is_idle && self.versions.is_idle() && !self.engine.owes_notices() && self.front.all_flushed()
     }
@@ -302,14 +278,14 @@ impl Cpu {
                 self.front.dial(node, cpu, now);
             }
         }
-        if self.front.has_events_left {
+        if self.front.watchers.has_events_left() {
             self.front.push_events();
         }
         self.retry_parked();
         self.front.end_late_readers(now);
-        while let Some(key) = self.front.requests.next_late(now) {
-            self.front.give_up(key);
-        }
+        let late = self.front.router.expire(now);
+        self.front.fail_all(late);
+        self.front.backlog.retry_reads();
         if self.front.publish_counters(&self.engine, now) {
             let unled = self.engine.unled(now).collect();
             self.front.shared.exchange.set_unled(self.front.id, unled);
@@ -319,118 +295,12 @@ impl Cpu {
             self.front.note_hearing(&self.engine, self.front.facts.groups());
         }
         self.front.obey_kills();
-        self.front.end_strangers(now);
+        self.front.close_late_handshakes(now);
         self.front.close_refused(now);
-        self.front.release_held_back();
+        if self.front.backlog.has_paused() && !self.front.shared.pause_holds(true, clock::wall_clock_ns() / 1000) {
+            self.front.backlog.unpause();
+        }
         self.front.shared.huge_pages.allow_again(now);
-    }
-
-    // ---- execution ----
-
-    /// Has a command executed wherever its group is led; the answer comes to `origin`.
-    fn execute(&mut self, origin: Origin, task: &Task<'_>) {
-        if QuorumCommand::of_bytes(task.command).is_some_and(|command| self.intercept_quorum(origin, task, command)) {
-            return;
-        }
-        let home = self.front.facts.home_of(task.group);
-        if home != self.front.id {
-            if !self.read_line(origin, task) {
-                self.front.pass_to_cpu(origin, home, RecordKind::Frame, task);
-            }
-            return;
-        }
-        if Versions::takes(task.command) {
-            return self.execute_versioned(origin, task);
-        }
-        if Command::asks_replica(task.command) {
-            return self.ask_replica(origin, task);
-        }
-        let may_read_here = task.level == Level::Coherent || self.front.is_read_anywhere(task.command);
-        let task = &Task { level: self.front.level_of(task), ..*task };
-        // What another node has passed on goes back to it if this one leads no more: it waits there for who does.
-        let is_meant = task.hops == 0 || self.engine.leads(task.group);
-        if let Some(refusal) = self.engine.check_sound(task.group).err().filter(|_| is_meant) {
-            return self.front.finish(origin, &Ending::Failed((&refusal).into()));
-        }
-        if may_read_here && matches!(origin, Origin::Cpu { .. }) {
-            self.offer(task);
-        }
-        if task.level == Level::Coherent && may_read_here && task.hops == 0 && self.read_here(origin, task) {
-            return;
-        }
-        let Route::Led(leader) = self.front.directory.route(task.group) else {
-            let failed = self.front.unreachable(task.group);
-            return self.front.finish(origin, &Ending::Failed(failed));
-        };
-        // What waits for the same group came first; what another node has passed on has no place in that line.
-        let is_next = task.hops > 0
-            || (!self.front.parked.has(task.group)
-                && self.front.requests.lanes().is_open(task.group, leader, self.front.now));
-        let deadline = self.front.now.saturating_add(self.front.facts.settings.limits().request_timeout);
-        let way = self.way_to(leader, task.group).filter(|way| match way {
-            Way::Here => true,
-            // One hop, and no more.
-            Way::Node(..) => task.hops == 0,
-        });
-        if let Some(way) = way.filter(|_| is_next) {
-            return self.execute_over(way, origin, task, deadline);
-        }
-        if task.hops > 0 {
-            let text = format!("NOTLEADER node {leader} leads group {}", task.group);
-            let failed = Failed::never(RefusalCode::NotLeader, [u64::from(leader.0), 0], text);
-            return self.front.finish(origin, &Ending::Failed(failed));
-        }
-        self.front.park(origin, task, deadline);
-    }
-
-    /// Answers a read from what this node holds, if its replica follows and may. Returns whether it did.
-    #[inline(never)]
-    fn read_here(&mut self, origin: Origin, task: &Task<'_>) -> bool {
-        if task.effect != Effect::None {
-            return false;
-        }
-        // The answer may have to pass to another CPU, as a frame.
-        let bytes_max = self.front.reply_bytes_max.min(self.front.facts.engine.answer_bytes_max);
-        let (engine, now) = (&mut self.engine, self.front.now);
-        let command = Command::decode(task.command).expect("checked where it entered");
-        if !self.front.keeps(&command) {
-            return false;
-        }
-        self.scratch.clear();
-        let mut read = None;
-        AnswerSink::bounded(&mut self.scratch, bytes_max, |answer| {
-            // What the same connection has written before may not have come here yet.
-            read = engine.read(now, task.group, (task.slot, &command, task.after), answer);
-        });
-        let Some(id) = read else { return false };
-        let reads = &self.front.shared.counters(self.front.id).follower_reads;
-        // Only this thread writes it, and whoever sets it back.
-        reads.fetch_add(1, Ordering::Relaxed);
-        self.finish_read(origin, task.group, id);
-        true
-    }
-
-    /// Answers a read with what is in `scratch`, which has seen the entry `id`.
-    fn finish_read(&mut self, origin: Origin, group: GroupId, id: EntryId) {
-        let (about, loss_gen) = (About { group, epoch: id.epoch }, self.front.directory.loss_gen(group));
-        let ending = Ending::Done { about, loss_gen, index: id.index, answer: &self.scratch };
-        let underway = Underway { origin, executor: Executor::Here, effect: Effect::None, group };
-        self.front.finish_underway(&underway, &ending);
-    }
-
-    /// Returns how a request reaches the leader of its group, if it does now.
-    fn way_to(&self, leader: NodeId, group: GroupId) -> Option<Way> {
-        if leader == self.front.facts.node {
-            return self.engine.leads(group).then_some(Way::Here);
-        }
-        self.front.way_to(leader, group).map(|conn| Way::Node(leader, conn))
-    }
-
-    fn execute_over(&mut self, way: Way, origin: Origin, task: &Task<'_>, deadline: Instant) {
-        match way {
-            Way::Here => self.execute_here(origin, task),
-            Way::Node(node, conn) => self.front.pass_to_node(origin, (node, conn), task, deadline),
-        }
     }
 
     /// Tells the engine which peers have more queued than they take.
@@ -454,19 +324,8 @@ impl Cpu {
         let is_news = !mail.groups.is_empty() || mail.members.is_some() || mail.run.is_some();
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, news) in mail.groups {
-            let before = self.front.directory.active(group).map(|config| config.leader);
-            self.front.directory.hear(group, news, self.front.run);
+            self.front.router.update(self.front.now, group, news, self.front.run);
             self.front.note_hearing(&self.engine, [group].into_iter());
-            let leader = self.front.directory.active(group).map(|config| config.leader);
-            if let Some(before) = before.filter(|before| leader != Some(*before)) {
-                // A former leader that is still a member was healthy when it stepped down, and will answer.
-                let is_healthy = self.front.directory.active(group).is_some_and(|config| config.has_node(before));
-                if !is_healthy {
-                    self.front.requests.abandon(group);
-                }
-                let late = self.front.now.saturating_add(if is_healthy { EXECUTOR_GRACE } else { SUCCEEDED_GRACE });
-                self.front.requests.hasten(Executor::Node(before), group, late);
-            }
         }
         if let Some(policy) = mail.quorum_policy {
             self.set_quorum_policy(policy);
@@ -483,7 +342,7 @@ impl Cpu {
         if self.front.run.is_some() {
             groups.retain(|group| self.front.facts.home_of(*group) == self.front.id);
             for group in groups {
-                let Some(news) = self.front.directory.news(group).map(Arc::clone) else { continue };
+                let Some(news) = self.front.router.table().news(group).map(Arc::clone) else { continue };
                 if !news.learners.is_empty() {
                     self.front.shared.huge_pages.avoid(self.front.now);
                 }
@@ -519,43 +378,6 @@ impl Cpu {
         over.into_iter().for_each(|conn| self.front.outbox.close(conn, Close::Now));
     }
 
-    fn execute_here(&mut self, origin: Origin, task: &Task<'_>) {
-        if Command::asks_for_changes(task.command) && self.wait_for_change(origin, task) {
-            return;
-        }
-        let Task { group, slot, level, after, effect, .. } = *task;
-        let (level, until) = match self.wait_for_database(task) {
-            Ok(None) => (level, None),
-            Ok(Some(until @ Until::Written)) if self.front.has_agreed_keys(task.command) => {
-                (Level::Coherent, Some(until))
-            }
-            Ok(Some(until @ Until::Written)) if level == Level::Commit => (Level::Sink, Some(until)),
-            Ok(Some(until @ Until::Written)) => (level, Some(until)),
-            Ok(Some(until @ Until::Settled)) => (Level::Decided, Some(until)),
-            Err(failed) => return self.front.finish(origin, &Ending::Failed(failed)),
-        };
-        let underway = Underway { origin, executor: Executor::Here, effect, group };
-        let Some(key) = self.front.add_request(underway) else { return };
-        if let Some(until) = until {
-            self.front.awaiting.expect(key, until, task.command);
-        }
-        let mut command = task.command;
-        if Command::decode(command).is_ok_and(|command| command.is_absolute()) {
-            self.scratch.clear();
-            self.scratch.extend_from_slice(command);
-            // As of `now`, from which the time to live will be counted, however long this turn has taken: a deadline
-            // that is named twice comes out the same.
-            let late = u64::try_from(clock::now().since(self.front.now).as_nanos()).unwrap_or(u64::MAX);
-            let wall = i64::try_from(clock::wall_clock_ns().saturating_sub(late)).unwrap_or(i64::MAX);
-            resolve_absolute(&mut self.scratch, wall);
-            command = &self.scratch;
-        }
-        let request = EngineRequest { token: Token(key.0), group, slot, command, level, after };
-        for output in self.engine.handle(self.front.now, Input::Request(request)) {
-            self.front.perform(output);
-        }
-    }
-
     /// Tells clients that keep copies, and the database, what was committed since the last time.
     #[inline(never)]
     fn follow_log(&mut self, is_tracked: bool) {
@@ -569,32 +391,11 @@ impl Cpu {
         self.write_out(&followed);
     }
 
-    /// Reads from what this node has applied; the group must have a replica here.
-    fn peek(&mut self, origin: Origin, task: &Task<'_>) {
-        let mut answer = Vec::new();
-        let command = Command::decode(task.command).expect("made by this node");
-        let is_held = self.front.holds(task.group);
-        let applied = self.engine.peek(task.group, &command, &mut AnswerSink::into(&mut answer)).filter(|_| is_held);
-        let ending = match applied {
-            Some(id) => {
-                let about = About { group: task.group, epoch: id.epoch };
-                let loss_gen = self.front.directory.loss_gen(task.group);
-                Ending::Done { about, loss_gen, index: id.index, answer: &answer }
-            }
-            None => Ending::Failed(Failed::never(
-                RefusalCode::NotLeader,
-                [0; 2],
-                format!("ERR this node holds no replica of group {}", task.group),
-            )),
-        };
-        self.front.finish(origin, &ending);
-    }
-
     // ---- other CPUs ----
 
     fn receive_records(&mut self) -> bool {
         let mut records = core::mem::take(&mut self.records);
-        self.front.receive_records(&mut records, &mut self.spare);
+        self.front.mailboxes.receive(&mut records, &mut self.spare);
         let has_any = !records.is_empty();
         if has_any {
             // After they were received: a lease must not be held against a time before the request was here.
@@ -614,17 +415,17 @@ impl Cpu {
 
     #[inline(never)]
     fn handle_record(&mut self, kind: RecordKind, bytes: &[u8]) {
-        let (cpu, bytes) = bus::sender(bytes);
+        let (cpu, bytes) = mailboxes::sender(bytes);
         let limits = self.front.facts.body_limits();
         let (frame, _) =
             wire::decode(bytes, wire::Stage::Peer, &limits).expect("CPUs of one process send whole frames");
         match (kind, frame.body) {
             (RecordKind::Frame, wire::Body::Reply(reply)) => {
                 let ending = Ending::from_reply(frame.about, &reply);
-                self.front.complete(Key(reply.head.number), &ending);
+                self.front.complete(Token(reply.head.number), &ending);
             }
             (RecordKind::Frame, wire::Body::Refusal(refusal)) => {
-                self.front.complete(Key(refusal.number), &Ending::from_refusal(&refusal));
+                self.front.complete(Token(refusal.number), &Ending::from_refusal(&refusal));
             }
             (RecordKind::Frame, wire::Body::Publish(publish)) => self.front.deliver(&publish),
             (RecordKind::Changed, wire::Body::Publish(publish)) => self.front.hear_change(&publish),
@@ -664,7 +465,8 @@ impl Cpu {
             for output in self.engine.handle(now, Input::PeerLost(lost)) {
                 self.front.perform(output);
             }
-            self.front.lose_executor(Executor::Node(lost.node));
+            let failed = self.front.router.handle_lost(now, lost.node);
+            self.front.fail_all(failed);
         }
         if let Some(connected) = connected {
             tracing::info!(
@@ -704,7 +506,6 @@ const SPARE_BYTES_MAX: usize = 16 << 10;
 /// Returns what a request frame asks for.
 fn task_of<'a>(facts: &Facts, group: GroupId, request: &wire::Request<'a>) -> Task<'a> {
     let RequestHead { level, hops, read_after, .. } = request.head;
-    let effect = if request.command.op.is_write() { Effect::Write } else { Effect::None };
     let slots = facts.placement.slots();
     // A command without keys is about its whole group, and stands at the group's first slot.
     let slot = if request.command.op.is_keyless() && group.0 < slots.group_count() {
@@ -712,7 +513,7 @@ fn task_of<'a>(facts: &Facts, group: GroupId, request: &wire::Request<'a>) -> Ta
     } else {
         slot_of(request.command.routing_key())
     };
-    Task { group, slot, command: request.encoded, level: level.into(), after: read_after, hops, effect }
+    Task { group, slot, bytes: request.encoded, command: request.command, level: level.into(), after: read_after, hops }
 }
 
 impl Handler for Cpu {
@@ -740,6 +541,7 @@ impl Handler for Cpu {
         match self.front.conns.get_mut(conn) {
             Some(Conn::Resp(resp)) => {
                 resp.is_congested = false;
+                resp.schedule_reads(conn, &mut self.front.backlog);
                 self.front.backlog.push(conn);
             }
             Some(Conn::Native(native)) => {
@@ -777,13 +579,13 @@ impl Front {
         match output {
             Output::Send { to, group, epoch, message } => self.send_to_peer(to, About { group, epoch }, &message),
             Output::Reply { token, outcome } => {
-                if let Some(underway) = self.requests.take(Key(token.0)) {
+                if let Some(in_flight) = self.router.complete(token) {
                     self.shared.counters(self.id).engine_replies.fetch_add(1, Ordering::Relaxed);
-                    let loss_gen = self.directory.loss_gen(underway.group);
-                    let ending = Ending::of(&outcome, underway.group, loss_gen);
-                    match self.awaiting.take(Key(token.0)) {
-                        None => self.finish_underway(&underway, &ending),
-                        Some(until) => self.hold_back(Key(token.0), until, underway, &ending),
+                    let loss_gen = self.router.table().loss_gen(in_flight.group);
+                    let ending = Ending::of(&outcome, in_flight.group, loss_gen);
+                    match self.awaiting.take(token) {
+                        None => self.finish_request(&in_flight, &ending),
+                        Some(until) => self.hold_back(token, until, in_flight, &ending),
                     }
                 }
             }

@@ -34,12 +34,14 @@ impl Engine {
             alarms,
             scrub: _,
             garbage: _,
+            prefetched: _,
             cache: _,
             followed: _,
             offers: _,
         } = self;
         // What has a timer says until when it waits.
         let Shared {
+            notice_delay: _,
             settings: _,
             me,
             pool,

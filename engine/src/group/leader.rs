@@ -109,6 +109,11 @@ impl Uncommitted {
         self.reserved.push_back(growth);
     }
 
+    /// Returns where the oldest reservation lies, for prefetching.
+    pub(super) fn address(&self) -> *const usize {
+        self.reserved.as_slices().0.as_ptr()
+    }
+
     /// Forgets the oldest entry, as it is applied; returns what was reserved for it.
     pub(super) fn take(&mut self, bytes: usize) -> usize {
         self.bytes -= bytes;
@@ -745,7 +750,7 @@ impl Leading<'_> {
         if !is_behind {
             self.leader.notice_due = None;
         } else if self.leader.notice_due.is_none() {
-            self.leader.notice_due = Some(now.saturating_add(shared.settings.commit_notice));
+            self.leader.notice_due = Some(now.saturating_add(shared.notice_delay));
         }
         // A leader that reaches too few members refuses what it is asked, and yet is waited for.
         let is_waiting = self.replica.commit < self.replica.log.last()

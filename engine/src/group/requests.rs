@@ -159,6 +159,14 @@ impl Leading<'_> {
         }
     }
 
+    /// Returns whether the read lease holds, and has it renewed once half of it is used.
+    #[inline]
+    pub(super) fn check_lease(&mut self, shared: &Shared, now: Instant) -> bool {
+        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
+        self.leader.wants_lease |= lease_end.0 < now.0 + nanos(shared.settings.read_lease) / 2;
+        now < lease_end || planted::is(1)
+    }
+
     pub(super) fn submit_read(
         &mut self,
         shared: &mut Shared,
@@ -166,14 +174,9 @@ impl Leading<'_> {
         request: &Request<'_>,
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
-        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
-        let lease = nanos(shared.settings.read_lease);
-        if lease_end.0 < now.0 + lease / 2 {
-            self.leader.wants_lease = true;
-        }
+        let is_leased = self.check_lease(shared, now);
         let after = request.after.min(self.replica.log.last());
         let may_read = self.leader.may_read(self.replica.commit);
-        let is_leased = now < lease_end || planted::is(1);
         let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));
         if may_read && (is_leased || confirms_itself()) && after <= self.replica.applied.index {
             self.answer_read(shared, now, request.token, command, request.level);

@@ -139,6 +139,14 @@ impl Page {
         LogIndex(fits - 1)
     }
 
+    /// Starts loading about one small entry on either side of the end, and their offsets.
+    #[inline]
+    pub(super) fn prefetch_tail(&self, pool: &Pool) {
+        let (end, (offsets, _)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
+        let words = [end.saturating_sub(18), end.saturating_sub(8), end, end + 8, end + 17, offsets, offsets + 1];
+        words.into_iter().for_each(|word| pool.prefetch(self.run, word));
+    }
+
     /// Returns the place of `index` in the page, from 0.
     fn position(&self, index: LogIndex) -> u32 {
         debug_assert!(index >= self.first);

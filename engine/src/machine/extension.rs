@@ -21,6 +21,7 @@
 pub mod conditional;
 pub mod decimal;
 pub mod quorum;
+pub(crate) mod routing;
 pub mod transaction;
 
 use super::answer::AnswerSink;
@@ -41,6 +42,7 @@ fn wrapper_of(id: u8) -> Option<&'static dyn Wrapper> {
         conditional::MODULE => Some(&conditional::Conditionals),
         decimal::MODULE => Some(&decimal::Decimals),
         quorum::MODULE => Some(&quorum::Quorums),
+        routing::MODULE => Some(&routing::Routing),
         _ => None,
     }
 }

@@ -23,10 +23,10 @@ mod fields;
 mod garbage;
 mod item;
 mod listing;
+mod prefetch;
 mod slot;
 
 use core::hash::{Hash, Hasher};
-use core::hint::black_box;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
@@ -48,6 +48,7 @@ use crate::time::LogTime;
 pub(crate) use fields::{Fields, OwnedFields};
 pub(crate) use garbage::Garbage;
 pub(crate) use item::{Item, OwnedValue, Value};
+pub(crate) use prefetch::KeyPrefetcher;
 pub(crate) use slot::SlotKeys;
 
 /// Bytes counted for each key beside the bytes of key and value: the item and its share of the table.
@@ -57,9 +58,6 @@ pub const FIELD_OVERHEAD_BYTES: usize = 56;
 
 /// The seeds of the digest. Part of the format: replicas of different builds must agree.
 const DIGEST_SECRETS: RapidSecrets = RapidSecrets::seed_cpp(0x5175_6f72_6174_6531);
-
-/// About as many cache misses as a processor can have in flight.
-pub(crate) const PREFETCH_LEN: usize = 16;
 
 /// Deadlines no further apart are the same: half of the unit they are named in.
 const SAME_DEADLINE_NS: u64 = 500_000;
@@ -363,18 +361,6 @@ impl Kv {
     fn position(&self, slot: Slot) -> usize {
         assert!(self.slots.contains(slot), "{slot:?} is outside of {:?}", self.slots);
         usize::from(slot.0 - self.slots.first.0)
-    }
-
-    /// Brings the items of up to [`PREFETCH_LEN`] keys into the processor's cache. Each pass has only independent loads, so
-    /// their misses overlap.
-    #[inline]
-    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = (Slot, &'a [u8])>) {
-        let mut hashes = [None; PREFETCH_LEN];
-        for (hash, (slot, key)) in hashes.iter_mut().zip(keys) {
-            *hash = Some((self.table(slot), digest_of_key(key)));
-        }
-        let items = hashes.map(|hash| hash.and_then(|(table, hash)| table.candidate(hash)));
-        black_box(items.into_iter().flatten().fold(0, |sum, item| sum ^ item.touch()));
     }
 
     #[inline]

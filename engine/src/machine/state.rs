@@ -289,12 +289,6 @@ impl State {
 
     // ---- commands ----
 
-    /// Brings the keys of the next writes into the processor's cache.
-    #[inline]
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = (Slot, &'a [u8])>) {
-        self.kv.prefetch(keys);
-    }
-
     /// Applies the committed write of entry `id`, which concerns `slot`.
     #[inline]
     pub fn apply(
@@ -621,7 +615,7 @@ impl State {
 
     // ---- snapshots ----
 
-    pub(super) fn keys(&self) -> &Kv {
+    pub(crate) fn keys(&self) -> &Kv {
         &self.kv
     }
 

@@ -19,6 +19,7 @@ use core::hash::{Hash, Hasher};
 
 use crate::config::MEMBERS_MAX;
 use crate::ids::{Incarnation, LogIndex};
+use crate::sync::hardware::prefetch;
 
 const NOTES: usize = 64;
 /// Of the indexes before the last [`NOTES`], every how many is noted.
@@ -36,13 +37,14 @@ pub struct Note {
 /// What a replica has noted.
 #[derive(Clone, Debug)]
 pub(crate) struct Notes {
-    recent: [Note; NOTES],
-    spaced: [Note; NOTES],
+    /// Boxed, so that the fields of a group that every write touches lie close together.
+    recent: Box<[Note; NOTES]>,
+    spaced: Box<[Note; NOTES]>,
 }
 
 impl Default for Notes {
     fn default() -> Self {
-        Self { recent: [Note::default(); NOTES], spaced: [Note::default(); NOTES] }
+        Self { recent: Box::new([Note::default(); NOTES]), spaced: Box::new([Note::default(); NOTES]) }
     }
 }
 
@@ -61,9 +63,17 @@ impl Notes {
         }
     }
 
+    /// Starts loading the notes that the entries around `applied` use.
+    #[inline]
+    pub(crate) fn prefetch(&self, applied: LogIndex) {
+        prefetch(&self.recent[place(applied.0)]);
+        prefetch(&self.recent[place(applied.0 + 1)]);
+        prefetch(&self.spaced[place(applied.0 / STRIDE)]);
+    }
+
     /// Returns the digest at an index, if it is noted.
     pub(crate) fn at(&self, applied: LogIndex) -> Option<u64> {
-        let places = [self.recent[place(applied.0)], self.spaced[place(applied.0 / STRIDE)]];
+        let places = [&self.recent[place(applied.0)], &self.spaced[place(applied.0 / STRIDE)]];
         let known = places.into_iter().find(|note| note.applied == applied)?;
         (applied > LogIndex(0)).then_some(known.digest)
     }

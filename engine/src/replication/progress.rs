@@ -288,11 +288,21 @@ impl Peer {
         while let Some((_, bytes)) = self.window.pop_front_if(|(last, _)| *last <= matched) {
             self.window_bytes -= bytes;
         }
+        if self.window.is_empty() {
+            // Rewinds the ring, so that a lightly used group stays on one cache line of it.
+            self.window.clear();
+        }
     }
 
     pub(crate) fn clear_window(&mut self) {
         self.window.clear();
         self.window_bytes = 0;
+    }
+
+    /// Starts loading the window.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        crate::sync::hardware::prefetch(self.window.as_slices().0.as_ptr());
     }
 
     /// Returns how many more bytes may be sent before an acknowledgement.

@@ -234,6 +234,13 @@ impl Pool {
         u64::from_le(self.memory.words.word(self.memory.start(run.head) + index).load(Ordering::Relaxed))
     }
 
+    /// Starts loading a word of a run, or one beyond its end.
+    #[inline]
+    pub(crate) fn prefetch(&self, run: Run, index: usize) {
+        let index = (self.memory.start(run.head) + index).min(self.memory.words.len() - 1);
+        super::hardware::prefetch(self.memory.words.word(index));
+    }
+
     /// Stores a word of `run`, counted from its beginning.
     #[inline]
     pub(crate) fn set_word(&mut self, run: Run, index: usize, value: u64) {

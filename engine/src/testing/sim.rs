@@ -35,9 +35,11 @@ mod network;
 mod node;
 mod order;
 mod peace;
+mod pipelines;
 mod plan;
 mod producer;
 mod quorums;
+mod routing;
 mod sink;
 mod transactor;
 mod versions;
@@ -71,6 +73,7 @@ use sink::Outlet;
 use watchers::Watcher;
 
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
+pub use pipelines::ROUTER_SEEDS;
 pub use quorums::QUORUM_SEEDS;
 
 /// The seeds whose clients also run transactions and let many keys expire together.
@@ -195,6 +198,7 @@ struct Sim {
     nodes: BTreeMap<NodeId, Node>,
     links: Links,
     clients: Vec<Client>,
+    pipelines: pipelines::Pipelines,
     histories: Histories,
     guests: GuestBook,
     commits: transactor::Commits,
@@ -267,6 +271,8 @@ enum Event {
         token: Token,
     },
     Client(usize),
+    Pipeline(usize),
+    Frame(Box<routing::Carried>),
     Restart(NodeId),
     Ask {
         from: ReplicaId,
@@ -332,7 +338,7 @@ impl Sim {
         let mut rng = Rng::with_seed(seed ^ 0x51b0_1e5e_ed00_0001);
         let slots = SlotMap::new(plan.partitions).expect("1 to 16384 partitions");
         if mode == Mode::Static {
-            plan.joiners = 0;
+            (plan.joiners, plan.pipelines) = (0, 0);
         }
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         let placement =
@@ -364,6 +370,7 @@ impl Sim {
             nodes: BTreeMap::new(),
             links,
             clients,
+            pipelines: pipelines::Pipelines::new(plan.pipelines, Rng::with_seed(seed ^ 0x919e_119e)),
             histories: Histories::new(),
             guests: GuestBook::new(plan.faults.losses.is_some()),
             commits: transactor::Commits::default(),
@@ -407,6 +414,7 @@ impl Sim {
             let at = self.rng.u64(..100 * MS);
             self.schedule(at, Event::Client(client));
         }
+        (0..self.plan.pipelines).for_each(|client| self.schedule(0, Event::Pipeline(client)));
         for fault in [Fault::Break, Fault::Cut, Fault::Pause, Fault::Crash, Fault::Clog] {
             self.schedule_fault(fault);
         }
@@ -474,6 +482,8 @@ impl Sim {
                 }
             }
             Event::Client(client) => self.next_operation_now(client),
+            Event::Pipeline(client) => self.pipeline(client),
+            Event::Frame(carried) => self.arrive_frame(*carried),
             Event::Restart(node) => self.restart(node),
             Event::Ask { from, group, ask } => self.answer(from, group, ask),
             Event::News { node, group, news } => self.deliver(node, Inbound::News((group, news))),
@@ -685,6 +695,7 @@ impl Sim {
             &transactor::SOMETIMES,
             &producer::SOMETIMES,
             &quorums::SOMETIMES,
+            &pipelines::SOMETIMES,
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

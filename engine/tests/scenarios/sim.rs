@@ -1,7 +1,7 @@
 //! The first seeds of the simulator, with debug assertions; `.ci/run seeds` runs thousands without, and says what they
 //! never reached.
 
-use quorate_engine::testing::sim::{EVENT_SEEDS, Mode, TRANSACTION_SEEDS, run};
+use quorate_engine::testing::sim::{EVENT_SEEDS, Mode, ROUTER_SEEDS, TRANSACTION_SEEDS, run};
 
 /// Seeds in each of the tests, so that they run side by side.
 const SEEDS: u64 = 100;
@@ -86,6 +86,20 @@ fn seeds_with_delay_buffers_pass() {
         "a delay buffer drained past silent sources",
         "a replica took over",
         "a snapshot was installed",
+    ] {
+        assert!(reached.contains(&what), "never reached: {what}");
+    }
+}
+
+#[test]
+fn seeds_with_pipelines_through_the_router_pass() {
+    let reached: Vec<_> = (ROUTER_SEEDS.start..).take(60).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
+    for what in [
+        "a follower answered by read index",
+        "a forwarded write was not answered",
+        "a read saw a write that was in flight when it was sent",
+        "a refused request was parked",
+        "a replica took over",
     ] {
         assert!(reached.contains(&what), "never reached: {what}");
     }

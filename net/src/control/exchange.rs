@@ -19,10 +19,12 @@ use crossbeam::utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_engine::control::journal::{EVENTS_MAX, Event, Journal, Recorded};
 use quorate_engine::control::operation::{Operation, Outcome};
-use quorate_engine::control::record::{Ask, News};
+use quorate_engine::control::record::Ask;
 use quorate_engine::control::state::REPORTS_MAX;
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
+use quorate_engine::output::Token;
 use quorate_engine::quorum::QuorumPolicy;
+use quorate_engine::router::GroupNews;
 use quorate_engine::sink::{Answer, Kept, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
@@ -30,7 +32,7 @@ use tokio::sync::oneshot;
 use super::declines::Declines;
 use super::quorums::QuorumView;
 use super::tally::{NodeRun, Tally};
-use crate::cpu::{Bell, Census, Key};
+use crate::cpu::{Bell, Census};
 use crate::node::members::Members;
 use crate::sink::Halt;
 use crate::transport::Waker;
@@ -151,7 +153,7 @@ pub(crate) struct Mail {
     /// What was said last of groups.
     pub(crate) groups: BTreeMap<GroupId, GroupNews>,
     /// How operations of this CPU have ended.
-    pub(crate) outcomes: Vec<(Key, Outcome)>,
+    pub(crate) outcomes: Vec<(Token, Outcome)>,
     /// What there is to know of the database.
     pub(crate) database: Vec<FromDatabase>,
     /// Whether there are new events.
@@ -192,17 +194,9 @@ pub(crate) enum Asker {
     /// The control thread itself, and it does not need to know how that has ended.
     Control,
     /// A CPU, and by what that knows the request.
-    Cpu(CpuId, Key),
+    Cpu(CpuId, Token),
     /// Another thread of the node, which waits.
     Thread(mpsc::Sender<Outcome>),
-}
-
-/// What the core says of a group.
-#[derive(Clone, Debug)]
-pub(crate) struct GroupNews {
-    pub(crate) news: Arc<News>,
-    /// Members that are gone, if the group cannot be led again without them.
-    pub(crate) missing: Arc<[ReplicaId]>,
 }
 
 /// The bit of a CPU's doorbell that the control thread rings: above those of all CPUs.
@@ -314,7 +308,7 @@ impl Exchange {
     }
 
     /// Tells a CPU how an operation of it has ended.
-    pub(crate) fn post_outcome(&self, cpu: CpuId, key: Key, outcome: Outcome) {
+    pub(crate) fn post_outcome(&self, cpu: CpuId, key: Token, outcome: Outcome) {
         let desk = self.desk(cpu);
         desk.mail.lock().outcomes.push((key, outcome));
         desk.has_mail.store(true, Ordering::Release);
@@ -440,7 +434,7 @@ impl Exchange {
     }
 
     /// Has the core do something for a request of a CPU; returns whether there was room for it.
-    pub(crate) fn want(&self, cpu: CpuId, key: Key, operation: Operation, until: Instant) -> bool {
+    pub(crate) fn want(&self, cpu: CpuId, key: Token, operation: Operation, until: Instant) -> bool {
         self.add_wanted(Wanted { by: Asker::Cpu(cpu, key), operation, until })
     }
 

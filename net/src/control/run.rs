@@ -12,9 +12,9 @@ use quorate_engine::control::journal::{Event, Recorded};
 use quorate_engine::control::record::News;
 use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+use quorate_engine::router::GroupNews;
 
 use super::Control;
-use super::exchange::GroupNews;
 use super::standing::Part;
 use super::words::ToCore;
 use crate::clock;

@@ -1,35 +1,84 @@
-//! Refuses clients before they use up the file descriptors that peers, the disk and health checks need.
+//! Accepts connections. Refuses clients before they use up the file descriptors that peers, the disk and health checks need.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
 
+use super::conns::Conn;
 use super::front::Front;
+use super::native::{Native, Party};
+use super::shard::Scope;
 use crate::node::greeting::DoorKind;
-use crate::transport::{Close, ConnId};
-use crate::wire::{Reject, RejectCode};
+use crate::transport::{Close, ConnId, ListenerId, PeerAddr};
+use crate::wire::{FrameReader, Reject, RejectCode, Stage};
 
 /// Time to send the error. A graceful close would hold the descriptor until the client closes too.
 const REFUSED_CLOSE_AFTER: Duration = Duration::from_millis(10);
 
-/// The client connections of one CPU.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// So many connections are left for other nodes, whatever clients do.
+const RESERVED_FOR_NODES: usize = 48;
+
+/// The listeners and client connections of one CPU.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
+    listeners: Vec<(ListenerId, DoorKind, Scope)>,
+    connections_max: usize,
+    /// Native connections that have to finish their handshake, and by when.
+    handshakes: VecDeque<(Instant, ConnId)>,
     admitted: BTreeSet<u64>,
     /// Refused connections and when to close them; `None` until a turn has passed that sends the error.
     refused: VecDeque<(Option<Instant>, ConnId)>,
 }
 
 impl Admission {
+    pub(super) fn new(connections_max: usize) -> Self {
+        Self { connections_max, ..Self::default() }
+    }
+
+    pub(super) fn add_listener(&mut self, listener: ListenerId, kind: DoorKind, scope: Scope) {
+        self.listeners.push((listener, kind, scope));
+    }
+
     pub(super) fn has_refused(&self) -> bool {
         !self.refused.is_empty()
     }
 }
 
 impl Front {
+    pub(super) fn accept(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {
+        let Some(&(_, door, scope)) = self.admission.listeners.iter().find(|(known, ..)| *known == listener) else {
+            return self.outbox.close(conn, Close::Now);
+        };
+        let is_full = self.outbox.connection_count() + RESERVED_FOR_NODES > self.admission.connections_max;
+        if door != DoorKind::Peer && (is_full || !self.try_admit(conn)) {
+            return self.refuse_client(conn, door);
+        }
+        match door {
+            // A successor may still need this node's log.
+            _ if self.is_stopping && door != DoorKind::Peer => self.outbox.close(conn, Close::Now),
+            DoorKind::Resp => self.accept_resp(scope, conn, peer),
+            DoorKind::Native | DoorKind::Peer => {
+                let reader = FrameReader::new(Stage::Greeting, self.facts.body_limits());
+                let native = Native::new(reader, Party::Stranger { door });
+                self.admission.handshakes.push_back((self.now.saturating_add(HANDSHAKE_TIMEOUT), conn));
+                self.conns.insert(conn, Conn::Native(Box::new(native)));
+            }
+            DoorKind::Control => self.outbox.close(conn, Close::Now),
+        }
+    }
+
+    pub(super) fn close_late_handshakes(&mut self, now: Instant) {
+        while let Some((_, conn)) = self.admission.handshakes.pop_front_if(|(until, _)| *until <= now) {
+            if self.conns.native_mut(conn).is_some_and(|native| matches!(native.party, Party::Stranger { .. })) {
+                self.outbox.close(conn, Close::Now);
+            }
+        }
+    }
+
     /// Counts a new client against the node's limit. Returns whether there is room for it.
-    pub(super) fn try_admit(&mut self, conn: ConnId) -> bool {
+    fn try_admit(&mut self, conn: ConnId) -> bool {
         self.shared.client_slots.try_acquire() && self.admission.admitted.insert(conn.to_u64())
     }
 
@@ -41,7 +90,7 @@ impl Front {
     }
 
     /// Tells a client in its own protocol that the node is full.
-    pub(super) fn refuse_client(&mut self, conn: ConnId, listener: DoorKind) {
+    fn refuse_client(&mut self, conn: ConnId, listener: DoorKind) {
         let text = "max number of clients reached";
         let ours = self.shared.client_slots.limit().min(self.facts.settings.limits().clients_len_max) as u64;
         self.send_frame(conn, |out| match listener {

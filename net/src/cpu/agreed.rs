@@ -5,16 +5,16 @@
 
 use quorate_engine::Level;
 use quorate_engine::machine::command::{Change, Command};
+use quorate_engine::router::Effect;
 
 use crate::resp::Args;
 use crate::resp::glob::matches_any;
-use crate::resp::plan::Parts;
+use crate::resp::plan::{Part, Parts};
 
 use super::ending::Ending;
 use super::front::Front;
 use super::key_events::is_about_keys;
-use super::requests::Effect;
-use super::{Cpu, Key, Task};
+use super::{Cpu, Task, Token};
 
 /// Whether a read names keys, and one of the patterns matches each.
 fn has_only(patterns: &[String], read: &Command<'_>) -> bool {
@@ -23,19 +23,17 @@ fn has_only(patterns: &[String], read: &Command<'_>) -> bool {
 
 impl Front {
     /// Whether a command reads nothing but keys that every node answers for.
-    pub(super) fn is_read_anywhere(&self, command: &[u8]) -> bool {
+    pub(super) fn is_read_anywhere(&self, command: &Command<'_>) -> bool {
         let patterns = self.facts.settings.reads_any();
-        let read = || Command::decode(command).expect("checked where it entered");
-        !patterns.is_empty() && !read().op.is_write() && has_only(patterns, &read())
+        !patterns.is_empty() && !command.op.is_write() && has_only(patterns, command)
     }
 
     /// Whether a command may change or show keys that every node answers for.
-    pub(super) fn has_agreed_keys(&self, command: &[u8]) -> bool {
+    pub(super) fn has_agreed_keys(&self, command: &Command<'_>) -> bool {
         let patterns = self.facts.settings.reads_any();
         if patterns.is_empty() {
             return false;
         }
-        let command = Command::decode(command).expect("checked where it entered");
         if !command.op.is_write() {
             // What names no key may be about all of them.
             return command.op.is_keyless() || command.read_keys().any(|key| matches_any(patterns, key));
@@ -48,13 +46,15 @@ impl Front {
 
     /// Whether this node may answer some of a request by itself, though its connection has not asked for that.
     pub(super) fn may_read_some_here(&self, parts: &Parts) -> bool {
-        !parts.has_writes() && (0..parts.len()).any(|number| self.is_read_anywhere(parts.get(number).command))
+        let is_anywhere = |part: Part<'_>| Command::decode(part.command).is_ok_and(|read| self.is_read_anywhere(&read));
+        !self.facts.settings.reads_any().is_empty() && !parts.has_writes() && parts.iter().any(is_anywhere)
     }
 
     /// Returns at which level a task is executed: about keys that every node answers for all agree, unless nobody waits for them.
     pub(super) fn level_of(&self, task: &Task<'_>) -> Level {
-        let is_waiting = task.level == Level::Commit || (task.level == Level::Accepted && task.effect == Effect::None);
-        if is_waiting && self.has_agreed_keys(task.command) { Level::Coherent } else { task.level }
+        let is_waiting =
+            task.level == Level::Commit || (task.level == Level::Accepted && task.effect() == Effect::None);
+        if is_waiting && self.has_agreed_keys(&task.command) { Level::Coherent } else { task.level }
     }
 
     /// Whether this node is to answer for the keys of a command by itself: a cache is for some.
@@ -88,12 +88,12 @@ impl Front {
 
 impl Cpu {
     /// Has a cache keep what the leader has answered.
-    pub(super) fn keep_copy(&mut self, key: Key, ending: &Ending<'_>) {
+    pub(super) fn keep_copy(&mut self, key: Token, ending: &Ending<'_>) {
         if self.front.facts.settings.node().cache.is_empty() {
             return;
         }
-        let Some((group, command)) = self.front.requests.agreed_read(key) else { return };
-        let command = Command::decode(command).expect("checked where it entered");
+        let is_agreed_read = |task: &Task<'_>| task.level == Level::Coherent && task.effect() == Effect::None;
+        let Some(Task { group, command, .. }) = self.front.router.forwarded(key).filter(is_agreed_read) else { return };
         if let Ending::Done { about, index, answer, .. } = ending
             && self.front.keeps(&command)
         {

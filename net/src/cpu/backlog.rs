@@ -25,6 +25,11 @@ pub(super) struct Backlog<C> {
     in_line: BTreeSet<C>,
     /// Who waits for the crowd to clear. A reply of its own lets it go on too, but that may be one that never comes.
     crowded_out: BTreeSet<C>,
+    /// Held back by `CLIENT PAUSE`.
+    paused: Vec<C>,
+    /// Connections whose queued reads wait for a read index or for their turn, and whether some may go on.
+    reading: VecDeque<C>,
+    has_due_reads: bool,
     requests_left: u32,
 }
 
@@ -34,6 +39,9 @@ impl<C: Copy + Ord> Backlog<C> {
             line: VecDeque::new(),
             in_line: BTreeSet::new(),
             crowded_out: BTreeSet::new(),
+            paused: Vec::new(),
+            reading: VecDeque::new(),
+            has_due_reads: false,
             requests_left: REQUESTS_PER_TURN,
         }
     }
@@ -76,6 +84,48 @@ impl<C: Copy + Ord> Backlog<C> {
         }
         self.requests_left -= 1;
         true
+    }
+
+    pub(super) fn pause(&mut self, conn: C) {
+        if self.paused.last() != Some(&conn) {
+            self.paused.push(conn);
+        }
+    }
+
+    pub(super) fn has_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
+    pub(super) fn unpause(&mut self) {
+        core::mem::take(&mut self.paused).into_iter().for_each(|conn| self.push(conn));
+    }
+
+    /// Lists a connection with queued reads, which is not listed yet.
+    pub(super) fn push_reading(&mut self, conn: C) {
+        self.reading.push_back(conn);
+    }
+
+    pub(super) fn pop_reading(&mut self) -> Option<C> {
+        self.reading.pop_front()
+    }
+
+    /// Records that some queued reads may be able to go on.
+    pub(super) fn retry_reads(&mut self) {
+        self.has_due_reads = self.has_reads();
+    }
+
+    /// Starts a pass over the connections with queued reads; returns how many there are.
+    pub(super) fn begin_reads(&mut self) -> usize {
+        self.has_due_reads = false;
+        self.reading.len()
+    }
+
+    pub(super) fn has_reads(&self) -> bool {
+        !self.reading.is_empty()
+    }
+
+    pub(super) fn has_due_reads(&self) -> bool {
+        self.has_due_reads
     }
 
     /// The connection is closed.

@@ -35,6 +35,10 @@ impl Brings {
         self.request.take()
     }
 
+    pub(super) fn has_request(&self) -> bool {
+        self.request.is_some()
+    }
+
     pub(super) fn set_request(&mut self, id: Option<Vec<u8>>) {
         self.request = id;
     }

@@ -3,9 +3,9 @@
 use quorate_engine::GroupStatus;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::machine::events::EventCounts;
+use quorate_engine::router::Route;
 
 use super::Cpu;
-use super::directory::Route;
 
 /// What a CPU says of itself.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl Cpu {
         let mut held = self.engine.status();
         let home = front.facts.groups().filter(|group| front.facts.home_of(*group) == front.id);
         let groups = home.map(|group| {
-            let lead = match front.directory.route(group) {
+            let lead = match front.router.table().route(group) {
                 Route::Unformed => Lead::Unformed,
                 Route::Lost(missing) => Lead::Lost(missing.to_vec()),
                 Route::Led(leader) => {
@@ -78,9 +78,9 @@ impl Cpu {
                 }
             };
             let node = front.facts.node;
-            let news = front.directory.news(group);
+            let news = front.router.table().news(group);
             let is_member = news.zip(front.run).is_some_and(|(news, own)| news.active.counts(own));
-            let is_rejoining = front.holds(group) && !is_member && !front.directory.is_additional(group);
+            let is_rejoining = front.holds(group) && !is_member && !front.router.table().is_additional(group);
             let is_led_here = news.zip(front.run).is_some_and(|(news, own)| {
                 let mut configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
                 configs.any(|config| config.leader_replica() == Some(own))
@@ -92,7 +92,7 @@ impl Cpu {
             let held = position.map(|position| held.swap_remove(position));
             GroupCensus {
                 group,
-                loss_gen: front.directory.loss_gen(group),
+                loss_gen: front.router.table().loss_gen(group),
                 lead,
                 is_member,
                 is_rejoining,

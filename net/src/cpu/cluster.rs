@@ -227,7 +227,7 @@ impl Map {
 
 /// Returns the nodes that hold a group, its leader first.
 fn holders(front: &Front, group: GroupId) -> Vec<NodeId> {
-    let Some(active) = front.directory.active(group) else { return Vec::new() };
+    let Some(active) = front.router.table().active(group) else { return Vec::new() };
     let followers = active.members.iter().map(|member| member.node).filter(|node| *node != active.leader);
     [active.leader].into_iter().chain(followers).collect()
 }

@@ -2,8 +2,7 @@
 //!
 //! Replicas that have come equally far hold the same. One that is behind shows what was before, which nobody is told who reads as usual.
 
-use quorate_engine::Level;
-use quorate_engine::ids::{LogIndex, NodeId};
+use quorate_engine::ids::NodeId;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::command::{Command, Op, items, push_item};
 use quorate_engine::slots::slot_of;
@@ -14,8 +13,8 @@ use crate::transport::ConnId;
 use crate::wire::RefusalCode;
 
 use super::ending::{Ending, Failed};
+use super::origin::Origin;
 use super::replies::{Parts, Waiting};
-use super::requests::{Effect, Origin};
 use super::server::Finish;
 use super::{Cpu, Task};
 
@@ -23,7 +22,7 @@ impl Cpu {
     pub(super) fn serve_coherence(&mut self, conn: ConnId, key: &[u8]) {
         let slot = slot_of(key);
         let group = self.front.facts.placement.slots().group_of(slot);
-        let Some(config) = self.front.directory.active(group).cloned() else {
+        let Some(config) = self.front.router.table().active(group).cloned() else {
             let failed = self.front.unreachable(group);
             return self.front.reply_now(conn, |out| out.error(&failed.text));
         };
@@ -35,11 +34,10 @@ impl Cpu {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let waiting = Waiting::new(Finish::Versions, Parts::all_of(config.members.len()));
         let place = resp.replies.add(Waiting { pattern: names.into(), ..waiting });
-        let (level, after, effect) = (Level::Commit, LogIndex(0), Effect::None);
         for (part, member) in (0..).zip(&config.members) {
             let mut command = Vec::new();
             Command { number: member.node.0.into(), ..Command::new(Op::Held, key) }.encode_into(&mut command);
-            let task = Task { group, slot, command: &command, level, after, hops: 0, effect };
+            let task = Task::new(group, slot, &command);
             self.execute(Origin::Resp { conn, place, part }, &task);
         }
     }
@@ -47,11 +45,10 @@ impl Cpu {
     /// Has the replica of one node say what it holds, or that of this node if the command names none. Only the CPU on which a group lives is
     /// connected to all others that hold it.
     pub(super) fn ask_replica(&mut self, origin: Origin, task: &Task<'_>) {
-        if let Some(poll) = Command::decode(task.command).ok().filter(super::quorums::is_poll) {
-            return self.answer_poll(origin, task.group, poll.key);
+        if super::quorums::is_poll(&task.command) {
+            return self.answer_poll(origin, task.group, task.command.key);
         }
-        let asked = Command::decode(task.command).map_or(0, |command| command.number);
-        let node = NodeId(u16::try_from(asked).unwrap_or_default());
+        let node = NodeId(u16::try_from(task.command.number).unwrap_or_default());
         if task.hops > 0 || node == NodeId(0) || node == self.front.facts.node {
             return self.peek(origin, task);
         }
@@ -59,8 +56,7 @@ impl Cpu {
             let text = "UNAVAILABLE this node has no connection to it";
             return self.front.finish(origin, &Ending::Failed(Failed::never(RefusalCode::Unavailable, [0; 2], text)));
         };
-        let deadline = self.front.now.saturating_add(self.front.facts.settings.limits().request_timeout);
-        self.front.pass_to_node(origin, (node, way), task, deadline);
+        self.front.pass_to_replica(origin, (node, way), task);
     }
 }
 

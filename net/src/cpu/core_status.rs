@@ -41,7 +41,7 @@ impl Front {
             None => json!({ "node": node.0, "incarnation": null, "state": unheard }),
         };
         let nodes: Vec<Value> = self.members.nodes().map(|(id, _)| node(id)).collect();
-        let groups = || self.facts.groups().filter(|group| self.directory.news(*group).is_some());
+        let groups = || self.facts.groups().filter(|group| self.router.table().news(*group).is_some());
         let (first, next) = {
             let journal = exchange.journal();
             (journal.first(), journal.next())
@@ -55,8 +55,8 @@ impl Front {
             "core_nodes": self.facts.settings.core_nodes().iter().map(|node| node.0).collect::<Vec<u16>>(),
             "nodes": nodes,
             "groups": groups().count(),
-            "changing": groups().filter(|group| self.directory.news(*group).is_some_and(|news| news.pending.is_some())).count(),
-            "loss_gen": groups().map(|group| self.directory.loss_gen(group)).max().unwrap_or(0),
+            "changing": groups().filter(|group| self.router.table().news(*group).is_some_and(|news| news.pending.is_some())).count(),
+            "loss_gen": groups().map(|group| self.router.table().loss_gen(group)).max().unwrap_or(0),
             "first_event": first,
             "last_event": next - 1,
         })

@@ -18,7 +18,7 @@ use super::front::Front;
 
 /// A connection that is pushed events.
 #[derive(Debug)]
-pub(super) struct Watcher {
+struct Watcher {
     conn: ConnId,
     next: u64,
     filter: Filter,
@@ -49,6 +49,20 @@ enum Form {
 const COUNT_DEFAULT: usize = 100;
 const COUNT_MAX: usize = 4096;
 const PUSHED_PER_TURN: usize = 256;
+
+/// The connections that are pushed events.
+#[derive(Debug, Default)]
+pub(super) struct Watchers {
+    all: Vec<Watcher>,
+    has_events_left: bool,
+}
+
+impl Watchers {
+    /// Whether one of them has not been sent everything yet.
+    pub(super) fn has_events_left(&self) -> bool {
+        self.has_events_left
+    }
+}
 
 impl Cpu {
     /// `CORE EVENTS [FROM index] [COUNT count] [JSON | PUSH]`.
@@ -89,8 +103,8 @@ impl Cpu {
         }
         let next = from.max(1);
         self.front.reply_now(conn, |out| out.simple("OK"));
-        self.front.watchers.retain(|watcher| watcher.conn != conn);
-        self.front.watchers.push(Watcher { conn, next, filter });
+        self.front.watchers.all.retain(|watcher| watcher.conn != conn);
+        self.front.watchers.all.push(Watcher { conn, next, filter });
         self.front.push_events();
     }
 }
@@ -98,22 +112,22 @@ impl Cpu {
 impl Front {
     /// Ends what a connection is pushed.
     pub(super) fn stop_watching(&mut self, conn: ConnId) {
-        self.watchers.retain(|watcher| watcher.conn != conn);
+        self.watchers.all.retain(|watcher| watcher.conn != conn);
     }
 
     /// Pushes events to all that want them; what is left over is pushed with the next chores.
     pub(super) fn push_events(&mut self) {
-        self.has_events_left = false;
-        if self.watchers.is_empty() {
+        self.watchers.has_events_left = false;
+        if self.watchers.all.is_empty() {
             return;
         }
         let shared = std::sync::Arc::clone(&self.shared);
         let journal = shared.exchange.journal();
-        let mut watchers = core::mem::take(&mut self.watchers);
+        let mut watchers = core::mem::take(&mut self.watchers.all);
         for watcher in &mut watchers {
             self.push_to(watcher, &journal);
         }
-        self.watchers = watchers;
+        self.watchers.all = watchers;
     }
 
     fn push_to(&mut self, watcher: &mut Watcher, journal: &Journal) {
@@ -121,8 +135,8 @@ impl Front {
         if *next >= journal.next() {
             return;
         }
-        if self.outbox.queued_bytes(*conn) > self.high_water {
-            self.has_events_left = true;
+        if self.outbox.queued_bytes(*conn) > self.budget.high_water() {
+            self.watchers.has_events_left = true;
             return;
         }
         let Ok(buffer) = self.outbox.buffer(*conn) else { return self.outbox.close(*conn, Close::Now) };
@@ -151,7 +165,7 @@ impl Front {
                 (Filter::Keys(_), _) => {}
             }
         }
-        self.has_events_left |= *next < journal.next();
+        self.watchers.has_events_left |= *next < journal.next();
     }
 }
 

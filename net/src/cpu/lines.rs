@@ -10,12 +10,12 @@ use std::sync::atomic::Ordering;
 
 use quorate_engine::Level;
 use quorate_engine::engine::Engine;
-use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::command::Op;
 
 use crate::clock;
 use crate::node::Shared;
 
-use super::requests::{Effect, Origin};
+use super::origin::Origin;
 use super::{Cpu, Task};
 
 /// They take 4 MiB.
@@ -35,7 +35,7 @@ impl Cpu {
         let lines = self.front.shared.lines[task.group.0 as usize].get();
         let Some(id) = lines.and_then(|lines| lines.read(key, &mut self.scratch, clock::now)) else { return false };
         // The answer names the loss generation of its epoch, and this CPU may have heard more of that than the other one, or less.
-        let is_of_epoch = self.front.directory.active(task.group).is_some_and(|config| config.epoch == id.epoch);
+        let is_of_epoch = self.front.router.table().active(task.group).is_some_and(|config| config.epoch == id.epoch);
         if !is_of_epoch || id.index < task.after {
             return false;
         }
@@ -55,7 +55,7 @@ impl Cpu {
     fn may_read_line(&mut self, origin: Origin, task: &Task<'_>) -> bool {
         match origin {
             Origin::Resp { conn, .. } => {
-                (task.level == Level::Coherent || self.front.is_read_anywhere(task.command))
+                (task.level == Level::Coherent || self.front.is_read_anywhere(&task.command))
                     && self.front.conns.resp_mut(conn).is_some_and(|resp| !resp.is_tracking)
             }
             Origin::Native { .. } => task.level == Level::Coherent,
@@ -66,9 +66,5 @@ impl Cpu {
 
 /// Returns the key that a client of this node asks for, if a line can hold the answer.
 fn key_of<'a>(task: &Task<'a>) -> Option<&'a [u8]> {
-    if task.effect != Effect::None || task.hops > 0 {
-        return None;
-    }
-    let command = Command::decode(task.command).expect("checked where it entered");
-    (command.op == Op::Get).then_some(command.key)
+    (task.command.op == Op::Get && task.hops == 0).then_some(task.command.key)
 }

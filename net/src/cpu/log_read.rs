@@ -17,7 +17,6 @@ mod records;
 use core::ops::ControlFlow;
 use std::borrow::Cow;
 
-use quorate_engine::Level;
 use quorate_engine::entry::{Entry, EntryKind};
 use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::answer::AnswerSink;
@@ -25,6 +24,8 @@ use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op, items};
 use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::proposed::ACCEPTED;
+use quorate_engine::output::Token;
+use quorate_engine::router::Executor;
 
 use crate::resp::Args;
 use crate::resp::plan::deadline_ms;
@@ -34,7 +35,7 @@ use super::ending::Ending;
 use super::events::{SYNTAX, number};
 use super::front::Front;
 use super::links::RecordKind;
-use super::requests::{Effect, Executor, Key, Origin, Underway};
+use super::origin::Origin;
 use super::{Cpu, Task};
 
 const COUNT_DEFAULT: u64 = 100;
@@ -60,15 +61,7 @@ impl Cpu {
         let place = self.expect_answer(conn);
         let question = page.encode();
         let slot = self.front.facts.placement.slots().slots_of(group).first;
-        let task = Task {
-            group,
-            slot,
-            command: &question,
-            level: Level::Commit,
-            after: LogIndex(0),
-            hops: 0,
-            effect: Effect::None,
-        };
+        let task = Task::new(group, slot, &question);
         self.read_log(Origin::Resp { conn, place, part: 0 }, &task);
     }
 
@@ -76,7 +69,7 @@ impl Cpu {
     pub(super) fn read_log(&mut self, origin: Origin, task: &Task<'_>) {
         let Some(key) = self.front.begin_reading(origin, RecordKind::Log, task) else { return };
         let mut answer = Vec::new();
-        self.write_log(task.group, Page::decode(task.command), &mut answer);
+        self.write_log(task.group, Page::decode(task.bytes), &mut answer);
         self.front.complete(key, &Ending::of_node(&answer));
     }
 
@@ -112,13 +105,13 @@ impl Cpu {
 impl Front {
     /// Names a request that reads the log of a group, if that is here: as a request under way, so that a long answer waits for no
     /// room behind others. The CPU where the group lives is handed any other.
-    pub(super) fn begin_reading(&mut self, origin: Origin, kind: RecordKind, task: &Task<'_>) -> Option<Key> {
+    pub(super) fn begin_reading(&mut self, origin: Origin, kind: RecordKind, task: &Task<'_>) -> Option<Token> {
         let home = self.facts.home_of(task.group);
         if home != self.id {
             self.pass_to_cpu(origin, home, kind, task);
             return None;
         }
-        self.add_request(Underway { origin, executor: Executor::Here, effect: Effect::None, group: task.group })
+        self.begin_task(origin, Executor::Here, task)
     }
 }
 

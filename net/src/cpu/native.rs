@@ -3,11 +3,13 @@
 //! The first frame of each end says who it is; until then nothing else is read, and from then on only the kinds of
 //! frames that fit. What is wrong is answered with a `Reject` that says what to do, and the connection is closed.
 
+use quorate_engine::engine::Engine;
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
-use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::command::Op;
+use quorate_engine::output::Token;
+use quorate_engine::router::Router;
 use quorate_engine::versions::Versions;
 
-use crate::node::facts::Facts;
 use crate::node::greeting::{self, DoorKind, Objection};
 use crate::resp::plan::PlanError;
 use crate::transport::{Close, ConnId};
@@ -16,10 +18,11 @@ use crate::wire::{
     Stage, StatusReply, WIRE_VERSION, Welcome, push_address,
 };
 
+use super::dispatch::encode_message;
 use super::ending::Ending;
 use super::front::Front;
+use super::origin::Origin;
 use super::peers::Greeted;
-use super::requests::{Key, Origin};
 use super::{Cpu, Task, task_of};
 
 /// One connection.
@@ -123,7 +126,12 @@ impl Cpu {
             return;
         };
         let mut frames = reader.frames(bytes);
-        while let Some(frame) = frames.next() {
+        for number in 0.. {
+            // The first frame may have begun in the previous read.
+            if number % Engine::PREFETCH_GROUPS_LEN == 1 {
+                self.engine.prefetch_groups(frames.upcoming_groups());
+            }
+            let Some(frame) = frames.next() else { break };
             let next = match frame {
                 Ok(frame) => self.handle_frame(conn, &frame),
                 Err(error) => {
@@ -184,12 +192,20 @@ impl Cpu {
                 self.receive_versions(replica, frame.about.group, &request.command);
                 Next::Stay
             }
+            (Body::Request(request), Party::Peer { .. }) if Router::<Origin>::is_message(&request.command) => {
+                let Front { router, outbox, backlog, now, .. } = &mut self.front;
+                match (router.receive(&mut self.engine, *now, &request.command), outbox.buffer(conn)) {
+                    (Some(reply), Ok(buffer)) => encode_message(buffer.as_vec(), frame.about.group, &reply),
+                    _ => backlog.retry_reads(),
+                }
+                Next::Stay
+            }
             (Body::Request(request), Party::Client | Party::Peer { .. }) => {
                 self.handle_request(conn, frame.about.group, request);
                 Next::Stay
             }
             (Body::Reply(reply), Party::Peer { .. }) => {
-                let (key, ending) = (Key(reply.head.number), Ending::from_reply(frame.about, reply));
+                let (key, ending) = (Token(reply.head.number), Ending::from_reply(frame.about, reply));
                 self.keep_copy(key, &ending);
                 self.front.complete(key, &ending);
                 Next::Stay
@@ -199,7 +215,7 @@ impl Cpu {
                 let is_leaving = (refusal.certainty, refusal.code) == (Certainty::Never, RefusalCode::Stopping);
                 let code = if is_leaving { RefusalCode::NotLeader } else { refusal.code };
                 let refusal = Refusal { code, ..*refusal };
-                let (key, ending) = (Key(refusal.number), Ending::from_refusal(&refusal));
+                let (key, ending) = (Token(refusal.number), Ending::from_refusal(&refusal));
                 match (refusal.certainty, refusal.code) {
                     (Certainty::Never, RefusalCode::NotLeader) => self.front.retry(key, &ending),
                     (Certainty::Never | Certainty::Unknown, _) => self.front.complete(key, &ending),
@@ -286,7 +302,7 @@ impl Cpu {
         let number = request.head.number;
         let origin = Origin::Native { conn, number };
         let task = task_of(&self.front.facts, group, request);
-        match objection(&self.front.facts, &task, &request.command) {
+        match objection(&self.front, &task) {
             None if self.front.is_stopping => {
                 let text = "UNAVAILABLE this node is shutting down; connect to another node";
                 self.refuse(conn, number, RefusalCode::Stopping, text);
@@ -309,10 +325,9 @@ impl Cpu {
 }
 
 /// Returns why a command of someone else cannot be executed in `group`: its keys must lie there, together.
-fn objection(facts: &Facts, task: &Task<'_>, command: &Command<'_>) -> Option<(RefusalCode, &'static str)> {
-    let Task { group, slot, .. } = *task;
-    let slots = facts.placement.slots();
-    if group.0 >= slots.group_count() {
+fn objection(front: &Front, task: &Task<'_>) -> Option<(RefusalCode, &'static str)> {
+    let Task { group, slot, ref command, .. } = *task;
+    if group.0 >= front.facts.placement.slots().group_count() {
         return Some((RefusalCode::NotLeader, "NOTLEADER there is no such group; refresh the slot map"));
     }
     if command.is_internal() {
@@ -321,7 +336,7 @@ fn objection(facts: &Facts, task: &Task<'_>, command: &Command<'_>) -> Option<(R
     if command.op.is_keyless() {
         return None;
     }
-    if slots.group_of(slot) != group {
+    if front.router.table().group_of(slot) != group {
         return Some((RefusalCode::NotLeader, "NOTLEADER the key belongs to another group; refresh the slot map"));
     }
     (!command.is_together())

@@ -7,6 +7,8 @@ use quorate_engine::control::operation::{Left, Loss, Operation, Outcome, Scope};
 use quorate_engine::control::{keyspace, keyspace::KeyspaceError};
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::output::Token;
+use quorate_engine::router::{Effect, Executor};
 
 use crate::control::exchange::CorePart;
 use crate::resp::Args;
@@ -17,7 +19,7 @@ use crate::wire::RefusalCode;
 use super::Cpu;
 use super::ending::{Ending, Failed};
 use super::front::Front;
-use super::requests::{Effect, Executor, Key, Origin, Underway};
+use super::origin::{InFlight, Origin};
 
 impl Cpu {
     /// Serves `CORE` commands.
@@ -40,8 +42,8 @@ impl Front {
             return self.finish(origin, &Ending::Failed(Failed::never(RefusalCode::Unavailable, [0; 2], text)));
         }
         let effect = if let Operation::Get { .. } = operation { Effect::None } else { Effect::Write };
-        let underway = Underway { origin, executor: Executor::Core, effect, group: GroupId(0) };
-        let Some(key) = self.add_request(underway) else { return };
+        let in_flight = InFlight { origin, executor: Executor::Core, effect, group: GroupId(0) };
+        let Some(key) = self.add_request(in_flight) else { return };
         let until = self.now.saturating_add(self.facts.settings.limits().request_timeout);
         if !self.shared.exchange.want(self.id, key, operation, until) {
             let text = "OVERLOAD 100000 the operation queue of the consistent core is full; retry in 100000 us";
@@ -50,7 +52,7 @@ impl Front {
     }
 
     /// An operation has ended.
-    pub(super) fn hear_outcome(&mut self, key: Key, outcome: &Outcome) {
+    pub(super) fn hear_outcome(&mut self, key: Token, outcome: &Outcome) {
         let mut answer = Vec::new();
         let sink = &mut AnswerSink::into(&mut answer);
         match outcome {

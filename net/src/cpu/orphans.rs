@@ -10,8 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::Level;
-use quorate_engine::ids::{EntryId, LogIndex};
+use quorate_engine::ids::EntryId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
@@ -19,7 +18,7 @@ use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::slots::slot_of;
 
 use super::ending::Ending;
-use super::requests::{Effect, Origin};
+use super::origin::Origin;
 use super::{Cpu, Task};
 use crate::resp::plan::token;
 use crate::transport::ConnId;
@@ -72,9 +71,7 @@ impl Cpu {
             Command { flags, ..Command::new(Op::Lease, resource) }.encode_into(&mut release);
             Carried { fence: Some(*token), request: None }.around(&release).encode_into(&mut command);
             let slot = slot_of(resource);
-            let group = self.front.facts.placement.slots().group_of(slot);
-            let (level, after, effect) = (Level::Commit, LogIndex(0), Effect::Write);
-            let task = Task { group, slot, command: &command, level, after, hops: 0, effect };
+            let task = Task::new(self.front.router.table().group_of(slot), slot, &command);
             // Nobody reads this answer either.
             self.execute(Origin::Resp { conn: *conn, place: u64::MAX, part: 0 }, &task);
         }

@@ -20,7 +20,7 @@ use quorate_engine::time::Instant;
 
 use crate::node::facts::Facts;
 use crate::node::members::Members;
-use crate::transport::ConnId;
+use crate::transport::{ConnId, Outbox};
 
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -207,6 +207,12 @@ impl Peers {
         self.nodes.iter().find(|peer| peer.node == node)?.conn_for(group)
     }
 
+    /// As [`Peers::conn_for`], unless the connection is being closed.
+    #[inline]
+    pub(crate) fn open_conn(&self, outbox: &Outbox, node: NodeId, group: GroupId) -> Option<ConnId> {
+        self.conn_for(node, group).filter(|conn| outbox.is_open(*conn))
+    }
+
     /// As [`Peers::conn_for`], if it is this run of the node that is connected: what was to be said to one run must not
     /// be taken by the next one for something of its own.
     pub(crate) fn conn_to(&self, peer: ReplicaId, group: GroupId) -> Option<ConnId> {
@@ -293,7 +299,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::transport::{Address, Outbox, TransportSettings};
+    use crate::transport::{Address, TransportSettings};
 
     const CPU: CpuId = CpuId(0);
     const GROUP: GroupId = GroupId(0);

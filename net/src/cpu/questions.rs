@@ -26,8 +26,8 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::time::Instant;
 
 use super::ending::Ending;
-use super::front::overload;
-use super::requests::{Effect, Origin};
+use super::failures::overload;
+use super::origin::Origin;
 use super::{Cpu, Task};
 
 /// Those that wait, by group.
@@ -62,7 +62,7 @@ impl Cpu {
     /// Has a question wait, if nothing has changed yet in a group that is led here. Returns whether it is dealt with.
     #[cold]
     pub(super) fn wait_for_change(&mut self, origin: Origin, task: &Task<'_>) -> bool {
-        let command = Command::decode(task.command).expect("checked where it entered");
+        let command = task.command;
         let limits = self.front.facts.settings.limits();
         let (patience, most) = (Duration::from_nanos(command.patience_ns()), limits.waiters_len_max / 2);
         let after = LogIndex(u64::try_from(command.number).unwrap_or(0));
@@ -99,8 +99,7 @@ impl Cpu {
         for (group, Question { origin, slot, level, hops, after, .. }) in due {
             let mut command = Vec::new();
             Command::touched_behind(after, Duration::ZERO).encode_into(&mut command);
-            let (after, effect) = (LogIndex(0), Effect::None);
-            self.execute(origin, &Task { group, slot, command: &command, level, after, hops, effect });
+            self.execute(origin, &Task { level, hops, ..Task::new(group, slot, &command) });
         }
     }
 }

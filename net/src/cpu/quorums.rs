@@ -9,7 +9,7 @@ use quorate_engine::quorum::{Advice, ConfigStatus, QuorumConfig, QuorumCounts, Q
 
 use super::ending::Ending;
 use super::front::Front;
-use super::requests::Origin;
+use super::origin::Origin;
 use super::{Cpu, Task};
 
 pub(super) use polls::{Polls, is_poll};
@@ -74,13 +74,13 @@ impl Front {
 
     /// Returns the configured W, or that of a group that still has a higher one.
     pub(super) fn highest_write_quorum(&self) -> usize {
-        let groups = self.facts.groups().filter_map(|group| self.directory.active(group));
+        let groups = self.facts.groups().filter_map(|group| self.router.table().active(group));
         groups.map(|group| group.write_quorum).fold(self.quorum_config().write_quorum(), usize::max)
     }
 
     fn groups_pending(&self, config: QuorumConfig) -> usize {
         let is_settled = |group: &_| {
-            self.directory.news(*group).is_some_and(|news| {
+            self.router.table().news(*group).is_some_and(|news| {
                 (news.active.members.len(), news.active.write_quorum) == (config.replicas(), config.write_quorum())
                     && news.pending.is_none()
                     && news.learners.is_empty()

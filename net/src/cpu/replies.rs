@@ -15,10 +15,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::router::{Effect, Session};
 
 use super::ending::{Ending, Failed};
 use super::meta::Meta;
-use super::requests::Effect;
 use super::server::Finish;
 use crate::resp::render::QueuedReply;
 use crate::wire::Certainty;
@@ -29,8 +29,7 @@ pub(super) struct Replies {
     /// The place of the front.
     first: u64,
     queue: VecDeque<Reply>,
-    waiting_reads: usize,
-    waiting_writes: usize,
+    session: Session,
     /// Bytes of the replies that are ready, and of the answers that wait for others.
     held: Held,
     spare: Vec<Vec<u8>>,
@@ -169,8 +168,8 @@ impl Parts {
 }
 
 /// Most buffers kept for reuse by one connection, and the largest one worth keeping.
-const SPARE_MAX: usize = 32;
-const SPARE_BYTES_MAX: usize = 4096;
+const SPARE_MAX: usize = 128;
+const SPARE_BYTES_MAX: usize = 1024;
 
 impl Replies {
     /// Creates the replies of a new connection; `all` counts what all connections hold back.
@@ -192,20 +191,24 @@ impl Replies {
         self.held.bytes - own
     }
 
-    /// Whether a read is under way.
-    pub(super) fn has_reads(&self) -> bool {
-        self.waiting_reads > 0
+    /// Returns how many bytes wait for earlier replies or for other answers.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held.bytes
     }
 
-    /// Whether a write is under way.
-    pub(super) fn has_writes(&self) -> bool {
-        self.waiting_writes > 0
+    /// Returns the order of the requests, which counts those that wait here.
+    pub(super) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    pub(super) fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
     }
 
     /// Adds a request under way; returns its place.
     pub(super) fn add(&mut self, mut waiting: Waiting) -> u64 {
         waiting.is_wanted &= !self.is_muted;
-        *self.counter(waiting.effect) += 1;
+        self.session.begin(waiting.effect);
         self.queue.push_back(Reply::Waiting(waiting));
         self.first + self.queue.len() as u64 - 1
     }
@@ -325,7 +328,7 @@ impl Replies {
             self.first += 1;
             if let Reply::Waiting(waiting) = reply {
                 self.held.remove(waiting.parts.bytes());
-                *self.counter(waiting.effect) -= 1;
+                self.session.end(waiting.effect);
             }
         }
     }
@@ -341,7 +344,7 @@ impl Replies {
         {
             self.held.add(len);
             self.held.remove(waiting.parts.bytes());
-            *self.counter(waiting.effect) -= 1;
+            self.session.end(waiting.effect);
         }
     }
 
@@ -367,13 +370,6 @@ impl Replies {
             self.spare.push(buffer);
         }
     }
-
-    fn counter(&mut self, effect: Effect) -> &mut usize {
-        match effect {
-            Effect::None => &mut self.waiting_reads,
-            Effect::Write => &mut self.waiting_writes,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -395,12 +391,12 @@ mod tests {
         assert!(replies.is_first(one) && !replies.is_first(two));
         replies.set_ready(two, b"two".to_vec());
         assert_eq!(replies.held.bytes, 8);
-        assert!(!replies.has_reads() && replies.has_writes());
+        assert!(!replies.session.must_wait(Effect::Write, false) && replies.session.has_writes());
         assert_eq!(replies.take_ready(), None);
         replies.pop_first();
         assert_eq!(replies.take_ready(), Some(b"two".to_vec()));
         assert_eq!(replies.take_ready(), Some(b"three".to_vec()));
-        assert!(replies.is_empty() && !replies.has_writes());
+        assert!(replies.is_empty() && !replies.session.has_writes());
         assert_eq!(replies.held.bytes, 0);
         assert!(replies.waiting(one).is_none());
     }

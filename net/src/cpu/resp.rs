@@ -11,14 +11,15 @@
 //! and answers of kilobytes are, while a connection or all together hold back much; see `front`. Connections with long pipelines take
 //! turns; see `backlog`.
 
+mod reads;
 mod submit;
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::ids::{EntryId, GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
+use quorate_engine::router::Effect;
 
 use crate::clock;
 use crate::config::Door;
@@ -28,7 +29,7 @@ use crate::resp::session::{ClientRecord, Outcome, Session, Tracking};
 use crate::resp::table::CommandId;
 use crate::resp::table::{CommandSpec, Flags};
 use crate::resp::{Args, Encoder, Parsed, Parser, Protocol, Trust};
-use crate::transport::{Close, ConnId, ListenerId, PeerAddr};
+use crate::transport::{Close, ConnId, PeerAddr};
 
 use super::brings::Brings;
 use super::commands::{self, plan};
@@ -38,14 +39,12 @@ use super::front::Front;
 use super::key_counters::is_lookup;
 use super::pubsub::Kind;
 use super::replies::{Parts as ReplyParts, Read, Replies, Waiting};
-use super::requests::Effect;
 use super::server::Finish;
 use super::shard::{Narrowed, Scope};
-use super::token::Seen;
 use super::transaction::{self, TransactionState};
 use super::view::View;
-use super::written::{Writes, Written};
 use super::{Cpu, coherence};
+use reads::QueuedReads;
 
 /// One connection.
 #[derive(Debug)]
@@ -87,12 +86,12 @@ pub(super) struct Resp {
     pub(super) transaction: TransactionState,
     /// Whether its latest `VV` command must be answered before the next one starts.
     pub(super) awaits_versioned: bool,
-    /// Where its writes are in the logs.
-    pub(super) writes: Writes,
-    /// Whether it was answered before something was committed.
-    has_accepted: bool,
-    /// What it has seen, if it wants to know.
-    pub(super) seen: Option<Seen>,
+    reads: QueuedReads,
+    /// Whether more input follows the request that is being handled.
+    is_pipelined: bool,
+    /// Its share of the input that was read while it was stalled, and whether that reached the end of the stream.
+    read_ahead_bytes: usize,
+    has_read_to_end: bool,
 }
 
 /// What to do with a request that was parsed.
@@ -106,7 +105,7 @@ pub(super) enum Step {
 }
 
 impl Front {
-    pub(super) fn accept_resp(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {
+    pub(super) fn accept_resp(&mut self, scope: Scope, conn: ConnId, peer: PeerAddr) {
         let clients_max = self.facts.settings.limits().clients_len_max;
         if self.shared.clients.len() >= clients_max {
             let _ = self.outbox.send(conn, b"-ERR max number of clients reached\r\n");
@@ -117,7 +116,6 @@ impl Front {
         accepted.fetch_add(1, Ordering::Relaxed);
         let limits = self.facts.resp_limits();
         let listen = self.facts.settings.listen();
-        let scope = if self.shard_listeners.contains(&listener) { Scope::Shard } else { Scope::Cluster };
         let local = if scope == Scope::Shard { listen.of_cpu(Door::Resp, self.id) } else { listen.resp }.to_string();
         let now_us = clock::wall_clock_ns() / 1000;
         let record = ClientRecord::new(self.client_number(conn), peer.to_string(), local, now_us);
@@ -137,7 +135,7 @@ impl Front {
             is_tracking: false,
             own_writes: VecDeque::new(),
             spares_own: false,
-            replies: Replies::new(Rc::clone(&self.held_bytes)),
+            replies: Replies::new(self.budget.held_counter()),
             is_congested: false,
             is_stalled: false,
             has_ended: false,
@@ -145,15 +143,17 @@ impl Front {
             brings: Brings::default(),
             transaction: TransactionState::default(),
             awaits_versioned: false,
-            writes: Writes::default(),
-            has_accepted: false,
-            seen: None,
+            reads: QueuedReads::default(),
+            is_pipelined: false,
+            read_ahead_bytes: 0,
+            has_read_to_end: false,
         };
         self.conns.insert(conn, Conn::Resp(Box::new(resp)));
     }
 
     pub(super) fn forget_client(&mut self, conn: ConnId, resp: &mut Resp) {
         self.backlog.forget(conn);
+        self.budget.read_ahead(&mut resp.read_ahead_bytes, 0);
         self.forget_readers(conn);
         for (place, resource) in resp.replies.take_leases() {
             self.orphans.add(conn, place, resource);
@@ -164,17 +164,6 @@ impl Front {
             self.stop_tracking(conn);
         }
         self.stop_watching(conn);
-    }
-
-    /// Returns the last entry of a group that a connection has written; 0 for none.
-    fn written_by(&mut self, conn: ConnId, group: GroupId) -> LogIndex {
-        let (epoch, loss_gen) =
-            (self.directory.active(group).map(|config| config.epoch), self.directory.loss_gen(group));
-        let Some(resp) = self.conns.resp_mut(conn) else { return LogIndex(0) };
-        let Some(written) = resp.writes.of(group) else { return LogIndex(0) };
-        // It may be lost, and the log may not come to that entry for long: the leader knows what has become of it.
-        let may_be_lost = written.loss_gen < loss_gen || (resp.has_accepted && Some(written.epoch) < epoch);
-        if may_be_lost { EVERYTHING } else { written.index }
     }
 
     /// Answers the request that is being handled, now or as soon as those before it are answered.
@@ -211,23 +200,11 @@ impl Front {
             {
                 self.shared.counters(self.id).keyspace.record_lookup(answer);
             }
-            if let Ending::Done { about, index, loss_gen, .. } | Ending::Accepted { about, index, loss_gen } = ending
-                && waiting.effect == Effect::Write
-            {
-                resp.has_accepted |= ending.is_uncommitted();
-                let written = Written { index: *index, epoch: about.epoch, loss_gen: *loss_gen };
-                resp.writes.note(place, about.group, written);
-                if waiting.is_spared && resp.spares_own {
-                    resp.own_writes.truncate(OWN_WRITES_MAX - 1);
-                    resp.own_writes.push_front((about.group, *index));
-                }
-            }
+            let (effect, is_spared) = (waiting.effect, waiting.is_spared);
+            resp.record_outcome((place, effect, is_spared), ending);
         }
         if resp.transaction.is_watch_in_flight() {
             resp.transaction.finish_watch(ending);
-        }
-        if let Some(seen) = &mut resp.seen {
-            seen.note(ending);
         }
         if resp.is_tracking {
             resp.note_read(place, part, ending);
@@ -236,7 +213,7 @@ impl Front {
         let is_version = finish == Some(Finish::Versions);
         let version = if is_version { coherence::version(ending) } else { Vec::new() };
         let ending = if is_version { &Ending::of_node(&version) } else { ending };
-        if resp.replies.record(place, part, ending, self.reply_bytes_max) != Some(true) {
+        if resp.replies.record(place, part, ending, self.budget.reply_bytes_max()) != Some(true) {
             return;
         }
         if let Some(Finish::Streams | Finish::Changes) = finish {
@@ -282,13 +259,15 @@ impl Front {
         if resp.is_tracking {
             self.note_reads(conn);
         }
+        self.after_replies(conn);
+    }
+
+    /// Lets a connection go on, or closes it, after some of its requests were answered.
+    fn after_replies(&mut self, conn: ConnId) {
         let Some(resp) = self.conns.resp_mut(conn) else { return };
-        if resp.replies.is_empty() {
-            if resp.has_ended {
-                self.outbox.close(conn, Close::AfterFlush);
-            } else if resp.is_stalled {
-                self.backlog.push(conn);
-            }
+        resp.schedule_reads(conn, &mut self.backlog);
+        if resp.replies.is_empty() && resp.has_ended {
+            self.outbox.close(conn, Close::AfterFlush);
         } else if resp.is_stalled {
             self.backlog.push(conn);
         }
@@ -320,6 +299,7 @@ impl Cpu {
         self.front.record_activity(conn);
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let Some(mut parser) = resp.parser.take() else { return };
+        resp.is_stalled = false;
         let had_ended = resp.has_ended;
         let (mut input, mut handled) = (core::mem::take(&mut resp.input), resp.handled);
         if input.is_empty() {
@@ -341,6 +321,7 @@ impl Cpu {
             }
             (resp.input, resp.handled) = (input, handled);
         }
+        self.front.throttle(conn);
     }
 
     /// Handles what connections have received and could not be handled before. Returns whether there was any.
@@ -351,17 +332,11 @@ impl Cpu {
         for _ in 0..self.front.backlog.len() {
             let Some(conn) = self.front.backlog.pop() else { break };
             let Some(resp) = self.front.conns.resp_mut(conn) else { continue };
-            if resp.is_congested || !resp.is_stalled || resp.parser.is_none() {
-                if !resp.is_stalled {
-                    self.front.outbox.resume_reading(conn);
-                }
-                continue;
-            }
-            has_any = true;
-            resp.is_stalled = false;
-            self.resp_received(conn, &[]);
-            if self.front.conns.resp_mut(conn).is_some_and(|resp| !resp.is_stalled) {
-                self.front.outbox.resume_reading(conn);
+            if !resp.is_congested && resp.is_stalled && resp.parser.is_some() {
+                has_any = true;
+                self.resp_received(conn, &[]);
+            } else {
+                self.front.throttle(conn);
             }
         }
         has_any
@@ -376,7 +351,7 @@ impl Cpu {
                 return bytes.len();
             }
             let pipeline_max = self.front.facts.settings.limits().pipeline_len_max;
-            let (owed, elsewhere) = (resp.replies.len(), self.front.requests.elsewhere_len());
+            let (owed, elsewhere) = (resp.replies.len(), self.front.router.remote_len());
             let is_full = owed >= pipeline_max || self.front.is_congested(conn);
             if is_full || (start < bytes.len() && !self.front.backlog.admit(conn, owed, elsewhere)) {
                 self.stall(conn);
@@ -388,9 +363,12 @@ impl Cpu {
             match parser.parse(rest, trust) {
                 Parsed::Complete { consumed } => {
                     let args = parser.args(rest);
+                    resp.is_pipelined = consumed < rest.len();
                     if !args.is_empty() {
                         match self.handle_command(conn, args) {
                             Step::Handled => self.front.count_command(),
+                            // The request may wait only for queued reads that can be answered at once.
+                            Step::Stall if self.answer_reads(conn, &mut reads::Allowance::default()) => continue,
                             Step::Stall => {
                                 self.stall(conn);
                                 return start;
@@ -420,7 +398,6 @@ impl Cpu {
     }
 
     fn stall(&mut self, conn: ConnId) {
-        self.front.outbox.pause_reading(conn);
         if let Some(resp) = self.front.conns.resp_mut(conn) {
             resp.is_stalled = true;
         }
@@ -620,9 +597,6 @@ fn is_confirmed(id: CommandId) -> bool {
 /// Writes of its own that a connection is spared to hear of, if it hears of them this late.
 const OWN_WRITES_MAX: usize = 64;
 
-/// Behind every entry there is: a read that must see all its group has been given so far.
-const EVERYTHING: LogIndex = LogIndex(u64::MAX >> 2);
-
 /// A data command that is to be executed.
 #[derive(Clone, Copy)]
 pub(super) struct Wish<'a> {
@@ -674,9 +648,25 @@ impl Front {
         }
     }
 
+    /// Stops reading from a stalled connection, unless it is congested: many clients send a whole pipeline before they read
+    /// a reply, and would deadlock. Their requests are buffered, within the budget.
+    fn throttle(&mut self, conn: ConnId) {
+        let is_congested = self.outbox.queued_bytes(conn) > self.budget.high_water();
+        let Some(resp) = self.conns.resp_mut(conn).filter(|resp| resp.parser.is_some()) else { return };
+        let buffered = if resp.is_stalled { resp.input.len() - resp.handled } else { 0 };
+        let has_room = self.budget.read_ahead(&mut resp.read_ahead_bytes, buffered);
+        if resp.is_stalled && !(is_congested && has_room) {
+            return self.outbox.pause_reading(conn);
+        }
+        self.outbox.resume_reading(conn);
+        if !resp.is_stalled && core::mem::take(&mut resp.has_read_to_end) {
+            self.on_ended(conn);
+        }
+    }
+
     /// Whether a connection does not read what it is sent.
     fn is_congested(&mut self, conn: ConnId) -> bool {
-        let is_congested = self.outbox.queued_bytes(conn) > self.high_water;
+        let is_congested = self.outbox.queued_bytes(conn) > self.budget.high_water();
         if let Some(resp) = self.conns.resp_mut(conn) {
             resp.is_congested = is_congested;
         }
@@ -687,13 +677,44 @@ impl Front {
     pub(super) fn is_held_back(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
         let is_held = self.shared.pause_holds(spec.flags.contains(Flags::WRITE), self.wall_now_ns / 1000);
         if is_held {
-            self.held_back.push(conn);
+            self.backlog.pause(conn);
         }
         is_held
     }
 }
 
 impl Resp {
+    /// Records the end of the stream. Returns whether buffered requests have to be handled before it counts.
+    pub(super) fn defer_end(&mut self) -> bool {
+        self.has_read_to_end = self.is_stalled;
+        self.is_stalled
+    }
+
+    /// Tells the session where the answer to the request at `place` stands in the log.
+    #[inline]
+    fn record_outcome(&mut self, (place, effect, is_spared): (u64, Effect, bool), ending: &Ending<'_>) {
+        let (Ending::Done { about, index, loss_gen, .. } | Ending::Accepted { about, index, loss_gen }) = *ending
+        else {
+            return;
+        };
+        let (session, id) = (self.replies.session_mut(), EntryId { epoch: about.epoch, index });
+        if let Ending::Done { answer, .. } = ending {
+            if effect == Effect::None {
+                session.record_read(answer.len());
+            }
+            if index > LogIndex(0) {
+                session.record_seen(about.group, id);
+            }
+        }
+        if effect == Effect::Write {
+            session.record_write(place, about.group, id, loss_gen, !ending.is_uncommitted());
+            if is_spared && self.spares_own {
+                self.own_writes.truncate(OWN_WRITES_MAX - 1);
+                self.own_writes.push_front((about.group, index));
+            }
+        }
+    }
+
     /// Notes what was read if the client keeps copies of it.
     fn note_read(&mut self, place: u64, part: u32, ending: &Ending<'_>) {
         let Some(waiting) = self.replies.waiting(place) else { return };

@@ -1,7 +1,6 @@
 //! Commands about the node rather than about data: what it knows is asked of its CPUs and put together here.
 
-use quorate_engine::Level;
-use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::kv::Damage;
@@ -14,11 +13,11 @@ use crate::resp::{Args, Encoder};
 use crate::transport::ConnId;
 
 use super::front::Front;
+use super::links::RecordKind;
 use super::meta::Meta;
+use super::origin::Origin;
 use super::replies::{Parts, Waiting};
-use super::requests::{Effect, Origin};
 use super::resp::Step;
-use super::written::Written;
 use super::{Cpu, Task, cluster, coherence, commands, info, status, streams};
 
 /// How the answers of a request become its reply.
@@ -166,7 +165,7 @@ impl Cpu {
 
     /// Asks all CPUs of this node for the state of their groups; `view` makes the reply.
     pub(super) fn ask_all(&mut self, conn: ConnId, view: status::View, pattern: &[u8]) {
-        let others = self.front.other_cpus();
+        let others = self.front.mailboxes.other_cpus();
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let waiting = Waiting::new(Finish::Status(view), Parts::of(others.len() + 1));
         let place = resp.replies.add(Waiting { pattern: pattern.into(), ..waiting });
@@ -174,7 +173,8 @@ impl Cpu {
         Command::new(Op::Count, b"").encode_into(&mut question);
         for (part, cpu) in others.into_iter().enumerate() {
             let part = u32::try_from(part).expect("far fewer CPUs than 2^32");
-            self.front.ask_cpu(Origin::Resp { conn, place, part }, cpu, &question);
+            let task = Task::new(GroupId(0), Slot(0), &question);
+            self.front.pass_to_cpu(Origin::Resp { conn, place, part }, cpu, RecordKind::Status, &task);
         }
         let part = u32::from(self.front.facts.cpu_count) - 1;
         self.report(Origin::Resp { conn, place, part });
@@ -203,11 +203,11 @@ impl Cpu {
                 return Step::Handled;
             }
         };
-        if resp.replies.has_writes() {
+        if resp.replies.session().has_writes() {
             // Which entry to wait for is known when its writes are answered.
             return Step::Stall;
         }
-        let Some((group, Written { index, .. })) = resp.writes.last() else {
+        let Some((group, index)) = resp.replies.session().last_write() else {
             let connected = self.front.peers.states().filter(|(_, _, is_up)| *is_up).count() as u64;
             self.front.reply_now(conn, |out| out.count(connected));
             return Step::Handled;
@@ -218,15 +218,7 @@ impl Cpu {
         Command { number: need, time, value: &timeout_ns, ..Command::new(Op::WaitAcks, b"") }.encode_into(&mut command);
         let slot = self.front.facts.placement.slots().slots_of(group).first;
         let place = self.expect_answer(conn);
-        let task = Task {
-            group,
-            slot,
-            command: &command,
-            level: Level::Commit,
-            after: LogIndex(0),
-            hops: 0,
-            effect: Effect::None,
-        };
+        let task = Task::new(group, slot, &command);
         self.execute(Origin::Resp { conn, place, part: 0 }, &task);
         Step::Handled
     }

@@ -6,14 +6,14 @@
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::command::Command;
+use quorate_engine::router::Route;
 
-use super::directory::Route;
 use super::front::Front;
 use crate::config::Door;
 use crate::resp::CommandId;
 use crate::resp::plan::{Parts, Plan};
 use crate::resp::render::Shape;
-use crate::transport::{Address, ConnId, ListenerId};
+use crate::transport::{Address, ConnId};
 
 /// Which keys a RESP listener enumerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,14 +33,12 @@ pub(super) enum Narrowed {
 }
 
 impl Front {
-    /// Remembers `listener` if it is the RESP port or socket of this CPU alone.
-    pub(super) fn record_listener(&mut self, listener: ListenerId, address: &Address) {
+    /// Returns the scope of a listener: a shard if it is the RESP port or socket of this CPU alone.
+    pub(super) fn listener_scope(&self, address: &Address) -> Scope {
         let (listen, cpu) = (self.facts.settings.listen(), self.id);
-        if *address == Address::Tcp(listen.of_cpu(Door::Resp, cpu))
-            || listen.unix_socket(Door::Resp, Some(cpu)).is_some_and(|path| *address == Address::Unix(path))
-        {
-            self.shard_listeners.push(listener);
-        }
+        let is_own = *address == Address::Tcp(listen.of_cpu(Door::Resp, cpu))
+            || listen.unix_socket(Door::Resp, Some(cpu)).is_some_and(|path| *address == Address::Unix(path));
+        if is_own { Scope::Shard } else { Scope::Cluster }
     }
 
     pub(super) fn scope_of(&mut self, conn: ConnId) -> Scope {
@@ -51,7 +49,7 @@ impl Front {
     ///
     /// A lost or unformed group belongs to every shard, so that enumeration fails instead of omitting its keys.
     pub(super) fn shard_groups(&self) -> impl Iterator<Item = GroupId> {
-        self.facts.groups().filter(|group| match self.directory.route(*group) {
+        self.facts.groups().filter(|group| match self.router.table().route(*group) {
             Route::Led(leader) => leader == self.facts.node && self.facts.home_of(*group) == self.id,
             Route::Unformed | Route::Lost(_) => true,
         })

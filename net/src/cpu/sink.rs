@@ -15,28 +15,31 @@ mod keyspaces;
 mod loading;
 mod progress;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_engine::Level;
 use quorate_engine::engine::Input;
 use quorate_engine::ids::{GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{Change, Command, Op};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::proposed;
 use quorate_engine::output::Token;
+use quorate_engine::router::Barrier;
+use quorate_engine::router::Route;
+use quorate_engine::router::{Effect, Executor};
 use quorate_engine::sink::{Answer, Progress, Refused, Right, Settings, Settled, Sink, State};
 use quorate_engine::time::Instant;
+use quorate_engine::{Level, Request};
 
 use crate::config::{DatabaseAddress, SinkMode, SinkSettings};
 use crate::control::exchange::FromDatabase;
 use crate::sink::{CpuProgress, Outlet};
 use crate::wire::{About, Audience, Certainty, Publish, RefusalCode};
 
-use super::directory::Route;
 use super::ending::{Ending, Failed};
-use super::front::{Front, overload};
-use super::requests::{Effect, Executor, Key, Origin, Underway};
-use super::{Cpu, EngineRequest, Task};
+use super::failures::overload;
+use super::front::Front;
+use super::origin::{InFlight, Origin};
+use super::{Cpu, Task};
 
 use keyspaces::{Keyspaces, Mixed};
 pub(super) use loading::Loading;
@@ -77,29 +80,19 @@ type Expected = (Until, Vec<Box<[u8]>>);
 #[derive(Debug, Default)]
 pub(super) struct Awaiting {
     /// Those that were not executed yet.
-    expected: BTreeMap<Key, Expected>,
-    written: Line,
-    settled: Line,
+    expected: BTreeMap<Token, Expected>,
+    written: Barrier<Held>,
+    settled: Barrier<Held>,
 }
-
-/// Those that were, and wait for the same.
-#[derive(Debug, Default)]
-struct Line {
-    held: BTreeMap<Place, Held>,
-    /// In the order in which they are given up; some have been answered meanwhile.
-    deadlines: VecDeque<(Instant, Place)>,
-}
-
-/// An entry, and the request that it was made for.
-type Place = (GroupId, LogIndex, Key);
 
 #[derive(Debug)]
 struct Held {
     /// The keys that it writes, if their rows may be refused.
     keys: Vec<Box<[u8]>>,
-    underway: Underway,
+    in_flight: InFlight,
     about: About,
     loss_gen: u64,
+    index: LogIndex,
     answer: Vec<u8>,
 }
 
@@ -151,89 +144,67 @@ impl Awaiting {
     }
 
     fn len(&self) -> usize {
-        self.expected.len() + self.written.held.len() + self.settled.held.len()
+        self.expected.len() + self.written.held_len() + self.settled.held_len()
     }
 
     /// Returns when the next answer is given up.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        [&self.written, &self.settled].into_iter().filter_map(|line| Some(line.deadlines.front()?.0)).min()
+        [&self.written, &self.settled].into_iter().filter_map(Barrier::next_deadline).min()
     }
 
     /// Has the answer to a request wait.
-    pub(super) fn expect(&mut self, key: Key, until: Until, command: &[u8]) {
+    pub(super) fn expect(&mut self, key: Token, until: Until, command: &Command<'_>) {
         let mut keys = Vec::new();
-        if let Ok(command) = Command::decode(command) {
-            command.changes(|change| {
-                if let Change::Key(key) = change {
-                    keys.push(key.into());
-                }
-            });
-        }
+        command.changes(|change| {
+            if let Change::Key(key) = change {
+                keys.push(key.into());
+            }
+        });
         self.expected.insert(key, (until, keys));
     }
 
     /// Returns what the answer to a request that has just ended waits for.
     #[inline]
-    pub(super) fn take(&mut self, key: Key) -> Option<Expected> {
+    pub(super) fn take(&mut self, key: Token) -> Option<Expected> {
         if self.expected.is_empty() { None } else { self.expected.remove(&key) }
-    }
-}
-
-impl Line {
-    /// Takes those who have waited too long, and all of a group that is led from elsewhere.
-    fn take_late(&mut self, now: Instant, left: Option<GroupId>) -> Vec<(Place, Held)> {
-        let mut late = Vec::new();
-        while let Some((_, place)) = self.deadlines.pop_front_if(|(at, _)| *at <= now) {
-            late.push(place);
-        }
-        if let Some(group) = left {
-            let of_group = (group, LogIndex(0), Key(0))..=(group, LogIndex(u64::MAX), Key(u64::MAX));
-            late.extend(self.held.range(of_group).map(|(place, _)| *place));
-        }
-        late.into_iter().filter_map(|place| Some((place, self.held.remove(&place)?))).collect()
     }
 }
 
 impl Front {
     /// Keeps an answer back; what has failed is told at once.
     #[cold]
-    pub(super) fn hold_back(&mut self, key: Key, (until, keys): Expected, underway: Underway, ending: &Ending<'_>) {
+    pub(super) fn hold_back(&mut self, key: Token, (until, keys): Expected, in_flight: InFlight, ending: &Ending<'_>) {
         let Ending::Done { about, loss_gen, index, answer } = ending else {
-            return self.finish_underway(&underway, ending);
+            return self.finish_request(&in_flight, ending);
         };
         if until == Until::Settled && !proposed::is_queued(answer) {
             // There was no room for it.
-            return self.finish_underway(&underway, ending);
+            return self.finish_request(&in_flight, ending);
         }
         let place = (about.group, *index, key);
         let deadline = self.now.saturating_add(self.facts.settings.limits().request_timeout);
-        let line = match until {
+        let barrier = match until {
             Until::Written => &mut self.awaiting.written,
             Until::Settled => &mut self.awaiting.settled,
         };
-        line.held.insert(place, Held { keys, underway, about: *about, loss_gen: *loss_gen, answer: answer.to_vec() });
-        line.deadlines.push_back((deadline, place));
+        let (about, loss_gen, index, answer) = (*about, *loss_gen, *index, answer.to_vec());
+        barrier.hold(place, deadline, Held { keys, in_flight, about, loss_gen, index, answer });
     }
 
     /// Answers those whose entry the database has.
     fn release_written(&mut self, group: GroupId, through: LogIndex) {
-        let behind = (group, through.next(), Key(0));
-        while let Some((&place, _)) = self.awaiting.written.held.range((group, LogIndex(0), Key(0))..behind).next() {
-            let Some(held) = self.awaiting.written.held.remove(&place) else { return };
-            let Held { underway, about, loss_gen, answer, .. } = held;
-            self.finish_underway(&underway, &Ending::Done { about, loss_gen, index: place.1, answer: &answer });
+        for held in self.awaiting.written.release(group, LogIndex(0)..=through, |_| true) {
+            let Held { in_flight, about, loss_gen, index, answer, .. } = held;
+            self.finish_request(&in_flight, &Ending::Done { about, loss_gen, index, answer: &answer });
         }
     }
 
     /// The database does not take a row that was read at an entry: whoever has waited for it is told.
     fn refuse_written(&mut self, (group, at): (GroupId, LogIndex), row: &Refused) {
-        let through = (group, LogIndex(0), Key(0))..=(group, at, Key(u64::MAX));
-        let waits = |(_, held): &(&Place, &Held)| held.keys.iter().any(|key| **key == *row.key);
-        let places = self.awaiting.written.held.range(through).filter(waits).map(|(place, _)| *place);
-        for place in places.collect::<Vec<_>>() {
-            let Some(held) = self.awaiting.written.held.remove(&place) else { continue };
+        let has_key = |held: &Held| held.keys.iter().any(|key| **key == *row.key);
+        for held in self.awaiting.written.release(group, LogIndex(0)..=at, has_key) {
             let text = format!("SINKREFUSED the write has taken effect, but the database refused it: {}", row.why);
-            self.finish_underway(&held.underway, &Ending::Failed(Failed::unknown(RefusalCode::Unavailable, text)));
+            self.finish_request(&held.in_flight, &Ending::Failed(Failed::unknown(RefusalCode::Unavailable, text)));
         }
     }
 
@@ -243,10 +214,8 @@ impl Front {
             // It is said again.
             return;
         }
-        let of_entry = (group, index, Key(0))..=(group, index, Key(u64::MAX));
-        let place = self.awaiting.settled.held.range(of_entry).next().map(|(place, _)| *place);
-        if let Some(held) = place.and_then(|place| self.awaiting.settled.held.remove(&place)) {
-            self.finish_underway(&held.underway, ending);
+        for held in self.awaiting.settled.release(group, index..=index, |_| true) {
+            self.finish_request(&held.in_flight, ending);
         }
     }
 
@@ -256,21 +225,23 @@ impl Front {
             (Some(_), _) | (_, None) => String::from("this node is no longer the leader"),
             (None, Some(outlet)) => outlet.reason(),
         };
-        for ((group, index, _), held) in self.awaiting.written.take_late(self.now, left) {
+        for Held { in_flight, about: About { group, .. }, index, .. } in self.awaiting.written.take_late(self.now, left)
+        {
             let text = format!(
                 "SINKUNAVAILABLE entry {index} of group {group} has taken effect, but the database has not confirmed \
                  it: {}; it will be written when the database is available; see SINK STATUS",
                 why(self)
             );
-            self.finish_underway(&held.underway, &Ending::Failed(Failed::unknown(RefusalCode::Timeout, text)));
+            self.finish_request(&in_flight, &Ending::Failed(Failed::unknown(RefusalCode::Timeout, text)));
         }
-        for ((group, index, _), held) in self.awaiting.settled.take_late(self.now, left) {
+        for Held { in_flight, about: About { group, .. }, index, .. } in self.awaiting.settled.take_late(self.now, left)
+        {
             let text = format!(
                 "SINKUNAVAILABLE entry {index} of group {group} is waiting for the database: {}; it stays invisible \
                  until the database accepts or refuses it; see SINK STATUS",
                 why(self)
             );
-            self.finish_underway(&held.underway, &Ending::Failed(Failed::unknown(RefusalCode::Timeout, text)));
+            self.finish_request(&in_flight, &Ending::Failed(Failed::unknown(RefusalCode::Timeout, text)));
         }
     }
 
@@ -303,13 +274,13 @@ impl Cpu {
             // Another one that leads the group one day may.
             return if is_asked_for { Err(Failed::never(RefusalCode::Unavailable, [0; 2], text)) } else { Ok(None) };
         };
-        if task.effect == Effect::None
+        if task.effect() == Effect::None
             || task.level == Level::Restored
             || (!is_asked_for && outflow.keyspaces.strictest() == SinkMode::Behind)
         {
             return Ok(None);
         }
-        let command = Command::decode(task.command).expect("checked where it entered");
+        let command = task.command;
         if outflow.delays_writes() && stages(&command.executed()) {
             let text = "ERR no PREFIX leases can be granted while any key is in sync mode (sink.mode, sink.sync); \
                         use a lease without PREFIX";
@@ -352,7 +323,7 @@ impl Cpu {
             outlet.ask(front.id, ask, guard);
         }
         let settled = outflow.sink.take_settled();
-        if !front.awaiting.written.held.is_empty() {
+        if front.awaiting.written.held_len() > 0 {
             for group in outflow.sink.groups() {
                 let through = outflow.sink.through(group).unwrap_or_default();
                 front.release_written(group, through);
@@ -374,9 +345,9 @@ impl Cpu {
     /// Has a group that is led here execute a write of this CPU's own. It does not go by the way of clients' writes: those may wait for the very
     /// database that this one is about.
     fn write_here(&mut self, origin: Origin, (group, slot): (GroupId, Slot), command: &[u8], level: Level) {
-        let underway = Underway { origin, executor: Executor::Here, effect: Effect::Write, group };
-        let Some(key) = self.front.add_request(underway) else { return };
-        let request = EngineRequest { token: Token(key.0), group, slot, command, level, after: LogIndex(0) };
+        let in_flight = InFlight { origin, executor: Executor::Here, effect: Effect::Write, group };
+        let Some(key) = self.front.add_request(in_flight) else { return };
+        let request = Request { token: key, group, slot, command, level, after: LogIndex(0) };
         for output in self.engine.handle(self.front.now, Input::Request(request)) {
             self.front.perform(output);
         }
@@ -426,12 +397,13 @@ impl Cpu {
         let groups: Vec<_> = front.facts.groups().filter(|group| front.facts.home_of(*group) == front.id).collect();
         for &group in &groups {
             // Only a member writes its own file. A restarted node is empty, and must not act for its last incarnation.
-            let own = front.directory.active(group);
+            let own = front.router.table().active(group);
             let own = own.filter(|config| *is_own && front.run.is_some_and(|run| config.counts(run)));
             let served = engine.serves(group);
             match served.or(own.map(|config| config.epoch)) {
                 Some(epoch) => {
-                    let right = Right { epoch, loss_gen: front.directory.loss_gen(group), is_leader: served.is_some() };
+                    let right =
+                        Right { epoch, loss_gen: front.router.table().loss_gen(group), is_leader: served.is_some() };
                     sink.take(front.now, engine, group, right);
                 }
                 None if sink.through(group).is_some() => {
@@ -446,7 +418,7 @@ impl Cpu {
             let claimed = sink.progress().filter(|one| matches!(one.state, State::Following | State::Copying));
             let claimed: BTreeSet<GroupId> = claimed.map(|one| one.group).collect();
             // Until a claim succeeds, nobody knows what the database holds. Every new epoch starts with a claim.
-            let unrestored = groups.into_iter().filter(|group| match front.directory.route(*group) {
+            let unrestored = groups.into_iter().filter(|group| match front.router.table().route(*group) {
                 Route::Unformed | Route::Lost(_) => true,
                 Route::Led(_) if claimed.contains(group) => false,
                 Route::Led(leader) => leader == front.facts.node || (*is_own && front.holds(*group)),

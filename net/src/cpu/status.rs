@@ -2,6 +2,7 @@
 
 use quorate_engine::ids::{Incarnation, NodeId};
 use quorate_engine::machine::answer::Answer;
+use quorate_engine::router::{Route, RoutingTable};
 use quorate_engine::{GroupState, GroupStatus, MemberStatus, Standing};
 
 use crate::control::exchange::CorePart;
@@ -11,7 +12,6 @@ use crate::resp::Encoder;
 use super::Cpu;
 use super::census::run_names;
 use super::cluster::Map;
-use super::directory::{Directory, Route};
 
 /// What is shown of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Cpu {
         let groups = self.engine.status();
         let groups = groups.iter().filter(|status| front.may_hold(status.group));
         let mut groups: Vec<GroupEntry> =
-            groups.map(|status| group(status, &front.directory, front.run.is_some())).collect();
+            groups.map(|status| group(status, front.router.table(), front.run.is_some())).collect();
         groups.sort_by_key(|group| group.group);
         let io = front.shared.io.get();
         let report = Report {
@@ -61,7 +61,7 @@ impl Cpu {
             io_driver: io.map(|choice| choice.driver.to_string()),
             io_reason: io.map(|choice| choice.reason.clone()),
             durability: "memory".to_owned(),
-            loss_gen: facts.groups().map(|group| front.directory.loss_gen(group)).max().unwrap_or_default(),
+            loss_gen: facts.groups().map(|group| front.router.table().loss_gen(group)).max().unwrap_or_default(),
             nodes,
             groups,
         };
@@ -86,7 +86,7 @@ fn note(part: CorePart, node: NodeId) -> Option<String> {
     }
 }
 
-fn group(status: &GroupStatus, directory: &Directory, is_registered: bool) -> GroupEntry {
+fn group(status: &GroupStatus, directory: &RoutingTable, is_registered: bool) -> GroupEntry {
     let of = |is_wanted: fn(&MemberStatus) -> bool| -> Vec<u16> {
         status.members.iter().filter(|member| is_wanted(member)).map(|member| member.node.0).collect()
     };

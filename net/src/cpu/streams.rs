@@ -18,9 +18,8 @@ mod told;
 
 use std::time::Duration;
 
-use quorate_engine::Level;
 use quorate_engine::changes::{COUNT_MAX, ChangeId, Untold, Wanted};
-use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::ids::GroupId;
 use quorate_engine::machine::command::push_item;
 use quorate_engine::time::Instant;
 
@@ -33,8 +32,8 @@ use super::ending::{Ending, Failed};
 use super::events::{SYNTAX, number};
 use super::front::Front;
 use super::links::RecordKind;
+use super::origin::Origin;
 use super::replies::{Parts, Waiting};
-use super::requests::{Effect, Origin};
 use super::server::Finish;
 use super::{Cpu, Task};
 
@@ -88,8 +87,7 @@ impl Cpu {
         for (part, Stream { group, wanted }) in (0..).zip(questions) {
             let question = encode(&wanted);
             let slot = self.front.facts.placement.slots().slots_of(group).first;
-            let (level, after, effect) = (Level::Commit, LogIndex(0), Effect::None);
-            let task = Task { group, slot, command: &question, level, after, hops: 0, effect };
+            let task = Task::new(group, slot, &question);
             self.read_changes(Origin::Resp { conn, place, part }, &task);
         }
     }
@@ -101,7 +99,7 @@ impl Cpu {
         let (mut answer, mut found) = (Vec::new(), Found::default());
         // The engine has all groups; which of them this node is to hold is decided elsewhere.
         let is_held = self.front.holds(group);
-        let told = self.engine.changes(group, &decode(task.command), |id, change| found.add(id, change));
+        let told = self.engine.changes(group, &decode(task.bytes), |id, change| found.add(id, change));
         let ending = match told.and_then(|progress| if is_held { Ok(progress) } else { Err(Untold::NotHere { group }) })
         {
             Ok(progress) => {
@@ -119,7 +117,7 @@ impl Front {
     fn refuse_to_tell(&self, group: GroupId, untold: Untold) -> Failed {
         let text = match untold {
             Untold::NotHere { .. } => {
-                let members = self.directory.active(group).into_iter().flat_map(|config| &config.members);
+                let members = self.router.table().active(group).into_iter().flat_map(|config| &config.members);
                 let nodes: Vec<String> = members.map(|member| member.node.to_string()).collect();
                 format!("ERR {untold}: ask node {}", nodes.join(" or "))
             }

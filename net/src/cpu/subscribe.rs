@@ -26,7 +26,7 @@ impl Cpu {
             CommandId::Sunsubscribe => self.front.unsubscribe(conn, Kind::Shard, args),
             // A subscriber that reacts to the message must see the writes sent before it.
             CommandId::Publish | CommandId::Spublish
-                if self.front.conns.resp_mut(conn).is_some_and(|resp| resp.replies.has_writes()) =>
+                if self.front.conns.resp_mut(conn).is_some_and(|resp| resp.replies.session().has_writes()) =>
             {
                 return Some(Step::Stall);
             }

@@ -6,65 +6,29 @@
 //! # Bounds
 //! One entry of each group.
 
-use std::collections::BTreeMap;
-
-use quorate_engine::ids::{EntryId, GroupId, LogIndex};
+use quorate_engine::ids::GroupId;
+use quorate_engine::router::Session;
 
 use crate::resp::Args;
 use crate::resp::plan::token;
 use crate::transport::ConnId;
 
 use super::Cpu;
-use super::ending::Ending;
-use super::front::Front;
 use super::resp::Step;
 
-/// See the module.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen(BTreeMap<GroupId, EntryId>);
-
-impl Seen {
-    pub(super) fn note(&mut self, ending: &Ending<'_>) {
-        if let Ending::Done { about, index, .. } = ending
-            && *index > LogIndex(0)
-        {
-            self.add(about.group, EntryId { epoch: about.epoch, index: *index });
-        }
+/// Adds the words of a token to a session's.
+fn read(session: &mut Session, words: Args<'_>, group_count: u32) -> Result<(), String> {
+    let wrong = || String::from("ERR invalid token; pass the GROUP-EPOCH-INDEX values returned by CLIENT TOKEN");
+    for word in
+        words.iter().skip(2).flat_map(|text| text.split(u8::is_ascii_whitespace)).filter(|word| !word.is_empty())
+    {
+        let dash = word.iter().position(|byte| *byte == b'-').ok_or_else(wrong)?;
+        let (group, id) = word.split_at(dash);
+        let group = std::str::from_utf8(group).ok().and_then(|group| group.parse().ok());
+        let group = group.filter(|group| *group < group_count).ok_or_else(wrong)?;
+        session.record_seen(GroupId(group), token(&id[1..]).map_err(|_| wrong())?);
     }
-
-    fn add(&mut self, group: GroupId, id: EntryId) {
-        let known = self.0.entry(group).or_insert(id);
-        // Behind a loss that was accepted, a later epoch may stand at a lower index.
-        *known = (*known).max(id);
-    }
-
-    fn text(&self) -> String {
-        let words: Vec<String> = self.0.iter().map(|(group, id)| format!("{group}-{id}")).collect();
-        words.join(" ")
-    }
-
-    /// Adds what the words of a token say.
-    fn read(&mut self, words: Args<'_>, group_count: u32) -> Result<(), String> {
-        let wrong = || String::from("ERR invalid token; pass the GROUP-EPOCH-INDEX values returned by CLIENT TOKEN");
-        for word in
-            words.iter().skip(2).flat_map(|text| text.split(u8::is_ascii_whitespace)).filter(|word| !word.is_empty())
-        {
-            let dash = word.iter().position(|byte| *byte == b'-').ok_or_else(wrong)?;
-            let (group, id) = word.split_at(dash);
-            let group = std::str::from_utf8(group).ok().and_then(|group| group.parse().ok());
-            let group = group.filter(|group| *group < group_count).ok_or_else(wrong)?;
-            self.add(GroupId(group), token(&id[1..]).map_err(|_| wrong())?);
-        }
-        Ok(())
-    }
-}
-
-impl Front {
-    /// Returns the entry of a group that a read of a connection must see by its token; 0 for none.
-    pub(super) fn seen_by(&mut self, conn: ConnId, group: GroupId) -> LogIndex {
-        let seen = self.conns.resp_mut(conn).and_then(|resp| resp.seen.as_ref()?.0.get(&group));
-        seen.map_or(LogIndex(0), |id| id.index)
-    }
+    Ok(())
 }
 
 impl Cpu {
@@ -76,8 +40,10 @@ impl Cpu {
             // What they have seen belongs to it.
             return Step::Stall;
         }
-        let seen = resp.seen.get_or_insert_default();
-        let read = if args.len() > 2 { seen.read(args, group_count).map(|()| None) } else { Ok(Some(seen.text())) };
+        let session = resp.replies.session_mut();
+        let words: Vec<String> = session.token().iter().map(|(group, id)| format!("{group}-{id}")).collect();
+        let read =
+            if args.len() > 2 { read(session, args, group_count).map(|()| None) } else { Ok(Some(words.join(" "))) };
         self.front.reply_now(conn, |out| match read {
             Ok(Some(text)) => out.text(&text),
             Ok(None) => out.ok(),

@@ -226,7 +226,7 @@ impl Front {
     /// Somebody wants to know from now on what changes: all CPUs of this node look at their logs.
     pub(super) fn begin_following(&self) {
         self.shared.trackers.fetch_add(1, Ordering::AcqRel);
-        self.wake_others();
+        self.mailboxes.wake_all();
     }
 
     /// Somebody does not want to know any more what changes.
@@ -353,7 +353,7 @@ impl Front {
             place.extend_from_slice(changed.event.as_bytes());
             let audience = if changed.key.is_some() { Audience::Channel } else { Audience::Shard };
             let publish = Publish { audience, channel: changed.key.unwrap_or_default(), payload: &place };
-            self.send_to_cpus(RecordKind::Changed, &publish);
+            self.mailboxes.broadcast(RecordKind::Changed, |out| publish.encode(out));
         }
     }
 
@@ -382,7 +382,7 @@ impl Front {
     /// Whether this CPU hears what becomes of a group that lives on it: the node holds it, and is connected to its leader or is that itself. And to as
     /// many as hold a write: those who are cut off together with a leader do not hear that there is another one.
     fn hears_of(&self, engine: &Engine, group: GroupId) -> bool {
-        let Some(config) = self.directory.active(group) else { return false };
+        let Some(config) = self.router.table().active(group) else { return false };
         let is_heard = |node| node == self.facts.node || self.way_to(node, group).is_some();
         let heard = config.members.iter().filter(|member| is_heard(member.node)).count();
         self.holds(group) && is_heard(config.leader) && heard >= config.write_quorum && engine.hears(group)
@@ -423,7 +423,7 @@ impl Front {
             match self.outbox.buffer(conn) {
                 Ok(buffer) => {
                     let out = &mut Encoder::new(buffer.as_vec(), Protocol::V3);
-                    let place = |(group, id)| Meta::at(group, self.directory.loss_gen(group), id);
+                    let place = |(group, id)| Meta::at(group, self.router.table().loss_gen(group), id);
                     // Those of one entry together, if it is to be said which it is.
                     let belongs = |one: &Notice, other: &Notice| {
                         one.key.is_some() && other.key.is_some() && (!has_meta || one.at == other.at)

@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 
 use quorate_engine::ids::EntryId;
 use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, Transaction};
+use quorate_engine::router::Effect;
 
 use super::Cpu;
 use super::brings::is_request_id;
 use super::commands::plan;
 use super::ending::Ending;
-use super::requests::Effect;
 use super::resp::{Step, Wish};
 use crate::resp::plan::{Context, Parts, Plan, PlanError, Scope};
 use crate::resp::render::QueuedReply;

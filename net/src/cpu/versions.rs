@@ -2,32 +2,29 @@
 //!
 //! A message travels as a request frame that is never answered, so the wire format needs no new kind of frame.
 
-use quorate_engine::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
+use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Encoded;
-use quorate_engine::output::Token;
+use quorate_engine::router::Executor;
 use quorate_engine::versions::{Error, Output, Submission};
 
+use super::dispatch::encode_message;
 use super::ending::{Ending, Failed};
-use super::front::{Front, overload};
-use super::requests::{Executor, Key, Origin, Underway};
+use super::front::Front;
+use super::origin::Origin;
 use super::{Cpu, Task};
 use crate::clock;
-use crate::wire::{self, About, Level, RefusalCode, RequestHead};
+use crate::wire::{About, RefusalCode};
 
 impl Cpu {
     /// Serves a request at this node's replica, or forwards it once to another.
     #[inline(never)]
     pub(super) fn execute_versioned(&mut self, origin: Origin, task: &Task<'_>) {
-        let Task { group, effect, .. } = *task;
-        let Some(key) = self.front.add_request(Underway { origin, executor: Executor::Here, effect, group }) else {
-            return;
-        };
-        let command = Command::decode(task.command).expect("checked where it entered");
-        let submission = Submission::new(Token(key.0), group, command, clock::wall_clock_ns());
+        let Some(key) = self.front.begin_task(origin, Executor::Here, task) else { return };
+        let submission = Submission::new(key, task.group, task.command, clock::wall_clock_ns());
         if let Err(elsewhere) = self.versions.submit(&self.engine, self.front.now, &submission) {
-            self.front.requests.take(key);
+            self.front.router.complete(key);
             self.front.forward_versioned(origin, task, elsewhere.replica.filter(|_| task.hops == 0));
         }
         self.perform_versions();
@@ -61,15 +58,15 @@ impl Cpu {
             match output {
                 Output::Send { to, group, message } => self.front.send_versions(to, group, &message),
                 Output::Reply { token, applied, result } => {
-                    let Some(underway) = self.front.requests.take(Key(token.0)) else { continue };
-                    let about = About { group: underway.group, epoch: applied.epoch };
-                    let loss_gen = self.front.directory.loss_gen(underway.group);
+                    let Some(in_flight) = self.front.router.complete(token) else { continue };
+                    let about = About { group: in_flight.group, epoch: applied.epoch };
+                    let loss_gen = self.front.router.table().loss_gen(in_flight.group);
                     let result = result.or_else(refuse);
                     let ending = match &result {
                         Ok(answer) => Ending::Done { about, loss_gen, index: applied.index, answer },
                         Err(failed) => Ending::Failed(failed.clone()),
                     };
-                    self.front.finish_underway(&underway, &ending);
+                    self.front.finish_request(&in_flight, &ending);
                 }
                 _ => {}
             }
@@ -79,34 +76,21 @@ impl Cpu {
 
 impl Front {
     fn forward_versioned(&mut self, origin: Origin, task: &Task<'_>, replica: Option<NodeId>) {
-        let Task { group, effect, .. } = *task;
-        let Some((node, conn)) = replica.and_then(|node| Some((node, self.way_to(node, group)?))) else {
+        let Some(link) = replica.and_then(|node| Some((node, self.way_to(node, task.group)?))) else {
             let failed = Failed::never(RefusalCode::Unavailable, [0; 2], Error::Unavailable.to_string());
             return self.finish(origin, &Ending::Failed(failed));
         };
-        let Some(key) = self.add_request(Underway { origin, executor: Executor::Node(node), effect, group }) else {
-            return;
-        };
-        match self.outbox.buffer(conn) {
-            Ok(buffer) => encode(buffer.as_vec(), group, key.0, task.command),
-            Err(_) => self.complete(key, &Ending::Failed(overload("the connection to the replica"))),
-        }
+        self.pass_to_replica(origin, link, task);
     }
 
     /// Drops the message if the connection is congested: the log has priority, and pending writes are sent again.
     fn send_versions(&mut self, to: ReplicaId, group: GroupId, message: &Encoded) {
-        let conn = self.peers.conn_to(to, group).filter(|conn| self.outbox.queued_bytes(*conn) <= self.high_water);
+        let conn =
+            self.peers.conn_to(to, group).filter(|conn| self.outbox.queued_bytes(*conn) <= self.budget.high_water());
         if let Some(buffer) = conn.and_then(|conn| self.outbox.buffer(conn).ok()) {
-            let mut command = Vec::new();
-            message.command().encode_into(&mut command);
-            encode(buffer.as_vec(), group, 0, &command);
+            encode_message(buffer.as_vec(), group, &message.command());
         }
     }
-}
-
-fn encode(out: &mut Vec<u8>, group: GroupId, number: u64, command: &[u8]) {
-    let head = RequestHead { number, level: Level::Commit, hops: 1, timeout_us: 0, read_after: LogIndex(0) };
-    wire::encode_request_bytes(out, About { group, epoch: Epoch(0) }, &head, command);
 }
 
 /// What the node or the cluster cannot do is a refusal. What is wrong with the request is an error answer, as it is for

@@ -75,7 +75,7 @@ impl ServerView for View<'_> {
             }
             shared.kills.lock().extend(meant);
             shared.kill_count.fetch_add(1, Ordering::Release);
-            self.front.wake_others();
+            self.front.mailboxes.wake_all();
         }
         count
     }

@@ -18,10 +18,12 @@
 //! The remainder is less than one frame, so at most the header and the limit of its kind; memory is taken as bytes
 //! arrive, not as the header announces them. Above [`REMAINDER_KEPT_BYTES`] it is given back after use.
 
+use quorate_engine::ids::GroupId;
+
 use super::decode::{Announced, announce};
 use super::error::DecodeError;
-use super::header::HEADER_BYTES;
-use super::{BodyLimits, Frame, Stage};
+use super::header::{HEADER_BYTES, Header};
+use super::{BodyLimits, Frame, Kind, Stage};
 
 /// Capacity that a reader keeps between frames, in bytes: enough that values up to this size cost no allocation.
 pub const REMAINDER_KEPT_BYTES: usize = 256 << 10;
@@ -131,6 +133,17 @@ impl Frames<'_> {
         };
         self.reader.is_broken = frame.is_err();
         Some(frame)
+    }
+
+    /// Returns the groups that the headers of the next frames name, unchecked: a hint for prefetching.
+    pub(crate) fn upcoming_groups(&self) -> impl Iterator<Item = GroupId> {
+        let mut rest = if self.taken < self.reader.remainder.len() { &[] } else { self.received };
+        let headers = std::iter::from_fn(move || {
+            let header = Header::read(rest.first_chunk()?)?;
+            rest = rest.get(HEADER_BYTES + header.length as usize..).unwrap_or_default();
+            Some(header)
+        });
+        headers.map(|header| GroupId(if header.kind == Kind::Reply as u16 { u32::MAX } else { header.group }))
     }
 
     /// Enters another stage in the middle of a piece: a greeting and what follows it may arrive together.

@@ -120,5 +120,5 @@ pub(super) fn checksum(kind: Kind, frame: &[u8]) -> u32 {
         Kind::Append => frame.len().min(HEADER_BYTES + APPEND_HEAD_BYTES),
         _ => frame.len(),
     };
-    crc32c::crc32c(&frame[COVERED_AT..covered])
+    quorate_engine::sync::hardware::crc32c(&frame[COVERED_AT..covered])
 }

@@ -1,7 +1,7 @@
 //! One key with its value and metadata, in a single allocation unless it is large.
 //!
 //! ```text
-//!  0        8            14        15      16
+//!  0        8            12        13      14
 //!  ┌────────┬────────────┬─────────┬───────┬─────┬────────────────────┬───────┐
 //!  │ digest │ changed_at │ key_len │ flags │ key │ deadline, if it has │ value │
 //!  └────────┴────────────┴─────────┴───────┴─────┴────────────────────┴───────┘
@@ -12,30 +12,24 @@
 use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
 use super::overwrite;
 use crate::ids::LogIndex;
+use crate::sync::hardware::prefetch;
+use crate::sync::thin::{Pointee, Thin};
 use crate::time::LogTime;
 
 const CHANGED_AT: usize = 8;
-const KEY_LEN_AT: usize = 14;
-const FLAGS_AT: usize = 15;
-const HEAD_BYTES: usize = 16;
+const KEY_LEN_AT: usize = 12;
+const FLAGS_AT: usize = 13;
+const HEAD_BYTES: usize = 14;
 const IS_HASH: u8 = 1;
 const HAS_DEADLINE: u8 = 2;
 /// The low bits of the index of an item's last change that are kept.
-const CHANGED_MASK: u64 = (1 << 48) - 1;
+const CHANGED_MASK: u64 = (1 << 32) - 1;
 
 /// A longer value has an allocation of its own, so that it can grow in place.
 const FLAT_VALUE_BYTES_MAX: usize = PACKED_BYTES_MAX;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Item(Layout);
-
-#[derive(Clone, Debug)]
-enum Layout {
-    Flat(Box<[u8]>),
-    Large(Box<Large>),
-}
-
-const _: () = assert!(size_of::<Item>() == size_of::<Box<[u8]>>(), "a table bucket is one slice pointer");
+pub(crate) struct Item(Thin<Large>);
 
 #[derive(Clone, Debug)]
 struct Large {
@@ -112,9 +106,8 @@ fn value_start(flat: &[u8]) -> usize {
 impl Item {
     /// Creates an item with the digest 0.
     pub(crate) fn new(key: &[u8], value: OwnedValue, deadline: Option<LogTime>) -> Self {
-        Self::flat(key, value.view(), deadline).unwrap_or_else(|| {
-            Self(Layout::Large(Box::new(Large { stamp: Stamp::default(), key: key.into(), value, deadline })))
-        })
+        Self::flat(key, value.view(), deadline)
+            .unwrap_or_else(|| Self(Thin::boxed(Large { stamp: Stamp::default(), key: key.into(), value, deadline })))
     }
 
     /// As [`Item::new`], with one allocation for a short text.
@@ -128,7 +121,7 @@ impl Item {
         let mut head = [0; HEAD_BYTES];
         (head[KEY_LEN_AT], head[FLAGS_AT]) = (u8::try_from(key.len()).ok()?, flags);
         let deadline = deadline.map(|deadline| deadline.0.to_le_bytes());
-        Some(Self(Layout::Flat([&head[..], key, deadline.as_slice().as_flattened(), value].concat().into())))
+        Some(Self(Thin::concat([&head, key, deadline.as_slice().as_flattened(), value])))
     }
 
     // ---- changes; none of them updates the digest ----
@@ -136,7 +129,7 @@ impl Item {
     /// Sets a text and the deadline. Allocates nothing if the lengths stay the same.
     #[inline]
     pub(super) fn set_text(&mut self, text: &[u8], deadline: Option<LogTime>) {
-        if let Layout::Large(large) = &mut self.0
+        if let Pointee::Boxed(large) = self.0.get_mut()
             && let OwnedValue::Text(old) = &mut large.value
             && flat_parts(large.key.len(), Value::Text(text), deadline).is_none()
         {
@@ -148,9 +141,9 @@ impl Item {
     }
 
     pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>) {
-        match &mut self.0 {
-            Layout::Large(large) => large.deadline = deadline,
-            Layout::Flat(_) => {
+        match self.0.get_mut() {
+            Pointee::Boxed(large) => large.deadline = deadline,
+            Pointee::Bytes(_) => {
                 self.replace(Self::flat(self.key(), self.value(), deadline).expect("it was flat before"))
             }
         }
@@ -158,10 +151,10 @@ impl Item {
 
     /// Changes the value. Cost: two copies of a flat value, none of a large one.
     pub(super) fn edit<R>(&mut self, edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
-        let mut value = match &mut self.0 {
-            Layout::Large(large) => return edit(&mut large.value),
-            Layout::Flat(flat) if flat[FLAGS_AT] & IS_HASH == 0 => OwnedValue::Text(flat[value_start(flat)..].into()),
-            Layout::Flat(flat) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
+        let mut value = match self.0.get_mut() {
+            Pointee::Boxed(large) => return edit(&mut large.value),
+            Pointee::Bytes(flat) if flat[FLAGS_AT] & IS_HASH == 0 => OwnedValue::Text(flat[value_start(flat)..].into()),
+            Pointee::Bytes(flat) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
         };
         let (result, deadline) = (edit(&mut value), self.deadline());
         if !self.try_overwrite(value.view(), deadline) {
@@ -172,7 +165,7 @@ impl Item {
 
     #[inline]
     fn try_overwrite(&mut self, value: Value<'_>, deadline: Option<LogTime>) -> bool {
-        let Layout::Flat(flat) = &mut self.0 else { return false };
+        let Pointee::Bytes(flat) = self.0.get_mut() else { return false };
         let start = value_start(flat);
         let fits = |(flags, bytes): &(u8, &[u8])| *flags == flat[FLAGS_AT] && start + bytes.len() == flat.len();
         let Some((_, bytes)) = flat_parts(0, value, deadline).filter(fits) else { return false };
@@ -198,9 +191,9 @@ impl Item {
 
     #[inline]
     fn stamp_mut(&mut self) -> &mut Stamp {
-        match &mut self.0 {
-            Layout::Flat(flat) => flat.first_chunk_mut().expect("it starts with a head"),
-            Layout::Large(large) => &mut large.stamp,
+        match self.0.get_mut() {
+            Pointee::Bytes(flat) => flat.first_chunk_mut().expect("it starts with a head"),
+            Pointee::Boxed(large) => &mut large.stamp,
         }
     }
 
@@ -208,57 +201,54 @@ impl Item {
 
     #[inline]
     fn stamp(&self) -> &Stamp {
-        match &self.0 {
-            Layout::Flat(flat) => flat.first_chunk().expect("it starts with a head"),
-            Layout::Large(large) => &large.stamp,
+        match self.0.get() {
+            Pointee::Bytes(flat) => flat.first_chunk().expect("it starts with a head"),
+            Pointee::Boxed(large) => &large.stamp,
         }
     }
 
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
-        match &self.0 {
-            Layout::Flat(flat) => &flat[HEAD_BYTES..key_end(flat)],
-            Layout::Large(large) => &large.key,
+        match self.0.get() {
+            Pointee::Bytes(flat) => &flat[HEAD_BYTES..key_end(flat)],
+            Pointee::Boxed(large) => &large.key,
         }
     }
 
     #[inline]
     pub(crate) fn value(&self) -> Value<'_> {
-        match &self.0 {
-            Layout::Flat(flat) if flat[FLAGS_AT] & IS_HASH == 0 => Value::Text(&flat[value_start(flat)..]),
-            Layout::Flat(flat) => Value::Hash(Fields::Packed(&flat[value_start(flat)..])),
-            Layout::Large(large) => large.value.view(),
+        match self.0.get() {
+            Pointee::Bytes(flat) if flat[FLAGS_AT] & IS_HASH == 0 => Value::Text(&flat[value_start(flat)..]),
+            Pointee::Bytes(flat) => Value::Hash(Fields::Packed(&flat[value_start(flat)..])),
+            Pointee::Boxed(large) => large.value.view(),
         }
     }
 
     #[inline]
     pub(crate) fn deadline(&self) -> Option<LogTime> {
-        match &self.0 {
-            Layout::Flat(flat) => {
+        match self.0.get() {
+            Pointee::Bytes(flat) => {
                 flat[key_end(flat)..value_start(flat)].first_chunk().map(|at| LogTime(u64::from_le_bytes(*at)))
             }
-            Layout::Large(large) => large.deadline,
+            Pointee::Boxed(large) => large.deadline,
         }
     }
 
     /// Returns the digest as of the last [`Item::set_stamp`].
     #[inline]
     pub(super) fn digest(&self) -> u64 {
-        u64::from_le_bytes(*self.stamp().first_chunk().expect("8 of 14 bytes"))
+        u64::from_le_bytes(*self.stamp().first_chunk().expect("8 of 12 bytes"))
     }
 
-    /// Returns the entry of the last change, or a later one if that was 2^48 entries before `current`.
+    /// Returns the entry of the last change, or a later one if that was 2^32 entries before `current`.
     pub(super) fn changed_at(&self, current: LogIndex) -> LogIndex {
-        let low = u64::from_le_bytes(*self.stamp().last_chunk().expect("8 of 14 bytes")) >> 16;
+        let low = u64::from_le_bytes(*self.stamp().last_chunk().expect("8 of 12 bytes")) >> 32;
         LogIndex(current.0.saturating_sub(current.0.wrapping_sub(low) & CHANGED_MASK))
     }
 
-    /// Reads the last byte, so that the processor fetches the cache line behind the key too.
+    /// Starts loading the first 96 bytes, which hold a typical key and value.
     #[inline]
-    pub(super) fn touch(&self) -> u8 {
-        match &self.0 {
-            Layout::Flat(flat) => flat[flat.len() - 1] ^ flat[0],
-            Layout::Large(large) => large.stamp[0],
-        }
+    pub(super) fn prefetch(&self) {
+        [0, 64, 95].into_iter().for_each(|offset| prefetch(self.0.address().wrapping_add(offset)));
     }
 }

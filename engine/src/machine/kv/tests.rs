@@ -406,7 +406,7 @@ fn every_layout_holds_what_a_plain_map_does() {
 fn the_index_of_a_change_is_never_too_early() {
     let mut item = Item::text(b"k", b"v", None);
     for (changed, current, expected) in
-        [(5, 9, 5), ((1 << 48) - 1, (1 << 48) + 3, (1 << 48) - 1), (5, (1 << 48) + 9, (1 << 48) + 5)]
+        [(5, 9, 5), ((1 << 32) - 1, (1 << 32) + 3, (1 << 32) - 1), (5, (1 << 32) + 9, (1 << 32) + 5)]
     {
         item.set_stamp(u64::MAX, LogIndex(changed));
         assert_eq!((item.changed_at(LogIndex(current)), item.digest()), (LogIndex(expected), u64::MAX));

@@ -190,6 +190,12 @@ impl Links {
         (group, epoch): (GroupId, Epoch),
         message: &Message<'_>,
     ) -> Option<(Parcel, Vec<u64>)> {
+        let (connection, arrivals) = self.carry(now, from, to)?;
+        Some((Parcel { from, to, connection, group, epoch, message: OwnedMessage::from(message) }, arrivals))
+    }
+
+    /// Returns the connection that takes something from one replica to another, and when copies of it arrive.
+    pub(super) fn carry(&mut self, now: u64, from: ReplicaId, to: ReplicaId) -> Option<(u64, Vec<u64>)> {
         // The node may not have handled yet that the connection is lost, or another one made.
         let (connection, _) = *self.views.get(&(from.node, to.node)).filter(|(_, believed)| *believed == to)?;
         let is_lost = self.rng.u32(..1000) < self.network.loss_permille;
@@ -209,13 +215,17 @@ impl Links {
                 arrivals.push(leaves + self.delay());
             }
         }
-        Some((Parcel { from, to, connection, group, epoch, message: OwnedMessage::from(message) }, arrivals))
+        Some((connection, arrivals))
     }
 
     /// Whether a message that has arrived reaches its receiver.
     pub(super) fn reaches(&self, parcel: &Parcel, receiver: ReplicaId) -> bool {
-        let view = self.views.get(&(receiver.node, parcel.from.node));
-        let is_believed = view.is_some_and(|(connection, _)| *connection == parcel.connection);
-        parcel.to == receiver && is_believed && !self.swallowed.contains(&parcel.connection)
+        parcel.to == receiver && self.delivers(parcel.from.node, receiver.node, parcel.connection)
+    }
+
+    /// Whether `to` still takes what arrives over a connection.
+    pub(super) fn delivers(&self, from: NodeId, to: NodeId, connection: u64) -> bool {
+        let is_believed = self.views.get(&(to, from)).is_some_and(|(believed, _)| *believed == connection);
+        is_believed && !self.swallowed.contains(&connection)
     }
 }

@@ -8,6 +8,7 @@ use super::client::{Client, Request};
 use super::control::Told;
 use super::judge::History;
 use super::network::{Links, Parcel};
+use super::routing::{self, Host, ROUTED, Turn};
 use super::{End, Event, LossGen, Sim};
 use crate::config::{GroupConfig, Placement};
 use crate::control::record::Ask;
@@ -19,10 +20,12 @@ use crate::machine::command::Command;
 use crate::machine::proposed;
 use crate::message::Message;
 use crate::output::{Event as Notice, Outcome, Output, Outputs, Token};
+use crate::router::Barrier;
 use crate::sink::Settled;
 use crate::slots::slot_of;
 use crate::sync::lines::leased::LeasedReader;
 use crate::time::Instant;
+use crate::waiting::earlier;
 
 pub(super) struct Node {
     pub(super) incarnation: Incarnation,
@@ -38,13 +41,14 @@ pub(super) struct Node {
     passed_on: BTreeMap<Token, Request>,
     /// What its other threads read.
     lines: BTreeMap<GroupId, LeasedReader>,
+    host: Option<Host>,
 }
 
 /// Who waits for the database, if clients' writes take effect only when that has agreed.
 #[derive(Debug, Default)]
 struct Deciding {
-    /// By the entry that has proposed the write.
-    clients: BTreeMap<(GroupId, EntryId), Token>,
+    /// With the entry that has proposed the write.
+    clients: Barrier<(EntryId, Token)>,
     /// By the number of the request that settles it.
     settles: BTreeMap<u64, (GroupId, EntryId)>,
     last: u64,
@@ -62,6 +66,7 @@ impl Node {
             deciding: Deciding::default(),
             passed_on: BTreeMap::new(),
             lines: BTreeMap::new(),
+            host: None,
         }
     }
 }
@@ -89,6 +94,9 @@ pub(super) enum Inbound {
     News(Told),
     /// The database has decided on a write.
     Settled(Settled),
+    /// A burst of one pipeline.
+    Operations(Vec<routing::Operation>),
+    Frame(ReplicaId, routing::Frame),
 }
 
 impl Sim {
@@ -119,15 +127,11 @@ impl Sim {
             now: self.now,
             from: replica,
             sent: &mut sent,
+            routed: Vec::new(),
         };
         let mut notices = Vec::new();
-        for inbound in node.inbox.drain(..count) {
-            performer.handle(engine, clock, &self.placement, &inbound, &mut notices);
-        }
-        if rng.bool() {
-            performer.perform(engine.flush(), &mut notices);
-        }
-        performer.perform(engine.end_turn(clock), &mut notices);
+        let inbox = node.inbox.drain(..count);
+        performer.run_turn((engine, node.host.as_mut()), (clock, rng.bool()), &self.placement, inbox, &mut notices);
         for notice in &notices {
             if let Notice::Forgotten { group, .. } = notice {
                 self.judge.forget(replica, *group);
@@ -143,7 +147,7 @@ impl Sim {
         };
         self.judge.look(replica, engine, history_of, is_damaged);
         let wants_turn = !node.inbox.is_empty() || engine.has_work();
-        let wake_at = engine.wake_at();
+        let wake_at = earlier(engine.wake_at(), node.host.as_mut().and_then(|host| host.wake_at(clock)));
         self.watch(id);
         self.turn_versions(id);
         self.trace(1, u64::from(id.0) << 32 | count as u64, clock.0);
@@ -170,6 +174,13 @@ impl Sim {
                 }
                 for at in arrivals {
                     self.schedule(at, Event::Arrive(parcel.clone()));
+                }
+            }
+            Sent::Frame(at, carried) => self.schedule(at, Event::Frame(carried)),
+            Sent::Note(what) => self.note(what),
+            Sent::Outcome { client, sequence, outcome } => {
+                if self.pipelines.receive(client, sequence, outcome) {
+                    self.note("a read saw a write that was in flight when it was sent");
                 }
             }
             Sent::Ask { from, group, ask } => self.ask(from, group, ask),
@@ -244,7 +255,8 @@ impl Sim {
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
         let mut engine = Engine::new(settings, me, groups.collect());
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
-        self.nodes.insert(id, Node { incarnation: me.incarnation, engine: Some(engine), lines, ..Node::down() });
+        let host = (self.plan.pipelines > 0).then(|| Host::new(id, slots, &self.plan));
+        self.nodes.insert(id, Node { incarnation: me.incarnation, engine: Some(engine), lines, host, ..Node::down() });
         self.spread_quorum_policy();
         for other in self.other_nodes(id) {
             self.schedule_connect(id, other);
@@ -276,6 +288,16 @@ pub(super) enum Sent {
     Proposed(usize, (GroupId, EntryId)),
     /// A cache has nothing to answer this with.
     PassedOn(Request),
+    /// A frame of the router, and when it arrives.
+    Frame(u64, Box<routing::Carried>),
+    /// A request of a pipeline has ended.
+    Outcome {
+        client: usize,
+        sequence: u64,
+        outcome: routing::Outcome,
+    },
+    /// A coverage point was reached.
+    Note(&'static str),
     /// That is what the leader says.
     Answered(Request, End),
     Ask {
@@ -286,20 +308,48 @@ pub(super) enum Sent {
 }
 
 /// Hands inputs to an engine and performs its outputs.
-struct Performer<'a> {
-    links: &'a mut Links,
+pub(super) struct Performer<'a> {
+    pub(super) links: &'a mut Links,
     clients: &'a [Client],
     heard: &'a mut BTreeMap<GroupId, Heard>,
     deciding: &'a mut Deciding,
     passed_on: &'a mut BTreeMap<Token, Request>,
     /// Whether clients' writes wait for the database.
     is_decided: bool,
-    now: u64,
-    from: ReplicaId,
-    sent: &'a mut Vec<Sent>,
+    pub(super) now: u64,
+    pub(super) from: ReplicaId,
+    pub(super) sent: &'a mut Vec<Sent>,
+    /// The engine's replies to the router.
+    pub(super) routed: Vec<(Token, End)>,
 }
 
 impl Performer<'_> {
+    fn run_turn(
+        &mut self,
+        (engine, mut host): (&mut Engine, Option<&mut Host>),
+        (now, flushes): (Instant, bool),
+        placement: &Placement,
+        inbox: impl Iterator<Item = Inbound>,
+        notices: &mut Vec<Notice>,
+    ) {
+        for inbound in inbox {
+            self.handle(engine, now, placement, &inbound, notices);
+            if let Some(host) = &mut host {
+                Turn { host, engine, now, performer: self, notices }.handle(&inbound);
+            }
+        }
+        if let Some(host) = &mut host {
+            Turn { host, engine, now, performer: self, notices }.end();
+        }
+        if flushes {
+            self.perform(engine.flush(), notices);
+        }
+        self.perform(engine.end_turn(now), notices);
+        if let Some(host) = host {
+            Turn { host, engine, now, performer: self, notices }.collect_replies();
+        }
+    }
+
     fn handle(
         &mut self,
         engine: &mut Engine,
@@ -310,6 +360,7 @@ impl Performer<'_> {
     ) {
         let input = match inbound {
             Inbound::Message(parcel) => Input::Message(parcel.envelope()),
+            Inbound::Operations(_) | Inbound::Frame(..) => return,
             Inbound::Connected(peer) => Input::PeerConnected(*peer),
             Inbound::Lost(peer) => Input::PeerLost(*peer),
             Inbound::Busy(peer) => {
@@ -368,7 +419,7 @@ impl Performer<'_> {
         self.perform(engine.handle(clock, input), notices);
     }
 
-    fn perform(&mut self, outputs: Outputs<'_>, notices: &mut Vec<Notice>) {
+    pub(super) fn perform(&mut self, outputs: Outputs<'_>, notices: &mut Vec<Notice>) {
         for output in outputs {
             match output {
                 Output::Send { to, group, epoch, message } => {
@@ -376,13 +427,21 @@ impl Performer<'_> {
                     self.sent.push(sent.map_or(Sent::Lost, |(parcel, arrivals)| Sent::Parcel { parcel, arrivals }));
                 }
                 Output::Reply { token, outcome } => {
-                    let Some(token) = self.asker(token, &outcome) else { continue };
-                    let end = match outcome {
-                        Outcome::Done { id, answer } => End::Done(id, answer.to_vec(), self.heard(token).active),
-                        Outcome::Accepted { id } => End::Accepted(id, self.heard(token).pending),
-                        Outcome::Refused(refusal) => End::Refused(refusal),
-                        Outcome::Unknown { id } => End::Unknown(id, self.heard(token).pending),
+                    let is_routed = token.0 & (SETTLES | ROUTED) == ROUTED;
+                    let Some(token) = (if is_routed { Some(token) } else { self.asker(token, &outcome) }) else {
+                        continue;
                     };
+                    let heard = if is_routed { Heard::default() } else { self.heard(token) };
+                    let end = match outcome {
+                        Outcome::Done { id, answer } => End::Done(id, answer.to_vec(), heard.active),
+                        Outcome::Accepted { id } => End::Accepted(id, heard.pending),
+                        Outcome::Refused(refusal) => End::Refused(refusal),
+                        Outcome::Unknown { id } => End::Unknown(id, heard.pending),
+                    };
+                    if is_routed {
+                        self.routed.push((token, end));
+                        continue;
+                    }
                     self.sent.push(match self.passed_on.remove(&token) {
                         Some(request) => Sent::Answered(request, end),
                         None => Sent::Reply { token, end, read_by: None },
@@ -398,19 +457,20 @@ impl Performer<'_> {
     /// Returns who gets an answer now: whoever has proposed a write gets that of the entry that settles it.
     fn asker(&mut self, token: Token, outcome: &Outcome<'_>) -> Option<Token> {
         if token.0 & SETTLES != 0 {
-            let place = self.deciding.settles.remove(&(token.0 & !SETTLES))?;
+            let (group, id) = self.deciding.settles.remove(&(token.0 & !SETTLES))?;
+            let mut release = || self.deciding.clients.release(group, id.index..=id.index, |(of, _)| *of == id).pop();
             return match outcome {
                 // It is said again.
                 Outcome::Refused(_) => None,
                 // Nobody knows, and whoever waits finds that out by himself.
-                Outcome::Unknown { .. } => self.deciding.clients.remove(&place).and(None),
-                Outcome::Done { .. } | Outcome::Accepted { .. } => self.deciding.clients.remove(&place),
+                Outcome::Unknown { .. } => release().and(None),
+                Outcome::Done { .. } | Outcome::Accepted { .. } => release().map(|(_, token)| token),
             };
         }
         match outcome {
             Outcome::Done { id, answer } if self.is_decided && proposed::is_queued(answer) => {
                 let group = self.clients[client_of(token)].group_of(token)?;
-                self.deciding.clients.insert((group, *id), token);
+                self.deciding.clients.hold((group, id.index, token), Instant(u64::MAX), (*id, token));
                 self.sent.push(Sent::Proposed(client_of(token), (group, *id)));
                 None
             }

@@ -29,7 +29,7 @@ impl Sim {
 
     /// Whether all groups that can serve do, and all replicas have applied everything.
     pub(super) fn is_settled(&mut self) -> bool {
-        if self.clients.iter().any(|client| !client.is_idle()) {
+        if self.clients.iter().any(|client| !client.is_idle()) || !self.pipelines.is_idle() {
             return false;
         }
         if self.nodes.values().any(|node| node.engine.is_none() || !node.inbox.is_empty()) {

@@ -30,6 +30,8 @@ pub(super) struct Plan {
     pub(super) transactors: u32,
     /// Clients that feed and read delay buffers.
     pub(super) producers: u32,
+    /// Clients that send pipelines through the router.
+    pub(super) pipelines: usize,
     /// Set if clients use quorum reads and writes.
     pub(super) quorums: Option<super::quorums::Clocks>,
     /// Whether the host has a state machine of its own. Guests use it then, and stage writes.
@@ -119,6 +121,7 @@ impl Plan {
             guests: 0,
             transactors: 0,
             producers: 0,
+            pipelines: 0,
             quorums: None,
             is_hosting: false,
             // Few, so that clients get in each other's way; many, so that a snapshot takes long.
@@ -164,6 +167,9 @@ impl Plan {
         }
         if super::TRANSACTION_SEEDS.contains(&seed) {
             plan.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
+        }
+        if super::ROUTER_SEEDS.contains(&seed) {
+            plan.add_pipelines(&mut Rng::with_seed(seed ^ 0x2007_e200));
         }
         plan
     }

@@ -4,8 +4,8 @@ use quorate_engine::machine::extension::quorum::QuorumCommand;
 
 use super::{Family, row};
 use crate::cpu::Cpu;
+use crate::cpu::origin::Origin;
 use crate::cpu::replies::{Parts, Waiting};
-use crate::cpu::requests::Origin;
 use crate::cpu::resp::Step;
 use crate::cpu::server::Finish;
 use crate::resp::Args;

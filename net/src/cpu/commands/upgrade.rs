@@ -7,7 +7,7 @@ use serde_json::json;
 use super::Family;
 use crate::cpu::Cpu;
 use crate::cpu::events::write_value;
-use crate::cpu::requests::Origin;
+use crate::cpu::origin::Origin;
 use crate::cpu::resp::Step;
 use crate::resp::Args;
 use crate::resp::table::{Argument, Categories, CommandSpec, Flags, Group};

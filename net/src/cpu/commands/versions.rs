@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::str::FromStr;
 
 use quorate_engine::Level;
-use quorate_engine::ids::LogIndex;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Encoded;
@@ -12,8 +11,8 @@ use quorate_engine::versions::{Acknowledge, ParseError, Request as Versioned, Ve
 
 use super::{Family, row};
 use crate::cpu::front::Front;
+use crate::cpu::origin::Origin;
 use crate::cpu::replies::{Parts as ReplyParts, Waiting};
-use crate::cpu::requests::{Effect, Origin};
 use crate::cpu::resp::Step;
 use crate::cpu::server::Finish;
 use crate::cpu::{Cpu, Task};
@@ -230,8 +229,7 @@ fn list_conflicts(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), Pla
     for group in facts.groups() {
         let (slots, mut command) = (map.slots_of(group), Vec::new());
         Versioned::conflicts(slots, count).command().encode_into(&mut command);
-        let (level, after, effect) = (Level::Commit, LogIndex(0), Effect::None);
-        let task = Task { group, slot: slots.first, command: &command, level, after, hops: 0, effect };
+        let task = Task::new(group, slots.first, &command);
         cpu.execute(Origin::Resp { conn, place, part: group.0 }, &task);
     }
     Ok(())

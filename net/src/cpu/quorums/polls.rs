@@ -11,11 +11,14 @@ use quorate_engine::Level;
 use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::output::Token;
 use quorate_engine::quorum::{QuorumConfig, ReadOptions, ReadPlan, ReadReply};
+use quorate_engine::router::{Effect, Executor};
 
 use crate::cpu::ending::{Ending, Failed};
-use crate::cpu::front::{Front, overload};
-use crate::cpu::requests::{Effect, Executor, Key, Origin, Underway};
+use crate::cpu::failures::overload;
+use crate::cpu::front::Front;
+use crate::cpu::origin::{InFlight, Origin};
 use crate::cpu::{Cpu, Task};
 use crate::wire::{self, About, RefusalCode, RequestHead};
 
@@ -43,7 +46,7 @@ struct Poll {
     possible: usize,
     /// The last entry applied by the most advanced member, and its answer.
     newest: (EntryId, Vec<u8>),
-    requests: Vec<Key>,
+    requests: Vec<Token>,
     /// Whether an answer is missing only for lack of room.
     is_overloaded: bool,
 }
@@ -73,7 +76,7 @@ impl Cpu {
     pub(super) fn try_poll(&mut self, origin: Origin, task: &Task<'_>, key: &[u8], options: ReadOptions) -> bool {
         let (group, own) = (task.group, self.front.facts.node);
         let is_here = task.hops == 0 && self.front.facts.home_of(group) == self.front.id;
-        let Some(active) = self.front.directory.active(group).filter(|_| is_here) else { return false };
+        let Some(active) = self.front.router.table().active(group).filter(|_| is_here) else { return false };
         let Ok(ReadPlan::Poll(need)) = self.front.polls.config.plan_read(active, options) else { return false };
         let mut nodes: Vec<NodeId> = active.members.iter().map(|member| member.node).collect();
         // The local replica may be enough.
@@ -111,11 +114,11 @@ impl Front {
     fn send_poll(&mut self, number: u64, node: NodeId, group: GroupId, key: &[u8]) {
         let Some(conn) = self.way_to(node, group) else { return self.record_poll_answer(number, &no_answer()) };
         let origin = Origin::Poll { number };
-        let underway = Underway { origin, executor: Executor::Node(node), effect: Effect::None, group };
-        let Some(request) = self.add_request(underway) else { return };
+        let in_flight = InFlight { origin, executor: Executor::Node(node), effect: Effect::None, group };
+        let Some(request) = self.add_request(in_flight) else { return };
         self.polls.open.entry(number).and_modify(|poll| poll.requests.push(request));
         // The log shares this connection, so polls must not fill it.
-        let has_room = self.outbox.queued_bytes(conn) <= self.high_water;
+        let has_room = self.outbox.queued_bytes(conn) <= self.budget.high_water();
         let Some(buffer) = self.outbox.buffer(conn).ok().filter(|_| has_room) else {
             return self.complete(request, &Ending::Failed(overload("the connection to a replica")));
         };
@@ -144,14 +147,14 @@ impl Front {
             }
         }
         let is_open = poll.answered < poll.need && poll.possible >= poll.need;
-        if is_open && self.polls.held_bytes <= self.reply_room[0] {
+        if is_open && self.polls.held_bytes <= self.budget.reply_bytes_max() / 2 {
             self.polls.held_bytes += poll.newest.1.len();
             self.polls.open.insert(number, poll);
             return;
         }
         let Poll { origin, group, need, possible, newest: (id, value), requests, is_overloaded, .. } = poll;
         for request in requests {
-            self.requests.take(request);
+            self.router.complete(request);
         }
         if is_open || (possible < need && is_overloaded) {
             return self.finish(origin, &Ending::Failed(overload("the buffer for stale reads")));
@@ -170,9 +173,9 @@ impl Front {
     }
 
     fn finish_poll(&mut self, origin: Origin, group: GroupId, id: EntryId, answer: &[u8]) {
-        let (about, loss_gen) = (About { group, epoch: id.epoch }, self.directory.loss_gen(group));
-        let underway = Underway { origin, executor: Executor::Here, effect: Effect::None, group };
-        self.finish_underway(&underway, &Ending::Done { about, loss_gen, index: id.index, answer });
+        let (about, loss_gen) = (About { group, epoch: id.epoch }, self.router.table().loss_gen(group));
+        let in_flight = InFlight { origin, executor: Executor::Here, effect: Effect::None, group };
+        self.finish_request(&in_flight, &Ending::Done { about, loss_gen, index: id.index, answer });
     }
 }
 

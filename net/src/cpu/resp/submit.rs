@@ -1,39 +1,76 @@
 //! Submits the parts of a planned request, in the order that its connection requires.
 
 use quorate_engine::Level;
-use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::ids::GroupId;
 use quorate_engine::machine::command::Command;
+use quorate_engine::router::{Effect, Floor, ReadQueue, Task};
 
-use super::{EVERYTHING, Step, Wish};
-use crate::cpu::brings::{Brings, refuse_request};
+use super::{Resp, Step, Wish};
+use crate::cpu::Cpu;
+use crate::cpu::brings::refuse_request;
+use crate::cpu::front::Front;
 use crate::cpu::meta::Meta;
+use crate::cpu::origin::Origin;
 use crate::cpu::replies::{Parts as ReplyParts, Waiting};
-use crate::cpu::requests::{Effect, Origin};
 use crate::cpu::server::Finish;
 use crate::cpu::sink::Outflow;
-use crate::cpu::{Cpu, Task};
-use crate::resp::plan::Plan;
+use crate::resp::plan::{Parts, Plan};
 use crate::transport::ConnId;
 
+/// How a request is ordered among those of its connection.
+enum Order<'a> {
+    /// After the replies that the connection is owed.
+    Stall,
+    /// Through the queue of reads.
+    Queue(Task<'a>),
+    /// At once.
+    Submit(Floor),
+}
+
 impl Cpu {
-    /// Whether a request must not begin before those of its connection that are under way are answered.
+    /// Whether a request must not begin before those of its connection that are in flight are answered.
     pub(in crate::cpu) fn has_to_wait(&mut self, conn: ConnId, effect: Effect) -> bool {
-        let delays_writes = self.outflow.as_ref().is_some_and(Outflow::delays_writes);
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return false };
-        match effect {
-            Effect::None => delays_writes && resp.replies.has_writes(),
-            // A read before it has not been answered yet and must not see it.
-            Effect::Write => resp.replies.has_reads(),
-        }
+        let defers_writes = self.outflow.as_ref().is_some_and(Outflow::delays_writes);
+        let must_wait =
+            |resp: &mut Resp| resp.reads.len() > 0 || resp.replies.session().must_wait(effect, defers_writes);
+        self.front.conns.resp_mut(conn).is_some_and(must_wait)
     }
 
-    pub(in crate::cpu) fn run_plan(&mut self, conn: ConnId, wish: Wish<'_>, parts: &crate::resp::plan::Parts) -> Step {
+    #[inline]
+    fn order<'a>(&mut self, conn: ConnId, plan: Plan, parts: &'a Parts, effect: Effect) -> Order<'a> {
+        let part = parts.get(0);
+        let group = self.front.router.table().group_of(part.slot);
+        let is_single = matches!(plan, Plan::Parts { level: Level::Commit, .. }) && parts.len() == 1;
+        let read = (effect == Effect::None).then(|| Task::new(group, part.slot, part.command));
+        let queued = read
+            .filter(|read| is_single && ReadQueue::<Origin>::takes(read) && !self.front.has_agreed_keys(&read.command));
+        let (is_home, may_read_here) =
+            (self.front.facts.home_of(group) == self.front.id, self.front.may_read_some_here(parts));
+        let defers_writes = self.outflow.as_ref().is_some_and(Outflow::delays_writes);
+        let Some(resp) = self.front.conns.resp_mut(conn) else { return Order::Stall };
+        let (session, queued_len) = (resp.replies.session(), resp.reads.len());
+        let has_earlier = !resp.replies.is_empty() || resp.transaction.has_watches();
+        let floor = session.floor(effect, resp.reads_here || may_read_here, has_earlier);
+        let queued = queued.filter(|_| floor == Floor::None && !resp.is_tracking && !resp.brings.has_request());
+        // A lone read goes to the leader, which takes no longer.
+        if let Some(task) = queued.filter(|_| is_home && (resp.is_pipelined || has_earlier)) {
+            return Order::Queue(task);
+        }
+        // A read for another CPU concerns none of the queued groups.
+        let overtakes = queued_len > 0 && queued.is_none();
+        let is_throttled = read.is_some_and(|read| read.command.op.reads_keys())
+            && !(session.has_read_window(queued_len) && resp.replies.held_bytes() <= self.front.budget.high_water());
+        let must_wait = overtakes || is_throttled || session.must_wait(effect, defers_writes);
+        if must_wait { Order::Stall } else { Order::Submit(floor) }
+    }
+
+    pub(in crate::cpu) fn run_plan(&mut self, conn: ConnId, wish: Wish<'_>, parts: &Parts) -> Step {
         let effect = if parts.has_writes() { Effect::Write } else { Effect::None };
-        if self.has_to_wait(conn, effect) {
+        let order = self.order(conn, wish.plan, parts, effect);
+        let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
+        if let Order::Stall = order {
             return Step::Stall;
         }
-        let may_read_here = self.front.may_read_some_here(parts);
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
         let id = resp.brings.take_request().or_else(|| parts.request().map(<[u8]>::to_vec));
         if let Some(text) = id.as_ref().and_then(|id| refuse_request(id, parts.len(), parts.get(0).command)) {
             if wish.is_wanted {
@@ -41,13 +78,6 @@ impl Cpu {
             }
             return Step::Handled;
         }
-        // What this node answers by itself must not overtake what others still answer.
-        let reads_here = resp.reads_here || may_read_here;
-        let overtakes = reads_here && (!resp.replies.is_empty() || resp.transaction.has_watches());
-        let has_to_see = effect == Effect::None && (resp.replies.has_writes() || overtakes);
-        let after = if has_to_see { EVERYTHING } else { LogIndex(0) };
-        let reads_alone = reads_here && effect == Effect::None && !has_to_see;
-        let sees_own = effect == Effect::None && !has_to_see && (reads_here || resp.has_accepted);
         let slots = self.front.facts.placement.slots();
         let all = wish.groups.map_or(slots.group_count() as usize, <[_]>::len);
         let (level, finish, count) = match wish.plan {
@@ -72,38 +102,52 @@ impl Cpu {
             ..Waiting::new(finish, ReplyParts::of(count))
         };
         let place = resp.add(waiting, parts);
+        match order {
+            Order::Queue(task) => self.front.queue_read(conn, Origin::Resp { conn, place, part: 0 }, &task),
+            Order::Submit(floor) => {
+                self.submit_parts((conn, place), (&wish, parts, count), (level, floor), id.as_deref())
+            }
+            Order::Stall => {}
+        }
+        Step::Handled
+    }
+
+    #[inline]
+    fn submit_parts(
+        &mut self,
+        (conn, place): (ConnId, u64),
+        (wish, parts, count): (&Wish<'_>, &Parts, usize),
+        (level, floor): (Level, Floor),
+        id: Option<&[u8]>,
+    ) {
         let mut carried = Vec::new();
         for number in 0..count {
+            let part = u32::try_from(number).expect("a request has fewer parts than bytes");
+            let Front { router, conns, facts, .. } = &mut self.front;
             let (group, slot, command) = if let Plan::Parts { .. } = wish.plan {
                 let part = parts.get(number);
-                (slots.group_of(part.slot), part.slot, part.command)
+                (router.table().group_of(part.slot), part.slot, part.command)
             } else {
-                let group = GroupId(u32::try_from(number).expect("at most 16384 groups"));
-                let group = wish.groups.map_or(group, |groups| groups[number]);
-                (group, slots.slots_of(group).first, parts.get(0).command)
+                let group = wish.groups.map_or(GroupId(part), |groups| groups[number]);
+                (group, facts.placement.slots().slots_of(group).first, parts.get(0).command)
             };
-            let part = u32::try_from(number).expect("a request has fewer parts than bytes");
-            let after = if sees_own { self.front.written_by(conn, group) } else { after };
-            let after = if reads_alone { after.max(self.front.seen_by(conn, group)) } else { after };
-            let origin = Origin::Resp { conn, place, part };
-            if wish.is_tracked && (effect == Effect::None || parts.queued().is_some()) {
-                let read = Command::decode(command).expect("it was encoded here");
-                let keys = self.front.track(conn, &read);
+            let Some(resp) = conns.resp_mut(conn) else { return };
+            let after = resp.replies.session().read_after(floor, router.table(), group);
+            let is_wrapped = parts.has_writes() && resp.brings.put_around(command, parts.fence(), id, &mut carried);
+            let task = Task { level, after, ..Task::new(group, slot, if is_wrapped { &carried } else { command }) };
+            if wish.is_tracked && (!parts.has_writes() || parts.queued().is_some()) {
+                let keys = self.front.track(conn, &task.command.executed());
                 if let Some(waiting) = self.front.conns.resp_mut(conn).and_then(|resp| resp.replies.waiting(place)) {
                     waiting.kept.push((part, keys));
                 }
             }
-            let brings = self.front.conns.resp_mut(conn).map(|resp| &resp.brings).filter(|_| effect == Effect::Write);
-            let is_around = |brings: &Brings| brings.put_around(command, parts.fence(), id.as_deref(), &mut carried);
-            let command = if brings.is_some_and(is_around) { &carried[..] } else { command };
-            self.execute(origin, &Task { group, slot, command, level, after, hops: 0, effect });
+            self.execute(Origin::Resp { conn, place, part }, &task);
         }
-        Step::Handled
     }
 }
 
 /// Whether a request may change keys: what else it is answered with is the entry of somebody else.
-fn changes_keys(parts: &crate::resp::plan::Parts) -> bool {
+fn changes_keys(parts: &Parts) -> bool {
     let mut has_any = false;
     let commands = parts.iter().filter_map(|part| Command::decode(part.command).ok());
     commands.for_each(|command| command.changes(|_| has_any = true));

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_engine::Level;
-use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item, resolve_absolute};
 use quorate_engine::machine::stored::{Stored, StoredValue};
@@ -23,7 +23,7 @@ use quorate_engine::time::Instant;
 use crate::clock;
 use crate::cpu::ending::Ending;
 use crate::cpu::front::Front;
-use crate::cpu::requests::{Effect, Origin};
+use crate::cpu::origin::Origin;
 use crate::cpu::{Cpu, Task};
 use crate::sink::{Halt, Page};
 use crate::wire::RefusalCode;
@@ -98,7 +98,7 @@ impl Cpu {
         for progress in outflow.sink.progress() {
             match progress.state {
                 State::Foreign => {
-                    let loss_gen = self.front.directory.loss_gen(progress.group);
+                    let loss_gen = self.front.router.table().loss_gen(progress.group);
                     let load = self.front.loading.suspended.remove(&progress.group);
                     let load =
                         load.filter(|load| load.loss_gen == loss_gen).unwrap_or(Load { loss_gen, ..Load::default() });
@@ -125,7 +125,7 @@ impl Cpu {
         load.is_reading = false;
         let rows = match rows {
             // `go_on_loading` ends it.
-            Ok(_) if load.loss_gen != self.front.directory.loss_gen(group) => return,
+            Ok(_) if load.loss_gen != self.front.router.table().loss_gen(group) => return,
             Ok(rows) => rows,
             Err(halt) => {
                 load.halt = Some(halt);
@@ -168,7 +168,7 @@ impl Cpu {
             if load.under_way > 0 || load.is_reading {
                 continue;
             }
-            if load.loss_gen != self.front.directory.loss_gen(group) {
+            if load.loss_gen != self.front.router.table().loss_gen(group) {
                 load.halt = Some(Halt::Retry(String::from("the group lost data again during the load")));
             }
             if let Some(halt) = load.halt.take() {
@@ -200,12 +200,12 @@ impl Cpu {
     fn write_loaded(&mut self, loading: GroupId, command: &[u8]) {
         let write = Command::decode(command).expect("made below");
         let slot = slot_of(write.routing_key());
-        let group = self.front.facts.placement.slots().group_of(slot);
-        let (origin, level, after) = (Origin::Loaded { group: loading }, Level::Restored, LogIndex(0));
+        let group = self.front.router.table().group_of(slot);
+        let (origin, level) = (Origin::Loaded { group: loading }, Level::Restored);
         if self.engine.serves(group).is_some() {
             return self.write_here(origin, (group, slot), command, level);
         }
-        self.execute(origin, &Task { group, slot, command, level, after, hops: 0, effect: Effect::Write });
+        self.execute(origin, &Task { level, ..Task::new(group, slot, command) });
     }
 }
 
@@ -213,7 +213,7 @@ impl Front {
     fn page(&self, group: GroupId, after: Option<Row>) -> Page {
         // Nodes that are about to become members have files too.
         let mut members = Vec::new();
-        if let Some(news) = self.directory.news(group) {
+        if let Some(news) = self.router.table().news(group) {
             let configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
             members.extend(configs.flat_map(|config| &config.members).map(|member| member.node));
             members.extend(news.learners.iter().map(|learner| learner.node));
@@ -224,7 +224,7 @@ impl Front {
             after,
             is_old: true,
             node: self.facts.node,
-            loss_gen: self.directory.loss_gen(group),
+            loss_gen: self.router.table().loss_gen(group),
             members,
         }
     }

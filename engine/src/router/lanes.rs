@@ -10,8 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::ids::{GroupId, NodeId};
-use quorate_engine::time::Instant;
+use crate::ids::{GroupId, NodeId};
+use crate::time::Instant;
 
 /// The lanes of one CPU, indexed by group.
 #[derive(Debug, Default)]

@@ -3,16 +3,16 @@
 //! # Bounds
 //! One entry for each group. A connection that writes one group only allocates nothing.
 
-use std::collections::BTreeMap;
+use hashbrown::HashTable;
 
-use quorate_engine::ids::{Epoch, GroupId, LogIndex};
+use crate::ids::{Epoch, GroupId, LogIndex};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// The place among the connection's requests of the write that was sent last, its group, and how far that is written.
     last: Option<(u64, GroupId, Written)>,
-    others: BTreeMap<GroupId, Written>,
+    others: HashTable<(GroupId, Written)>,
 }
 
 /// Where a write is, as far as was said. The later one is the greater one.
@@ -32,14 +32,19 @@ impl Writes {
             core::mem::swap(last, &mut noted);
         }
         let (_, group, written) = noted;
-        let known = if last.1 == group { &mut last.2 } else { self.others.entry(group).or_insert(written) };
+        let known = if last.1 == group {
+            &mut last.2
+        } else {
+            let entry = self.others.entry(hash_of(group), |(of, _)| *of == group, |(of, _)| hash_of(*of));
+            &mut entry.or_insert((group, written)).into_mut().1
+        };
         *known = written.max(*known);
     }
 
     /// Returns the furthest write to a group.
     pub(super) fn of(&self, group: GroupId) -> Option<Written> {
         let last = self.last.filter(|(_, of, _)| *of == group).map(|(_, _, written)| written);
-        last.max(self.others.get(&group).copied())
+        last.max(self.others.find(hash_of(group), |(of, _)| *of == group).map(|(_, written)| *written))
     }
 
     /// Returns the group of the write that was sent last, and the furthest write to it.
@@ -47,6 +52,11 @@ impl Writes {
         let (_, group, _) = self.last?;
         Some((group, self.of(group)?))
     }
+}
+
+/// Group numbers are dense, so an odd multiplier keeps the low bits distinct and mixes the high ones.
+fn hash_of(group: GroupId) -> u64 {
+    u64::from(group.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 #[cfg(test)]

@@ -1,0 +1,40 @@
+//! Reads by read index, for the [router](crate::router).
+
+use super::Engine;
+use crate::group::ReadIndex;
+use crate::ids::{EntryId, GroupId};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::time::Instant;
+
+impl Engine {
+    /// Returns the read index of a group that is led here, if it may answer reads now.
+    #[inline]
+    pub(crate) fn read_index(&mut self, now: Instant, group: GroupId) -> Option<ReadIndex> {
+        let position = self.position(group)?;
+        let index = self.groups[position].read_index(&self.shared, now);
+        if self.groups[position].wants_lease() {
+            self.mark_dirty(position);
+        }
+        index
+    }
+
+    /// Appends to `answer` the answer to a read of keys that began before `index` was given. `None`: the leader has to.
+    #[inline]
+    pub(crate) fn read_at(
+        &mut self,
+        (group, index): (GroupId, ReadIndex),
+        command: &Command<'_>,
+        answer: &mut Vec<u8>,
+    ) -> Option<EntryId> {
+        let position = self.position(group)?;
+        if self.groups[position].catch_up(&mut self.shared, index) {
+            self.mark_dirty(position);
+        }
+        let mut id = None;
+        AnswerSink::bounded(answer, self.shared.settings.answer_bytes_max, |answer| {
+            id = self.groups[position].read_at(index, command, answer);
+        });
+        id
+    }
+}

@@ -1,0 +1,47 @@
+//! Loads the items of many keys into the processor's cache at once.
+//!
+//! A look-up in a large store misses four times in a row: the slot's table, its control bytes, the bucket and the item.
+//! Taking each step for a whole batch before the next lets the misses of different keys overlap.
+
+use super::{Item, Kv, SlotKeys, digest_of_key};
+use crate::ids::Slot;
+use crate::sync::hardware::prefetch;
+
+/// A few more than the misses that a processor can have in flight.
+const BATCH_LEN: usize = 32;
+
+/// Collects keys, which may belong to different groups. Call [`KeyPrefetcher::flush`] after the last.
+pub(crate) struct KeyPrefetcher<'a> {
+    batch: [Option<(&'a SlotKeys, u64)>; BATCH_LEN],
+    len: usize,
+}
+
+impl<'a> KeyPrefetcher<'a> {
+    pub(crate) fn new() -> Self {
+        Self { batch: [None; BATCH_LEN], len: 0 }
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, kv: &'a Kv, slot: Slot, key: &[u8]) {
+        let table = kv.table(slot);
+        prefetch(table);
+        self.batch[self.len] = Some((table, digest_of_key(key)));
+        self.len += 1;
+        if self.len == BATCH_LEN {
+            self.flush();
+        }
+    }
+
+    pub(crate) fn flush(&mut self) {
+        let batch = &self.batch[..core::mem::take(&mut self.len)];
+        // A single key has nothing to overlap with.
+        if batch.len() < 2 {
+            return;
+        }
+        let mut buckets: [Option<&Item>; BATCH_LEN] = [None; BATCH_LEN];
+        for (bucket, (table, hash)) in buckets.iter_mut().zip(batch.iter().flatten()) {
+            *bucket = table.candidate(*hash).inspect(|bucket| prefetch(*bucket));
+        }
+        buckets[..batch.len()].iter().flatten().for_each(|item| item.prefetch());
+    }
+}

@@ -1,0 +1,66 @@
+//! Processor instructions that the standard library has no portable form of.
+
+const CACHE_LINE_BYTES: usize = 64;
+
+/// Starts loading the cache line at `address`, which may be any address. Does nothing except on x86-64 and AArch64.
+#[inline(always)]
+pub(crate) fn prefetch<T>(address: *const T) {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: every x86-64 processor has SSE, and a prefetch never faults.
+    unsafe {
+        core::arch::x86_64::_mm_prefetch::<{ core::arch::x86_64::_MM_HINT_T0 }>(address.cast());
+    }
+    #[cfg(all(target_arch = "aarch64", not(miri)))]
+    // SAFETY: a prefetch never faults and changes no register.
+    unsafe {
+        core::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    let _ = address;
+}
+
+/// Starts loading every cache line of `value`.
+#[inline(always)]
+pub(crate) fn prefetch_all<T: ?Sized>(value: &T) {
+    let (start, len) = (core::ptr::from_ref(value).cast::<u8>(), size_of_val(value));
+    (0..len).step_by(CACHE_LINE_BYTES).for_each(|offset| prefetch(start.wrapping_add(offset)));
+    prefetch(start.wrapping_add(len.saturating_sub(1)));
+}
+
+/// Returns the CRC-32C of `bytes`.
+///
+/// Most frames and entries are a few dozen bytes, for which the crate's alignment and interleaving cost more than the sum.
+#[inline]
+#[must_use]
+pub fn crc32c(bytes: &[u8]) -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    if bytes.len() < 1024 && std::arch::is_x86_feature_detected!("sse4.2") {
+        // SAFETY: the processor has SSE 4.2.
+        return unsafe { short_crc32c(bytes) };
+    }
+    crc32c::crc32c(bytes)
+}
+
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "sse4.2")]
+fn short_crc32c(bytes: &[u8]) -> u32 {
+    use core::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
+    let (words, mut rest) = bytes.as_chunks();
+    let sum = words.iter().fold(u64::from(u32::MAX), |sum, word| _mm_crc32_u64(sum, u64::from_le_bytes(*word)));
+    #[expect(clippy::cast_possible_truncation, reason = "the instruction clears the upper half")]
+    let mut sum = sum as u32;
+    if let Some((half, last)) = rest.split_first_chunk() {
+        (sum, rest) = (_mm_crc32_u32(sum, u32::from_le_bytes(*half)), last);
+    }
+    !rest.iter().fold(sum, |sum, byte| _mm_crc32_u8(sum, *byte))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_checksum_equals_the_crates_at_every_length_and_alignment() {
+        let bytes: Vec<u8> = (0..=u8::MAX).cycle().map(|byte| byte.wrapping_mul(151)).take(1100).collect();
+        for (start, end) in (0..8).flat_map(|start| (start..bytes.len()).map(move |end| (start, end))) {
+            assert_eq!(super::crc32c(&bytes[start..end]), crc32c::crc32c(&bytes[start..end]), "{start}..{end}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Delivers the outcome of a request to its origin.
+
+use quorate_engine::output::Token;
+use quorate_engine::router::Effect;
+
+use super::ending::{Ending, Failed};
+use super::front::Front;
+use super::links::RecordKind;
+use super::origin::{InFlight, Origin};
+use crate::wire::RefusalCode;
+
+/// Answers up to this size are passed on as long as the connection takes any.
+const REPLY_SMALL_BYTES: usize = 4096;
+/// Answers up to this size always are: to refuse them takes as much.
+const REFUSAL_BYTES: usize = 256;
+
+impl Front {
+    /// Ends the request that `key` names.
+    pub(super) fn complete(&mut self, key: Token, ending: &Ending<'_>) {
+        if let Some(in_flight) = self.router.complete(key) {
+            self.finish_request(&in_flight, ending);
+        }
+    }
+
+    /// Brings the ending of a request to whoever asked, a large one only while there is room for it: requests are small,
+    /// so many are taken before it is known how much they ask for. What else a connection carries goes on in any case,
+    /// which between two nodes is the log.
+    pub(super) fn finish_request(&mut self, in_flight: &InFlight, ending: &Ending<'_>) {
+        let len = if let Ending::Done { answer, .. } = ending { answer.len() } else { 0 };
+        let is_refused = (len > REPLY_SMALL_BYTES && self.is_crowded(in_flight.origin))
+            || (len > REFUSAL_BYTES && self.is_nearly_full(in_flight.origin));
+        if is_refused {
+            let failed = match in_flight.effect {
+                Effect::None => Failed::never(
+                    RefusalCode::Overload,
+                    [1000, 0],
+                    "OVERLOAD 1000 output buffer full; read pending replies and retry in 1000 us",
+                ),
+                Effect::Write => Failed::unknown(
+                    RefusalCode::Overload,
+                    "UNKNOWN the write has taken effect, but its reply was dropped because the output buffer is \
+                     full; read pending replies",
+                ),
+            };
+            return self.finish(in_flight.origin, &Ending::Failed(failed));
+        }
+        self.finish(in_flight.origin, ending);
+    }
+
+    /// Whether so much waits to be sent to whoever asked, or to all of them, that the rest is for small things. What the same
+    /// request has been answered already has a limit of its own.
+    fn is_crowded(&mut self, origin: Origin) -> bool {
+        let (conn, held) = match origin {
+            Origin::Resp { conn, place, .. } => {
+                (conn, self.conns.resp_mut(conn).map_or(0, |resp| resp.replies.held_beside(place)))
+            }
+            Origin::Native { conn, .. } => (conn, 0),
+            Origin::Cpu { cpu, .. } => return self.budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
+            // It is looked at again for whoever asked.
+            Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => return false,
+        };
+        self.budget.is_crowded(self.outbox.queued_bytes(conn) + held, self.outbox.queued_bytes_total())
+    }
+
+    /// Whether what waits to be sent to the node that asked is near the limit, behind which its connection is closed. Unlike clients, nodes
+    /// are read from whatever they have not read.
+    fn is_nearly_full(&mut self, origin: Origin) -> bool {
+        let Origin::Native { conn, .. } = origin else { return false };
+        let is_node = self.conns.native_mut(conn).is_some_and(|native| native.peer().is_some());
+        is_node && self.budget.is_nearly_full(self.outbox.queued_bytes(conn))
+    }
+
+    /// Brings an ending to whoever asked.
+    pub(super) fn finish(&mut self, origin: Origin, ending: &Ending<'_>) {
+        match origin {
+            Origin::Resp { conn, place, part } => self.finish_resp(conn, place, part, ending),
+            Origin::Settled { group, index } => self.answer_settled(group, index, ending),
+            Origin::Loaded { group } => self.loading.note(group, ending),
+            Origin::Poll { number } => self.record_poll_answer(number, ending),
+            Origin::Native { conn, number } if self.conns.get(conn).is_none() => {
+                self.orphans.note(conn, number, ending);
+            }
+            Origin::Native { conn, number } => {
+                self.orphans.forget(conn, number);
+                self.send_frame(conn, |out| ending.encode(number, out));
+            }
+            Origin::Cpu { cpu, key } => self.mailboxes.send(cpu, RecordKind::Frame, |out| ending.encode(key, out)),
+        }
+    }
+}
