@@ -19,6 +19,7 @@
 
 mod barrier;
 mod lanes;
+pub mod leaders;
 mod parked;
 mod read_index;
 mod reads;

@@ -42,9 +42,9 @@ use quorate_engine::ids::CpuId;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, oneshot};
 
-use crate::cpu::Census;
-use crate::node::Shared;
-use crate::node::facts::Facts;
+use crate::context::Shared;
+use crate::context::census::Census;
+use crate::context::facts::Facts;
 
 /// Connections at a time: some scrapers, and some people.
 const CONNECTIONS_MAX: usize = 32;

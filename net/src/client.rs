@@ -16,6 +16,8 @@
 //!                         └──── backing off ◄─────┘ OVERLOAD, certainly not appended
 //! ```
 //!
+//! A busy client also connects to the leaders and [routes by key](polling::Client::set_direct_routing).
+//!
 //! # Invariants
 //! C1. A ticket completes exactly once. C2. A write is sent again only after a refusal that says it never happened, or with the id that
 //! it had before ([`blocking::Client::execute_once`]).
@@ -36,8 +38,11 @@ mod connection;
 mod copies;
 mod door;
 mod events;
+mod lanes;
 mod once;
 mod quorums;
+mod routes;
+pub(crate) mod verdict;
 mod versions;
 mod window;
 
@@ -52,7 +57,9 @@ use quorate_engine::machine::extension::Extension;
 use quorate_engine::time::Instant;
 use thiserror::Error;
 
-use crate::wire::{BodyLimits, CLUSTER_BYTES_MAX, DecodeError, Level, PASSWORD_BYTES_MAX, RefusalCode, RejectCode};
+use crate::wire::{
+    About, BodyLimits, CLUSTER_BYTES_MAX, DecodeError, Level, PASSWORD_BYTES_MAX, RefusalCode, RejectCode, RequestHead,
+};
 
 pub use backoff::Backoff;
 pub use copies::{CopyCounts, CopyOptions};
@@ -189,6 +196,27 @@ impl<'a> Submission<'a> {
     pub const fn new(command: Command<'a>) -> Self {
         Self { command, level: Level::Commit, timeout: None, read_after: None, group: None }
     }
+
+    /// Appends the request frame, without a number or a timeout.
+    pub(crate) fn encode(&self, group: GroupId, out: &mut Vec<u8>) {
+        let (about, head) = request_head(group, self.level, self.read_after);
+        head.encode(out, about, &self.command);
+    }
+
+    /// Whether the answer is the same at every node, and comes without waiting for anything but replication.
+    fn is_routable(&self) -> bool {
+        let op = self.command.executed().op;
+        (op.reads_keys() || op.writes_keys())
+            && !op.is_keyless()
+            && self.group.is_none()
+            && matches!(self.level, Level::Commit | Level::Accepted)
+    }
+}
+
+fn request_head(group: GroupId, level: Level, read_after: Option<Token>) -> (About, RequestHead) {
+    let token = read_after.filter(|token| token.group == group);
+    let (epoch, read_after) = token.map_or((Epoch(0), LogIndex(0)), |token| (token.epoch, token.index));
+    (About { group, epoch }, RequestHead { level, read_after, ..RequestHead::default() })
 }
 
 /// Where in a group's log something happened: proof of a write, and what a later read must see.

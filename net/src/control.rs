@@ -30,20 +30,17 @@
 //! # Threads
 //! One, named `control`. It meets the CPUs in the exchange only.
 
-mod declines;
-pub(crate) mod exchange;
 mod links;
 pub mod meeting;
 mod probes;
-pub(crate) mod quorums;
+mod quorums;
 mod restoring;
 mod run;
 mod standing;
 pub mod store;
 mod suspension;
-mod tally;
 mod telling;
-pub(crate) mod upgrade;
+mod upgrade;
 mod visitors;
 mod wishes;
 mod words;
@@ -57,16 +54,15 @@ use quorate_engine::time::Instant;
 use serde::Serialize;
 
 use crate::clock;
-use crate::node::Shared;
-use crate::node::facts::Facts;
-use crate::node::greeting;
-use crate::node::members::Members;
+use crate::context::Shared;
+use crate::context::facts::Facts;
+use crate::context::greeting;
+use crate::context::members::Members;
 use crate::transport::{
     AnyTransport, Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings, Wait,
 };
 use crate::wire::{BodyLimits, FrameReader, Role, Stage};
 
-use self::exchange::{CoreLog, CoreView, Said};
 use self::links::{Link, LinkState};
 use self::probes::Probe;
 use self::run::REGISTER_EVERY;
@@ -75,6 +71,7 @@ use self::upgrade::Upgrade;
 use self::visitors::{VISITORS_MAX, Visitor};
 use self::wishes::Wish;
 use self::words::{FromCore, ToCore, encode};
+use crate::context::exchange::{CoreLog, CoreView, Said};
 
 /// See the module.
 pub(crate) struct Control {
@@ -360,4 +357,13 @@ impl Handler for Control {
     fn outbox(&mut self) -> &mut Outbox {
         &mut self.outbox
     }
+}
+
+/// Name of the file in which a node of the core keeps what was agreed on.
+const STORE_FILE: &str = "core.redb";
+
+/// Returns where a node of the core has its store, and whose it must be.
+pub(crate) fn store_of(facts: &Facts) -> (std::path::PathBuf, store::Identity) {
+    let path = facts.settings.node().data_dir.join(STORE_FILE);
+    (path, store::Identity { cluster: facts.settings.cluster().id.clone(), node: facts.node })
 }

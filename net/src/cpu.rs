@@ -1,16 +1,15 @@
-//! One CPU of a node: a thread and all it owns. Groups, connections, the transport, the way to the other CPUs.
+//! One CPU of a node: a thread with its groups, connections and transport.
 //!
 //! ```text
 //!   clients ─┐                        ┌─ engine: the groups that live here
 //!   nodes ───┼─▶ transport ─▶ Cpu ────┤
-//!   CPUs ────┘   (links)              └─ front: who asked, who gets the answer, what leaves
+//!   CPUs ────┘   (links)              └─ front: connections, the router, output buffers
 //! ```
 //!
-//! A request comes over a connection, is turned into an engine command, and is executed by the engine of this CPU, by
-//! another CPU of this node, or by the node that leads the group: one hop. Its answer comes back under the key it was
-//! sent with, and leaves over the connection it came from. What one receive sets off is done before the next one, down to
-//! the buffers that the transport sends; the two halves, [`Engine`] and [`Front`], are apart only so that outputs can be
-//! performed while the engine is borrowed.
+//! A request is decoded into an engine command and passed to the CPU that owns its group. There the
+//! [router](quorate_engine::router) decides whether it is executed, forwarded to the leader or parked; `dispatch` carries that
+//! out and `completion` delivers the outcome. [`Engine`] and [`Front`] are separate so that outputs can be performed while the
+//! engine is borrowed.
 //!
 //! # Time and units
 //! One reading of the clock serves all that one fetch from the kernel brought; it is taken after the fetch. The end of the
@@ -24,6 +23,7 @@ mod agreed;
 mod backlog;
 mod brings;
 mod budget;
+mod calls;
 mod census;
 mod clients;
 mod cluster;
@@ -38,10 +38,10 @@ mod events;
 mod failures;
 mod front;
 mod info;
-mod key_counters;
 mod key_events;
 mod lines;
 mod links;
+mod listings;
 mod log_read;
 mod mailboxes;
 mod meta;
@@ -51,7 +51,6 @@ mod operations;
 mod origin;
 mod orphans;
 mod peers;
-mod pubsub;
 mod questions;
 mod quorums;
 mod replies;
@@ -83,10 +82,10 @@ use quorate_engine::time::Instant;
 use quorate_engine::versions::Versions;
 
 use crate::clock;
-use crate::node::Shared;
-use crate::node::facts::Facts;
-use crate::node::greeting::DoorKind;
-use crate::node::members::Members;
+use crate::context::Shared;
+use crate::context::facts::Facts;
+use crate::context::greeting::DoorKind;
+use crate::context::members::Members;
 use crate::resp::plan::Parts;
 use crate::transport::{Address, Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings};
 use crate::wire::{self, About, Audience, Publish, RequestHead};
@@ -99,10 +98,7 @@ use origin::Origin;
 use peers::Change;
 use sink::Outflow;
 
-pub(crate) use census::{Census, GroupCensus, Lead, run_names};
-pub(crate) use key_counters::KeyCounters;
-pub(crate) use links::{Bell, Link};
-pub(crate) use pubsub::Channels;
+pub(crate) use links::Link;
 
 /// How often a CPU looks for nodes to dial, requests that took too long, and clients to be closed or let go on.
 const CHORES_EVERY: std::time::Duration = std::time::Duration::from_millis(1);
@@ -171,7 +167,6 @@ impl Cpu {
         let mut has_worked = self.receive_records();
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         self.front.now = clock::now();
-        let now = self.front.now;
         if self.front.is_stopping {
             // Whoever stands in line for what is free one day would hold up the end, and can wait elsewhere.
             self.engine.refuse_lines();
@@ -182,6 +177,8 @@ impl Cpu {
             has_worked = true;
             self.receive_mail();
         }
+        let now = self.front.now;
+        has_worked |= self.front.listings.is_due() && self.continue_listing();
         has_worked |= self.front.backlog.has_due_reads() && self.answer_queued_reads();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         let (alarm_at, wake_at) = self.engine.wakes_at();
@@ -231,6 +228,7 @@ impl Cpu {
             || self.front.backlog.has_due_reads()
             || self.front.mailboxes.has_records()
             || self.front.readers.has_due()
+            || self.front.listings.is_due()
         {
             return None;
         }
@@ -257,6 +255,7 @@ impl Cpu {
         let is_idle = self.front.router.in_flight_len() == 0
             && !self.front.router.has_parked()
             && !self.front.backlog.has_reads()
+            && !self.front.listings.is_due()
             && !is_waiting;
         // Followers are told what was committed last: nobody will be there to tell them later.
         is_idle && self.versions.is_idle() && !self.engine.owes_notices() && self.front.all_flushed()
@@ -321,6 +320,8 @@ impl Cpu {
     #[cold]
     fn receive_mail(&mut self) {
         let mail = self.front.shared.exchange.take_mail(self.front.id);
+        // A read lease must be checked against a time after the request arrived.
+        self.front.now = clock::now();
         let is_news = !mail.groups.is_empty() || mail.members.is_some() || mail.run.is_some();
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, news) in mail.groups {
@@ -363,6 +364,7 @@ impl Cpu {
         for (key, outcome) in &mail.outcomes {
             self.front.hear_outcome(*key, outcome);
         }
+        mail.calls.into_iter().for_each(|call| self.handle_call(call));
         for asked in mail.census {
             // Who asked may have given up.
             let _ = asked.send(self.census());

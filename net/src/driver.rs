@@ -14,8 +14,9 @@ use quorate_engine::time::Instant;
 
 use crate::clock;
 use crate::config::Poll;
-use crate::cpu::{Bell, Cpu};
-use crate::node::{STOP_GRACE, Shared};
+use crate::context::bell::Bell;
+use crate::context::{STOP_GRACE, Shared};
+use crate::cpu::Cpu;
 use crate::transport::{AnyTransport, Wait};
 
 /// How long `adaptive` stays awake after the last thing that happened. A sleeping thread takes some 30 µs to wake, so

@@ -5,6 +5,7 @@ pub mod cli;
 pub mod client;
 pub mod clock;
 pub mod config;
+mod context;
 pub mod control;
 mod cpu;
 mod driver;

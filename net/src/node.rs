@@ -1,159 +1,41 @@
-//! A node: its CPUs, what they share, and its start and end.
+//! Starts and stops a node: its CPUs, control thread and listeners.
 
-mod client_slots;
-pub mod facts;
-pub(crate) mod greeting;
+mod handle;
 mod handover;
-mod huge_pages;
-pub(crate) mod members;
 mod names;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam::utils::CachePadded;
-use dashmap::DashMap;
-use parking_lot::{Mutex, RwLock};
 use quorate_engine::control::core;
 use quorate_engine::control::state::Birth as Began;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, NodeId};
-use quorate_engine::sync::lines::leased::LeasedReader;
 use thiserror::Error;
 
 use crate::admin::{self, Admin};
 use crate::clock;
 use crate::config::{Door, Io, Settings};
-use crate::control::exchange::Exchange;
-use crate::control::store::{Identity, Store, StoreError, Use, draw};
-use crate::control::upgrade::UpgradeView;
-use crate::control::{Control, Part};
-use crate::cpu::{Bell, Channels, Cpu, Link};
+use crate::context::Shared;
+use crate::context::bell::Bell;
+use crate::context::greeting::DoorKind;
+use crate::control::store::{Store, StoreError, Use, draw};
+use crate::control::{Control, Part, store_of};
+use crate::cpu::{Cpu, Link};
 use crate::driver::Driver;
-use crate::resp::session::{AclLogEntry, ClientRecord, Password, Pause};
 use crate::scheduler;
 use crate::sink::{self, Outlet, Wish};
 use crate::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, PortSharing, Remote, TransportSettings,
 };
 
-use client_slots::ClientSlots;
 use facts::{Facts, FactsError};
-use greeting::DoorKind;
-use huge_pages::HugePages;
 
-/// What the CPUs of a node share. On the data path each touches counters of its own, and looks whether commands are paused.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    /// All RESP clients, by number.
-    pub clients: DashMap<u64, ClientRecord>,
-    /// Who listens to what.
-    pub channels: Channels,
-    /// The password of RESP clients.
-    pub password: RwLock<Option<Password>>,
-    /// Clients that are to be closed, and how often there were any.
-    pub kills: Mutex<Vec<u64>>,
-    /// Grows with each change of `kills`.
-    pub kill_count: AtomicU64,
-    /// Logins that were refused, newest first.
-    pub denials: Mutex<VecDeque<AclLogEntry>>,
-    /// Clients that keep copies of what they read.
-    pub trackers: AtomicUsize,
-    /// By group: whether the CPU on which it lives hears of all its changes.
-    pub heard: Box<[AtomicBool]>,
-    /// By group: what other CPUs may answer, once the one on which it lives runs.
-    pub lines: Box<[std::sync::OnceLock<LeasedReader>]>,
-    pause_until_us: AtomicU64,
-    is_pause_for_writes: AtomicBool,
-    /// Set once, when the node is to stop.
-    pub is_stopping: AtomicBool,
-    /// Set while leadership moves to other nodes. The CPUs keep running until it is cleared.
-    pub is_handing_over: AtomicBool,
-    /// The file descriptors that clients may use.
-    pub client_slots: ClientSlots,
-    /// What moves data, and why; known once the first CPU runs.
-    pub io: std::sync::OnceLock<Choice>,
-    /// Where CPUs and the control thread meet.
-    pub exchange: Exchange,
-    /// The cluster's feature version and upgrade progress.
-    pub upgrade: UpgradeView,
-    /// Whether the kernel may give it huge pages.
-    pub huge_pages: HugePages,
-    /// Where what the database is to get is left, if there is one.
-    pub outlet: Option<Outlet>,
-    counters: Vec<CachePadded<Counters>>,
-}
-
-impl Shared {
-    /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.
-    pub(crate) fn feature_version(&self) -> FeatureVersion {
-        self.upgrade.version()
-    }
-
-    /// Returns the counters of one CPU.
-    #[must_use]
-    pub(crate) fn counters(&self, cpu: CpuId) -> &Counters {
-        &self.counters[usize::from(cpu.0)]
-    }
-
-    /// Returns the counters of all CPUs.
-    pub(crate) fn all_counters(&self) -> impl Iterator<Item = &Counters> {
-        self.counters.iter().map(|counters| &**counters)
-    }
-
-    /// Holds commands back; a pause that is longer stays.
-    pub(crate) fn pause(&self, pause: Pause) {
-        self.is_pause_for_writes.store(pause.is_writes_only, Ordering::Relaxed);
-        self.pause_until_us.fetch_max(pause.until_us, Ordering::Relaxed);
-    }
-
-    /// Ends a pause.
-    pub(crate) fn unpause(&self) {
-        self.pause_until_us.store(0, Ordering::Relaxed);
-    }
-
-    /// Whether a pause holds a command back at `now_us`, microseconds since the Unix epoch.
-    #[must_use]
-    pub(crate) fn pause_holds(&self, is_write: bool, now_us: u64) -> bool {
-        self.pause_until_us.load(Ordering::Relaxed) > now_us
-            && (is_write || !self.is_pause_for_writes.load(Ordering::Relaxed))
-    }
-
-    /// Returns the sum of one counter over all CPUs.
-    pub(crate) fn sum(&self, counter: impl Fn(&Counters) -> &AtomicU64) -> u64 {
-        self.all_counters().map(|counters| counter(counters).load(Ordering::Relaxed)).sum()
-    }
-}
-
-/// Tallies of one CPU: written by it, read by anyone. Relaxed: each stands for itself.
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    /// Commands of RESP clients.
-    pub commands: AtomicU64,
-    /// Requests that the engine has answered.
-    pub engine_replies: AtomicU64,
-    /// Reads answered from memory of groups that others lead.
-    pub follower_reads: AtomicU64,
-    /// Reads answered from lines of other CPUs.
-    pub line_reads: AtomicU64,
-    /// Connections of RESP clients accepted.
-    pub connections: AtomicU64,
-    /// Hits, misses and expiry.
-    pub keyspace: crate::cpu::KeyCounters,
-    /// Keys held.
-    pub keys: AtomicU64,
-    /// Bytes of keys and values.
-    pub used_bytes: AtomicU64,
-    /// Requests under way.
-    pub under_way: AtomicU64,
-    /// Turns of the loop.
-    pub turns: AtomicU64,
-}
+pub use crate::context::{STOP_GRACE, facts};
+pub use handle::Handle;
 
 /// Why a node did not start.
 #[derive(Debug, Error)]
@@ -266,30 +148,7 @@ impl Node {
         let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
         let bells: Vec<Arc<Bell>> = cpus.iter().map(|_| Bell::new()).collect();
         let (outlet, wished) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
-        let shared = Arc::new(Shared {
-            clients: DashMap::new(),
-            channels: Channels::default(),
-            password: RwLock::new(
-                facts.settings.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes())),
-            ),
-            kills: Mutex::new(Vec::new()),
-            kill_count: AtomicU64::new(0),
-            denials: Mutex::new(VecDeque::new()),
-            trackers: AtomicUsize::new(0),
-            heard: facts.groups().map(|_| AtomicBool::new(false)).collect(),
-            lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
-            pause_until_us: AtomicU64::new(0),
-            is_pause_for_writes: AtomicBool::new(false),
-            is_stopping: AtomicBool::new(false),
-            is_handing_over: AtomicBool::new(false),
-            client_slots: ClientSlots::new(&facts),
-            io: std::sync::OnceLock::new(),
-            upgrade: UpgradeView::new(),
-            exchange: Exchange::new(&bells),
-            huge_pages: HugePages::default(),
-            outlet,
-            counters: cpus.iter().map(|_| CachePadded::default()).collect(),
-        });
+        let shared = Arc::new(Shared::new(&facts, &bells, outlet));
         // It is going to copy state, unless there is none yet. What it keeps its log in is touched now, and has these pages for long.
         if birth != Birth::Create {
             shared.huge_pages.avoid(clock::now());
@@ -387,6 +246,12 @@ impl Node {
         &self.facts
     }
 
+    /// Returns a handle through which this process executes commands on the node.
+    #[must_use]
+    pub fn handle(&self) -> Handle {
+        Handle::new(Arc::clone(&self.facts), Arc::clone(&self.shared))
+    }
+
     /// Returns what moves data, and why.
     #[must_use]
     pub fn io(&self) -> Option<&Choice> {
@@ -439,9 +304,6 @@ fn has_ended(thread: &JoinHandle<()>) -> bool {
     thread.is_finished()
 }
 
-/// Name of the file in which a node of the core keeps what was agreed on.
-const STORE_FILE: &str = "core.redb";
-
 /// Returns what the node has to do with the core.
 fn open_part(facts: &Facts, birth: Birth) -> Result<Part, StartError> {
     match (birth, facts.settings.is_core()) {
@@ -457,12 +319,6 @@ fn open_part(facts: &Facts, birth: Birth) -> Result<Part, StartError> {
             part.ok_or(StartError::NothingToRestore { path })
         }
     }
-}
-
-/// Returns where a node of the core has its store, and whose it must be.
-pub(crate) fn store_of(facts: &Facts) -> (PathBuf, Identity) {
-    let path = facts.settings.node().data_dir.join(STORE_FILE);
-    (path, Identity { cluster: facts.settings.cluster().id.clone(), node: facts.node })
 }
 
 /// Whether the configuration says of the cluster what the consistent core began with. Two halves of a core that each go by another list would
@@ -600,6 +456,3 @@ fn transport_settings(settings: &Settings) -> TransportSettings {
         ..default
     }
 }
-
-/// How long stopping may take beyond the time of a request.
-pub const STOP_GRACE: Duration = Duration::from_millis(500);

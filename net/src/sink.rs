@@ -32,9 +32,9 @@ use quorate_engine::time::Instant;
 
 use crate::clock;
 use crate::config::{DatabaseAddress, SinkSettings};
-use crate::control::exchange::FromDatabase;
+use crate::context::Shared;
+use crate::context::exchange::FromDatabase;
 use crate::control::store::draw;
-use crate::node::Shared;
 
 use self::redb::Redb;
 use copies::Age;

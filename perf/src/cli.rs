@@ -69,6 +69,8 @@ enum Verb {
     Peers(PeersArgs),
     /// Compare SET and GET rates and memory per key with Valkey, through redis-benchmark
     Throughput(crate::throughput::Trial),
+    /// Compare the native client's latency with the floor, and its rate with Valkey SET + WAIT, at the default configuration
+    Latency(crate::latency::Trial),
     /// Find a system's saturation rate, then measure latency at 50, 70 and 90 % of it
     Sweep(SweepArgs),
     /// Inject faults into daemons in network namespaces and check linearizability (requires root)
@@ -365,6 +367,11 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Throughput(trial) => {
             let mut report = output.begin()?;
             trial.run(&find_harness()?, &mut report)?;
+            report.finish()
+        }
+        Verb::Latency(trial) => {
+            let mut report = output.begin()?;
+            trial.run(&find_harness()?, output.seed, &mut report)?;
             report.finish()
         }
         Verb::Events(trial) => run_events(&output, &trial),

@@ -25,6 +25,7 @@ pub mod fanout;
 pub mod faults;
 pub mod floor;
 pub mod histogram;
+mod latency;
 pub mod leases;
 pub mod load;
 pub mod machine;

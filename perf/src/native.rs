@@ -3,7 +3,7 @@
 //! What is measured is the client as it is, with its bookkeeping and its retries after an overload: a request that was
 //! retried has the latency of all its attempts. A request whose outcome the client calls unknown counts as an error.
 
-use std::collections::VecDeque;
+use std::collections::HashMap;
 
 use anyhow::{Context, Result};
 use quorate::client::polling::Client;
@@ -13,15 +13,16 @@ use quorate_engine::machine::command::{Command, Op};
 
 use crate::connection::Address;
 use crate::load::{Admission, Completion, Driver, DriverError, Outcome, RequestId};
-use crate::system::{KEY_BYTES, write_key};
+use crate::system::{KEY_BYTES, KEYS, write_numbered_key};
 
-/// Sends SETs through one native connection.
+/// Sends SETs through one native client.
 #[derive(Debug)]
 pub struct NativeDriver {
     client: Client,
     value: Vec<u8>,
-    /// Requests in flight in the order in which they were submitted, which is nearly the one in which they end.
-    in_flight: VecDeque<(Ticket, RequestId)>,
+    /// Keys written in turn.
+    keys: u64,
+    in_flight: HashMap<Ticket, RequestId>,
     refusal: Option<String>,
 }
 
@@ -31,25 +32,24 @@ impl NativeDriver {
     /// # Errors
     /// There is no connection within the client's own timeout.
     pub fn connect(address: &Address, cluster: &str, window: u32, value: Vec<u8>) -> Result<Self> {
+        let (addresses, cluster) = (vec![address.to_string()], cluster.to_owned());
+        Self::with_keys(ClientOptions { addresses, cluster, ..ClientOptions::default() }, window, value, KEYS)
+    }
+
+    pub(crate) fn with_keys(options: ClientOptions, window: u32, value: Vec<u8>, keys: u64) -> Result<Self> {
         let window = usize::try_from(window).context("a window fits into memory")?;
-        let options = ClientOptions {
-            addresses: vec![address.to_string()],
-            cluster: cluster.to_owned(),
-            window,
-            ..ClientOptions::default()
-        };
-        let client = Client::connect(options)?;
-        Ok(Self { client, value, in_flight: VecDeque::with_capacity(window), refusal: None })
+        let client = Client::connect(ClientOptions { window, ..options })?;
+        Ok(Self { client, value, keys, in_flight: HashMap::with_capacity(window), refusal: None })
     }
 }
 
 impl Driver for NativeDriver {
     fn try_send(&mut self, request: RequestId) -> Result<Admission, DriverError> {
         let mut key = [0; KEY_BYTES];
-        write_key(&mut key, request);
+        write_numbered_key(&mut key, request.0 % self.keys);
         match self.client.submit(&Command { value: &self.value, ..Command::new(Op::Set, &key) }) {
             Ok(ticket) => {
-                self.in_flight.push_back((ticket, request));
+                self.in_flight.insert(ticket, request);
                 Ok(Admission::Accepted)
             }
             Err(SubmitError::Full { .. }) => Ok(Admission::Full),
@@ -61,8 +61,7 @@ impl Driver for NativeDriver {
         let (in_flight, refusal) = (&mut self.in_flight, &mut self.refusal);
         let mut is_known = true;
         self.client.poll(|completion| {
-            let place = in_flight.iter().position(|(ticket, _)| *ticket == completion.ticket);
-            let Some((_, request)) = place.and_then(|place| in_flight.remove(place)) else {
+            let Some(request) = in_flight.remove(&completion.ticket) else {
                 is_known = false;
                 return;
             };

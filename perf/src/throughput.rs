@@ -145,26 +145,24 @@ impl Trial {
         // Buffers and logs become resident before the keys are counted.
         run("set", self.keys.min(1000), window, self.requests)?;
         let before = server.resident_bytes()?;
-        self.load(address)?;
+        load_keys(address, self.keys)?;
         let bytes_per_key = server.resident_bytes()?.saturating_sub(before) as f64 / self.keys as f64;
         let [set, get] =
             [run("set", self.keys, window, self.requests)?.0, run("get", self.keys, window, self.requests)?.0];
         Ok([set, get, 1000.0 * run("set", self.keys, (1, 1), self.requests / 100)?.1, bytes_per_key])
     }
+}
 
-    /// Sets every key that `redis-benchmark -r` can draw.
-    fn load(&self, address: &str) -> Result<()> {
-        const BATCH_LEN: u64 = 512;
-        let mut asker = Asker::connect(address, None, Duration::from_secs(30))?;
-        for batch in
-            (0..self.keys.div_ceil(BATCH_LEN)).map(|batch| batch * BATCH_LEN..self.keys.min((batch + 1) * BATCH_LEN))
-        {
-            batch.clone().for_each(|number| asker.push(&[b"SET", format!("key:{number:012}").as_bytes(), VALUE]));
-            for _ in batch {
-                let reply = asker.receive()?;
-                ensure!(matches!(&reply, Reply::Word(word) if word == "OK"), "SET was answered {reply:?}");
-            }
+/// Sets every key that `redis-benchmark -r` can draw.
+pub(crate) fn load_keys(address: &str, keys: u64) -> Result<()> {
+    const BATCH_LEN: u64 = 512;
+    let mut asker = Asker::connect(address, None, Duration::from_secs(30))?;
+    for batch in (0..keys.div_ceil(BATCH_LEN)).map(|batch| batch * BATCH_LEN..keys.min((batch + 1) * BATCH_LEN)) {
+        batch.clone().for_each(|number| asker.push(&[b"SET", format!("key:{number:012}").as_bytes(), VALUE]));
+        for _ in batch {
+            let reply = asker.receive()?;
+            ensure!(matches!(&reply, Reply::Word(word) if word == "OK"), "SET was answered {reply:?}");
         }
-        Ok(())
     }
+    Ok(())
 }

@@ -417,6 +417,7 @@ impl Kv {
             (item.deadline(), digest_of_parts(key_digest, Value::Text(text), Fields::digest, deadline));
         let change = digest.wrapping_sub(item.digest());
         self.used_bytes = self.used_bytes - item.value().len_bytes() + text.len();
+        self.garbage.take_fields(item);
         item.set_text(text, deadline);
         item.set_stamp(digest, self.history.current());
         self.add_to_digest(position, key, change);
@@ -447,12 +448,13 @@ impl Kv {
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         let (slot, key_digest) = (slot_of(key), digest_of_key(key));
         let position = self.position(slot);
-        let Some(item) = self.tables[position].remove(key_digest, key) else { return false };
+        let Some(mut item) = self.tables[position].remove(key_digest, key) else { return false };
         self.add_to_digest(position, key, item.digest().wrapping_neg());
         self.used_bytes -= size_of_item(&item);
         self.key_count -= 1;
         self.history.record_deletion(key_digest);
         self.move_deadline(slot, key, item.deadline(), None);
+        self.garbage.take_fields(&mut item);
         true
     }
 

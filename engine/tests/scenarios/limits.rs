@@ -234,6 +234,31 @@ fn an_answer_longer_than_the_limit_is_an_error_that_says_what_to_do() {
 }
 
 #[test]
+fn a_large_hash_is_freed_over_several_turns_however_it_ends() {
+    let mut fields = Vec::new();
+    (0..5000_u32).for_each(|field| (0..2).for_each(|_| push_item(&mut fields, &field.to_le_bytes())));
+    let mut name = Vec::new();
+    push_item(&mut name, b"hash");
+    let delete = Command { value: &name, ..Command::new(Op::Delete, b"") };
+    for end in [delete, Command::new(Op::Set, b"hash"), Command::new(Op::Flush, b"")] {
+        let (mut cluster, leader) = (crate::transactions::three(Config::default()), NodeId(1));
+        cluster.submit(Command { value: &fields, ..Command::new(Op::HashSet, b"hash") });
+        cluster.run_for(5);
+        let ended = cluster.submit(end);
+        cluster.end_turn(leader);
+        cluster.deliver_at_once(leader, NodeId(2));
+        cluster.deliver_at_once(NodeId(2), leader);
+        cluster.assert_done(ended);
+        let turns = (0..100).take_while(|_| {
+            cluster.end_turn(leader);
+            cluster.engine(leader).has_work()
+        });
+        assert_eq!(turns.count(), 5, "{:?}: 5,000 fields, 1,024 at a time", end.op);
+        cluster.check();
+    }
+}
+
+#[test]
 fn a_flush_frees_its_keys_over_several_turns() {
     let (mut cluster, leader) = (crate::transactions::three(Config::default()), NodeId(1));
     for number in 0..6000 {

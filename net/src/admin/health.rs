@@ -7,10 +7,10 @@ use std::time::Duration;
 use quorate_engine::GroupState;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 
-use crate::control::exchange::CorePart;
-use crate::cpu::{Census, GroupCensus, Lead, run_names};
-use crate::node::Shared;
-use crate::node::facts::Facts;
+use crate::context::Shared;
+use crate::context::census::{Census, GroupCensus, Lead, run_names};
+use crate::context::exchange::CorePart;
+use crate::context::facts::Facts;
 
 /// How often it is looked whether all CPUs have turned.
 const LOOK_EVERY: Duration = Duration::from_millis(5);

@@ -19,10 +19,10 @@ use quorate_engine::{GroupState, GroupStatus};
 
 use crate::cli::version::{COMMIT, VERSION};
 use crate::clock;
-use crate::control::exchange::{CoreLog, CorePart, CoreView};
-use crate::cpu::{Census, GroupCensus};
-use crate::node::facts::Facts;
-use crate::node::{Counters, Shared};
+use crate::context::census::{Census, GroupCensus};
+use crate::context::exchange::{CoreLog, CorePart, CoreView};
+use crate::context::facts::Facts;
+use crate::context::{Counters, Shared};
 
 /// The form of the text.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

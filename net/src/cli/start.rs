@@ -52,11 +52,24 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     };
     let node = Node::start(settings.clone(), birth).map_err(|error| Failure::new(Exit::Failed, error))?;
     announce(&node, &settings);
+    if let Err(error) = std::thread::Builder::new().name("purge".to_owned()).spawn(purge_memory) {
+        tracing::warn!(%error, "cannot start the thread that returns freed memory to the system");
+    }
     let signal = signals.wait().map_err(|error| Failure::new(Exit::Failed, error))?;
     tracing::info!(%signal, "stopping: handing over leadership and finishing requests in flight");
     node.stop();
     tracing::info!("stopped");
     Ok(Exit::Done)
+}
+
+/// Returns freed memory to the system. The allocator does so only while a thread allocates or frees, so an idle node would keep it.
+#[expect(unsafe_code, reason = "the allocator has no safe wrapper for this")]
+fn purge_memory() {
+    loop {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        // SAFETY: any thread may call it at any time.
+        unsafe { libmimalloc_sys::mi_collect(true) };
+    }
 }
 
 /// Raises the soft limit on open files to the hard limit: every connection needs a descriptor.

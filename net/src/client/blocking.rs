@@ -144,6 +144,11 @@ impl Client {
         self.keeper = Some(Box::new(Keeper::new(options)));
     }
 
+    /// See [`polling::Client::set_direct_routing`].
+    pub fn set_direct_routing(&mut self, is_enabled: bool) {
+        self.inner.set_direct_routing(is_enabled);
+    }
+
     /// Returns what has become of reads since [`Client::keep_copies`].
     #[must_use]
     pub fn copy_counts(&self) -> CopyCounts {
@@ -202,19 +207,7 @@ impl Client {
 
     fn execute_there(&mut self, submission: &Submission<'_>) -> Result<Response, RequestError> {
         let ticket = self.inner.submit_with(submission)?;
-        self.wait_for(ticket, |outcome| match outcome {
-            Outcome::Done { token: _, answer: Answer::Error(text) } => Err(RequestError::Answer {
-                text: String::from_utf8_lossy(&crate::resp::wording::reword(text)).into_owned(),
-            }),
-            Outcome::Done { token, answer } => match Value::copy(answer, &[]) {
-                Some((value, _)) => Ok(Response { token, value: Some(value) }),
-                None => Err(RequestError::Unexpected),
-            },
-            Outcome::Accepted { token } => Ok(Response { token, value: None }),
-            Outcome::Status { .. } => Err(RequestError::Unexpected),
-            Outcome::Refused(by) => Err(refused(by)),
-            Outcome::Unknown(cause) => Err(RequestError::Unknown(cause)),
-        })
+        self.wait_for(ticket, response_of)
     }
 
     /// Returns the state of the node at the other end, one JSON object.
@@ -429,6 +422,22 @@ impl Value {
         let (value, behind) = Self::copy(answer, behind)?;
         *rest = behind;
         Some(value)
+    }
+}
+
+pub(crate) fn response_of(outcome: Outcome<'_>) -> Result<Response, RequestError> {
+    match outcome {
+        Outcome::Done { token: _, answer: Answer::Error(text) } => Err(RequestError::Answer {
+            text: String::from_utf8_lossy(&crate::resp::wording::reword(text)).into_owned(),
+        }),
+        Outcome::Done { token, answer } => match Value::copy(answer, &[]) {
+            Some((value, _)) => Ok(Response { token, value: Some(value) }),
+            None => Err(RequestError::Unexpected),
+        },
+        Outcome::Accepted { token } => Ok(Response { token, value: None }),
+        Outcome::Status { .. } => Err(RequestError::Unexpected),
+        Outcome::Refused(by) => Err(refused(by)),
+        Outcome::Unknown(cause) => Err(RequestError::Unknown(cause)),
     }
 }
 

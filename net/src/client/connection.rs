@@ -230,6 +230,11 @@ impl Connection {
         self.unanswered = self.unanswered.or(Some(sent));
     }
 
+    /// Returns when bytes were last received.
+    pub(super) fn heard(&self) -> Instant {
+        self.heard
+    }
+
     /// Whether nothing has come for `timeout` though there should have.
     pub(super) fn is_silent(&self, now: Instant, timeout: Duration) -> bool {
         self.unanswered.is_some_and(|sent| now.since(sent.max(self.heard)) >= timeout)

@@ -1,7 +1,7 @@
 //! The addresses that a client tries in turn.
 
 use std::io;
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
@@ -44,6 +44,17 @@ impl Doors {
             return Err(ConnectError::NoAddress);
         }
         Ok(Self { doors, next: 0, failures: 0, not_before: Instant(0), last_error: None })
+    }
+
+    /// Returns the TCP address that `name` is or was resolved to. Never asks the name service.
+    pub(super) fn socket_address(&self, name: &str) -> Option<SocketAddr> {
+        name.parse().ok().or_else(|| self.doors.iter().find(|door| door.name == name)?.address.as_socket())
+    }
+
+    /// Whether the address in use is `name`.
+    pub(super) fn is_current(&self, name: &str) -> bool {
+        let door = &self.doors[self.next];
+        door.name == name || name.parse().is_ok_and(|address| door.address.as_socket() == Some(address))
     }
 
     /// Returns the door to try now, if it is time.

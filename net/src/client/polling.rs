@@ -5,19 +5,17 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use quorate_engine::ids::GroupId;
-use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::Command;
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
 use super::connection::Connection;
 use super::door::Doors;
-use super::window::{Completions, Next, Window};
-use super::{
-    ClientOptions, Cluster, Completion, ConnectError, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token,
-    UnknownCause, now,
-};
-use crate::wire::{About, Body, Certainty, Frame, Level, Refusal, RefusalCode, Reply};
+use super::lanes::Link;
+use super::routes::{QUERY_NUMBER, Routes};
+use super::verdict::Verdict;
+use super::window::{Completions, Window};
+use super::{Backoff, ClientOptions, Cluster, Completion, ConnectError, Submission, SubmitError, Ticket, now};
 
 /// A client driven by its caller.
 ///
@@ -51,6 +49,9 @@ pub struct Client {
     cluster: Option<Cluster>,
     map: Option<SlotMap>,
     window: Window,
+    routes: Routes,
+    /// Whether the next command waits for a direct connection to drain.
+    is_blocked: bool,
     overload_count: u64,
     reports_sink_refusals: bool,
 }
@@ -70,6 +71,8 @@ impl Client {
             cluster: None,
             map: None,
             window: Window::new(options.window),
+            routes: Routes::default(),
+            is_blocked: false,
             overload_count: 0,
             reports_sink_refusals: false,
             options,
@@ -132,7 +135,7 @@ impl Client {
 
     /// Sends what is queued, takes what has come, and passes on what ended. Never waits. Returns how many commands ended.
     ///
-    /// Cost: one write if something is queued, one read; no allocation in steady state.
+    /// Cost: a write and a read for the seed connection and for each direct one in use; no allocation in steady state.
     pub fn poll(&mut self, mut on_completion: impl FnMut(Completion<'_>)) -> usize {
         let mut count = 0;
         let mut completions = |completion: Completion<'_>| {
@@ -141,10 +144,16 @@ impl Client {
         };
         let now = now();
         self.window.advance(now, &mut completions);
+        self.exchange_direct(now, false, &mut completions);
         if let Err(error) = self.exchange(now, &mut completions) {
             self.connection = None;
             self.doors.record_end(now, error, &self.options.backoff);
-            self.window.lose_connection(&mut completions);
+            self.window.lose_connection(Link::SEED, &mut completions);
+        }
+        self.exchange_direct(now, true, &mut completions);
+        if self.is_blocked {
+            // What blocked the queue may have drained, and `wait` must know.
+            self.send_queued(now);
         }
         count
     }
@@ -152,23 +161,42 @@ impl Client {
     /// Waits until something may have come, or something falls due, or `timeout` has passed. Returns at once if
     /// something is queued that the next poll can send.
     pub fn wait(&self, timeout: Duration) {
-        if self.window.has_queued() && self.connection.as_ref().is_some_and(Connection::has_room) {
+        if self.window.has_queued() && !self.is_blocked && self.connection.as_ref().is_some_and(Connection::has_room) {
             return;
         }
         let now = now();
         let until = self.wake_at().map_or(timeout, |wake_at| wake_at.since(now).min(timeout));
         // In whole milliseconds, rounded up: waking too early would spin.
         let until = PollTimeout::try_from(until.as_nanos().div_ceil(1_000_000)).unwrap_or(PollTimeout::MAX);
-        let Some(connection) = &self.connection else {
-            // An error can only be a signal: then we are merely early.
-            let _ = poll(&mut [], until);
-            return;
+        let direct = self.routes.links().filter_map(|(link, target)| {
+            target.connection().filter(|connection| self.window.lanes().is_busy(link) || !connection.is_up())
+        });
+        let watch = |connection: &'_ Connection| {
+            if connection.wants_write() { PollFlags::POLLIN | PollFlags::POLLOUT } else { PollFlags::POLLIN }
         };
-        let mut flags = PollFlags::POLLIN;
-        if connection.wants_write() {
-            flags |= PollFlags::POLLOUT;
-        }
-        let _ = poll(&mut [PollFd::new(connection.as_fd(), flags)], until);
+        let mut fds: Vec<PollFd<'_>> = self
+            .connection
+            .iter()
+            .chain(direct)
+            .map(|connection| PollFd::new(connection.as_fd(), watch(connection)))
+            .collect();
+        // An error can only be a signal: then we are merely early.
+        let _ = poll(&mut fds, until);
+    }
+
+    /// Turns direct routing on or off. It is on by default.
+    ///
+    /// After its first 64 reads and writes of keys, the client connects to the CPUs that lead their groups and sends such commands
+    /// there, which saves a hop. The commands of a group stay in order. The client keeps to one connection if that is to another
+    /// address than the node advertises, such as a proxy, a per-CPU port or a Unix socket.
+    pub fn set_direct_routing(&mut self, is_enabled: bool) {
+        self.routes.set_enabled(is_enabled);
+    }
+
+    /// Returns how many direct connections to leaders are up.
+    #[must_use]
+    pub fn direct_connection_count(&self) -> usize {
+        self.routes.links().filter(|(_, target)| target.connection().is_some_and(Connection::is_up)).count()
     }
 
     /// Reports a write that the cluster holds but the database refused as [`Outcome::Refused`], with the reason. By default
@@ -211,7 +239,7 @@ impl Client {
     pub(super) fn leave(&mut self) {
         if let Some(connection) = self.connection.take() {
             self.doors.record_end(now(), connection.silence(self.options.request_timeout), &self.options.backoff);
-            self.window.lose_connection(&mut |_| ());
+            self.window.lose_connection(Link::SEED, &mut |_| ());
         }
     }
 
@@ -237,7 +265,7 @@ impl Client {
 
     fn wake_at(&self) -> Option<Instant> {
         let attempt = self.connection.as_ref().map_or_else(|| Some(self.doors.due_at()), Connection::ends_at);
-        self.window.wake_at().into_iter().chain(attempt).min()
+        self.window.wake_at().into_iter().chain(attempt).chain(self.routes.wake_at(now(), self.window.lanes())).min()
     }
 
     /// Moves the connection on: opens it, sends, receives. An error is its end.
@@ -249,26 +277,25 @@ impl Client {
         }
         let Some(connection) = &mut self.connection else { return Ok(()) };
         connection.advance(now)?;
-        if let Some(map) = self.map {
-            while let Some(out) = connection.output() {
-                let Next::Written = self.window.send_next(out, map, now) else { break };
-            }
-        }
-        self.window.take_unanswered().into_iter().for_each(|sent| connection.note_unanswered(sent));
+        self.send_queued(now);
+        let Some(connection) = &mut self.connection else { return Ok(()) };
+        self.window.take_unanswered(Link::SEED).into_iter().for_each(|sent| connection.note_unanswered(sent));
         connection.flush()?;
-        let (window, overload_count, backoff) = (&mut self.window, &mut self.overload_count, self.options.backoff);
-        let greeted =
-            connection.receive(now, &self.options, |frame| match outcome_of(&frame, self.reports_sink_refusals) {
-                Some((number, Verdict::Ended(outcome))) => window.complete(number, outcome, completions),
-                Some((number, Verdict::TryAgain { hint })) => {
-                    *overload_count += 1;
-                    window.pause(number, now, |number, attempt| backoff.pause(hint, number, attempt));
+        let greeted = connection.receive(now, &self.options, |frame| {
+            match (Verdict::of(&frame, self.reports_sink_refusals), &self.cluster) {
+                (Some((QUERY_NUMBER, Verdict::Ended(outcome))), Some(cluster)) => {
+                    self.routes.record_map(outcome, cluster, &self.doors);
                 }
-                None => (),
-            })?;
+                (Some((QUERY_NUMBER, _)) | None, _) => (),
+                (Some(verdict), _) => {
+                    self.overload_count += settle(&mut self.window, verdict, (now, self.options.backoff), completions);
+                }
+            }
+        })?;
         if let Some(cluster) = greeted {
             // Checked where it was decoded: 1 to 16384 partitions.
             self.map = SlotMap::new(cluster.partitions);
+            self.routes.reset(&cluster, &self.doors);
             self.cluster = Some(cluster);
             self.doors.record_success();
         }
@@ -276,67 +303,69 @@ impl Client {
         if connection.is_silent(now, self.options.connect_timeout) {
             return Err(connection.silence(self.options.connect_timeout));
         }
-        if let Some(error) = connection.farewell().filter(|_| !self.window.awaits_answer()) {
+        if let Some(error) = connection.farewell().filter(|_| !self.window.lanes().is_busy(Link::SEED)) {
             return Err(error);
         }
         Ok(())
     }
-}
 
-/// What a frame means for a command.
-enum Verdict<'a> {
-    /// It has ended.
-    Ended(Outcome<'a>),
-    /// It certainly did not happen, and may a little later.
-    TryAgain {
-        /// How much later, as the node has it.
-        hint: Duration,
-    },
-}
-
-/// Returns which command a frame is about and what it means; `None` for frames about none.
-fn outcome_of<'a>(frame: &Frame<'a>, reports_sink_refusals: bool) -> Option<(u64, Verdict<'a>)> {
-    match frame.body {
-        Body::Reply(reply) => Some((reply.head.number, Verdict::Ended(outcome_of_reply(frame.about, reply)?))),
-        Body::Refusal(refusal) if reports_sink_refusals && refusal.text.starts_with("SINKREFUSED") => {
-            Some((refusal.number, outcome_of_refusal(Refusal { certainty: Certainty::Never, ..refusal })))
+    /// Moves queued commands into the output buffers, in order, until one finds no room.
+    fn send_queued(&mut self, now: Instant) {
+        self.is_blocked = false;
+        let (Some(seed), Some(map)) = (self.connection.as_mut().filter(|seed| seed.is_up()), self.map) else { return };
+        while let Some(next) = self.window.peek(map) {
+            let link = self.routes.choose(next, self.window.lanes(), &self.options, now);
+            let out = link.and_then(|link| match self.routes.target(link) {
+                Some(target) => target.output(),
+                None => seed.output(),
+            });
+            let Some((link, out)) = link.zip(out) else {
+                self.is_blocked = link != Some(Link::SEED);
+                break;
+            };
+            self.window.send(next, link, out, map, now);
         }
-        Body::Refusal(refusal) => Some((refusal.number, outcome_of_refusal(refusal))),
-        Body::StatusReply(reply) => Some((reply.number, Verdict::Ended(Outcome::Status { json: reply.json }))),
-        Body::Hello(_)
-        | Body::Welcome(_)
-        | Body::Reject(_)
-        | Body::Message(_)
-        | Body::Request(_)
-        | Body::Publish(_)
-        | Body::Status(_)
-        | Body::Control(_) => None,
+        if let Some(out) = seed.output() {
+            self.routes.query(now, self.window.lanes(), out);
+        }
+    }
+
+    /// Moves on the direct connections that have commands in flight, or else the others.
+    fn exchange_direct(&mut self, now: Instant, is_busy: bool, completions: Completions<'_>) {
+        let Some(cluster) = &self.cluster else { return };
+        for (link, target) in self.routes.links_mut() {
+            if self.window.lanes().is_busy(link) != is_busy || !(is_busy || target.is_check_due(now)) {
+                continue;
+            }
+            let is_kept = target.exchange(now, (&self.options, &cluster.name), |frame| {
+                if let Some(verdict) = Verdict::of(&frame, self.reports_sink_refusals) {
+                    self.overload_count += settle(&mut self.window, verdict, (now, self.options.backoff), completions);
+                }
+            });
+            let unanswered = self.window.take_unanswered(link);
+            if !is_kept || target.is_spent(now, self.window.lanes().is_busy(link), unanswered) {
+                target.close(now);
+                self.window.lose_connection(link, completions);
+            }
+        }
     }
 }
 
-fn outcome_of_reply(about: About, reply: Reply<'_>) -> Option<Outcome<'_>> {
-    let (index, loss_gen) = (reply.head.index, reply.head.loss_gen);
-    let token = Token { group: about.group, epoch: about.epoch, index, loss_gen };
-    match reply.head.level {
-        Level::Accepted => Some(Outcome::Accepted { token }),
-        Level::Commit | Level::Coherent | Level::Sink | Level::Restored => {
-            Answer::read(reply.answer).map(|(answer, _)| Outcome::Done { token, answer })
+/// Completes a command, or schedules its retry. Returns the number of retries.
+fn settle(
+    window: &mut Window,
+    (number, verdict): (u64, Verdict<'_>),
+    (now, backoff): (Instant, Backoff),
+    completions: Completions<'_>,
+) -> u64 {
+    match verdict {
+        Verdict::Ended(outcome) => {
+            window.complete(number, outcome, completions);
+            0
         }
-    }
-}
-
-fn outcome_of_refusal(refusal: Refusal<'_>) -> Verdict<'_> {
-    match (refusal.certainty, refusal.code) {
-        (Certainty::Never, RefusalCode::Overload) => {
-            Verdict::TryAgain { hint: Duration::from_micros(refusal.details[0]) }
+        Verdict::TryAgain { hint } => {
+            window.pause(number, now, |number, attempt| backoff.pause(hint, number, attempt));
+            1
         }
-        // Somebody else takes over, or has.
-        (Certainty::Never, RefusalCode::Stopping | RefusalCode::NotLeader) => {
-            Verdict::TryAgain { hint: Duration::ZERO }
-        }
-        (Certainty::Never, code) => {
-            Verdict::Ended(Outcome::Refused(RefusedBy { code, details: refusal.details, text: refusal.text }))
-        }
-        (Certainty::Unknown, code) => Verdict::Ended(Outcome::Unknown(UnknownCause::Node(code))),
     }
 }

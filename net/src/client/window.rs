@@ -10,16 +10,16 @@
 //! As many commands as there are places. `queue` and `pauses` hold stale numbers only until the next sweep.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
-use quorate_engine::ids::{Epoch, GroupId, LogIndex};
-use quorate_engine::machine::command::Command;
+use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::{Instant, nanos};
 
-use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause};
-use crate::wire::{About, Level, RefusalCode, RequestHead, StatusRequest, encode_request_bytes};
+use super::lanes::{Lanes, Link};
+use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
+use crate::wire::{Level, RefusalCode, RequestHead, StatusRequest, encode_request_bytes};
 
 /// Capacity that a place keeps for the next command, in bytes: larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
@@ -43,9 +43,10 @@ pub(super) struct Window {
     queue: VecDeque<u64>,
     /// When which number is to be queued again.
     pauses: BinaryHeap<Reverse<(Instant, u64)>>,
+    lanes: Lanes,
     sweep_at: Instant,
-    /// When the last one was sent of those that have ended without an answer, if that was not looked at since.
-    unanswered: Option<Instant>,
+    /// By connection: when the last command was sent that has timed out since this was taken.
+    unanswered: BTreeMap<usize, Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +60,8 @@ struct Place {
     timeout: Duration,
     deadline: Instant,
     sent: Instant,
+    /// Where it was sent.
+    lane: (Link, Option<GroupId>),
     /// Times it was refused and may be tried again.
     attempts: u32,
 }
@@ -77,6 +80,7 @@ enum Task {
     Command {
         level: Level,
         is_write: bool,
+        is_routable: bool,
         route: Route,
         read_after: Option<Token>,
     },
@@ -87,16 +91,26 @@ enum Task {
 /// How the group of a command is found.
 #[derive(Clone, Copy, Debug)]
 enum Route {
-    Key,
+    Slot(Slot),
     Group(GroupId),
 }
 
-/// What is sent next.
-pub(super) enum Next {
-    /// Nothing is queued.
-    Empty,
-    /// One frame was written.
-    Written,
+impl Route {
+    fn group(self, map: SlotMap) -> GroupId {
+        match self {
+            Self::Slot(slot) => map.group_of(slot),
+            Self::Group(group) => group,
+        }
+    }
+}
+
+/// The command that is to be sent next.
+#[derive(Clone, Copy)]
+pub(super) struct Next {
+    /// Its group, if the cluster has such a group.
+    pub(super) group: Option<GroupId>,
+    /// Whether it may go straight to the leader.
+    pub(super) is_routable: bool,
 }
 
 impl Window {
@@ -110,14 +124,15 @@ impl Window {
             count: 0,
             queue: VecDeque::with_capacity(window),
             pauses: BinaryHeap::new(),
+            lanes: Lanes::default(),
             sweep_at: Instant(0),
-            unanswered: None,
+            unanswered: BTreeMap::new(),
         }
     }
 
     /// Returns when the last command was sent that has ended without an answer, if any has since this was asked last.
-    pub(super) fn take_unanswered(&mut self) -> Option<Instant> {
-        self.unanswered.take()
+    pub(super) fn take_unanswered(&mut self, link: Link) -> Option<Instant> {
+        self.unanswered.remove(&link.0)
     }
 
     /// Returns how many commands are outstanding.
@@ -130,9 +145,8 @@ impl Window {
         !self.queue.is_empty()
     }
 
-    /// Whether something was sent that is not answered.
-    pub(super) fn awaits_answer(&self) -> bool {
-        self.places.iter().any(|place| place.phase == Phase::Sent)
+    pub(super) fn lanes(&self) -> &Lanes {
+        &self.lanes
     }
 
     /// Queues a command. Its sizes are checked.
@@ -140,7 +154,10 @@ impl Window {
         let task = Task::Command {
             level: submission.level,
             is_write: submission.command.op.is_write(),
-            route: submission.group.map_or(Route::Key, Route::Group),
+            is_routable: submission.is_routable(),
+            route: submission
+                .group
+                .map_or_else(|| Route::Slot(slot_of(submission.command.routing_key())), Route::Group),
             read_after: submission.read_after,
         };
         let (ticket, place) = self.take_place(task, timeout)?;
@@ -169,20 +186,32 @@ impl Window {
             timeout,
             deadline: Instant(u64::MAX),
             sent: Instant(0),
+            lane: (Link::SEED, None),
             attempts: 0,
         };
         Ok((Ticket(number), place))
     }
 
-    /// Writes the frame of the command that is next.
-    pub(super) fn send_next(&mut self, out: &mut Vec<u8>, map: SlotMap, now: Instant) -> Next {
-        while let Some(number) = self.queue.pop_front() {
-            let Some(place) = self.find(number).filter(|place| place.phase == Phase::Queued) else { continue };
-            (place.phase, place.sent) = (Phase::Sent, now);
-            place.encode(out, map, now);
-            return Next::Written;
+    pub(super) fn peek(&mut self, map: SlotMap) -> Option<Next> {
+        loop {
+            let number = *self.queue.front()?;
+            match self.find(number).filter(|place| place.phase == Phase::Queued).map(|place| place.task) {
+                Some(Task::Command { route, is_routable, .. }) => {
+                    let group = Some(route.group(map)).filter(|group| group.0 < map.group_count());
+                    return Some(Next { group, is_routable });
+                }
+                Some(Task::Status) => return Some(Next { group: None, is_routable: false }),
+                None => self.queue.pop_front(),
+            };
         }
-        Next::Empty
+    }
+
+    /// Writes the frame of the command that [`Window::peek`] has just returned.
+    pub(super) fn send(&mut self, next: Next, link: Link, out: &mut Vec<u8>, map: SlotMap, now: Instant) {
+        let place = &mut self.places[index_of(self.queue.pop_front().expect("it was peeked at"))];
+        (place.phase, place.sent, place.lane) = (Phase::Sent, now, (link, next.group));
+        self.lanes.enter(link, next.group);
+        place.encode(out, map, now);
     }
 
     /// Ends a command with the outcome that came for it. One that nobody waits for any more is dropped.
@@ -204,14 +233,16 @@ impl Window {
         let until = now.saturating_add(pause(number, place.attempts)).min(place.deadline);
         place.attempts += 1;
         place.phase = Phase::Pausing;
+        let (link, group) = place.lane;
+        self.lanes.leave(link, group);
         self.pauses.push(Reverse((until, number)));
     }
 
-    /// Ends what was on its way when the connection was lost; reads, which never happen twice, are queued again.
-    pub(super) fn lose_connection(&mut self, completions: Completions<'_>) {
+    /// Ends what was on its way when a connection was lost; reads, which never happen twice, are queued again.
+    pub(super) fn lose_connection(&mut self, link: Link, completions: Completions<'_>) {
         for index in 0..self.places.len() {
             let place = &mut self.places[index];
-            if place.phase != Phase::Sent {
+            if place.phase != Phase::Sent || place.lane.0 != link {
                 continue;
             }
             let number = place.number;
@@ -221,6 +252,7 @@ impl Window {
                 completions(Completion { ticket: Ticket(number), outcome });
             } else {
                 place.phase = Phase::Queued;
+                self.lanes.leave(link, place.lane.1);
                 self.queue.push_back(number);
             }
         }
@@ -258,7 +290,8 @@ impl Window {
             let is_write = matches!(place.task, Task::Command { is_write: true, .. });
             queue_has_stale |= phase == Phase::Queued;
             if phase == Phase::Sent {
-                self.unanswered = self.unanswered.max(Some(place.sent));
+                let sent = self.unanswered.entry(place.lane.0.0).or_insert(place.sent);
+                *sent = place.sent.max(*sent);
             }
             self.release(number);
             let outcome = if phase == Phase::Sent && is_write {
@@ -294,6 +327,9 @@ impl Window {
         let index = index_of(number);
         let place = &mut self.places[index];
         debug_assert!(place.phase != Phase::Free && place.number == number, "W1: {number} released twice");
+        if place.phase == Phase::Sent {
+            self.lanes.leave(place.lane.0, place.lane.1);
+        }
         place.phase = Phase::Free;
         place.number = 0;
         place.command.clear();
@@ -318,24 +354,13 @@ impl Place {
         let Task::Command { level, route, read_after, .. } = self.task else {
             return StatusRequest { number }.encode(out);
         };
-        let group = match route {
-            Route::Group(group) => group,
-            Route::Key => map.group_of(slot_of(self.routing_key())),
-        };
-        let token = read_after.filter(|token| token.group == group);
-        let about = About { group, epoch: token.map_or(Epoch(0), |token| token.epoch) };
-        let head = RequestHead {
-            number,
-            level,
-            hops: 0,
-            timeout_us: self.timeout_us(now),
-            read_after: token.map_or(LogIndex(0), |token| token.index),
-        };
-        encode_request_bytes(out, about, &head, &self.command);
-    }
-
-    fn routing_key(&self) -> &[u8] {
-        Command::decode(&self.command).expect("encoded by `submit`").routing_key()
+        let (about, head) = request_head(route.group(map), level, read_after);
+        encode_request_bytes(
+            out,
+            about,
+            &RequestHead { number, timeout_us: self.timeout_us(now), ..head },
+            &self.command,
+        );
     }
 
     /// What is left until the deadline, less what the answer takes; at least a microsecond, because 0 means no limit.

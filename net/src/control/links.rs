@@ -8,7 +8,7 @@ use quorate_engine::time::Instant;
 
 use super::words::{FromCore, ToCore};
 use super::{Control, Next};
-use crate::node::greeting;
+use crate::context::greeting;
 use crate::transport::{Close, ConnId};
 use crate::wire::{Body, BodyLimits, Frame, FrameReader, Reject, Stage};
 

@@ -18,7 +18,7 @@ use super::Control;
 use super::standing::Part;
 use super::words::ToCore;
 use crate::clock;
-use crate::node::members::Members;
+use crate::context::members::Members;
 
 /// How long a registration may stay unanswered before it is said again.
 pub(super) const REGISTER_EVERY: Duration = Duration::from_millis(100);

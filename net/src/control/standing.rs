@@ -8,14 +8,14 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 
 use super::Control;
-use super::exchange::CorePart;
 use super::meeting::{Meeting, Met};
 use super::restoring::Restoring;
 use super::store::{Store, Use};
 use super::visitors::Visitor;
 use super::words::{FromCore, ToCore};
 use crate::clock;
-use crate::node::facts::Facts;
+use crate::context::exchange::CorePart;
+use crate::context::facts::Facts;
 
 /// The longest round of an election of the core, which takes two or three of them.
 const ROUND_MAX: Duration = Duration::from_millis(40);

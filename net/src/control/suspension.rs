@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::links::Link;
 use super::store::Store;
 use super::{Control, Part};
-use crate::node::store_of;
+use crate::control::store_of;
 use crate::transport::Close;
 
 const RETRY_EVERY: Duration = Duration::from_secs(1);

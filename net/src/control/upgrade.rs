@@ -3,9 +3,7 @@
 //! The rules are in [`quorate_engine::control::upgrade`].
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU8, Ordering};
 
-use parking_lot::Mutex;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
@@ -14,43 +12,8 @@ use quorate_engine::quorum::QuorumPolicy;
 
 use super::telling::roster_words;
 use super::{Control, Part};
-use crate::node::greeting::Objection;
+use crate::context::greeting::Objection;
 use crate::wire::RejectCode;
-
-/// The newest upgrade status this node has received. Written by the control thread, read by any.
-#[derive(Debug)]
-pub(crate) struct UpgradeView {
-    /// A copy for the data path. Relaxed: it only grows and guards no other memory.
-    version: AtomicU8,
-    /// With the index of the core's next event, which orders reports from different core nodes.
-    status: Mutex<Option<(u64, UpgradeStatus)>>,
-}
-
-impl UpgradeView {
-    pub(crate) fn new() -> Self {
-        Self { version: AtomicU8::new(FeatureVersion::V1.number()), status: Mutex::default() }
-    }
-
-    pub(super) fn record(&self, index: u64, status: UpgradeStatus) {
-        let version = status.version.number();
-        if self.version.fetch_max(version, Ordering::Relaxed) < version {
-            tracing::info!(version, "cluster feature version is active");
-        }
-        let mut known = self.status.lock();
-        if known.as_ref().is_none_or(|(known_index, _)| *known_index < index) {
-            *known = Some((index, status));
-        }
-    }
-
-    pub(crate) fn version(&self) -> FeatureVersion {
-        FeatureVersion::new(self.version.load(Ordering::Relaxed))
-    }
-
-    /// Returns `None` until an upgraded core node has reported.
-    pub(crate) fn status(&self) -> Option<UpgradeStatus> {
-        self.status.lock().as_ref().map(|(_, status)| status.clone())
-    }
-}
 
 /// A core node's part in an upgrade.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use quorate_engine::time::Instant;
 
 use super::words::ToCore;
 use super::{Control, Next};
-use crate::node::greeting::{self, DoorKind};
+use crate::context::greeting::{self, DoorKind};
 use crate::transport::{Close, ConnId};
 use crate::wire::{AddressList, Body, BodyLimits, Frame, FrameReader, Reject, RejectCode, Stage};
 

@@ -8,8 +8,8 @@ use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
 
 use super::Control;
-use super::exchange::{Asker, Wanted};
 use super::words::ToCore;
+use crate::context::exchange::{Asker, Wanted};
 
 /// How long an operation may stay unanswered before it is said again.
 const OPERATE_EVERY: Duration = Duration::from_millis(100);

@@ -9,7 +9,7 @@ use super::conns::Conn;
 use super::front::Front;
 use super::native::{Native, Party};
 use super::shard::Scope;
-use crate::node::greeting::DoorKind;
+use crate::context::greeting::DoorKind;
 use crate::transport::{Close, ConnId, ListenerId, PeerAddr};
 use crate::wire::{FrameReader, Reject, RejectCode, Stage};
 

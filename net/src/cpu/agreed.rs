@@ -13,8 +13,8 @@ use crate::resp::plan::{Part, Parts};
 
 use super::ending::Ending;
 use super::front::Front;
-use super::key_events::is_about_keys;
 use super::{Cpu, Task, Token};
+use crate::context::pubsub::is_about_keys;
 
 /// Whether a read names keys, and one of the patterns matches each.
 fn has_only(patterns: &[String], read: &Command<'_>) -> bool {

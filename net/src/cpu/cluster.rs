@@ -11,8 +11,8 @@ use std::sync::Arc;
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
 use quorate_engine::slots::SlotRange;
 
-use crate::node::facts::Facts;
-use crate::node::members::Members;
+use crate::context::facts::Facts;
+use crate::context::members::Members;
 use crate::resp::Encoder;
 
 use super::front::Front;

@@ -58,6 +58,8 @@ impl Front {
             Origin::Cpu { cpu, .. } => return self.budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
             // It is looked at again for whoever asked.
             Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => return false,
+            // One reply at a time.
+            Origin::Handle { .. } | Origin::Listing => return false,
         };
         self.budget.is_crowded(self.outbox.queued_bytes(conn) + held, self.outbox.queued_bytes_total())
     }
@@ -74,6 +76,8 @@ impl Front {
     pub(super) fn finish(&mut self, origin: Origin, ending: &Ending<'_>) {
         match origin {
             Origin::Resp { conn, place, part } => self.finish_resp(conn, place, part, ending),
+            Origin::Handle { number } => self.callers.finish(number, ending),
+            Origin::Listing => self.record_listing_step(ending),
             Origin::Settled { group, index } => self.answer_settled(group, index, ending),
             Origin::Loaded { group } => self.loading.note(group, ending),
             Origin::Poll { number } => self.record_poll_answer(number, ending),

@@ -3,7 +3,7 @@
 use quorate_engine::ids::NodeId;
 use serde_json::{Value, json};
 
-use crate::control::exchange::CorePart;
+use crate::context::exchange::CorePart;
 use crate::resp::Args;
 use crate::transport::ConnId;
 

@@ -251,9 +251,12 @@ impl Front {
                 .resp_mut(conn)
                 .map_or(Retry::Never, |resp| if resp.replies.len() == 1 { Retry::Always } else { Retry::InOrder }),
             Origin::Cpu { .. } => Retry::InOrder,
-            Origin::Native { .. } | Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => {
-                Retry::Never
-            }
+            Origin::Listing => Retry::Always,
+            Origin::Native { .. }
+            | Origin::Handle { .. }
+            | Origin::Settled { .. }
+            | Origin::Loaded { .. }
+            | Origin::Poll { .. } => Retry::Never,
         };
         match self.router.handle_not_leader(self.now, token, retry_of) {
             Some((request, Failure::Refused)) => self.finish(request.origin, refusal),

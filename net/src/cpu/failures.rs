@@ -3,10 +3,10 @@
 use quorate_engine::ids::GroupId;
 use quorate_engine::router::{Effect, Executor, Failure, Route};
 
-use super::census::run_names;
 use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::origin::{InFlight, Origin};
+use crate::context::census::run_names;
 use crate::wire::RefusalCode;
 
 pub(super) fn overload(what: &str) -> Failed {

@@ -12,9 +12,9 @@ use quorate_engine::router::Router;
 use quorate_engine::time::Instant;
 
 use crate::clock;
-use crate::node::Shared;
-use crate::node::facts::Facts;
-use crate::node::members::Members;
+use crate::context::Shared;
+use crate::context::facts::Facts;
+use crate::context::members::Members;
 use crate::resp::plan::PlanError;
 use crate::transport::{Close, CloseReason, ConnId, Outbox, TransportSettings};
 use crate::wire::{self, About, FrameReader, Publish, Stage};
@@ -22,22 +22,24 @@ use crate::wire::{self, About, FrameReader, Publish, Stage};
 use super::admission::Admission;
 use super::backlog::Backlog;
 use super::budget::Budget;
+use super::calls::Callers;
 use super::conns::{Conn, Conns};
 use super::events::Watchers;
 use super::links::Link;
+use super::listings::Listings;
 use super::mailboxes::Mailboxes;
 use super::native::{Native, Party};
 use super::notes::Takeover;
 use super::origin::Origin;
 use super::orphans::Orphans;
 use super::peers::{Change, Peers};
-use super::pubsub::Subscriptions;
 use super::questions::Questions;
 use super::quorums::Polls;
 use super::resp::Resp;
 use super::sink::{Awaiting, Loading};
 use super::streams::Readers;
 use super::tracking::Trackers;
+use crate::context::pubsub::Subscriptions;
 
 /// See the module.
 #[derive(Debug)]
@@ -63,6 +65,8 @@ pub(super) struct Front {
     pub(super) readers: Readers,
     pub(super) questions: Questions,
     pub(super) polls: Polls,
+    pub(super) callers: Callers,
+    pub(super) listings: Listings,
     pub(super) awaiting: Awaiting,
     pub(super) loading: Loading,
     pub(super) now: Instant,
@@ -109,6 +113,8 @@ impl Front {
             watchers: Watchers::default(),
             takeovers: BTreeMap::new(),
             run: None,
+            callers: Callers::default(),
+            listings: Listings::default(),
             polls: Polls::new(facts.initial_quorums()),
             facts,
             shared,

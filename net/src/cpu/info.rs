@@ -8,7 +8,7 @@ use quorate_engine::machine::stats::KeyStats;
 
 use crate::cli::version::VERSION;
 use crate::clock;
-use crate::control::exchange::CorePart;
+use crate::context::exchange::CorePart;
 use crate::resp::Args;
 use crate::resp::session::REDIS_VERSION;
 
@@ -106,8 +106,8 @@ fn stats(text: &mut String, front: &Front, _: &Engine) {
     line(text, format_args!("evicted_keys:0"));
     line(text, format_args!("keyspace_hits:{}", shared.sum(|counters| counters.keyspace.hits())));
     line(text, format_args!("keyspace_misses:{}", shared.sum(|counters| counters.keyspace.misses())));
-    line(text, format_args!("pubsub_channels:{}", shared.channels.len(super::pubsub::Kind::Channel)));
-    line(text, format_args!("pubsub_patterns:{}", shared.channels.len(super::pubsub::Kind::Pattern)));
+    line(text, format_args!("pubsub_channels:{}", shared.channels.len(crate::context::pubsub::Kind::Channel)));
+    line(text, format_args!("pubsub_patterns:{}", shared.channels.len(crate::context::pubsub::Kind::Pattern)));
 }
 
 fn replication(text: &mut String, front: &Front, engine: &Engine) {

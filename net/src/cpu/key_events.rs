@@ -8,26 +8,12 @@
 
 use quorate_engine::ids::GroupId;
 
-use crate::resp::glob;
 use crate::wire::{Audience, Publish};
 
 use super::front::Front;
 
-/// What the channels of key events begin with, and nobody else's should.
-const RESERVED: &[u8] = b"__key";
 const KEYSPACE: &[u8] = b"__keyspace@0__:";
 const KEYEVENT: &[u8] = b"__keyevent@0__:";
-
-/// Whether a subscription is about key events.
-pub(super) fn is_about_keys(name: &[u8]) -> bool {
-    name.starts_with(RESERVED)
-}
-
-/// Whether a pattern stands for a channel: for those of key events only if it says so. Who wants to hear of everything that is published
-/// does not mean every write.
-pub(super) fn matches(pattern: &[u8], channel: &[u8]) -> bool {
-    (is_about_keys(pattern) || !is_about_keys(channel)) && glob::matches(pattern, channel)
-}
 
 impl Front {
     /// Has the logs of this node looked at while somebody on this CPU listens to key events.

@@ -13,7 +13,7 @@ use quorate_engine::engine::Engine;
 use quorate_engine::machine::command::Op;
 
 use crate::clock;
-use crate::node::Shared;
+use crate::context::Shared;
 
 use super::origin::Origin;
 use super::{Cpu, Task};
@@ -58,8 +58,12 @@ impl Cpu {
                 (task.level == Level::Coherent || self.front.is_read_anywhere(&task.command))
                     && self.front.conns.resp_mut(conn).is_some_and(|resp| !resp.is_tracking)
             }
-            Origin::Native { .. } => task.level == Level::Coherent,
-            Origin::Cpu { .. } | Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => false,
+            Origin::Native { .. } | Origin::Handle { .. } => task.level == Level::Coherent,
+            Origin::Cpu { .. }
+            | Origin::Listing
+            | Origin::Settled { .. }
+            | Origin::Loaded { .. }
+            | Origin::Poll { .. } => false,
         }
     }
 }

@@ -18,10 +18,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crossbeam::queue::ArrayQueue;
 use quorate_engine::ids::CpuId;
-use quorate_engine::sync::doorbell::Doorbell;
 use quorate_engine::sync::mailbox::{self, Consumer, Producer};
 
-use crate::transport::Waker;
+use crate::context::bell::Bell;
 
 /// Bytes of the ring from one CPU to another.
 const RING_BYTES: usize = 1 << 20;
@@ -49,33 +48,6 @@ pub(crate) enum RecordKind {
 
 impl RecordKind {
     const ALL: [Self; 6] = [Self::Frame, Self::Log, Self::Changes, Self::Status, Self::Changed, Self::Large];
-}
-
-/// How a sleeping CPU is woken.
-#[derive(Debug)]
-pub(crate) struct Bell {
-    pub(crate) doorbell: Doorbell,
-    /// Set once by the CPU itself, when its transport stands.
-    pub(crate) waker: std::sync::OnceLock<Waker>,
-}
-
-impl Bell {
-    pub(crate) fn new() -> Arc<Self> {
-        Arc::new(Self { doorbell: Doorbell::new(), waker: std::sync::OnceLock::new() })
-    }
-
-    /// Tells the CPU that `from` has put something into its mailbox; wakes it if it sleeps.
-    pub(crate) fn ring(&self, from: CpuId) {
-        if self.doorbell.ring(u32::from(from.0)) {
-            self.wake();
-        }
-    }
-
-    pub(crate) fn wake(&self) {
-        if let Some(waker) = self.waker.get() {
-            waker.wake();
-        }
-    }
 }
 
 /// The ends of one CPU towards another.

@@ -3,23 +3,27 @@
 //! The first frame of each end says who it is; until then nothing else is read, and from then on only the kinds of
 //! frames that fit. What is wrong is answered with a `Reject` that says what to do, and the connection is closed.
 
+use std::collections::BTreeMap;
+
 use quorate_engine::engine::Engine;
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::machine::command::Op;
 use quorate_engine::output::Token;
 use quorate_engine::router::Router;
+use quorate_engine::router::leaders::{self, Leader};
 use quorate_engine::versions::Versions;
 
-use crate::node::greeting::{self, DoorKind, Objection};
+use crate::context::facts::Facts;
+use crate::context::greeting::{self, DoorKind, Objection};
 use crate::resp::plan::PlanError;
 use crate::transport::{Close, ConnId};
 use crate::wire::{
-    About, Body, Certainty, DecodeError, Frame, FrameReader, Hello, Refusal, RefusalCode, Reject, RejectCode, Role,
+    Body, Certainty, DecodeError, Frame, FrameReader, Hello, Refusal, RefusalCode, Reject, RejectCode, Request, Role,
     Stage, StatusReply, WIRE_VERSION, Welcome, push_address,
 };
 
 use super::dispatch::encode_message;
-use super::ending::Ending;
+use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::origin::Origin;
 use super::peers::Greeted;
@@ -177,31 +181,16 @@ impl Cpu {
                 self.on_message(envelope);
                 Next::Stay
             }
-            // A peer has checked what it forwards, and may hear of a new version before this node does.
-            (Body::Request(request), Party::Client)
-                if request.command.needs_upgrade(self.front.shared.feature_version()) =>
-            {
-                let (code, error) = match self.front.run {
-                    Some(_) => (RefusalCode::NotBuilt, PlanError::NeedsUpgrade),
-                    None => (RefusalCode::Unavailable, PlanError::Starting),
-                };
-                self.refuse(conn, request.head.number, code, &error.to_string());
+            (Body::Request(request), Party::Client) => {
+                self.handle_client_request(
+                    Origin::Native { conn, number: request.head.number },
+                    frame.about.group,
+                    request,
+                );
                 Next::Stay
             }
-            (Body::Request(request), Party::Peer { replica }) if Versions::is_message(&request.command) => {
-                self.receive_versions(replica, frame.about.group, &request.command);
-                Next::Stay
-            }
-            (Body::Request(request), Party::Peer { .. }) if Router::<Origin>::is_message(&request.command) => {
-                let Front { router, outbox, backlog, now, .. } = &mut self.front;
-                match (router.receive(&mut self.engine, *now, &request.command), outbox.buffer(conn)) {
-                    (Some(reply), Ok(buffer)) => encode_message(buffer.as_vec(), frame.about.group, &reply),
-                    _ => backlog.retry_reads(),
-                }
-                Next::Stay
-            }
-            (Body::Request(request), Party::Client | Party::Peer { .. }) => {
-                self.handle_request(conn, frame.about.group, request);
+            (Body::Request(request), Party::Peer { replica }) => {
+                self.handle_peer_request((conn, replica), frame.about.group, request);
                 Next::Stay
             }
             (Body::Reply(reply), Party::Peer { .. }) => {
@@ -298,29 +287,79 @@ impl Cpu {
         }
     }
 
-    fn handle_request(&mut self, conn: ConnId, group: GroupId, request: &crate::wire::Request<'_>) {
-        let number = request.head.number;
-        let origin = Origin::Native { conn, number };
+    #[inline]
+    fn handle_peer_request(&mut self, (conn, peer): (ConnId, ReplicaId), group: GroupId, request: &Request<'_>) {
+        if Versions::is_message(&request.command) {
+            self.receive_versions(peer, group, &request.command);
+        } else if Router::<Origin>::is_message(&request.command) {
+            let Front { router, outbox, backlog, now, .. } = &mut self.front;
+            match (router.receive(&mut self.engine, *now, &request.command), outbox.buffer(conn)) {
+                (Some(reply), Ok(buffer)) => encode_message(buffer.as_vec(), group, &reply),
+                _ => backlog.retry_reads(),
+            }
+        } else {
+            // The peer has checked the feature version, and may hear of a new one before this node does.
+            self.handle_request(Origin::Native { conn, number: request.head.number }, group, request);
+        }
+    }
+
+    pub(super) fn handle_client_request(&mut self, origin: Origin, group: GroupId, request: &Request<'_>) {
+        if let Some(known) = leaders::known_version(&request.command) {
+            let answer = self.front.leader_map(known);
+            return self.front.finish(origin, &Ending::of_node(&answer));
+        }
+        if !request.command.needs_upgrade(self.front.shared.feature_version()) {
+            return self.handle_request(origin, group, request);
+        }
+        let (code, error) = match self.front.run {
+            Some(_) => (RefusalCode::NotBuilt, PlanError::NeedsUpgrade),
+            None => (RefusalCode::Unavailable, PlanError::Starting),
+        };
+        self.refuse(origin, code, &error.to_string());
+    }
+
+    fn handle_request(&mut self, origin: Origin, group: GroupId, request: &Request<'_>) {
         let task = task_of(&self.front.facts, group, request);
         match objection(&self.front, &task) {
             None if self.front.is_stopping => {
                 let text = "UNAVAILABLE this node is shutting down; connect to another node";
-                self.refuse(conn, number, RefusalCode::Stopping, text);
+                self.refuse(origin, RefusalCode::Stopping, text);
             }
             None => {
                 let command = &request.command;
-                if command.op == Op::Lease && command.patience_ns() > 0 {
+                if let Origin::Native { conn, number } = origin
+                    && command.op == Op::Lease
+                    && command.patience_ns() > 0
+                {
                     self.front.orphans.add(conn, number, command.key.into());
                 }
                 self.execute(origin, &task);
             }
-            Some((code, text)) => self.refuse(conn, number, code, text),
+            Some((code, text)) => self.refuse(origin, code, text),
         }
     }
 
-    fn refuse(&mut self, conn: ConnId, number: u64, code: RefusalCode, text: &str) {
-        let refusal = Refusal { number, certainty: Certainty::Never, code, details: [0; 2], text };
-        self.front.send_frame(conn, |out| refusal.encode(out, About::NOTHING));
+    fn refuse(&mut self, origin: Origin, code: RefusalCode, text: &str) {
+        self.front.finish(origin, &Ending::Failed(Failed::never(code, [0; 2], text)));
+    }
+}
+
+impl Front {
+    /// Answers a client that asks which CPU of which node leads each group.
+    fn leader_map(&self, known_version: u64) -> Vec<u8> {
+        let (table, own) = (self.router.table(), (self.facts.node, self.id));
+        let cpu_counts: BTreeMap<NodeId, u16> =
+            self.peers.cpu_counts().chain([(own.0, self.facts.cpu_count)]).collect();
+        let leader_of = |group| {
+            let node = table.leader(group)?;
+            let leader = (node, Facts::cpu_of(group, *cpu_counts.get(&node)?));
+            Some(if leader == own { Leader::Here } else { Leader::At(leader.0, leader.1) })
+        };
+        // A node that answers reads from its own memory is where its clients want to be.
+        if !self.facts.settings.reads_any().is_empty() {
+            return leaders::encode_none();
+        }
+        leaders::encode(table.version(), known_version, self.facts.groups().map(leader_of))
     }
 }
 

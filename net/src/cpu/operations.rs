@@ -10,7 +10,7 @@ use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::output::Token;
 use quorate_engine::router::{Effect, Executor};
 
-use crate::control::exchange::CorePart;
+use crate::context::exchange::CorePart;
 use crate::resp::Args;
 use crate::resp::table::CommandId;
 use crate::transport::ConnId;

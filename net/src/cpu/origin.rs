@@ -14,6 +14,10 @@ pub(crate) enum Origin {
     Resp { conn: ConnId, place: u64, part: u32 },
     /// A connection that speaks the native protocol, client or peer, under a number of its own.
     Native { conn: ConnId, number: u64 },
+    /// An in-process handle.
+    Handle { number: u64 },
+    /// This CPU, scanning for the first `KEYS` in its queue.
+    Listing,
     /// Another CPU of this node, under a token of its own.
     Cpu { cpu: CpuId, key: u64 },
     /// This CPU, settling the write that this entry proposed. The write's sender gets the answer.

@@ -18,8 +18,8 @@ use std::time::Duration;
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
-use crate::node::facts::Facts;
-use crate::node::members::Members;
+use crate::context::facts::Facts;
+use crate::context::members::Members;
 use crate::transport::{ConnId, Outbox};
 
 const RETRY_FIRST: Duration = Duration::from_millis(20);

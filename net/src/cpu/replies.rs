@@ -253,10 +253,7 @@ impl Replies {
             Ending::Accepted { .. } => {}
             Ending::Done { .. } if error.is_some() => {}
             Ending::Done { answer, .. } if *bytes + answer.len() > bytes_max => {
-                *error = Some(format!(
-                    "ERR the reply is longer than {bytes_max} bytes (limits.output_max): ask for fewer keys at a time, or walk \
-                     them with SCAN"
-                ));
+                *error = Some(too_long(bytes_max));
             }
             Ending::Done { answer, .. } => {
                 answers[part as usize].extend_from_slice(answer);
@@ -370,6 +367,13 @@ impl Replies {
             self.spare.push(buffer);
         }
     }
+}
+
+pub(super) fn too_long(bytes_max: usize) -> String {
+    format!(
+        "ERR the reply is longer than {bytes_max} bytes (limits.output_max): ask for fewer keys at a time, or walk them \
+         with SCAN"
+    )
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@
 //! `CLIENT ORDERED` is on.
 //!
 //! # Bounds
-//! A connection that owes `limits.pipeline_max` replies, or does not read what it is sent, is not read from until that
-//! has changed. One that lets `limits.output_max` pile up (subscribers can) is closed. A reply longer than that is refused,
-//! and answers of kilobytes are, while a connection or all together hold back much; see `front`. Connections with long pipelines take
-//! turns; see `backlog`.
+//! A connection that owes `limits.pipeline_max` replies, or does not read them, has no further requests executed. Up to
+//! `limits.output_max` of its input is still buffered, so that a client that writes a whole pipeline before it reads does not
+//! deadlock. A connection that lets `limits.output_max` of output pile up (subscribers can) is closed, and a longer reply is
+//! refused; see `budget`. Connections with long pipelines take turns; see `backlog`.
 
 mod reads;
 mod submit;
@@ -36,14 +36,14 @@ use super::commands::{self, plan};
 use super::conns::Conn;
 use super::ending::Ending;
 use super::front::Front;
-use super::key_counters::is_lookup;
-use super::pubsub::Kind;
 use super::replies::{Parts as ReplyParts, Read, Replies, Waiting};
 use super::server::Finish;
 use super::shard::{Narrowed, Scope};
 use super::transaction::{self, TransactionState};
 use super::view::View;
 use super::{Cpu, coherence};
+use crate::context::key_counters::is_lookup;
+use crate::context::pubsub::Kind;
 use reads::QueuedReads;
 
 /// One connection.
@@ -713,6 +713,14 @@ impl Resp {
                 self.own_writes.push_front((about.group, index));
             }
         }
+    }
+
+    /// Records one step of a read that is answered later.
+    pub(super) fn record_partial_read(&mut self, place: u64, ending: &Ending<'_>) {
+        if let Some(waiting) = self.replies.waiting(place) {
+            waiting.meta.note(ending);
+        }
+        self.record_outcome((place, Effect::None, false), ending);
     }
 
     /// Notes what was read if the client keeps copies of it.

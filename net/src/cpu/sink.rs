@@ -31,7 +31,7 @@ use quorate_engine::time::Instant;
 use quorate_engine::{Level, Request};
 
 use crate::config::{DatabaseAddress, SinkMode, SinkSettings};
-use crate::control::exchange::FromDatabase;
+use crate::context::exchange::FromDatabase;
 use crate::sink::{CpuProgress, Outlet};
 use crate::wire::{About, Audience, Certainty, Publish, RefusalCode};
 

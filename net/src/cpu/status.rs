@@ -5,13 +5,13 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::router::{Route, RoutingTable};
 use quorate_engine::{GroupState, GroupStatus, MemberStatus, Standing};
 
-use crate::control::exchange::CorePart;
+use crate::context::exchange::CorePart;
 use crate::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
 use crate::resp::Encoder;
 
 use super::Cpu;
-use super::census::run_names;
 use super::cluster::Map;
+use crate::context::census::run_names;
 
 /// What is shown of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

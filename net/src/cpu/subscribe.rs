@@ -8,9 +8,9 @@ use crate::wire::{Audience, Publish};
 
 use super::Cpu;
 use super::front::Front;
-use super::key_events::is_about_keys;
-use super::pubsub::{Kind, SUBSCRIPTIONS_MAX};
 use super::resp::Step;
+use crate::context::pubsub::is_about_keys;
+use crate::context::pubsub::{Kind, SUBSCRIPTIONS_MAX};
 
 impl Cpu {
     /// Answers the commands about channels; `None` if it is none of them.

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::clock;
-use crate::node::Counters;
+use crate::context::Counters;
 use crate::resp::session::{AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings};
 
 use super::front::Front;

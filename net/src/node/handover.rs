@@ -18,7 +18,7 @@ use quorate_engine::ids::{CpuId, GroupId};
 
 use super::Shared;
 use super::facts::Facts;
-use crate::cpu::{Census, GroupCensus, Lead};
+use crate::context::census::{Census, GroupCensus, Lead};
 
 /// Limit of the whole handover: half of the 10 s that Docker allows before SIGKILL.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use quorate_engine::ids::CpuId;
 use quorate_engine::sink::Row;
 use serde::{Deserialize, Serialize};
 
-use crate::control::exchange::FromDatabase;
+use crate::context::exchange::FromDatabase;
 
 use super::copies::{Age, BUNDLE, Bundle, Copies, Verdict};
 use super::{Database, Page, Writer};

@@ -46,6 +46,64 @@ fn reads_that_waited_together_are_not_all_answered_in_one_turn() {
     assert!(growth < 128 << 20, "300 MiB were asked for, and the node grew by {growth} bytes");
 }
 
+/// As redis-py does it: the whole pipeline is written before any reply is read.
+#[test]
+fn long_read_pipelines_get_every_value() {
+    let cluster = Cluster::start(&Shape::three().partitions(3));
+    for (count, len) in [(5_000, 10_000), (150_000, 200), (60, 1 << 20)] {
+        let (mut resp, value) = (cluster.connect(1), "x".repeat(len));
+        let keys: Vec<String> = (0..12).map(|number| format!("{number:045}")).collect();
+        keys.iter().for_each(|key| assert_eq!(resp.ask(&["SET", key, &value]), Reply::ok()));
+        let mut requests = Vec::new();
+        keys.iter().cycle().take(count).for_each(|key| push_request(&mut requests, &["GET", key]));
+        resp.send_bytes(&requests);
+        let expected = Reply::bulk(&value);
+        for number in 0..count {
+            let reply = resp.receive();
+            assert!(reply == expected, "reply {number} of {count}: {}", shown(&reply));
+        }
+    }
+    assert_no_connection_was_lost(&cluster);
+}
+
+#[test]
+fn keys_is_limited_by_what_matches_and_keeps_its_place_in_a_pipeline() {
+    let shape = Shape::three().cpus(&[2, 1, 1]).partitions(2);
+    let cluster = Cluster::start(&shape.set_text("limits", "output_max", "2 MiB"));
+    let mut resp = cluster.connect(1);
+    let keys: Vec<String> = (0..12_000).map(|number| format!("{number:0200}")).collect();
+    for chunk in keys.chunks(500) {
+        assert!(resp.pipeline(chunk.iter().map(|key| vec!["SET", key, "x"])).iter().all(|reply| *reply == Reply::ok()));
+    }
+    assert_eq!(resp.ask(&["KEYS", "*nothing*"]), Reply::Array(Vec::new()));
+    assert!(resp.ask(&["KEYS", "*"]).error().contains("SCAN"));
+    let Reply::Array(found) = resp.ask(&["KEYS", "*7"]) else { panic!("a list") };
+    assert_eq!(found.len(), 1_200);
+    assert!(keys.iter().filter(|key| key.ends_with('7')).all(|key| found.contains(&Reply::bulk(key))));
+
+    let requests =
+        [vec!["SET", "a", "x"], vec!["KEYS", "?"], vec!["SET", "b", "x"], vec!["DEL", "a"], vec!["KEYS", "?"]];
+    let only = |key| Reply::Array(vec![Reply::bulk(key)]);
+    assert_eq!(resp.pipeline(requests.into_iter()), [Reply::ok(), only("a"), Reply::ok(), Reply::Int(1), only("b")]);
+}
+
+#[test]
+fn flushed_memory_returns_to_the_system() {
+    let cluster = Cluster::start(&Shape::one().partitions(4));
+    let (mut resp, value) = (cluster.connect(1), "x".repeat(10_000));
+    let keys: Vec<String> = (0..12_000).map(|number| format!("key:{number}")).collect();
+    for chunk in keys.chunks(100) {
+        assert!(
+            resp.pipeline(chunk.iter().map(|key| vec!["SET", key, &value])).iter().all(|reply| *reply == Reply::ok())
+        );
+    }
+    let full = cluster.node(1).memory_bytes("VmRSS");
+    assert_eq!(resp.ask(&["FLUSHALL"]), Reply::ok());
+    until("half of the 120 MB is returned", || {
+        (cluster.node(1).memory_bytes("VmRSS") + 60_000_000 < full).then_some(())
+    });
+}
+
 #[test]
 fn nodes_that_owe_each_other_large_replies_do_not_wait_for_each_other() {
     for io in ["auto", "mio"] {

@@ -126,6 +126,20 @@ fn the_delay_buffer_is_filled_and_compared_with_set() -> Result<()> {
 }
 
 #[test]
+fn latency_is_compared_with_the_floor() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    let flags = "--json latency --partitions 4 --keys 2000 --rate 500 --count 200 --rounds 1".split(' ');
+    let output = std::process::Command::new(harness).args(flags).output()?;
+    assert!(output.status.success(), "{output:?}");
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>().flatten();
+    assert_eq!(
+        lines.filter(|line| line["baseline"] == "floor" && line["ratio"]["median"].as_f64() > Some(0.0)).count(),
+        4
+    );
+    Ok(())
+}
+
+#[test]
 fn throughput_is_compared_across_partition_counts() -> Result<()> {
     let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
     if quorate_perf::process::find_program("redis-benchmark").is_none() {

@@ -15,7 +15,7 @@ pub(crate) enum Kind {
     ReadIndexQuery,
     /// Leader to follower: their read indexes. `time` is the round.
     ReadIndexReply,
-    /// Client to node: which node leads each group?
+    /// Client to node: which CPU of which node leads each group? `time` is the version that the client has.
     Leaders,
 }
 

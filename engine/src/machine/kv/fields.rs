@@ -23,9 +23,11 @@ pub(crate) enum OwnedFields {
     Tree(Tree),
 }
 
+pub(super) type FieldTree = BTreeMap<Key, Vec<u8>>;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tree {
-    fields: BTreeMap<Key, Vec<u8>>,
+    fields: FieldTree,
     /// Wrapping sum of the digests of all fields.
     digest: u64,
     len_bytes: usize,
@@ -107,6 +109,12 @@ impl Default for OwnedFields {
 }
 
 impl OwnedFields {
+    /// Empties the hash and returns its fields, if it has more than `len`.
+    pub(super) fn take_over(&mut self, len: usize) -> Option<FieldTree> {
+        let Self::Tree(tree) = self else { return None };
+        (tree.fields.len() > len).then(|| core::mem::take(tree).fields)
+    }
+
     pub(super) fn from_packed(packed: &[u8]) -> Self {
         Self::Packed(packed.into())
     }

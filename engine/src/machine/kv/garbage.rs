@@ -1,17 +1,21 @@
-//! Keys that a flush has removed and that are freed a slice at a time. Freeing millions in one turn would keep a leader
+//! Flushed keys and removed large hashes, which are freed a slice at a time. Freeing millions in one turn would keep a leader
 //! from answering for longer than its lease.
 
-use super::{Deadlines, SlotKeys};
+use super::fields::FieldTree;
+use super::{Deadlines, Item, SlotKeys};
 
 /// A slice is at least so many items, or this fraction of all: freeing outpaces any rate of writes and flushes.
 const SLICE_LEN_MIN: usize = 1024;
 const SLICES: usize = 512;
+/// More hashes than this are freed at once, which bounds the garbage of a store that nobody collects.
+const HASHES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Garbage {
     tables: Vec<SlotKeys>,
     deadlines: Vec<Deadlines>,
-    /// Keys and deadlines.
+    hashes: Vec<FieldTree>,
+    /// Keys, deadlines and fields.
     len: usize,
 }
 
@@ -20,28 +24,61 @@ impl Garbage {
     pub(super) fn of(tables: &mut [SlotKeys], deadlines: Deadlines) -> Self {
         let tables: Vec<SlotKeys> = tables.iter_mut().map(core::mem::take).filter(|table| table.len() > 0).collect();
         let len = deadlines.len() + tables.iter().map(SlotKeys::len).sum::<usize>();
-        if len < 64 { Self::default() } else { Self { tables, deadlines: vec![deadlines], len } }
+        let mut garbage = Self { tables, deadlines: vec![deadlines], hashes: Vec::new(), len };
+        if len < 64 {
+            garbage.free(len);
+        }
+        garbage
+    }
+
+    /// Takes the fields of an item that is removed or overwritten, if they are too many to free at once.
+    #[inline]
+    pub(super) fn take_fields(&mut self, item: &mut Item) {
+        if let Some(fields) = item.take_fields_over(SLICE_LEN_MIN).filter(|_| self.hashes.len() < HASHES_MAX) {
+            self.len += fields.len();
+            self.hashes.push(fields);
+        }
     }
 
     pub(crate) fn append(&mut self, other: &mut Self) {
         self.tables.append(&mut other.tables);
         self.deadlines.append(&mut other.deadlines);
+        self.hashes.append(&mut other.hashes);
         self.len += core::mem::take(&mut other.len);
     }
 
     #[cold]
     pub(crate) fn free_slice(&mut self) {
-        let goal = self.len.saturating_sub(SLICE_LEN_MIN.max(self.len / SLICES));
-        while self.len > goal {
-            self.len -= match (self.tables.last_mut(), self.deadlines.last_mut()) {
-                (Some(SlotKeys::Sorted(tree)), _) if !tree.is_empty() => usize::from(tree.pop_last().is_some()),
-                (Some(_), _) => self.tables.pop().map_or(0, |table| table.len()),
-                (None, Some(deadlines)) if !deadlines.is_empty() => usize::from(deadlines.pop_last().is_some()),
-                (None, _) => self.deadlines.pop().map_or(self.len, |_| 0),
-            };
+        self.free(SLICE_LEN_MIN.max(self.len / SLICES));
+    }
+
+    fn free(&mut self, count: usize) {
+        let mut freed = 0;
+        while freed < count && !self.is_empty() {
+            let len = self.free_next();
+            self.len -= len;
+            freed += len;
         }
         if self.is_empty() {
             *self = Self::default();
+        }
+    }
+
+    /// Frees one small table, or one element of a tree. Returns how many elements that were.
+    fn free_next(&mut self) -> usize {
+        match (self.tables.last_mut(), self.deadlines.last_mut(), self.hashes.last_mut()) {
+            (Some(SlotKeys::Sorted(tree)), ..) if !tree.is_empty() => {
+                tree.pop_last().into_iter().for_each(|(_, mut item)| self.take_fields(&mut item));
+                1
+            }
+            (Some(_), ..) => match self.tables.pop() {
+                Some(SlotKeys::Hashed(table)) => table.into_iter().map(|mut item| self.take_fields(&mut item)).count(),
+                Some(SlotKeys::Sorted(_)) | None => 0,
+            },
+            (None, Some(deadlines), _) if !deadlines.is_empty() => usize::from(deadlines.pop_last().is_some()),
+            (None, Some(_), _) => self.deadlines.pop().map_or(0, |_| 0),
+            (None, None, Some(fields)) if !fields.is_empty() => usize::from(fields.pop_last().is_some()),
+            (None, None, _) => self.hashes.pop().map_or(self.len, |_| 0),
         }
     }
 

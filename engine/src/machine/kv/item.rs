@@ -9,7 +9,7 @@
 //!
 //! This layout is private to a process; snapshots and digests do not depend on it.
 
-use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
+use super::fields::{FieldTree, Fields, OwnedFields, PACKED_BYTES_MAX};
 use super::overwrite;
 use crate::ids::LogIndex;
 use crate::sync::hardware::prefetch;
@@ -174,6 +174,13 @@ impl Item {
             flat[start - size_of::<u64>()..start].copy_from_slice(&deadline.0.to_le_bytes());
         }
         true
+    }
+
+    /// Empties a hash of more than `len` fields, and returns them.
+    #[inline]
+    pub(super) fn take_fields_over(&mut self, len: usize) -> Option<FieldTree> {
+        let Pointee::Boxed(Large { value: OwnedValue::Hash(fields), .. }) = self.0.get_mut() else { return None };
+        fields.take_over(len)
     }
 
     fn replace(&mut self, mut new: Self) {

@@ -3,7 +3,7 @@
 use quorate_engine::versions::Stats;
 
 use super::{Labels, Page, whole};
-use crate::cpu::Census;
+use crate::context::census::Census;
 
 impl Page {
     /// Adds the sums over all CPUs, unless one has not answered.

@@ -15,6 +15,7 @@ use crate::cpu::replies::{Parts as ReplyParts, Waiting};
 use crate::cpu::server::Finish;
 use crate::cpu::sink::Outflow;
 use crate::resp::plan::{Parts, Plan};
+use crate::resp::render::{Filter, Shape};
 use crate::transport::ConnId;
 
 /// How a request is ordered among those of its connection.
@@ -49,7 +50,8 @@ impl Cpu {
         let defers_writes = self.outflow.as_ref().is_some_and(Outflow::delays_writes);
         let Some(resp) = self.front.conns.resp_mut(conn) else { return Order::Stall };
         let (session, queued_len) = (resp.replies.session(), resp.reads.len());
-        let has_earlier = !resp.replies.is_empty() || resp.transaction.has_watches();
+        let has_earlier_replies = !resp.replies.is_empty();
+        let has_earlier = has_earlier_replies || resp.transaction.has_watches();
         let floor = session.floor(effect, resp.reads_here || may_read_here, has_earlier);
         let queued = queued.filter(|_| floor == Floor::None && !resp.is_tracking && !resp.brings.has_request());
         // A lone read goes to the leader, which takes no longer.
@@ -60,7 +62,10 @@ impl Cpu {
         let overtakes = queued_len > 0 && queued.is_none();
         let is_throttled = read.is_some_and(|read| read.command.op.reads_keys())
             && !(session.has_read_window(queued_len) && resp.replies.held_bytes() <= self.front.budget.high_water());
-        let must_wait = overtakes || is_throttled || session.must_wait(effect, defers_writes);
+        let must_wait = overtakes
+            || is_throttled
+            || (has_earlier_replies && listing_filter(plan).is_some())
+            || session.must_wait(effect, defers_writes);
         if must_wait { Order::Stall } else { Order::Submit(floor) }
     }
 
@@ -82,6 +87,7 @@ impl Cpu {
         let all = wish.groups.map_or(slots.group_count() as usize, <[_]>::len);
         let (level, finish, count) = match wish.plan {
             Plan::Parts { level, shape } => (level, Finish::Render(shape), parts.len()),
+            Plan::EveryGroup { level, shape: Shape::Keys(_) } => (level, Finish::Render(Shape::Keys(Filter::All)), 1),
             Plan::EveryGroup { level, shape } => (level, Finish::Render(shape), all),
             Plan::AnyGroup { shape } => {
                 let first = slots.group_of(parts.get(0).slot);
@@ -104,9 +110,14 @@ impl Cpu {
         let place = resp.add(waiting, parts);
         match order {
             Order::Queue(task) => self.front.queue_read(conn, Origin::Resp { conn, place, part: 0 }, &task),
-            Order::Submit(floor) => {
-                self.submit_parts((conn, place), (&wish, parts, count), (level, floor), id.as_deref())
-            }
+            Order::Submit(floor) => match listing_filter(wish.plan) {
+                None => self.submit_parts((conn, place), (&wish, parts, count), (level, floor), id.as_deref()),
+                Some(filter) => {
+                    let pattern = (filter == Filter::Pattern).then(|| parts.pattern());
+                    let groups = wish.groups.map_or_else(|| self.front.facts.groups().collect(), <[_]>::to_vec);
+                    self.front.listings.add((conn, place), (level, floor), pattern, groups.into());
+                }
+            },
             Order::Stall => {}
         }
         Step::Handled
@@ -144,6 +155,12 @@ impl Cpu {
             self.execute(Origin::Resp { conn, place, part }, &task);
         }
     }
+}
+
+/// Returns the filter of a plan, if it is that of `KEYS`.
+#[inline]
+fn listing_filter(plan: Plan) -> Option<Filter> {
+    if let Plan::EveryGroup { shape: Shape::Keys(filter), .. } = plan { Some(filter) } else { None }
 }
 
 /// Whether a request may change keys: what else it is answered with is the entry of somebody else.

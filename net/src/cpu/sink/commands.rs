@@ -5,7 +5,7 @@ use quorate_engine::sink::{Progress, State as Stage};
 
 use crate::clock;
 use crate::config::{SinkMode, SinkSettings};
-use crate::control::exchange::FromDatabase;
+use crate::context::exchange::FromDatabase;
 use crate::cpu::front::Front;
 use crate::resp::Encoder;
 use crate::resp::table::CommandId;

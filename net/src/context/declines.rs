@@ -21,24 +21,24 @@ struct Inner {
 }
 
 impl Declines {
-    pub(super) fn set_own(&self, groups: BTreeSet<GroupId>) {
+    pub(crate) fn set_own(&self, groups: BTreeSet<GroupId>) {
         let mut inner = self.0.lock();
         inner.is_unsent |= inner.own != groups;
         inner.own = groups;
     }
 
-    pub(super) fn is_unsent(&self) -> bool {
+    pub(crate) fn is_unsent(&self) -> bool {
         self.0.lock().is_unsent
     }
 
     /// Returns what the next heartbeat declines, and counts it as sent.
-    pub(super) fn for_heartbeat(&self) -> BTreeSet<GroupId> {
+    pub(crate) fn for_heartbeat(&self) -> BTreeSet<GroupId> {
         let mut inner = self.0.lock();
         inner.is_unsent = false;
         inner.own.clone()
     }
 
-    pub(super) fn record(&self, heartbeat: &Heartbeat) {
+    pub(crate) fn record(&self, heartbeat: &Heartbeat) {
         let groups = heartbeat.without_quorum.iter().copied().collect();
         self.0.lock().others.insert(heartbeat.from.node, (heartbeat.from, groups));
     }

@@ -29,11 +29,12 @@ use quorate_engine::sink::{Answer, Kept, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
 
+use super::bell::Bell;
+use super::census::Census;
 use super::declines::Declines;
+use super::members::Members;
 use super::quorums::QuorumView;
 use super::tally::{NodeRun, Tally};
-use crate::cpu::{Bell, Census};
-use crate::node::members::Members;
 use crate::sink::Halt;
 use crate::transport::Waker;
 
@@ -160,6 +161,17 @@ pub(crate) struct Mail {
     pub(crate) has_events: bool,
     /// Who wants to know how its groups are.
     pub(crate) census: Vec<oneshot::Sender<Census>>,
+    /// Requests of in-process handles. Each blocks a thread, which bounds their number.
+    pub(crate) calls: Vec<Call>,
+}
+
+/// A request of an in-process handle.
+#[derive(Debug)]
+pub(crate) struct Call {
+    /// A request frame of the native protocol.
+    pub(crate) frame: Vec<u8>,
+    /// Takes the reply frame.
+    pub(crate) reply: mpsc::SyncSender<Vec<u8>>,
 }
 
 /// What a CPU is told of the database.
@@ -242,7 +254,7 @@ impl Exchange {
     }
 
     /// Tells all CPUs of N, R, W and zones.
-    pub(super) fn post_quorum_policy(&self, policy: &QuorumPolicy) {
+    pub(crate) fn post_quorum_policy(&self, policy: &QuorumPolicy) {
         self.post(|mail| mail.quorum_policy = Some(policy.clone()));
     }
 
@@ -374,6 +386,23 @@ impl Exchange {
         answer
     }
 
+    /// Leaves a request for a CPU. Returns `false` if the node has stopped.
+    pub(crate) fn post_call(&self, cpu: CpuId, call: Call) -> bool {
+        let desk = self.desk(cpu);
+        let mut mail = desk.mail.lock();
+        // Under the lock: `end` drops every call that was posted before it.
+        if self.is_over.load(Ordering::Acquire) {
+            return false;
+        }
+        mail.calls.push(call);
+        drop(mail);
+        desk.has_mail.store(true, Ordering::Release);
+        if desk.bell.doorbell.ring(CONTROL_BIT) {
+            desk.bell.wake();
+        }
+        true
+    }
+
     /// Whether `node` is draining or drained.
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.tally.lock().is_draining(node)
@@ -388,6 +417,7 @@ impl Exchange {
     /// Has the control thread end.
     pub(crate) fn end(&self) {
         self.is_over.store(true, Ordering::Release);
+        self.cpus.iter().for_each(|desk| desk.mail.lock().calls.clear());
         self.wake_control();
     }
 

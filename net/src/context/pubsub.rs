@@ -15,7 +15,19 @@ use crate::resp::glob;
 use crate::transport::ConnId;
 use crate::wire::Audience;
 
-use super::key_events::{is_about_keys, matches};
+/// What the channels of key events begin with, and nobody else's should.
+const RESERVED: &[u8] = b"__key";
+
+/// Whether a subscription is about key events.
+pub(crate) fn is_about_keys(name: &[u8]) -> bool {
+    name.starts_with(RESERVED)
+}
+
+/// Whether a pattern stands for a channel: for those of key events only if it says so. Who wants to hear of everything that is published
+/// does not mean every write.
+fn matches(pattern: &[u8], channel: &[u8]) -> bool {
+    (is_about_keys(pattern) || !is_about_keys(channel)) && glob::matches(pattern, channel)
+}
 
 /// Most channels, patterns and sharded channels of one connection, together.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;
@@ -100,7 +112,7 @@ pub(crate) struct Subscriptions {
 
 impl Subscriptions {
     /// Whether any of them is about what happens to keys.
-    pub(super) fn has_key_events(&self) -> bool {
+    pub(crate) fn has_key_events(&self) -> bool {
         let mut names = self.channels.keys().chain(self.patterns.iter().map(|(pattern, _)| pattern));
         names.any(|name| is_about_keys(name))
     }

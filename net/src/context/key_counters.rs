@@ -23,7 +23,7 @@ pub(crate) struct KeyCounters {
 impl KeyCounters {
     /// Counts each value in the answer of a [lookup](is_lookup).
     #[inline]
-    pub(super) fn record_lookup(&self, mut answer: &[u8]) {
+    pub(crate) fn record_lookup(&self, mut answer: &[u8]) {
         while let Some((head, rest)) = Answer::read(answer) {
             answer = if let Answer::Map { .. } = head { &[] } else { rest };
             let counter = match head {
@@ -36,35 +36,35 @@ impl KeyCounters {
     }
 
     /// Publishes the totals of this CPU's replicas.
-    pub(super) fn publish(&self, stats: KeyStats) {
+    pub(crate) fn publish(&self, stats: KeyStats) {
         let previous = std::mem::replace(&mut *self.published.lock(), stats);
         // A replica that installs a snapshot counts from zero again; the published counter never falls.
         self.expired.fetch_add(stats.expired.saturating_sub(previous.expired), Relaxed);
     }
 
-    pub(super) fn reset(&self) {
+    pub(crate) fn reset(&self) {
         [&self.hits, &self.misses, &self.expired].into_iter().for_each(|counter| counter.store(0, Relaxed));
     }
 
-    pub(super) fn stats(&self) -> KeyStats {
+    pub(crate) fn stats(&self) -> KeyStats {
         *self.published.lock()
     }
 
-    pub(super) fn hits(&self) -> &AtomicU64 {
+    pub(crate) fn hits(&self) -> &AtomicU64 {
         &self.hits
     }
 
-    pub(super) fn misses(&self) -> &AtomicU64 {
+    pub(crate) fn misses(&self) -> &AtomicU64 {
         &self.misses
     }
 
-    pub(super) fn expired(&self) -> &AtomicU64 {
+    pub(crate) fn expired(&self) -> &AtomicU64 {
         &self.expired
     }
 }
 
 /// Whether a command counts toward `keyspace_hits` and `keyspace_misses`.
-pub(super) fn is_lookup(id: CommandId) -> bool {
+pub(crate) fn is_lookup(id: CommandId) -> bool {
     use CommandId::{Get, Getdel, Getex, Getset, Hget, Hgetall, Hmget, Mget};
     matches!(id, Get | Getdel | Getex | Getset | Mget | Hget | Hmget | Hgetall)
 }

@@ -1,0 +1,235 @@
+//! Direct connections to the CPUs that lead groups, and the map of which leads what.
+//!
+//! Both are only an optimisation: a node forwards what it does not lead, and the seed connection takes whatever has no direct one.
+//!
+//! # Bounds
+//! At most [`LINKS_MAX`] connections. The map is requested at most once per [`SUSPECT_AFTER`].
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::router::leaders::{self, Leader};
+use quorate_engine::time::Instant;
+
+use super::connection::Connection;
+use super::door::{Door, Doors};
+use super::lanes::{Lanes, Link};
+use super::window::Next;
+use super::{ClientOptions, Cluster, Outcome};
+use crate::wire::{About, Frame, RequestHead};
+
+/// The request number of a query for the map. No ticket is this small.
+pub(super) const QUERY_NUMBER: u64 = 1;
+/// A client that sends fewer commands gains less than the connections cost.
+const WARM_UP_COMMANDS: u64 = 64;
+const LINKS_MAX: usize = 64;
+const REFRESH_EVERY: Duration = Duration::from_secs(1);
+/// A leader that is silent for so long may have been replaced.
+const SUSPECT_AFTER: Duration = Duration::from_millis(50);
+/// One that has been replaced, and is silent for so long, is given up.
+const ABANDON_AFTER: Duration = Duration::from_millis(500);
+const RECONNECT_AFTER: Duration = Duration::from_secs(1);
+/// An idle connection is read this often, so that a command is not sent to a node that has closed it.
+const CHECK_IDLE_EVERY: Duration = Duration::from_millis(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    is_disabled: bool,
+    /// Whether the seed node gives a map, and its addresses are valid here.
+    is_offered: bool,
+    routable_count: u64,
+    /// `routable_count` and the time at the last query.
+    queried: (u64, Instant),
+    version: u64,
+    by_group: Vec<Link>,
+    /// `Link(n)` is at `n - 1`.
+    targets: Vec<Target>,
+}
+
+/// One CPU of one node.
+#[derive(Debug)]
+pub(super) struct Target {
+    node: NodeId,
+    address: SocketAddr,
+    /// Whether the map names it.
+    is_leader: bool,
+    connection: Option<Connection>,
+    connect_at: Instant,
+    read_at: Instant,
+    /// When a command was last sent while none was in flight.
+    busy_since: Instant,
+}
+
+impl Routes {
+    pub(super) fn set_enabled(&mut self, is_enabled: bool) {
+        self.is_disabled = !is_enabled;
+        self.forget_map();
+    }
+
+    /// Starts over with a new seed connection. A client that reaches its node by another address than the advertised one is
+    /// behind a proxy or tunnel, where the other advertised addresses may mean other machines.
+    pub(super) fn reset(&mut self, cluster: &Cluster, doors: &Doors) {
+        self.is_offered = cluster.addresses.iter().any(|(node, name)| *node == cluster.node && doors.is_current(name));
+        self.forget_map();
+    }
+
+    fn forget_map(&mut self) {
+        (self.version, self.queried) = (0, (0, Instant(0)));
+        self.by_group.clear();
+        self.targets.iter_mut().for_each(|target| target.is_leader = false);
+    }
+
+    /// Appends a query for the map, if one is due.
+    pub(super) fn query(&mut self, now: Instant, lanes: &Lanes, seed: &mut Vec<u8>) {
+        let age = now.since(self.queried.1);
+        if self.is_disabled || !self.is_offered || self.routable_count < WARM_UP_COMMANDS || age < SUSPECT_AFTER {
+            return;
+        }
+        let is_routine = age >= REFRESH_EVERY && self.routable_count > self.queried.0;
+        if is_routine || self.links().any(|(link, target)| lanes.is_busy(link) && target.silence(now) >= SUSPECT_AFTER)
+        {
+            self.queried = (self.routable_count, now);
+            let head = RequestHead { number: QUERY_NUMBER, ..RequestHead::default() };
+            head.encode(seed, About::NOTHING, &leaders::query(self.version));
+        }
+    }
+
+    /// Takes the reply to a query. A node of feature version 1 answers with an error.
+    pub(super) fn record_map(&mut self, outcome: Outcome<'_>, cluster: &Cluster, doors: &Doors) {
+        let Outcome::Done { answer, .. } = outcome else { return };
+        if answer == Answer::Ok || self.is_disabled {
+            return;
+        }
+        let queried = self.queried;
+        self.forget_map();
+        let Some((version, leaders)) = leaders::decode(answer) else { return self.is_offered = false };
+        (self.version, self.queried) = (version, queried);
+        let mut known = Vec::new();
+        for leader in leaders {
+            let link = known.iter().find(|(other, _)| *other == leader).map(|(_, link)| *link).unwrap_or_else(|| {
+                let link = self.add_leader(leader, cluster, doors).unwrap_or(Link::SEED);
+                known.push((leader, link));
+                link
+            });
+            self.by_group.push(link);
+        }
+    }
+
+    fn add_leader(&mut self, leader: Leader, cluster: &Cluster, doors: &Doors) -> Option<Link> {
+        let Leader::At(node, cpu) = leader else { return None };
+        let (_, name) = cluster.addresses.iter().find(|(other, _)| *other == node)?;
+        let mut address = doors.socket_address(name)?;
+        address.set_port(address.port().checked_add(1)?.checked_add(cpu.0)?);
+        let position = self.targets.iter().position(|target| (target.node, target.address) == (node, address));
+        if position.is_none() && self.targets.len() < LINKS_MAX {
+            let (connection, never) = (None, Instant(0));
+            self.targets.push(Target {
+                node,
+                address,
+                is_leader: true,
+                connection,
+                connect_at: never,
+                read_at: never,
+                busy_since: never,
+            });
+            return Some(Link(self.targets.len()));
+        }
+        self.targets[position?].is_leader = true;
+        Some(Link(position? + 1))
+    }
+
+    /// Returns the connection for a command, or `None` if the command has to wait for earlier ones of its group.
+    #[inline]
+    pub(super) fn choose(&mut self, next: Next, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Link> {
+        let Some(group) = next.group else { return Some(Link::SEED) };
+        let busy = lanes.link_of(group);
+        if !next.is_routable {
+            return busy.is_none_or(|link| link == Link::SEED).then_some(Link::SEED);
+        }
+        self.routable_count += 1;
+        busy.or_else(|| self.leader_link(group, lanes, options, now)).or(Some(Link::SEED))
+    }
+
+    /// Returns the connection to a group's leader if it is up, and otherwise starts to open it.
+    fn leader_link(&mut self, group: GroupId, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Link> {
+        let link = *self.by_group.get(group.0 as usize)?;
+        let target = self.target(link)?;
+        if target.connection.is_none() && now >= target.connect_at {
+            let door = Door { name: target.address.to_string(), address: target.address.into() };
+            target.connection = Connection::open(&door, options, options.connect_timeout, now).ok();
+            target.connect_at = now.saturating_add(RECONNECT_AFTER);
+        }
+        if !lanes.is_busy(link) {
+            target.busy_since = now;
+        }
+        target.connection.as_ref()?.is_up().then_some(link)
+    }
+
+    /// Returns the target of a direct connection.
+    pub(super) fn target(&mut self, link: Link) -> Option<&mut Target> {
+        self.targets.get_mut(link.0.checked_sub(1)?)
+    }
+
+    pub(super) fn links(&self) -> impl Iterator<Item = (Link, &Target)> {
+        (1..).map(Link).zip(&self.targets)
+    }
+
+    pub(super) fn links_mut(&mut self) -> impl Iterator<Item = (Link, &mut Target)> {
+        (1..).map(Link).zip(&mut self.targets)
+    }
+
+    /// Returns when a silent leader or a slow handshake needs attention.
+    pub(super) fn wake_at(&self, now: Instant, lanes: &Lanes) -> Option<Instant> {
+        let is_waiting = |(link, target): (Link, &Target)| {
+            lanes.is_busy(link) || target.connection.as_ref().is_some_and(|connection| !connection.is_up())
+        };
+        self.links().any(is_waiting).then(|| now.saturating_add(SUSPECT_AFTER))
+    }
+}
+
+impl Target {
+    pub(super) fn connection(&self) -> Option<&Connection> {
+        self.connection.as_ref()
+    }
+
+    pub(super) fn output(&mut self) -> Option<&mut Vec<u8>> {
+        self.connection.as_mut()?.output()
+    }
+
+    fn silence(&self, now: Instant) -> Duration {
+        self.connection.as_ref().map_or(Duration::ZERO, |connection| now.since(connection.heard().max(self.busy_since)))
+    }
+
+    pub(super) fn is_check_due(&self, now: Instant) -> bool {
+        self.connection.as_ref().is_some_and(|it| !it.is_up() || now.since(self.read_at) >= CHECK_IDLE_EVERY)
+    }
+
+    /// Sends and receives. Returns whether the connection is to be kept.
+    pub(super) fn exchange(
+        &mut self,
+        now: Instant,
+        (options, cluster): (&ClientOptions, &str),
+        on_frame: impl FnMut(Frame<'_>),
+    ) -> bool {
+        let Some(connection) = &mut self.connection else { return false };
+        self.read_at = now;
+        let sent = connection.advance(now).and_then(|()| connection.flush());
+        let greeted = sent.and_then(|()| connection.receive(now, options, on_frame));
+        greeted.is_ok_and(|greeted| greeted.is_none_or(|other| other.node == self.node && other.name == cluster))
+    }
+
+    /// Whether the connection is of no further use. `unanswered`: when a command was sent on it that has just timed out.
+    pub(super) fn is_spent(&self, now: Instant, is_busy: bool, unanswered: Option<Instant>) -> bool {
+        let Some(connection) = &self.connection else { return false };
+        let is_deaf = unanswered.is_some_and(|sent| connection.heard() <= sent) && self.silence(now) >= ABANDON_AFTER;
+        let is_unwanted = !self.is_leader || connection.farewell().is_some();
+        is_deaf || (is_unwanted && (!is_busy || (!self.is_leader && self.silence(now) >= ABANDON_AFTER)))
+    }
+
+    pub(super) fn close(&mut self, now: Instant) {
+        self.connection = None;
+        self.connect_at = now.saturating_add(RECONNECT_AFTER);
+    }
+}

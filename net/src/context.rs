@@ -1,0 +1,181 @@
+//! What the threads of a node share: its configuration, counters, and the mailboxes between CPUs and the control thread.
+//!
+//! [`node`](crate::node) builds this and starts the threads. They depend on this module, never on `node`.
+
+pub(crate) mod bell;
+pub(crate) mod census;
+mod client_slots;
+mod declines;
+pub(crate) mod exchange;
+pub mod facts;
+pub(crate) mod greeting;
+mod huge_pages;
+pub(crate) mod key_counters;
+pub(crate) mod members;
+pub(crate) mod pubsub;
+mod quorums;
+mod tally;
+mod upgrade;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use crossbeam::utils::CachePadded;
+use dashmap::DashMap;
+use parking_lot::{Mutex, RwLock};
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::CpuId;
+use quorate_engine::sync::lines::leased::LeasedReader;
+
+use crate::resp::session::{AclLogEntry, ClientRecord, Password, Pause};
+use crate::sink::Outlet;
+use crate::transport::Choice;
+
+use bell::Bell;
+use client_slots::ClientSlots;
+use exchange::Exchange;
+use facts::Facts;
+use huge_pages::HugePages;
+use key_counters::KeyCounters;
+use pubsub::Channels;
+use upgrade::UpgradeView;
+
+/// How long stopping may take beyond the time of a request.
+pub const STOP_GRACE: Duration = Duration::from_millis(500);
+
+/// What the CPUs of a node share. On the data path each touches counters of its own, and looks whether commands are paused.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// All RESP clients, by number.
+    pub clients: DashMap<u64, ClientRecord>,
+    /// Who listens to what.
+    pub channels: Channels,
+    /// The password of RESP clients.
+    pub password: RwLock<Option<Password>>,
+    /// Clients that are to be closed, and how often there were any.
+    pub kills: Mutex<Vec<u64>>,
+    /// Grows with each change of `kills`.
+    pub kill_count: AtomicU64,
+    /// Logins that were refused, newest first.
+    pub denials: Mutex<VecDeque<AclLogEntry>>,
+    /// Clients that keep copies of what they read.
+    pub trackers: AtomicUsize,
+    /// By group: whether the CPU on which it lives hears of all its changes.
+    pub heard: Box<[AtomicBool]>,
+    /// By group: what other CPUs may answer, once the one on which it lives runs.
+    pub lines: Box<[std::sync::OnceLock<LeasedReader>]>,
+    pause_until_us: AtomicU64,
+    is_pause_for_writes: AtomicBool,
+    /// Set once, when the node is to stop.
+    pub is_stopping: AtomicBool,
+    /// Set while leadership moves to other nodes. The CPUs keep running until it is cleared.
+    pub is_handing_over: AtomicBool,
+    /// The file descriptors that clients may use.
+    pub client_slots: ClientSlots,
+    /// What moves data, and why; known once the first CPU runs.
+    pub io: std::sync::OnceLock<Choice>,
+    /// Where CPUs and the control thread meet.
+    pub exchange: Exchange,
+    /// The cluster's feature version and upgrade progress.
+    pub upgrade: UpgradeView,
+    /// Whether the kernel may give it huge pages.
+    pub huge_pages: HugePages,
+    /// Where what the database is to get is left, if there is one.
+    pub outlet: Option<Outlet>,
+    counters: Vec<CachePadded<Counters>>,
+}
+
+impl Shared {
+    pub(crate) fn new(facts: &Facts, bells: &[Arc<Bell>], outlet: Option<Outlet>) -> Self {
+        Self {
+            clients: DashMap::new(),
+            channels: Channels::default(),
+            password: RwLock::new(
+                facts.settings.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes())),
+            ),
+            kills: Mutex::new(Vec::new()),
+            kill_count: AtomicU64::new(0),
+            denials: Mutex::new(VecDeque::new()),
+            trackers: AtomicUsize::new(0),
+            heard: facts.groups().map(|_| AtomicBool::new(false)).collect(),
+            lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
+            pause_until_us: AtomicU64::new(0),
+            is_pause_for_writes: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
+            client_slots: ClientSlots::new(facts),
+            io: std::sync::OnceLock::new(),
+            upgrade: UpgradeView::new(),
+            exchange: Exchange::new(bells),
+            huge_pages: HugePages::default(),
+            outlet,
+            counters: bells.iter().map(|_| CachePadded::default()).collect(),
+        }
+    }
+
+    /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.
+    pub(crate) fn feature_version(&self) -> FeatureVersion {
+        self.upgrade.version()
+    }
+
+    /// Returns the counters of one CPU.
+    #[must_use]
+    pub(crate) fn counters(&self, cpu: CpuId) -> &Counters {
+        &self.counters[usize::from(cpu.0)]
+    }
+
+    /// Returns the counters of all CPUs.
+    pub(crate) fn all_counters(&self) -> impl Iterator<Item = &Counters> {
+        self.counters.iter().map(|counters| &**counters)
+    }
+
+    /// Holds commands back; a pause that is longer stays.
+    pub(crate) fn pause(&self, pause: Pause) {
+        self.is_pause_for_writes.store(pause.is_writes_only, Ordering::Relaxed);
+        self.pause_until_us.fetch_max(pause.until_us, Ordering::Relaxed);
+    }
+
+    /// Ends a pause.
+    pub(crate) fn unpause(&self) {
+        self.pause_until_us.store(0, Ordering::Relaxed);
+    }
+
+    /// Whether a pause holds a command back at `now_us`, microseconds since the Unix epoch.
+    #[must_use]
+    pub(crate) fn pause_holds(&self, is_write: bool, now_us: u64) -> bool {
+        self.pause_until_us.load(Ordering::Relaxed) > now_us
+            && (is_write || !self.is_pause_for_writes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the sum of one counter over all CPUs.
+    pub(crate) fn sum(&self, counter: impl Fn(&Counters) -> &AtomicU64) -> u64 {
+        self.all_counters().map(|counters| counter(counters).load(Ordering::Relaxed)).sum()
+    }
+}
+
+/// Tallies of one CPU: written by it, read by anyone. Relaxed: each stands for itself.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    /// Commands of RESP clients.
+    pub commands: AtomicU64,
+    /// Requests that the engine has answered.
+    pub engine_replies: AtomicU64,
+    /// Reads answered from memory of groups that others lead.
+    pub follower_reads: AtomicU64,
+    /// Reads answered from lines of other CPUs.
+    pub line_reads: AtomicU64,
+    /// Connections of RESP clients accepted.
+    pub connections: AtomicU64,
+    /// Hits, misses and expiry.
+    pub keyspace: KeyCounters,
+    /// Keys held.
+    pub keys: AtomicU64,
+    /// Bytes of keys and values.
+    pub used_bytes: AtomicU64,
+    /// Requests under way.
+    pub under_way: AtomicU64,
+    /// Turns of the loop.
+    pub turns: AtomicU64,
+}

@@ -1,0 +1,147 @@
+//! `KEYS`, executed as a series of short scans so that no CPU stalls.
+//!
+//! A key that exists throughout is listed exactly once. A group that one step covers is listed atomically.
+//!
+//! # Bounds
+//! One listing runs at a time, with one step in flight, and collects at most `limits.output_max`. The others wait, at most one
+//! per connection.
+
+use std::collections::VecDeque;
+
+use quorate_engine::Level;
+use quorate_engine::ids::{GroupId, Slot};
+use quorate_engine::machine::answer::{Answer, AnswerSink};
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::router::{Floor, Task};
+
+use super::Cpu;
+use super::ending::{Ending, Failed};
+use super::front::Front;
+use super::origin::Origin;
+use super::replies::too_long;
+use crate::resp::glob;
+use crate::transport::ConnId;
+use crate::wire::RefusalCode;
+
+/// Keys that one step looks at: about a millisecond of work.
+const STEP_KEYS: i64 = 4096;
+
+#[derive(Debug, Default)]
+pub(super) struct Listings {
+    queue: VecDeque<Listing>,
+    is_step_in_flight: bool,
+}
+
+#[derive(Debug)]
+struct Listing {
+    conn: ConnId,
+    place: u64,
+    consistency: (Level, Floor),
+    /// `None` matches every key.
+    pattern: Option<Box<[u8]>>,
+    /// The groups that are not finished.
+    groups: VecDeque<GroupId>,
+    /// Where the scan of the first of them continues, once it has begun.
+    cursor: Option<(Slot, i64)>,
+    /// The matching keys, encoded as answers.
+    found: Vec<u8>,
+    found_len: usize,
+}
+
+impl Listings {
+    pub(super) fn add(
+        &mut self,
+        (conn, place): (ConnId, u64),
+        consistency: (Level, Floor),
+        pattern: Option<&[u8]>,
+        groups: VecDeque<GroupId>,
+    ) {
+        let (pattern, found) = (pattern.map(Into::into), Vec::new());
+        self.queue.push_back(Listing { conn, place, consistency, pattern, groups, cursor: None, found, found_len: 0 });
+    }
+
+    #[inline]
+    pub(super) fn is_due(&self) -> bool {
+        !self.queue.is_empty() && !self.is_step_in_flight
+    }
+}
+
+impl Listing {
+    /// Takes the answer to a step; `None` if it has another shape.
+    fn record(&mut self, answer: &[u8]) -> Option<()> {
+        let (Answer::Array { count: 3, rest }, _) = Answer::read(answer)? else { return None };
+        let (Answer::Int(slot), rest) = Answer::read(rest)? else { return None };
+        let (Answer::Int(position), rest) = Answer::read(rest)? else { return None };
+        let (Answer::Array { count, mut rest }, _) = Answer::read(rest)? else { return None };
+        for _ in 0..count {
+            let (Answer::Bulk(key), behind) = Answer::read(rest)? else { return None };
+            if self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)) {
+                AnswerSink::into(&mut self.found).bulk(key);
+                self.found_len += 1;
+            }
+            rest = behind;
+        }
+        self.cursor = Some((Slot(slot.try_into().ok()?), position)).filter(|cursor| *cursor != (Slot(0), 0));
+        if self.cursor.is_none() {
+            self.groups.pop_front();
+        }
+        Some(())
+    }
+}
+
+impl Cpu {
+    /// Starts the next step. Returns `true`: there was work.
+    #[cold]
+    pub(super) fn continue_listing(&mut self) -> bool {
+        let Front { listings, conns, router, facts, .. } = &mut self.front;
+        let Some(listing) = listings.queue.front() else { return false };
+        let (Some(resp), Some(&group)) = (conns.resp_mut(listing.conn), listing.groups.front()) else {
+            self.front.finish_listing(None);
+            return true;
+        };
+        let (slot, number) = listing.cursor.unwrap_or((facts.placement.slots().slots_of(group).first, 0));
+        let (level, floor) = listing.consistency;
+        let after = resp.replies.session().read_after(floor, router.table(), group);
+        let mut bytes = Vec::new();
+        Command { number, time: STEP_KEYS << 16 | i64::from(slot.0), ..Command::new(Op::Scan, &[]) }
+            .encode_into(&mut bytes);
+        listings.is_step_in_flight = true;
+        self.execute(Origin::Listing, &Task { level, after, ..Task::new(group, slot, &bytes) });
+        true
+    }
+}
+
+impl Front {
+    #[cold]
+    pub(super) fn record_listing_step(&mut self, ending: &Ending<'_>) {
+        self.listings.is_step_in_flight = false;
+        let Some(listing) = self.listings.queue.front_mut() else { return };
+        let Ending::Done { answer, .. } = ending else { return self.finish_listing(Some(ending)) };
+        if listing.record(answer).is_none() {
+            // An error of the state machine.
+            return self.finish_listing(Some(ending));
+        }
+        if let Some(resp) = self.conns.resp_mut(listing.conn) {
+            resp.record_partial_read(listing.place, ending);
+        }
+        let bytes_max = self.budget.reply_bytes_max();
+        if listing.found.len() > bytes_max {
+            self.finish_listing(Some(&Ending::Failed(Failed::never(
+                RefusalCode::TooLarge,
+                [0; 2],
+                too_long(bytes_max),
+            ))));
+        }
+    }
+
+    /// Replies to the running listing with `failure`, or else with what it has found.
+    fn finish_listing(&mut self, failure: Option<&Ending<'_>>) {
+        let Some(listing) = self.listings.queue.pop_front() else { return };
+        let mut answer = Vec::new();
+        if failure.is_none() {
+            AnswerSink::into(&mut answer).array(listing.found_len);
+            answer.extend(listing.found);
+        }
+        self.finish_resp(listing.conn, listing.place, 0, failure.unwrap_or(&Ending::of_node(&answer)));
+    }
+}

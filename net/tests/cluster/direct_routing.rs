@@ -1,0 +1,89 @@
+//! The native client sends each command to its leader's CPU.
+
+use quorate::client::blocking::{self, RequestError};
+use quorate::client::{ClientOptions, Outcome, Submission, polling};
+use quorate::wire::Level;
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::command::{Command, Op};
+
+use super::daemons::{Cluster, DEADLINE, Shape, until};
+
+fn through(cluster: &Cluster, address: String) -> ClientOptions {
+    ClientOptions { addresses: vec![address], request_timeout: DEADLINE, ..cluster.client(1) }
+}
+
+fn write_all(client: &mut blocking::Client) -> Result<(), RequestError> {
+    (0..100).try_for_each(|number| client.set(format!("key:{number}").as_bytes(), b"x").map(drop))
+}
+
+fn write_until_direct(client: &mut blocking::Client, count: usize) {
+    until("the client is connected to every other leader", || {
+        write_all(client).expect("the cluster is healthy");
+        (client.polling().direct_connection_count() == count).then_some(())
+    });
+}
+
+#[test]
+fn a_busy_client_connects_to_the_cpu_of_every_leader() {
+    let cluster = Cluster::start(&Shape::three().cpus(&[1, 2, 1]).partitions(6).password("secret").unix_sockets());
+    let mut client = blocking::Client::connect(through(&cluster, cluster.native(1))).unwrap();
+    write_until_direct(&mut client, 3);
+    client.set_direct_routing(false);
+    write_until_direct(&mut client, 0);
+
+    // Its address is not an advertised one, so the others may be unreachable or belong to another cluster.
+    let socket = format!("unix:{}", cluster.native_socket(1).display());
+    let mut client = blocking::Client::connect(through(&cluster, socket)).unwrap();
+    (0..5).for_each(|_| write_all(&mut client).unwrap());
+    assert_eq!(client.polling().direct_connection_count(), 0);
+}
+
+#[test]
+fn the_commands_of_a_key_stay_in_order_while_they_change_connections() {
+    let cluster = Cluster::start(&Shape::three().partitions(3));
+    let mut client = polling::Client::connect(through(&cluster, cluster.native(1))).unwrap();
+    let mut counts = [0; 12];
+    let mut direct_rounds = 0;
+    until("writes have gone both ways", || {
+        let mut expected = std::collections::HashMap::new();
+        for step in 0..240 {
+            let key = format!("count:{}", step % counts.len());
+            let command = Command { number: 1, ..Command::new(Op::Increment, key.as_bytes()) };
+            // These cannot be routed, and must wait for the direct ones before them.
+            let level = if step % 50 == 49 { Level::Coherent } else { Level::Commit };
+            counts[step % 12] += 1;
+            expected.insert(
+                client.submit_with(&Submission { level, ..Submission::new(command) }).unwrap(),
+                counts[step % 12],
+            );
+        }
+        while !expected.is_empty() {
+            client.wait(DEADLINE);
+            client.poll(|completion| {
+                let Outcome::Done { answer, .. } = completion.outcome else { panic!("{completion:?}") };
+                assert_eq!(answer, Answer::Int(expected.remove(&completion.ticket).unwrap()));
+            });
+        }
+        direct_rounds += usize::from(client.direct_connection_count() == 2);
+        (direct_rounds > 5).then_some(())
+    });
+}
+
+#[test]
+fn a_client_leaves_a_leader_that_hangs_or_dies() {
+    for is_killed in [false, true] {
+        let mut cluster = Cluster::start(&Shape::three().partitions(3).suspicion("500 ms"));
+        let mut client = blocking::Client::connect(through(&cluster, cluster.native(1))).unwrap();
+        write_until_direct(&mut client, 2);
+        if is_killed {
+            cluster.node_mut(3).kill();
+        } else {
+            cluster.node(3).pause();
+        }
+        // Reads are sent again, so none of them fails.
+        for number in 0..100 {
+            assert_eq!(client.get(format!("key:{number}").as_bytes()), Ok(Some(b"x".to_vec())));
+        }
+        write_until_direct(&mut client, 1);
+    }
+}

@@ -1,0 +1,117 @@
+//! The native client at the default configuration, beside the floor and Valkey with `WAIT`.
+//!
+//! Each round starts every system anew. Quorate is loaded with all keys first; Valkey writes a thousand keys in turn.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use crate::clock::OsClock;
+use crate::load::{Arrival, Generator, Spacing};
+use crate::measure::{LimitArgs, warm_up};
+use crate::native::NativeDriver;
+use crate::nodes::{Nodes, VALUE};
+use crate::peers::ratios::Ratio;
+use crate::peers::redis::{self, Way};
+use crate::process::{Program, find_program};
+use crate::quorum::{DaemonArgs, find_daemon};
+use crate::report::{Report, ResultLine};
+use crate::system::{Setup, System, Transport};
+use crate::throughput::load_keys;
+
+/// What to measure.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Trial {
+    /// Partitions
+    #[arg(long, default_value_t = 64)]
+    partitions: u32,
+    /// Distinct keys
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    keys: u64,
+    /// Writes per second in the open loop, as a Poisson process
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    rate: u64,
+    /// Rounds
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+    #[command(flatten)]
+    limit: LimitArgs,
+    /// The daemon's binary [default: quorate beside this program]
+    #[arg(long, value_name = "PATH")]
+    quorate: Option<PathBuf>,
+    /// The Valkey or Redis server to compare with [default: valkey-server, if it is installed]
+    #[arg(long, value_name = "PATH")]
+    valkey: Option<PathBuf>,
+}
+
+const WINDOW: u32 = 512;
+
+/// A figure of one round: its name, Quorate's value, and the baseline's name and value.
+type Row = (&'static str, f64, &'static str, f64);
+
+impl Trial {
+    pub(crate) fn run(&self, harness: &Path, seed: u64, report: &mut Report) -> Result<()> {
+        let mut rounds = Vec::new();
+        for round in 1..=self.rounds {
+            eprintln!("round {round} of {}", self.rounds);
+            rounds.push(self.run_round(harness, seed + u64::from(round))?);
+        }
+        for (index, &(figure, _, baseline, _)) in rounds[0].iter().enumerate() {
+            let of =
+                |value: fn(&Row) -> f64| Ratio::of(&rounds.iter().map(|rows| value(&rows[index])).collect::<Vec<_>>());
+            let (ours, theirs, ratio) = (of(|row| row.1), of(|row| row.3), of(|row| row.1 / row.3));
+            let line = format!("{figure}: {:.0}, {baseline} {:.0}, ratio {ratio}", ours.median, theirs.median);
+            let object = json!({"figure": figure, "value": ours, "baseline": baseline, "baseline_value": theirs, "ratio": ratio});
+            report.show_object(&object, &line)?;
+        }
+        Ok(())
+    }
+
+    fn run_round(&self, harness: &Path, seed: u64) -> Result<Vec<Row>> {
+        let setup = |window| Setup {
+            harness: harness.to_owned(),
+            value_bytes: VALUE.len(),
+            window,
+            nodes: 3,
+            transport: Transport::Tcp,
+            daemon: DaemonArgs::default(),
+        };
+        let measure = |system: System, generator: &mut Generator<OsClock>, arrival| {
+            let plan = self.limit.plan(arrival);
+            drop(generator.run(&warm_up(&plan)));
+            let line = ResultLine::new(&system.subject(&setup(None)), &plan, &generator.run(&plan), &[]);
+            ensure!(line.errors == 0 && line.count > 0, "{}: {:?}", system.label(), generator.first_refusal());
+            Ok(line)
+        };
+        let open = Arrival::Rate { per_second: self.rate, spacing: Spacing::Poisson { seed } };
+        let floor =
+            |window, arrival| measure(System::Floor, &mut System::Floor.start(&setup(window))?.generator, arrival);
+        let (floor_one, floor_open) = (floor(Some(1), Arrival::Window(1))?, floor(None, open)?);
+
+        let nodes = Nodes::start_sized(harness, &find_daemon(harness, self.quorate.as_ref())?, self.partitions, 1)?;
+        load_keys(&nodes.resp(1), self.keys)?;
+        let native = |window, arrival| {
+            let driver = NativeDriver::with_keys(nodes.native(1), window, VALUE.to_vec(), self.keys)?;
+            measure(System::QuorateNative, &mut Generator::new(Box::new(driver), OsClock::start()), arrival)
+        };
+        let (one, open) = (native(1, Arrival::Window(1))?, native(WINDOW, open)?);
+        let pipelined = native(WINDOW, Arrival::Window(WINDOW))?;
+        drop(nodes);
+
+        let mut rows = vec![
+            ("window 1, p50 us", one.p50_us, "floor", floor_one.p50_us),
+            ("open loop, p50 us", open.p50_us, "floor", floor_open.p50_us),
+            ("open loop, p99 us", open.p99_us, "floor", floor_open.p99_us),
+            ("open loop, p99.9 us", open.p999_us, "floor", floor_open.p999_us),
+        ];
+        if let Some(server) = self.valkey.clone().or_else(|| find_program("valkey-server")) {
+            for (way, name) in [(Way::Wait, "SET + WAIT"), (Way::WaitWindow, "one WAIT per window")] {
+                let mut running = redis::start(&Program::new(&server), &setup(Some(WINDOW)), way)?;
+                let theirs = measure(System::RedisWait, &mut running.generator, Arrival::Window(WINDOW))?;
+                rows.push(("window 512, writes/s", pipelined.per_second, name, theirs.per_second));
+            }
+        }
+        Ok(rows)
+    }
+}
