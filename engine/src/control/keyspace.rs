@@ -29,6 +29,7 @@ pub struct Keyspace {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stored {
     /// The value.
+    #[serde(with = "serde_bytes")]
     pub value: Vec<u8>,
     /// Greater than that of any value that was stored in the core before.
     pub version: u64,

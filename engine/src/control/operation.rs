@@ -32,6 +32,7 @@ pub enum Operation {
         /// The key.
         key: String,
         /// The value.
+        #[serde(with = "serde_bytes")]
         value: Vec<u8>,
         /// The version that it must have, 0 for none; `None`: whichever.
         version: Option<u64>,
@@ -90,6 +91,7 @@ pub enum Decision {
         /// The key.
         key: String,
         /// The value.
+        #[serde(with = "serde_bytes")]
         value: Vec<u8>,
         /// The version that it must have, 0 for none; `None`: whichever.
         version: Option<u64>,

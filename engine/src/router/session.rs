@@ -4,7 +4,8 @@
 //! and none of its later ones.
 //!
 //! # Bounds
-//! Two entries for each group. Reads in flight are limited to about [`READ_BYTES_MAX`] of answers, judging by recent ones.
+//! Two entries for each group. Reads in flight are limited to about [`READ_BYTES_MAX`] of answers, judging by recent ones, and
+//! writes to about [`WRITE_BYTES_MAX`].
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,8 @@ use crate::planted;
 const EVERYTHING: LogIndex = LogIndex(u64::MAX >> 2);
 
 const READ_BYTES_MAX: usize = 2 << 20;
+/// Writes that arrive together are applied in one turn, and this many bytes of tiny hash fields take about 10 ms.
+const WRITE_BYTES_MAX: usize = 512 << 10;
 /// Reads in flight before the size of any answer is known.
 const READ_WINDOW_MIN: usize = 8;
 
@@ -132,6 +135,13 @@ impl Session {
         let dispatched = self.dispatched_reads(queued);
         dispatched < self.answered_len.saturating_add(READ_WINDOW_MIN)
             && dispatched.saturating_mul(self.answer_bytes) <= READ_BYTES_MAX
+    }
+
+    /// Whether a write of `bytes` may be dispatched, assuming that those in flight are as large.
+    #[inline]
+    #[must_use]
+    pub fn has_write_window(&self, bytes: usize) -> bool {
+        self.writes_len.saturating_mul(bytes) < WRITE_BYTES_MAX
     }
 
     /// Returns the floor of a request that has not begun. `is_local`: a replica may answer it without asking the leader.

@@ -253,7 +253,7 @@ fn a_large_hash_is_freed_over_several_turns_however_it_ends() {
             cluster.end_turn(leader);
             cluster.engine(leader).has_work()
         });
-        assert_eq!(turns.count(), 5, "{:?}: 5,000 fields, 1,024 at a time", end.op);
+        assert_eq!(turns.count(), 4, "{:?}: 5,000 fields, 1,024 at a time", end.op);
         cluster.check();
     }
 }

@@ -28,7 +28,7 @@ const LINKS_MAX: usize = 64;
 const REFRESH_EVERY: Duration = Duration::from_secs(1);
 /// A leader that is silent for so long may have been replaced.
 const SUSPECT_AFTER: Duration = Duration::from_millis(50);
-/// One that has been replaced, and is silent for so long, is given up.
+/// One that has been replaced or has let a command time out, and is silent for so long, is given up.
 const ABANDON_AFTER: Duration = Duration::from_millis(500);
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 /// An idle connection is read this often, so that a command is not sent to a node that has closed it.
@@ -60,6 +60,8 @@ pub(super) struct Target {
     read_at: Instant,
     /// When a command was last sent while none was in flight.
     busy_since: Instant,
+    /// When a command was sent that has timed out, if nothing has been received since.
+    unanswered: Option<Instant>,
 }
 
 impl Routes {
@@ -133,6 +135,7 @@ impl Routes {
                 connect_at: never,
                 read_at: never,
                 busy_since: never,
+                unanswered: None,
             });
             return Some(Link(self.targets.len()));
         }
@@ -164,7 +167,7 @@ impl Routes {
         if !lanes.is_busy(link) {
             target.busy_since = now;
         }
-        target.connection.as_ref()?.is_up().then_some(link)
+        (target.connection.as_ref()?.has_room() && target.unanswered.is_none()).then_some(link)
     }
 
     /// Returns the target of a direct connection.
@@ -221,15 +224,19 @@ impl Target {
     }
 
     /// Whether the connection is of no further use. `unanswered`: when a command was sent on it that has just timed out.
-    pub(super) fn is_spent(&self, now: Instant, is_busy: bool, unanswered: Option<Instant>) -> bool {
+    pub(super) fn is_spent(&mut self, now: Instant, is_busy: bool, unanswered: Option<Instant>) -> bool {
         let Some(connection) = &self.connection else { return false };
-        let is_deaf = unanswered.is_some_and(|sent| connection.heard() <= sent) && self.silence(now) >= ABANDON_AFTER;
-        let is_unwanted = !self.is_leader || connection.farewell().is_some();
-        is_deaf || (is_unwanted && (!is_busy || (!self.is_leader && self.silence(now) >= ABANDON_AFTER)))
+        self.unanswered = self.unanswered.or(unanswered).filter(|sent| connection.heard() <= *sent);
+        let is_unwanted = !self.is_leader || self.unanswered.is_some();
+        if is_busy {
+            is_unwanted && self.silence(now) >= ABANDON_AFTER
+        } else {
+            is_unwanted || connection.farewell().is_some()
+        }
     }
 
     pub(super) fn close(&mut self, now: Instant) {
-        self.connection = None;
+        (self.connection, self.unanswered) = (None, None);
         self.connect_at = now.saturating_add(RECONNECT_AFTER);
     }
 }

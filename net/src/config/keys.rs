@@ -336,7 +336,7 @@ pub const KEYS: &[Key] = &[
         Kind::Size { min: MIB, max: 16 * TIB },
         Fallback::Text("4 GiB"),
         "limit on stored data, including writes in flight; writes beyond it get -OOM, deletes are always allowed; \
-         resident memory can be several times higher",
+         the log and buffers come on top",
     ),
     key(
         KeyId::LogMemory,

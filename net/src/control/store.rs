@@ -13,7 +13,8 @@
 //!
 //! # Format
 //! All values are JSON. A store has format 3 until this build founds a core with it or finalizes version 2. Format 4 has
-//! the same tables, adds `feature_version` to the state, and keeps older builds from opening the file.
+//! the same tables, adds `feature_version` to the state, writes the values of core keys as byte strings (see `encoding`), and
+//! keeps older builds from opening the file.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -29,6 +30,7 @@
 //! the same holds for the one byte of it that says which of the last two commits counts.
 
 mod backend;
+mod encoding;
 
 use std::fmt;
 use std::fs;
@@ -50,6 +52,7 @@ use serde::de::DeserializeOwned;
 use thiserror::Error;
 
 use self::backend::{Backend, Fallback};
+use self::encoding::Encoding;
 use crate::cli::Exit;
 
 /// See the module. Clones are the same store.
@@ -377,6 +380,8 @@ impl Store {
 
     /// Writes all of it or nothing.
     fn write(&self, durability: Durability, ops: Vec<StorageOp<Entry>>) {
+        let is_v2 = self.must(self.about::<u32>("format")) >= FORMAT_V2;
+        let encoding = if is_v2 { Encoding::Strings } else { Encoding::Arrays };
         let write = || -> Result<(), redb::Error> {
             let mut transaction = self.database.begin_write()?;
             transaction.set_durability(durability).map_err(redb::Error::from)?;
@@ -384,7 +389,7 @@ impl Store {
             {
                 let mut registers = transaction.open_table(REGISTERS)?;
                 let mut log = transaction.open_table(LOG)?;
-                ops.into_iter().try_for_each(|op| perform(op, &mut registers, &mut log))?;
+                ops.into_iter().try_for_each(|op| perform(op, encoding, &mut registers, &mut log))?;
             }
             Ok(transaction.commit()?)
         };
@@ -427,7 +432,7 @@ impl EraStore for Store {
                 let mut log = transaction.open_table(LOG)?;
                 registers.retain(|_, _| false)?;
                 log.retain(|_, _| false)?;
-                ops.into_iter().try_for_each(|op| perform(op, &mut registers, &mut log))?;
+                ops.into_iter().try_for_each(|op| perform(op, Encoding::Arrays, &mut registers, &mut log))?;
                 let mut about = transaction.open_table(ABOUT)?;
                 about.insert("era", &*encode(era))?;
                 about.remove("pledge")?;
@@ -537,22 +542,24 @@ type Values = TableDefinition<'static, &'static str, &'static [u8]>;
 
 fn perform(
     op: StorageOp<Entry>,
+    encoding: Encoding,
     registers: &mut Table<&'static str, &'static [u8]>,
     log: &mut Table<u64, &'static [u8]>,
 ) -> Result<(), redb::Error> {
     match op {
-        StorageOp::AppendEntry(entry) => append(registers, log, vec![entry])?,
-        StorageOp::AppendEntries(entries) => append(registers, log, entries)?,
+        StorageOp::AppendEntry(entry) => append(registers, log, encoding, vec![entry])?,
+        StorageOp::AppendEntries(entries) => append(registers, log, encoding, entries)?,
         StorageOp::AppendOnPrefix(first, entries) => {
             log.retain_in(first as u64.., |_, _| false)?;
-            append(registers, log, entries)?;
+            append(registers, log, encoding, entries)?;
         }
         StorageOp::Trim(end) => log.retain_in(..end as u64, |_, _| false)?,
         StorageOp::SetPromise(ballot) => set(registers, PROMISE, Some(ballot))?,
         StorageOp::SetAcceptedRound(ballot) => set(registers, ACCEPTED, Some(ballot))?,
         StorageOp::SetDecidedIndex(index) => set(registers, DECIDED, Some(index))?,
         StorageOp::SetCompactedIdx(index) => set(registers, COMPACTED, Some(index))?,
-        StorageOp::SetSnapshot(image) => set(registers, IMAGE, image)?,
+        StorageOp::SetSnapshot(Some(image)) => drop(registers.insert(IMAGE, &*encoding.encode(&image))?),
+        StorageOp::SetSnapshot(None) => drop(registers.remove(IMAGE)?),
         StorageOp::SetStopsign(stop_sign) => set(registers, STOP, stop_sign)?,
     }
     Ok(())
@@ -562,6 +569,7 @@ fn perform(
 fn append(
     registers: &Table<&'static str, &'static [u8]>,
     log: &mut Table<u64, &'static [u8]>,
+    encoding: Encoding,
     entries: Vec<Entry>,
 ) -> Result<(), redb::Error> {
     use redb::ReadableTable as _;
@@ -576,7 +584,7 @@ fn append(
         }
     };
     for (index, entry) in (next..).zip(entries) {
-        log.insert(index, &*encode(&entry))?;
+        log.insert(index, &*encoding.encode(&entry))?;
     }
     Ok(())
 }
@@ -594,7 +602,7 @@ fn set<T: Serialize>(
 }
 
 fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    serde_json::to_vec(value).expect("plain data, and maps by numbers only")
+    Encoding::Arrays.encode(value)
 }
 
 fn decode<T: DeserializeOwned>(what: impl FnOnce() -> String, bytes: &[u8]) -> Result<T, Damage> {

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use quorate_engine::Level;
 use quorate_engine::ids::{GroupId, Slot};
-use quorate_engine::machine::answer::{Answer, AnswerSink};
+use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::router::{Floor, Task};
 
@@ -19,11 +19,11 @@ use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::origin::Origin;
 use super::replies::too_long;
-use crate::resp::glob;
+use crate::resp::{Encoder, Protocol, glob};
 use crate::transport::ConnId;
 use crate::wire::RefusalCode;
 
-/// Keys that one step looks at: about a millisecond of work.
+/// Keys that one step looks at: about a millisecond of work, unless one slot is crowded.
 const STEP_KEYS: i64 = 4096;
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ struct Listing {
     groups: VecDeque<GroupId>,
     /// Where the scan of the first of them continues, once it has begun.
     cursor: Option<(Slot, i64)>,
-    /// The matching keys, encoded as answers.
+    /// The matching keys, as RESP strings, which are the same in both protocol versions.
     found: Vec<u8>,
     found_len: usize,
 }
@@ -76,7 +76,7 @@ impl Listing {
         for _ in 0..count {
             let (Answer::Bulk(key), behind) = Answer::read(rest)? else { return None };
             if self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)) {
-                AnswerSink::into(&mut self.found).bulk(key);
+                Encoder::new(&mut self.found, Protocol::V2).bulk(key);
                 self.found_len += 1;
             }
             rest = behind;
@@ -116,10 +116,21 @@ impl Front {
     pub(super) fn record_listing_step(&mut self, ending: &Ending<'_>) {
         self.listings.is_step_in_flight = false;
         let Some(listing) = self.listings.queue.front_mut() else { return };
-        let Ending::Done { answer, .. } = ending else { return self.finish_listing(Some(ending)) };
+        let Ending::Done { answer, .. } = ending else {
+            // Those that wait would each take a whole timeout to find out the same.
+            let group = listing.groups.front().copied();
+            let (failed, others): (VecDeque<_>, _) = core::mem::take(&mut self.listings.queue)
+                .into_iter()
+                .partition(|listing| group.is_some_and(|group| listing.groups.contains(&group)));
+            self.listings.queue = others;
+            return failed.into_iter().for_each(|listing| self.finish_resp(listing.conn, listing.place, 0, ending));
+        };
         if listing.record(answer).is_none() {
-            // An error of the state machine.
-            return self.finish_listing(Some(ending));
+            let text = match Answer::read(answer) {
+                Some((Answer::Error(text), _)) => String::from_utf8_lossy(text),
+                _ => "ERR the leader answered a scan with a malformed reply".into(),
+            };
+            return self.finish_listing(Some(&Ending::Failed(Failed::never(RefusalCode::Unavailable, [0; 2], text))));
         }
         if let Some(resp) = self.conns.resp_mut(listing.conn) {
             resp.record_partial_read(listing.place, ending);
@@ -137,11 +148,9 @@ impl Front {
     /// Replies to the running listing with `failure`, or else with what it has found.
     fn finish_listing(&mut self, failure: Option<&Ending<'_>>) {
         let Some(listing) = self.listings.queue.pop_front() else { return };
-        let mut answer = Vec::new();
-        if failure.is_none() {
-            AnswerSink::into(&mut answer).array(listing.found_len);
-            answer.extend(listing.found);
-        }
+        let (mut header, mut answer) = (Vec::new(), listing.found);
+        Encoder::new(&mut header, Protocol::V2).array(listing.found_len);
+        answer.splice(..0, header);
         self.finish_resp(listing.conn, listing.place, 0, failure.unwrap_or(&Ending::of_node(&answer)));
     }
 }

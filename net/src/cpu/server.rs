@@ -27,6 +27,8 @@ pub(super) enum Finish {
     Render(Shape),
     /// The first answer that is not nil, beginning with that of group `first`.
     FirstFound { shape: Shape, first: GroupId },
+    /// The answer is RESP already.
+    Encoded,
     /// The state of all groups, put together.
     Status(status::View),
     /// What each replica holds.
@@ -47,6 +49,7 @@ impl Finish {
                 let wall_now = if shape.needs_clock() { clock::wall_clock_ns() } else { 0 };
                 write_one(shape, answer, pattern, wall_now, out);
             }
+            Self::Encoded => out.encoded(answer),
             Self::Status(_) | Self::Versions | Self::Conflicts(_) | Self::Streams | Self::Changes => {
                 self.write_many(&[answer.to_vec()], pattern, out)
             }
@@ -66,6 +69,7 @@ impl Finish {
                     None => out.null(),
                 }
             }
+            Self::Encoded => answers.iter().for_each(|answer| out.encoded(answer)),
             Self::Status(view) => view.write(answers, pattern, out),
             Self::Versions => coherence::write(answers, pattern, out),
             Self::Conflicts(count) => commands::versions::write_conflicts(answers, count, out),

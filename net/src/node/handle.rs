@@ -74,7 +74,7 @@ impl Handle {
             let mut frame = Vec::new();
             submission.encode(group, &mut frame);
             if !self.shared.exchange.post_call(self.facts.home_of(group), Call { frame, reply }) {
-                return Err(refused(RefusalCode::Stopping, "UNAVAILABLE this node has stopped"));
+                return Err(stopped());
             }
             // Without a timeout of the caller's, the node's own deadline ends the request.
             let frame = match timeout {
@@ -82,6 +82,8 @@ impl Handle {
                 None => replied.recv().map_err(RecvTimeoutError::from),
             };
             let frame = frame.map_err(|error| match error {
+                RecvTimeoutError::Timeout if !command.op.is_write() => timed_out(),
+                RecvTimeoutError::Disconnected if !command.op.is_write() => stopped(),
                 RecvTimeoutError::Timeout => RequestError::Unknown(UnknownCause::Deadline),
                 RecvTimeoutError::Disconnected => RequestError::Unknown(UnknownCause::ConnectionLost),
             })?;
@@ -92,8 +94,7 @@ impl Handle {
                 (_, Verdict::TryAgain { hint }) => {
                     let pause = Backoff::default().pause(hint, deadline.0, attempt);
                     if clock::now().saturating_add(pause) >= deadline {
-                        let text = "TIMEOUT the deadline passed; the command had no effect and can be retried";
-                        return Err(refused(RefusalCode::Timeout, text));
+                        return Err(timed_out());
                     }
                     std::thread::sleep(pause);
                     attempt += 1;
@@ -101,6 +102,14 @@ impl Handle {
             }
         }
     }
+}
+
+fn stopped() -> RequestError {
+    refused(RefusalCode::Stopping, "UNAVAILABLE this node has stopped")
+}
+
+fn timed_out() -> RequestError {
+    refused(RefusalCode::Timeout, "TIMEOUT the deadline passed; the command had no effect and can be retried")
 }
 
 fn refused(code: RefusalCode, text: &str) -> RequestError {

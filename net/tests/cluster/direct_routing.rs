@@ -9,7 +9,7 @@ use quorate_engine::machine::command::{Command, Op};
 use super::daemons::{Cluster, DEADLINE, Shape, until};
 
 fn through(cluster: &Cluster, address: String) -> ClientOptions {
-    ClientOptions { addresses: vec![address], request_timeout: DEADLINE, ..cluster.client(1) }
+    ClientOptions { addresses: vec![address], password: "secret".into(), ..cluster.client(1) }
 }
 
 fn write_all(client: &mut blocking::Client) -> Result<(), RequestError> {
@@ -40,7 +40,7 @@ fn a_busy_client_connects_to_the_cpu_of_every_leader() {
 
 #[test]
 fn the_commands_of_a_key_stay_in_order_while_they_change_connections() {
-    let cluster = Cluster::start(&Shape::three().partitions(3));
+    let cluster = Cluster::start(&Shape::three().partitions(3).password("secret"));
     let mut client = polling::Client::connect(through(&cluster, cluster.native(1))).unwrap();
     let mut counts = [0; 12];
     let mut direct_rounds = 0;
@@ -72,7 +72,7 @@ fn the_commands_of_a_key_stay_in_order_while_they_change_connections() {
 #[test]
 fn a_client_leaves_a_leader_that_hangs_or_dies() {
     for is_killed in [false, true] {
-        let mut cluster = Cluster::start(&Shape::three().partitions(3).suspicion("500 ms"));
+        let mut cluster = Cluster::start(&Shape::three().partitions(3).suspicion("500 ms").password("secret"));
         let mut client = blocking::Client::connect(through(&cluster, cluster.native(1))).unwrap();
         write_until_direct(&mut client, 2);
         if is_killed {
@@ -86,4 +86,22 @@ fn a_client_leaves_a_leader_that_hangs_or_dies() {
         }
         write_until_direct(&mut client, 1);
     }
+}
+
+/// Nobody replaces the leader here, as when only the client's path to it is broken.
+#[test]
+fn a_connection_on_which_a_command_times_out_is_given_up() {
+    let cluster = Cluster::start(&Shape::three().password("secret"));
+    let mut client = polling::Client::connect(through(&cluster, cluster.native(2))).unwrap();
+    let mut read = |timeout| {
+        client.submit_with(&Submission { timeout, ..Submission::new(Command::new(Op::Get, b"k")) }).unwrap();
+        while client.poll(|_| ()) == 0 {
+            client.wait(DEADLINE);
+        }
+        client.poll(|_| ());
+        client.direct_connection_count()
+    };
+    until("it is connected to the leader", || (read(None) == 1).then_some(()));
+    cluster.node(1).pause();
+    until("it has given up", || (read(Some(std::time::Duration::from_millis(20))) == 0).then_some(()));
 }

@@ -87,6 +87,24 @@ fn keys_is_limited_by_what_matches_and_keeps_its_place_in_a_pipeline() {
     assert_eq!(resp.pipeline(requests.into_iter()), [Reply::ok(), only("a"), Reply::ok(), Reply::Int(1), only("b")]);
 }
 
+/// The followers hang, so nothing commits: the leader's log shows how much was let in.
+#[test]
+fn a_connection_has_few_large_writes_in_flight() {
+    let cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "60 s"));
+    let (mut resp, value, mut requests) = (cluster.connect(1), "x".repeat(200_000), Vec::new());
+    assert_eq!(resp.ask(&["SET", "k", "x"]), Reply::ok());
+    let appended = || cluster.status(1).groups[0].last;
+    let before = appended();
+    [2, 3].into_iter().for_each(|id| cluster.node(id).pause());
+    (0..6).for_each(|_| push_request(&mut requests, &["SET", "k", &value]));
+    resp.send_bytes(&requests);
+    until("the window is full", || (appended() >= before + 3).then_some(()));
+    assert!(resp.is_silent(Duration::from_millis(100)));
+    assert_eq!(appended(), before + 3);
+    [2, 3].into_iter().for_each(|id| cluster.node(id).resume());
+    (0..6).for_each(|_| assert_eq!(resp.receive(), Reply::ok()));
+}
+
 #[test]
 fn flushed_memory_returns_to_the_system() {
     let cluster = Cluster::start(&Shape::one().partitions(4));

@@ -34,6 +34,7 @@ fn writes_on_their_way_to_a_leader_that_is_killed_are_unknown_or_never_happened(
     assert!(!written.problems.is_empty());
     for problem in &written.problems {
         let is_honest = problem == "Unknown(Node(LeaderLost))"
+            || problem == "Unknown(ConnectionLost)"
             || problem == "Unknown(Deadline)"
             || problem.contains("UNAVAILABLE missing 1")
             || problem.contains("TIMEOUT the deadline passed; the command had no effect");

@@ -34,7 +34,14 @@ impl Garbage {
     /// Takes the fields of an item that is removed or overwritten, if they are too many to free at once.
     #[inline]
     pub(super) fn take_fields(&mut self, item: &mut Item) {
-        if let Some(fields) = item.take_fields_over(SLICE_LEN_MIN).filter(|_| self.hashes.len() < HASHES_MAX) {
+        if self.hashes.len() < HASHES_MAX {
+            self.take_fields_over(item, SLICE_LEN_MIN);
+        }
+    }
+
+    #[inline]
+    fn take_fields_over(&mut self, item: &mut Item, len: usize) {
+        if let Some(fields) = item.take_fields_over(len) {
             self.len += fields.len();
             self.hashes.push(fields);
         }
@@ -66,19 +73,26 @@ impl Garbage {
 
     /// Frees one small table, or one element of a tree. Returns how many elements that were.
     fn free_next(&mut self) -> usize {
-        match (self.tables.last_mut(), self.deadlines.last_mut(), self.hashes.last_mut()) {
-            (Some(SlotKeys::Sorted(tree)), ..) if !tree.is_empty() => {
-                tree.pop_last().into_iter().for_each(|(_, mut item)| self.take_fields(&mut item));
+        if let Some(fields) = self.hashes.last_mut() {
+            let freed = fields.pop_last().is_some();
+            self.hashes.pop_if(|fields| fields.is_empty());
+            return usize::from(freed);
+        }
+        match (self.tables.last_mut(), self.deadlines.last_mut()) {
+            (Some(SlotKeys::Sorted(tree)), _) if !tree.is_empty() => {
+                tree.pop_last().into_iter().for_each(|(_, mut item)| self.take_fields_over(&mut item, 0));
                 1
             }
-            (Some(_), ..) => match self.tables.pop() {
-                Some(SlotKeys::Hashed(table)) => table.into_iter().map(|mut item| self.take_fields(&mut item)).count(),
+            (Some(_), _) => match self.tables.pop() {
+                Some(SlotKeys::Hashed(table)) => {
+                    let len = table.len();
+                    table.into_iter().for_each(|mut item| self.take_fields_over(&mut item, 0));
+                    len
+                }
                 Some(SlotKeys::Sorted(_)) | None => 0,
             },
-            (None, Some(deadlines), _) if !deadlines.is_empty() => usize::from(deadlines.pop_last().is_some()),
-            (None, Some(_), _) => self.deadlines.pop().map_or(0, |_| 0),
-            (None, None, Some(fields)) if !fields.is_empty() => usize::from(fields.pop_last().is_some()),
-            (None, None, _) => self.hashes.pop().map_or(self.len, |_| 0),
+            (None, Some(deadlines)) if !deadlines.is_empty() => usize::from(deadlines.pop_last().is_some()),
+            (None, _) => self.deadlines.pop().map_or(self.len, |_| 0),
         }
     }
 

@@ -62,6 +62,7 @@ impl Cpu {
         let overtakes = queued_len > 0 && queued.is_none();
         let is_throttled = read.is_some_and(|read| read.command.op.reads_keys())
             && !(session.has_read_window(queued_len) && resp.replies.held_bytes() <= self.front.budget.high_water());
+        let is_throttled = is_throttled || (effect == Effect::Write && !session.has_write_window(parts.len_bytes()));
         let must_wait = overtakes
             || is_throttled
             || (has_earlier_replies && listing_filter(plan).is_some())
@@ -87,7 +88,7 @@ impl Cpu {
         let all = wish.groups.map_or(slots.group_count() as usize, <[_]>::len);
         let (level, finish, count) = match wish.plan {
             Plan::Parts { level, shape } => (level, Finish::Render(shape), parts.len()),
-            Plan::EveryGroup { level, shape: Shape::Keys(_) } => (level, Finish::Render(Shape::Keys(Filter::All)), 1),
+            Plan::EveryGroup { level, shape: Shape::Keys(_) } => (level, Finish::Encoded, 1),
             Plan::EveryGroup { level, shape } => (level, Finish::Render(shape), all),
             Plan::AnyGroup { shape } => {
                 let first = slots.group_of(parts.get(0).slot);

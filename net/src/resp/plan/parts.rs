@@ -120,6 +120,11 @@ impl Parts {
         (!self.request.is_empty()).then_some(&self.request[..])
     }
 
+    /// Returns the length of all commands.
+    pub(crate) fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     pub(super) fn set_request(&mut self, id: &[u8]) {
         self.request = id.to_vec();
     }

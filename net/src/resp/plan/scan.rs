@@ -103,7 +103,7 @@ const TYPES: [&[u8]; 2] = [b"string", b"hash"];
 const COUNT_DEFAULT: i64 = 10;
 
 /// Most keys looked at in one step, so that one answer stays small; `COUNT` is a hint.
-const COUNT_MAX: i64 = 1 << 14;
+const COUNT_MAX: i64 = 1 << 16;
 
 /// Bits of the engine's `time` in which a scan has its slot; the count stands above.
 const SLOT_FIELD_BITS: u32 = 16;
