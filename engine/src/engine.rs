@@ -41,6 +41,7 @@ use crate::machine::kv::Garbage;
 use crate::machine::scrub::Scrubbed;
 use crate::message::{Envelope, Message};
 use crate::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
+use crate::replication::notices::Notices;
 use crate::replication::pace::Pace;
 use crate::sync::pool::Pool;
 use crate::time::Instant;
@@ -140,12 +141,6 @@ const QUICK_STEPS: u32 = 100;
 /// What a turn takes of a step at most, so that requests wait for some 50 µs of it and not for all.
 const SCRUBBED_AT_ONCE: i64 = 128;
 
-/// Returns by how much commit notices are delayed in a turn whose inputs concerned `group_count` groups. A notice costs as
-/// many messages as a write, and under such a load the group's next append soon makes it unnecessary.
-fn notice_factor(group_count: usize) -> u32 {
-    if group_count < 8 { 1 } else { u32::try_from(8 * group_count).map_or(200, |factor| factor.min(200)) }
-}
-
 impl Engine {
     /// Creates the engine of one CPU with the groups that live on it.
     ///
@@ -161,7 +156,7 @@ impl Engine {
             pool: Pool::new(size),
             links: Links::new(&settings),
             pace: Pace::default(),
-            notice_delay: settings.commit_notice,
+            notices: Notices::new(settings.commit_notice, groups.len()),
             settings,
             me,
             outputs: OutputQueue::default(),
@@ -259,7 +254,7 @@ impl Engine {
     /// that a turn touches costs anew: with all of it in between, a write took up to a tenth longer.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
-        self.shared.notice_delay = self.shared.settings.commit_notice * notice_factor(self.dirty.len());
+        self.shared.notices.begin_turn(self.dirty.len());
         self.prefetch_writes();
         while let Some(&Reverse((at, position))) = self.queue.peek()
             && at <= now

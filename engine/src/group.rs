@@ -88,8 +88,7 @@ pub(crate) struct Shared {
     /// What is to happen at a time of its own.
     pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
-    /// How long a commit index that rose in this turn may wait for an append to carry it.
-    pub(crate) notice_delay: core::time::Duration,
+    pub(crate) notices: crate::replication::notices::Notices,
 }
 
 /// What a timer is about.

@@ -6,6 +6,7 @@
 
 pub mod comparison;
 pub(crate) mod founding;
+pub(crate) mod notices;
 pub(crate) mod pace;
 pub(crate) mod progress;
 pub mod quorum;

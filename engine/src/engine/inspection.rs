@@ -41,7 +41,7 @@ impl Engine {
         } = self;
         // What has a timer says until when it waits.
         let Shared {
-            notice_delay: _,
+            notices: _,
             settings: _,
             me,
             pool,

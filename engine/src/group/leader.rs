@@ -750,7 +750,7 @@ impl Leading<'_> {
         if !is_behind {
             self.leader.notice_due = None;
         } else if self.leader.notice_due.is_none() {
-            self.leader.notice_due = Some(now.saturating_add(shared.notice_delay));
+            self.leader.notice_due = Some(shared.notices.schedule(now));
         }
         // A leader that reaches too few members refuses what it is asked, and yet is waited for.
         let is_waiting = self.replica.commit < self.replica.log.last()

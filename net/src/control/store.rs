@@ -12,8 +12,8 @@
 //! `backend`.
 //!
 //! # Format
-//! All values are JSON. A store has format 3 until this build founds a core with it or finalizes version 2. Format 4 has
-//! the same tables, adds `feature_version` to the state, writes the values of core keys as byte strings (see `encoding`), and
+//! All values are JSON. A store has format 3 until this build founds a core with it or finalizes version 2. Format 4
+//! adds the table `images` and the state's `feature_version`, writes the values of core keys as byte strings (see `encoding`), and
 //! keeps older builds from opening the file.
 //!
 //! | table | key | value |
@@ -23,6 +23,7 @@
 //! | `about` | `pledge` | from which store alone the core may be restored with it, if it has heard that; until it is in an era: [`Pledge`] |
 //! | `about` | `era` | the era of the core in which it takes part, once there is one: [`Era`] |
 //! | `registers` | `promise`, `accepted`, `decided`, `compacted`, `image`, `stop` | those of OmniPaxos, absent if not set |
+//! | `images` | `image` | in format 4, the image, unless `registers` still has one |
 //! | `log` | index, from 0 | an entry, from the index `compacted` on |
 //!
 //! # Limits
@@ -322,7 +323,7 @@ impl Store {
         let decided = self.register::<u64>(DECIDED)?.unwrap_or_default();
         let end = compacted + self.log_len()?;
         let entries = self.entries(compacted..end)?;
-        let image: Option<Image> = self.register(IMAGE)?;
+        let image = self.image()?;
         let begins = match (&image, entries.first()) {
             (Some(Image::State(_)), _) => compacted > 0,
             (None, None | Some(Entry::Birth(_))) => compacted == 0,
@@ -360,6 +361,16 @@ impl Store {
         read()?.map(|bytes| decode(|| format!("{key:?}"), &bytes)).transpose()
     }
 
+    fn image(&self) -> Result<Option<Image>, Damage> {
+        let Some(image) = self.register(IMAGE)? else {
+            return match self.value(IMAGES, IMAGE) {
+                Err(Damage::Database(redb::Error::TableDoesNotExist(_))) => Ok(None),
+                read => read,
+            };
+        };
+        Ok(Some(image))
+    }
+
     fn log_len(&self) -> Result<u64, Damage> {
         let read = || -> Result<u64, redb::Error> { Ok(self.database.begin_read()?.open_table(LOG)?.len()?) };
         Ok(read()?)
@@ -389,7 +400,17 @@ impl Store {
             {
                 let mut registers = transaction.open_table(REGISTERS)?;
                 let mut log = transaction.open_table(LOG)?;
-                ops.into_iter().try_for_each(|op| perform(op, encoding, &mut registers, &mut log))?;
+                for op in ops {
+                    if is_v2 && let StorageOp::SetSnapshot(image) = &op {
+                        registers.remove(IMAGE)?;
+                        transaction.delete_table(IMAGES)?;
+                        if let Some(image) = image {
+                            transaction.open_table(IMAGES)?.insert(IMAGE, &*encoding.encode(image))?;
+                        }
+                    } else {
+                        perform(op, encoding, &mut registers, &mut log)?;
+                    }
+                }
             }
             Ok(transaction.commit()?)
         };
@@ -430,6 +451,7 @@ impl EraStore for Store {
             {
                 let mut registers = transaction.open_table(REGISTERS)?;
                 let mut log = transaction.open_table(LOG)?;
+                transaction.delete_table(IMAGES)?;
                 registers.retain(|_, _| false)?;
                 log.retain(|_, _| false)?;
                 ops.into_iter().try_for_each(|op| perform(op, Encoding::Arrays, &mut registers, &mut log))?;
@@ -528,7 +550,7 @@ impl Storage<Entry> for Store {
     }
 
     fn get_snapshot(&self) -> StorageResult<Option<Image>> {
-        Ok(self.must(self.register(IMAGE)))
+        Ok(self.must(self.image()))
     }
 }
 
@@ -558,8 +580,7 @@ fn perform(
         StorageOp::SetAcceptedRound(ballot) => set(registers, ACCEPTED, Some(ballot))?,
         StorageOp::SetDecidedIndex(index) => set(registers, DECIDED, Some(index))?,
         StorageOp::SetCompactedIdx(index) => set(registers, COMPACTED, Some(index))?,
-        StorageOp::SetSnapshot(Some(image)) => drop(registers.insert(IMAGE, &*encoding.encode(&image))?),
-        StorageOp::SetSnapshot(None) => drop(registers.remove(IMAGE)?),
+        StorageOp::SetSnapshot(image) => set(registers, IMAGE, image)?,
         StorageOp::SetStopsign(stop_sign) => set(registers, STOP, stop_sign)?,
     }
     Ok(())
@@ -640,6 +661,8 @@ pub(crate) fn draw() -> io::Result<u64> {
 }
 
 const ABOUT: Values = TableDefinition::new("about");
+/// Beside the registers, the image can share a page with them, and is then rewritten with each.
+const IMAGES: Values = TableDefinition::new("images");
 const REGISTERS: Values = TableDefinition::new("registers");
 const LOG: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("log");
 const PROMISE: &str = "promise";

@@ -136,6 +136,21 @@ fn an_image_takes_the_place_of_a_log_that_ends_before_it() {
 
 /// Whatever the store held of an earlier era is gone, and the next one is whole.
 #[test]
+fn a_store_keeps_its_image_across_the_change_to_format_4_and_moves_it_with_the_next() {
+    let folder = Folder::new("images");
+    let mut store = filled(&folder.file());
+    let before = content(&store);
+    store.require(FeatureVersion::V2);
+    assert_eq!(content(&store), before);
+    let newer = image(&[birth(), entry(40)]);
+    store.set_snapshot(Some(newer.clone())).expect("written");
+    drop(store);
+    let store = open(&folder.file());
+    assert!(store.register::<Image>(IMAGE).expect("readable").is_none());
+    assert_eq!(content(&store), Content { image: Some(newer), ..before });
+}
+
+#[test]
 fn an_era_begins_in_one_piece() {
     let folder = Folder::new("era");
     let mut store = filled(&folder.file());
