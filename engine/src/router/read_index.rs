@@ -70,17 +70,18 @@ impl ReadIndexes {
     }
 
     #[inline]
-    pub(super) fn status(&self, group: GroupId, round: Round) -> Status {
+    pub(super) fn status(&self, group: GroupId, round: Round, forwarded: Round) -> Status {
         let row = &self.rows[group.0 as usize];
         match row.granted {
-            Some((granted, index)) if granted >= round.max(row.valid_from) => Status::Granted(index),
+            Some((granted, index)) if granted >= round.max(row.valid_from.min(forwarded)) => Status::Granted(index),
             _ if row.answered >= round => Status::Denied,
             _ => Status::Pending,
         }
     }
 
-    pub(super) fn record_forwarded(&mut self, group: GroupId) {
+    pub(super) fn record_forwarded(&mut self, group: GroupId) -> Round {
         self.rows[group.0 as usize].valid_from = self.round;
+        self.round
     }
 
     /// Ends the round: one query for each link that `link_of` names. Returns whether a group has none.

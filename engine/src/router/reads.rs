@@ -33,6 +33,8 @@ pub struct ReadQueue<O> {
     start: usize,
     /// How many reads at the front have been prefetched.
     prefetched: usize,
+    /// The round before which this connection last forwarded a read. Order matters only within a connection.
+    forwarded: Round,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +59,7 @@ pub enum Read<'a, O> {
 
 impl<O> Default for ReadQueue<O> {
     fn default() -> Self {
-        Self { reads: VecDeque::new(), bytes: Vec::new(), start: 0, prefetched: 0 }
+        Self { reads: VecDeque::new(), bytes: Vec::new(), start: 0, prefetched: 0, forwarded: 0 }
     }
 }
 
@@ -120,7 +122,7 @@ impl<O: Copy> Router<O> {
         answer: &mut Vec<u8>,
     ) -> Option<Read<'a, O>> {
         let Queued { origin, group, slot, len, round, deadline } = *queue.reads.front()?;
-        let index = match round.map(|round| self.read_indexes.status(group, round)) {
+        let index = match round.map(|round| self.read_indexes.status(group, round, queue.forwarded)) {
             _ if self.parked.first(group).is_some() => None,
             None => engine.read_index(now, group),
             Some(Status::Granted(index)) => Some(index),
@@ -135,7 +137,7 @@ impl<O: Copy> Router<O> {
         let read = match index.and_then(|index| engine.read_at((group, index), &task.command, answer)) {
             Some(id) => Read::Answered(origin, group, id),
             None if may_route => {
-                self.read_indexes.record_forwarded(group);
+                queue.forwarded = self.read_indexes.record_forwarded(group);
                 Read::Route(origin, task)
             }
             None => return None,
