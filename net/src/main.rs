@@ -22,9 +22,12 @@ const NATURAL_ALIGN: usize = size_of::<usize>();
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are passed on.
-        unsafe {
-            if layout.align() <= NATURAL_ALIGN { mi_malloc(layout.size()).cast() } else { MiMalloc.alloc(layout) }
+        if layout.align() <= NATURAL_ALIGN {
+            // SAFETY: it takes any size.
+            unsafe { mi_malloc(layout.size()).cast() }
+        } else {
+            // SAFETY: the caller's promises are passed on.
+            unsafe { MiMalloc.alloc(layout) }
         }
     }
 
