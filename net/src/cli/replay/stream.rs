@@ -242,6 +242,10 @@ impl<'a> StreamSender<'a> {
     /// Submits queued events in file order; returns whether none is left.
     fn submit_queued(&mut self, now: Instant) -> bool {
         while let Some(first) = self.ledger.queued.first_entry().filter(|first| first.get().send_at <= now) {
+            // The stream ignores the last heartbeat unless it has every event, and one in flight may yet be refused.
+            if *first.key() == END && !self.ledger.in_flight.is_empty() {
+                break;
+            }
             match self.client.submit(&first.get().command.command()) {
                 Ok(ticket) => drop(self.ledger.in_flight.insert(ticket, first.remove())),
                 Err(SubmitError::Full { .. }) => break,
