@@ -278,6 +278,15 @@ pub struct RefusedBy<'a> {
     pub text: &'a str,
 }
 
+impl RefusedBy<'static> {
+    /// The deadline passed before the command could have an effect.
+    pub(crate) const TIMED_OUT: Self = Self {
+        code: RefusalCode::Timeout,
+        details: [0, 0],
+        text: "TIMEOUT the deadline passed; the command had no effect and can be retried",
+    };
+}
+
 /// Why nobody can tell whether a command happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UnknownCause {

@@ -53,6 +53,17 @@ pub struct Response {
     pub value: Option<Value>,
 }
 
+impl Response {
+    /// Returns the string that was answered, or `None` for nil.
+    pub(crate) fn into_optional(self) -> Result<Option<Vec<u8>>, RequestError> {
+        match self.value {
+            Some(Value::Bulk(bytes)) => Ok(Some(bytes)),
+            Some(Value::Nil) => Ok(None),
+            _ => Err(RequestError::Unexpected),
+        }
+    }
+}
+
 /// An answer that owns its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -348,11 +359,7 @@ impl Client {
     }
 
     fn optional(&mut self, command: &Command<'_>) -> Result<Option<Vec<u8>>, RequestError> {
-        match self.execute(command)?.value {
-            Some(Value::Bulk(bytes)) => Ok(Some(bytes)),
-            Some(Value::Nil) => Ok(None),
-            _ => Err(RequestError::Unexpected),
-        }
+        self.execute(command)?.into_optional()
     }
 
     fn integer(&mut self, command: &Command<'_>) -> Result<i64, RequestError> {
@@ -441,7 +448,7 @@ pub(crate) fn response_of(outcome: Outcome<'_>) -> Result<Response, RequestError
     }
 }
 
-fn refused(by: super::RefusedBy<'_>) -> RequestError {
+pub(crate) fn refused(by: super::RefusedBy<'_>) -> RequestError {
     RequestError::Refused { code: by.code, details: by.details, text: by.text.to_owned() }
 }
 

@@ -50,7 +50,7 @@ pub struct Client {
     map: Option<SlotMap>,
     window: Window,
     routes: Routes,
-    /// Whether the next command waits for a direct connection to drain.
+    /// Whether the next command waits because of a direct connection.
     is_blocked: bool,
     overload_count: u64,
     reports_sink_refusals: bool,
@@ -265,7 +265,12 @@ impl Client {
 
     fn wake_at(&self) -> Option<Instant> {
         let attempt = self.connection.as_ref().map_or_else(|| Some(self.doors.due_at()), Connection::ends_at);
-        self.window.wake_at().into_iter().chain(attempt).chain(self.routes.wake_at(now(), self.window.lanes())).min()
+        self.window
+            .wake_at()
+            .into_iter()
+            .chain(attempt)
+            .chain(self.routes.wake_at(now(), self.window.lanes(), self.is_blocked))
+            .min()
     }
 
     /// Moves the connection on: opens it, sends, receives. An error is its end.
@@ -342,6 +347,9 @@ impl Client {
                     self.overload_count += settle(&mut self.window, verdict, (now, self.options.backoff), completions);
                 }
             });
+            if is_busy && !is_kept {
+                target.hold(now);
+            }
             let unanswered = self.window.take_unanswered(link);
             if !is_kept || target.is_spent(now, self.window.lanes().is_busy(link), unanswered) {
                 target.close(now);

@@ -30,6 +30,9 @@ const REFRESH_EVERY: Duration = Duration::from_secs(1);
 const SUSPECT_AFTER: Duration = Duration::from_millis(50);
 /// One that has been replaced or has let a command time out, and is silent for so long, is given up.
 const ABANDON_AFTER: Duration = Duration::from_millis(500);
+/// After a connection breaks under commands, those of its groups wait this long. The seed node may not have noticed yet that the
+/// leader is dead, and would forward a second window of writes whose outcome is then unknown.
+const HOLD_AFTER_BREAK: Duration = Duration::from_millis(50);
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 /// An idle connection is read this often, so that a command is not sent to a node that has closed it.
 const CHECK_IDLE_EVERY: Duration = Duration::from_millis(1);
@@ -57,6 +60,7 @@ pub(super) struct Target {
     is_leader: bool,
     connection: Option<Connection>,
     connect_at: Instant,
+    held_until: Instant,
     read_at: Instant,
     /// When a command was last sent while none was in flight.
     busy_since: Instant,
@@ -133,6 +137,7 @@ impl Routes {
                 is_leader: true,
                 connection,
                 connect_at: never,
+                held_until: never,
                 read_at: never,
                 busy_since: never,
                 unanswered: None,
@@ -143,13 +148,17 @@ impl Routes {
         Some(Link(position? + 1))
     }
 
-    /// Returns the connection for a command, or `None` if the command has to wait for earlier ones of its group.
+    /// Returns the connection for a command, or `None` if it has to wait: for earlier ones of its group, or after a break.
     #[inline]
     pub(super) fn choose(&mut self, next: Next, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Link> {
         let Some(group) = next.group else { return Some(Link::SEED) };
         let busy = lanes.link_of(group);
         if !next.is_routable {
             return busy.is_none_or(|link| link == Link::SEED).then_some(Link::SEED);
+        }
+        let leader = self.by_group.get(group.0 as usize).copied();
+        if leader.and_then(|link| self.target(link)).is_some_and(|target| now < target.held_until) {
+            return None;
         }
         self.routable_count += 1;
         busy.or_else(|| self.leader_link(group, lanes, options, now)).or(Some(Link::SEED))
@@ -183,12 +192,12 @@ impl Routes {
         (1..).map(Link).zip(&mut self.targets)
     }
 
-    /// Returns when a silent leader or a slow handshake needs attention.
-    pub(super) fn wake_at(&self, now: Instant, lanes: &Lanes) -> Option<Instant> {
+    /// Returns when a silent leader, a slow handshake or a blocked command needs attention.
+    pub(super) fn wake_at(&self, now: Instant, lanes: &Lanes, is_blocked: bool) -> Option<Instant> {
         let is_waiting = |(link, target): (Link, &Target)| {
             lanes.is_busy(link) || target.connection.as_ref().is_some_and(|connection| !connection.is_up())
         };
-        self.links().any(is_waiting).then(|| now.saturating_add(SUSPECT_AFTER))
+        (is_blocked || self.links().any(is_waiting)).then(|| now.saturating_add(SUSPECT_AFTER))
     }
 }
 
@@ -233,6 +242,11 @@ impl Target {
         } else {
             is_unwanted || connection.farewell().is_some()
         }
+    }
+
+    /// Holds back the commands of its groups, because the connection has broken under some.
+    pub(super) fn hold(&mut self, now: Instant) {
+        self.held_until = now.saturating_add(HOLD_AFTER_BREAK);
     }
 
     pub(super) fn close(&mut self, now: Instant) {

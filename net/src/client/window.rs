@@ -19,7 +19,7 @@ use quorate_engine::time::{Instant, nanos};
 
 use super::lanes::{Lanes, Link};
 use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
-use crate::wire::{Level, RefusalCode, RequestHead, StatusRequest, encode_request_bytes};
+use crate::wire::{Level, RequestHead, StatusRequest, encode_request_bytes};
 
 /// Capacity that a place keeps for the next command, in bytes: larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
@@ -297,8 +297,7 @@ impl Window {
             let outcome = if phase == Phase::Sent && is_write {
                 Outcome::Unknown(UnknownCause::Deadline)
             } else {
-                let text = "TIMEOUT the deadline passed; the command had no effect and can be retried";
-                Outcome::Refused(RefusedBy { code: RefusalCode::Timeout, details: [0, 0], text })
+                Outcome::Refused(RefusedBy::TIMED_OUT)
             };
             completions(Completion { ticket: Ticket(number), outcome });
         }

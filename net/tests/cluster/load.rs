@@ -50,11 +50,24 @@ struct Progress {
 impl Load {
     /// Starts to write values of `filler` bytes and a number through the nodes that `options` name.
     pub(crate) fn start(options: ClientOptions, filler: usize) -> Self {
+        Self::spawn(options, filler, true)
+    }
+
+    /// Starts to write over one connection only, so that a follower forwards the writes.
+    pub(crate) fn start_forwarded(options: ClientOptions) -> Self {
+        Self::spawn(options, 0, false)
+    }
+
+    fn spawn(options: ClientOptions, filler: usize, is_direct: bool) -> Self {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let is_over = Arc::new(AtomicBool::new(false));
         let (counter, flag) = (Arc::clone(&acknowledged), Arc::clone(&is_over));
         let options = ClientOptions { window: WINDOW, ..options };
-        let thread = thread::spawn(move || write(options, filler, &counter, &flag));
+        let thread = thread::spawn(move || {
+            let mut client = Client::connect(options).expect("the node is up");
+            client.set_direct_routing(is_direct);
+            write(client, filler, &counter, &flag)
+        });
         Self { acknowledged, is_over, thread: Some(thread) }
     }
 
@@ -126,8 +139,7 @@ impl Written {
     }
 }
 
-fn write(options: ClientOptions, filler: usize, acknowledged: &AtomicU64, is_over: &AtomicBool) -> Written {
-    let mut client = Client::connect(options).expect("the node is up");
+fn write(mut client: Client, filler: usize, acknowledged: &AtomicU64, is_over: &AtomicBool) -> Written {
     let mut written = Written { keys: vec![Progress::default(); KEYS], acknowledged: 0, problems: Vec::new(), filler };
     let mut flights: std::collections::HashMap<u64, u64> = std::collections::HashMap::new();
     let padding = ".".repeat(filler);

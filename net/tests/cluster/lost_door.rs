@@ -27,14 +27,13 @@ fn a_client_goes_on_through_another_node_when_its_own_is_killed() {
 fn writes_on_their_way_to_a_leader_that_is_killed_are_unknown_or_never_happened() {
     let mut cluster = Cluster::start(&Shape::three());
     let options = ClientOptions { request_timeout: std::time::Duration::from_secs(5), ..cluster.client(3) };
-    let load = Load::start(options, 0);
+    let load = Load::start_forwarded(options);
     load.advance(3_000);
     cluster.node_mut(1).kill();
     let written = load.stop();
     assert!(!written.problems.is_empty());
     for problem in &written.problems {
         let is_honest = problem == "Unknown(Node(LeaderLost))"
-            || problem == "Unknown(ConnectionLost)"
             || problem == "Unknown(Deadline)"
             || problem.contains("UNAVAILABLE missing 1")
             || problem.contains("TIMEOUT the deadline passed; the command had no effect");
