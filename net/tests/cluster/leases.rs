@@ -202,18 +202,23 @@ fn lse_5_leases_and_those_who_have_them_outlive_the_leader() {
     let token = granted(&a.ask(&["LEASE.GRANT", "px", "A", "PX", "600000"]));
     cluster.node_mut(1).kill();
     let refused =
-        until("somebody else leads", || Some(b.ask(&["SET", "px", "95"])).filter(|reply| !reply.is_error("UN")));
+        until("somebody else leads", || Some(b.ask(&["SET", "px", "95"])).filter(|reply| !is_failover(reply)));
     assert!(refused.is_error("LEASEREQUIRED"), "{refused:?}");
     assert_eq!(a.ask(&["SET", "px", "100", "FENCE", &token]), Reply::ok());
     let Reply::Int(left) = field(&b.ask(&["LEASE.TTL", "px"]), "ttl_us") else { panic!("no time") };
     assert!((500_000_000..600_000_000).contains(&left), "{left}");
 }
 
+/// Whether a reply is one of the errors that a failover causes.
+fn is_failover(reply: &Reply) -> bool {
+    ["UNKNOWN", "UNAVAILABLE", "NOQUORUM", "NOTLEADER"].iter().any(|code| reply.is_error(code))
+}
+
 /// Sends a request again until it is known how it ended.
 fn insist(resp: &mut Resp, id: &str, command: &[&str]) -> Reply {
     until("the request is answered", || {
         assert_eq!(resp.ask(&["REQUEST.ID", id]), Reply::ok());
-        Some(resp.ask(command)).filter(|reply| !reply.is_error("UN") && !reply.is_error("NO"))
+        Some(resp.ask(command)).filter(|reply| !is_failover(reply))
     })
 }
 
@@ -304,7 +309,7 @@ fn rwl_1_a_trade_waits_for_its_confirmations_and_outlives_the_leader() {
     cluster.node_mut(1).kill();
     until("somebody else leads", || {
         let reply = confirm(&mut desk, "2", "engine", "100");
-        (!reply.is_error("UN") && !reply.is_error("NO")).then_some(())
+        (!is_failover(&reply)).then_some(())
     });
     let ended = confirm(&mut desk, "2", "clearing", "101");
     assert_eq!(text(&field(&ended, "state")), "DISCREPANCY");

@@ -141,8 +141,13 @@ fn masters_report_each_key_once_and_the_base_port_reports_all() {
         let base = &mut cluster.connect(1);
         ask(base, "HELLO 3");
         assert_eq!(enumerate(base), keys);
-        let shards =
-            until("all CPUs are known", || Some(ask(base, "CLUSTER SHARDS")).filter(|all| items(all).len() == 5));
+        // Until node 2 is connected, its base port stands in for its only CPU.
+        let is_stand_in = |shard: &Reply| {
+            let port = items(shard.field("nodes").unwrap())[0].number("port");
+            format!("127.0.0.1:{port}") == cluster.resp(2)
+        };
+        let is_complete = |all: &Reply| items(all).len() == 5 && !items(all).iter().any(is_stand_in);
+        let shards = until("all CPUs are known", || Some(ask(base, "CLUSTER SHARDS")).filter(is_complete));
         let (mut seen, mut masters) = (Vec::new(), Vec::new());
         for shard in items(&shards) {
             let master = &items(shard.field("nodes").unwrap())[0];
