@@ -9,14 +9,14 @@ use serde_json::json;
 
 use crate::clock::OsClock;
 use crate::load::{Arrival, Generator, Spacing};
-use crate::measure::{LimitArgs, warm_up};
+use crate::measure::{LimitArgs, measure_with};
 use crate::native::NativeDriver;
 use crate::nodes::{Nodes, VALUE};
 use crate::peers::ratios::Ratio;
 use crate::peers::redis::{self, Way};
 use crate::process::{Program, find_program};
 use crate::quorum::{DaemonArgs, find_daemon};
-use crate::report::{Report, ResultLine};
+use crate::report::Report;
 use crate::system::{Setup, System, Transport};
 use crate::throughput::load_keys;
 
@@ -78,9 +78,7 @@ impl Trial {
             daemon: DaemonArgs::default(),
         };
         let measure = |system: System, generator: &mut Generator<OsClock>, arrival| {
-            let plan = self.limit.plan(arrival);
-            drop(generator.run(&warm_up(&plan)));
-            let line = ResultLine::new(&system.subject(&setup(None)), &plan, &generator.run(&plan), &[]);
+            let line = measure_with(generator, &system.subject(&setup(None)), &self.limit.plan(arrival), [""; 2]).line;
             ensure!(line.errors == 0 && line.count > 0, "{}: {:?}", system.label(), generator.first_refusal());
             Ok(line)
         };

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::load::{Arrival, Figures, Plan, Spacing};
+use crate::clock::OsClock;
+use crate::load::{Arrival, Figures, Generator, Plan, Spacing};
 use crate::report::{ResultLine, Subject};
 use crate::system::Running;
 
@@ -76,12 +77,21 @@ pub struct Measured {
 
 /// Warms `running` up and measures it.
 pub fn measure(running: &mut Running, subject: &Subject, plan: &Plan, note: &str) -> Measured {
-    let generator = &mut running.generator;
+    measure_with(&mut running.generator, subject, plan, [&running.note, note])
+}
+
+/// As [`measure`], for a system whose processes the caller keeps.
+pub(crate) fn measure_with(
+    generator: &mut Generator<OsClock>,
+    subject: &Subject,
+    plan: &Plan,
+    notes: [&str; 2],
+) -> Measured {
     // What fails here fails again below, where it is reported.
     drop(generator.run(&warm_up(plan)));
     let figures = generator.run(plan);
     let refusal = generator.first_refusal().map(|text| format!("first error reply: {text}")).unwrap_or_default();
-    let line = ResultLine::new(subject, plan, &figures, &[&running.note, note, &refusal]);
+    let line = ResultLine::new(subject, plan, &figures, &[notes[0], notes[1], &refusal]);
     Measured { figures, line }
 }
 

@@ -142,6 +142,15 @@ struct Desk {
     bell: Arc<Bell>,
 }
 
+impl Desk {
+    /// Has the CPU turn once, even if it sleeps.
+    fn ring(&self) {
+        if self.bell.doorbell.ring(CONTROL_BIT) {
+            self.bell.wake();
+        }
+    }
+}
+
 /// What a CPU is told.
 #[derive(Debug, Default)]
 pub(crate) struct Mail {
@@ -275,9 +284,7 @@ impl Exchange {
     /// Has every CPU turn once, one that sleeps included.
     pub(crate) fn wake_cpus(&self) {
         for desk in &self.cpus {
-            if desk.bell.doorbell.ring(CONTROL_BIT) {
-                desk.bell.wake();
-            }
+            desk.ring();
         }
     }
 
@@ -397,9 +404,7 @@ impl Exchange {
         mail.calls.push(call);
         drop(mail);
         desk.has_mail.store(true, Ordering::Release);
-        if desk.bell.doorbell.ring(CONTROL_BIT) {
-            desk.bell.wake();
-        }
+        desk.ring();
         true
     }
 

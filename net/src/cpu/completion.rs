@@ -1,13 +1,14 @@
 //! Delivers the outcome of a request to its origin.
 
+use quorate_engine::ids::{EntryId, GroupId};
 use quorate_engine::output::Token;
-use quorate_engine::router::Effect;
+use quorate_engine::router::{Effect, Executor};
 
 use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::links::RecordKind;
 use super::origin::{InFlight, Origin};
-use crate::wire::RefusalCode;
+use crate::wire::{About, RefusalCode};
 
 /// Answers up to this size are passed on as long as the connection takes any.
 const REPLY_SMALL_BYTES: usize = 4096;
@@ -20,6 +21,13 @@ impl Front {
         if let Some(in_flight) = self.router.complete(key) {
             self.finish_request(&in_flight, ending);
         }
+    }
+
+    /// Answers a read that has no entry in the table of requests. `id` is the last entry that it has seen.
+    pub(super) fn finish_read(&mut self, origin: Origin, group: GroupId, id: EntryId, answer: &[u8]) {
+        let (about, loss_gen) = (About { group, epoch: id.epoch }, self.router.table().loss_gen(group));
+        let in_flight = InFlight { origin, executor: Executor::Here, effect: Effect::None, group };
+        self.finish_request(&in_flight, &Ending::Done { about, loss_gen, index: id.index, answer });
     }
 
     /// Brings the ending of a request to whoever asked, a large one only while there is room for it: requests are small,

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use quorate_engine::engine::{Engine, Input};
-use quorate_engine::ids::{CpuId, EntryId, Epoch, GroupId, NodeId};
+use quorate_engine::ids::{CpuId, Epoch, GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Op, resolve_absolute};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
@@ -169,16 +169,8 @@ impl Cpu {
         let reads = &self.front.shared.counters(self.front.id).follower_reads;
         // Only this thread writes it, and whoever sets it back.
         reads.fetch_add(1, Ordering::Relaxed);
-        self.finish_read(origin, task.group, id);
+        self.front.finish_read(origin, task.group, id, &self.scratch);
         true
-    }
-
-    /// Answers a read with what is in `scratch`, which has seen the entry `id`.
-    pub(super) fn finish_read(&mut self, origin: Origin, group: GroupId, id: EntryId) {
-        let (about, loss_gen) = (About { group, epoch: id.epoch }, self.front.router.table().loss_gen(group));
-        let ending = Ending::Done { about, loss_gen, index: id.index, answer: &self.scratch };
-        let in_flight = InFlight { origin, executor: Executor::Here, effect: Effect::None, group };
-        self.front.finish_request(&in_flight, &ending);
     }
 
     /// Reads from what this node has applied; the group must have a replica here.

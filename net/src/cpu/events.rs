@@ -135,7 +135,7 @@ impl Front {
         if *next >= journal.next() {
             return;
         }
-        if self.outbox.queued_bytes(*conn) > self.budget.high_water() {
+        if self.is_above_high_water(*conn) {
             self.watchers.has_events_left = true;
             return;
         }

@@ -205,7 +205,7 @@ impl Front {
         // A full buffer drops the message: the protocol repeats what matters.
         let Ok(buffer) = self.outbox.buffer(conn) else { return };
         wire::encode_message(buffer.as_vec(), about, message);
-        if self.outbox.queued_bytes(conn) > self.budget.high_water()
+        if self.is_above_high_water(conn)
             && let Some(native) = self.conns.native_mut(conn)
             && !native.is_congested
         {
@@ -254,13 +254,19 @@ impl Front {
         PlanError::check_version(self.shared.feature_version(), self.run.is_none())
     }
 
+    /// Whether a connection has more output queued than its high-water mark.
+    #[inline]
+    pub(super) fn is_above_high_water(&self, conn: ConnId) -> bool {
+        self.outbox.queued_bytes(conn) > self.budget.high_water()
+    }
+
     /// Appends a frame to what is sent to a connection; one that does not read is closed when its buffer is full.
     pub(super) fn send_frame(&mut self, conn: ConnId, encode: impl FnOnce(&mut Vec<u8>)) {
         match self.outbox.buffer(conn) {
             Ok(buffer) => encode(buffer.as_vec()),
             Err(_) => self.outbox.close(conn, Close::Now),
         }
-        if self.outbox.queued_bytes(conn) > self.budget.high_water()
+        if self.is_above_high_water(conn)
             && let Some(native) = self.conns.native_mut(conn)
             && !native.is_congested
             // Two nodes that owe each other much and did not read would wait for each other for ever.

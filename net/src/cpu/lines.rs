@@ -40,7 +40,7 @@ impl Cpu {
             return false;
         }
         self.front.shared.counters(self.front.id).line_reads.fetch_add(1, Ordering::Relaxed);
-        self.finish_read(origin, task.group, id);
+        self.front.finish_read(origin, task.group, id, &self.scratch);
         true
     }
 

@@ -9,9 +9,8 @@
 use std::collections::VecDeque;
 
 use quorate_engine::Level;
-use quorate_engine::ids::{GroupId, Slot};
+use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::Answer;
-use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::router::{Floor, Task};
 
 use super::Cpu;
@@ -19,6 +18,8 @@ use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::origin::Origin;
 use super::replies::too_long;
+use crate::resp::plan::ScanCursor;
+use crate::resp::render::bulks;
 use crate::resp::{Encoder, Protocol, glob};
 use crate::transport::ConnId;
 use crate::wire::RefusalCode;
@@ -42,7 +43,7 @@ struct Listing {
     /// The groups that are not finished.
     groups: VecDeque<GroupId>,
     /// Where the scan of the first of them continues, once it has begun.
-    cursor: Option<(Slot, i64)>,
+    cursor: Option<ScanCursor>,
     /// The matching keys, as RESP strings, which are the same in both protocol versions.
     found: Vec<u8>,
     found_len: usize,
@@ -69,19 +70,15 @@ impl Listings {
 impl Listing {
     /// Takes the answer to a step; `None` if it has another shape.
     fn record(&mut self, answer: &[u8]) -> Option<()> {
-        let (Answer::Array { count: 3, rest }, _) = Answer::read(answer)? else { return None };
-        let (Answer::Int(slot), rest) = Answer::read(rest)? else { return None };
-        let (Answer::Int(position), rest) = Answer::read(rest)? else { return None };
-        let (Answer::Array { count, mut rest }, _) = Answer::read(rest)? else { return None };
-        for _ in 0..count {
-            let (Answer::Bulk(key), behind) = Answer::read(rest)? else { return None };
+        let (next, keys) = ScanCursor::read_step(Answer::read(answer)?.0)?;
+        for key in bulks(keys)? {
+            let key = key?;
             if self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)) {
                 Encoder::new(&mut self.found, Protocol::V2).bulk(key);
                 self.found_len += 1;
             }
-            rest = behind;
         }
-        self.cursor = Some((Slot(slot.try_into().ok()?), position)).filter(|cursor| *cursor != (Slot(0), 0));
+        self.cursor = next;
         if self.cursor.is_none() {
             self.groups.pop_front();
         }
@@ -99,14 +96,14 @@ impl Cpu {
             self.front.finish_listing(None);
             return true;
         };
-        let (slot, number) = listing.cursor.unwrap_or((facts.placement.slots().slots_of(group).first, 0));
+        let cursor =
+            listing.cursor.unwrap_or(ScanCursor { slot: facts.placement.slots().slots_of(group).first, position: 0 });
         let (level, floor) = listing.consistency;
         let after = resp.replies.session().read_after(floor, router.table(), group);
         let mut bytes = Vec::new();
-        Command { number, time: STEP_KEYS << 16 | i64::from(slot.0), ..Command::new(Op::Scan, &[]) }
-            .encode_into(&mut bytes);
+        cursor.step(STEP_KEYS).encode_into(&mut bytes);
         listings.is_step_in_flight = true;
-        self.execute(Origin::Listing, &Task { level, after, ..Task::new(group, slot, &bytes) });
+        self.execute(Origin::Listing, &Task { level, after, ..Task::new(group, cursor.slot, &bytes) });
         true
     }
 }

@@ -347,6 +347,10 @@ impl Cpu {
 impl Front {
     /// Answers a client that asks which CPU of which node leads each group.
     fn leader_map(&self, known_version: u64) -> Vec<u8> {
+        // A node that answers reads from its own memory is where its clients want to be.
+        if !self.facts.settings.reads_any().is_empty() {
+            return leaders::encode_none();
+        }
         let (table, own) = (self.router.table(), (self.facts.node, self.id));
         let cpu_counts: BTreeMap<NodeId, u16> =
             self.peers.cpu_counts().chain([(own.0, self.facts.cpu_count)]).collect();
@@ -355,10 +359,6 @@ impl Front {
             let leader = (node, Facts::cpu_of(group, *cpu_counts.get(&node)?));
             Some(if leader == own { Leader::Here } else { Leader::At(leader.0, leader.1) })
         };
-        // A node that answers reads from its own memory is where its clients want to be.
-        if !self.facts.settings.reads_any().is_empty() {
-            return leaders::encode_none();
-        }
         leaders::encode(table.version(), known_version, self.facts.groups().map(leader_of))
     }
 }

@@ -651,7 +651,7 @@ impl Front {
     /// Stops reading from a stalled connection, unless it is congested: many clients send a whole pipeline before they read
     /// a reply, and would deadlock. Their requests are buffered, within the budget.
     fn throttle(&mut self, conn: ConnId) {
-        let is_congested = self.outbox.queued_bytes(conn) > self.budget.high_water();
+        let is_congested = self.is_above_high_water(conn);
         let Some(resp) = self.conns.resp_mut(conn).filter(|resp| resp.parser.is_some()) else { return };
         let buffered = if resp.is_stalled { resp.input.len() - resp.handled } else { 0 };
         let has_room = self.budget.read_ahead(&mut resp.read_ahead_bytes, buffered);
@@ -666,7 +666,7 @@ impl Front {
 
     /// Whether a connection does not read what it is sent.
     fn is_congested(&mut self, conn: ConnId) -> bool {
-        let is_congested = self.outbox.queued_bytes(conn) > self.budget.high_water();
+        let is_congested = self.is_above_high_water(conn);
         if let Some(resp) = self.conns.resp_mut(conn) {
             resp.is_congested = is_congested;
         }

@@ -85,8 +85,7 @@ impl Front {
 
     /// Drops the message if the connection is congested: the log has priority, and pending writes are sent again.
     fn send_versions(&mut self, to: ReplicaId, group: GroupId, message: &Encoded) {
-        let conn =
-            self.peers.conn_to(to, group).filter(|conn| self.outbox.queued_bytes(*conn) <= self.budget.high_water());
+        let conn = self.peers.conn_to(to, group).filter(|conn| !self.is_above_high_water(*conn));
         if let Some(buffer) = conn.and_then(|conn| self.outbox.buffer(conn).ok()) {
             encode_message(buffer.as_vec(), group, &message.command());
         }

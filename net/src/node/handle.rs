@@ -7,14 +7,17 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::slots::slot_of;
 
-use crate::client::blocking::{RequestError, Response, Value, response_of};
+use crate::client::blocking::{RequestError, Response, refused, response_of};
 use crate::client::verdict::Verdict;
-use crate::client::{Backoff, Submission, Token, UnknownCause};
+use crate::client::{Backoff, RefusedBy, Submission, Token, UnknownCause};
 use crate::clock;
 use crate::context::Shared;
 use crate::context::exchange::Call;
 use crate::context::facts::Facts;
 use crate::wire::{self, BodyLimits, RefusalCode, Stage};
+
+const STOPPED: RefusedBy<'static> =
+    RefusedBy { code: RefusalCode::Stopping, details: [0; 2], text: "UNAVAILABLE this node has stopped" };
 
 /// Executes commands on the [`Node`](super::Node) of this process, which replicates them to the other nodes.
 ///
@@ -35,11 +38,7 @@ impl Handle {
     /// # Errors
     /// As [`Handle::execute_with`].
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RequestError> {
-        match self.execute(&Command::new(Op::Get, key))?.value {
-            Some(Value::Bulk(bytes)) => Ok(Some(bytes)),
-            Some(Value::Nil) => Ok(None),
-            _ => Err(RequestError::Unexpected),
-        }
+        self.execute(&Command::new(Op::Get, key))?.into_optional()
     }
 
     /// Sets `key` to `value`, and returns once a write quorum holds it.
@@ -74,7 +73,7 @@ impl Handle {
             let mut frame = Vec::new();
             submission.encode(group, &mut frame);
             if !self.shared.exchange.post_call(self.facts.home_of(group), Call { frame, reply }) {
-                return Err(stopped());
+                return Err(refused(STOPPED));
             }
             // Without a timeout of the caller's, the node's own deadline ends the request.
             let frame = match timeout {
@@ -82,8 +81,8 @@ impl Handle {
                 None => replied.recv().map_err(RecvTimeoutError::from),
             };
             let frame = frame.map_err(|error| match error {
-                RecvTimeoutError::Timeout if !command.op.is_write() => timed_out(),
-                RecvTimeoutError::Disconnected if !command.op.is_write() => stopped(),
+                RecvTimeoutError::Timeout if !command.op.is_write() => refused(RefusedBy::TIMED_OUT),
+                RecvTimeoutError::Disconnected if !command.op.is_write() => refused(STOPPED),
                 RecvTimeoutError::Timeout => RequestError::Unknown(UnknownCause::Deadline),
                 RecvTimeoutError::Disconnected => RequestError::Unknown(UnknownCause::ConnectionLost),
             })?;
@@ -94,7 +93,7 @@ impl Handle {
                 (_, Verdict::TryAgain { hint }) => {
                     let pause = Backoff::default().pause(hint, deadline.0, attempt);
                     if clock::now().saturating_add(pause) >= deadline {
-                        return Err(timed_out());
+                        return Err(refused(RefusedBy::TIMED_OUT));
                     }
                     std::thread::sleep(pause);
                     attempt += 1;
@@ -102,16 +101,4 @@ impl Handle {
             }
         }
     }
-}
-
-fn stopped() -> RequestError {
-    refused(RefusalCode::Stopping, "UNAVAILABLE this node has stopped")
-}
-
-fn timed_out() -> RequestError {
-    refused(RefusalCode::Timeout, "TIMEOUT the deadline passed; the command had no effect and can be retried")
-}
-
-fn refused(code: RefusalCode, text: &str) -> RequestError {
-    RequestError::Refused { code, details: [0; 2], text: text.to_owned() }
 }

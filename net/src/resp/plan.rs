@@ -46,7 +46,7 @@ use quorate_engine::slots::{SlotMap, slot_of};
 pub use error::{PlanError, RejectedWord};
 pub use parts::{Part, Parts};
 
-pub(super) use cursor::ScanCursor;
+pub(crate) use cursor::ScanCursor;
 pub(crate) use expiry::deadline_ms;
 pub(crate) use keys::{delete_if, delete_if_equal};
 pub(crate) use number::token;

@@ -24,7 +24,8 @@ use quorate_engine::machine::staged::QUEUED;
 use super::plan::{ScanCursor, deadline_ms};
 use super::{Encoder, ReplyBuffer, glob};
 pub(crate) use transaction::{QueuedReply, write_exec};
-use walk::{bulks, split, write_answer, write_members};
+pub(crate) use walk::bulks;
+use walk::{split, write_answer, write_members};
 
 /// How answers become a reply. Kept with a request while it waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -342,14 +343,8 @@ fn write_scan<B: ReplyBuffer + ?Sized>(
     names: Names<'_>,
     out: &mut Encoder<'_, B>,
 ) -> Result<(), Malformed> {
-    let Answer::Array { count: 3, rest } = answers.one()? else { return Err(Malformed) };
-    let Some((Answer::Int(slot), rest)) = Answer::read(rest) else { return Err(Malformed) };
-    let Some((Answer::Int(position), rest)) = Answer::read(rest) else { return Err(Malformed) };
-    let Some((keys, _)) = Answer::read(rest) else { return Err(Malformed) };
-    let slot = u16::try_from(slot).map(Slot).map_err(|_| Malformed)?;
-    let is_group_done = slot == Slot(0) && position == 0;
-    let cursor = ScanCursor { slot: if is_group_done { next_group } else { slot }, position };
-    let cursor = cursor.number().ok_or(Malformed)?;
+    let (next, keys) = ScanCursor::read_step(answers.one()?).ok_or(Malformed)?;
+    let cursor = next.unwrap_or(ScanCursor { slot: next_group, position: 0 }).number().ok_or(Malformed)?;
     let count = names.count_in(keys)?;
     out.array(2);
     out.bulk_integer(cursor);

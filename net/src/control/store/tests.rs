@@ -134,7 +134,6 @@ fn an_image_takes_the_place_of_a_log_that_ends_before_it() {
     assert_eq!(content.log, [31, 32].map(entry));
 }
 
-/// Whatever the store held of an earlier era is gone, and the next one is whole.
 #[test]
 fn a_store_keeps_its_image_across_the_change_to_format_4_and_moves_it_with_the_next() {
     let folder = Folder::new("images");
@@ -150,6 +149,7 @@ fn a_store_keeps_its_image_across_the_change_to_format_4_and_moves_it_with_the_n
     assert_eq!(content(&store), Content { image: Some(newer), ..before });
 }
 
+/// Whatever the store held of an earlier era is gone, and the next one is whole.
 #[test]
 fn an_era_begins_in_one_piece() {
     let folder = Folder::new("era");

@@ -104,7 +104,7 @@ impl Cpu {
     pub(in crate::cpu) fn answer_poll(&mut self, origin: Origin, group: GroupId, key: &[u8]) {
         let mut answer = Vec::new();
         match self.engine.poll(group, key, &mut AnswerSink::into(&mut answer)) {
-            Some(id) => self.front.finish_poll(origin, group, id, &answer),
+            Some(id) => self.front.finish_read(origin, group, id, &answer),
             None => self.front.finish(origin, &no_answer()),
         }
     }
@@ -118,7 +118,7 @@ impl Front {
         let Some(request) = self.add_request(in_flight) else { return };
         self.polls.open.entry(number).and_modify(|poll| poll.requests.push(request));
         // The log shares this connection, so polls must not fill it.
-        let has_room = self.outbox.queued_bytes(conn) <= self.budget.high_water();
+        let has_room = !self.is_above_high_water(conn);
         let Some(buffer) = self.outbox.buffer(conn).ok().filter(|_| has_room) else {
             return self.complete(request, &Ending::Failed(overload("the connection to a replica")));
         };
@@ -169,13 +169,7 @@ impl Front {
         self.polls.served += 1;
         let mut answer = Vec::new();
         ReadReply::write_stale(&value, id.index, need, &mut AnswerSink::into(&mut answer));
-        self.finish_poll(origin, group, id, &answer);
-    }
-
-    fn finish_poll(&mut self, origin: Origin, group: GroupId, id: EntryId, answer: &[u8]) {
-        let (about, loss_gen) = (About { group, epoch: id.epoch }, self.router.table().loss_gen(group));
-        let in_flight = InFlight { origin, executor: Executor::Here, effect: Effect::None, group };
-        self.finish_request(&in_flight, &Ending::Done { about, loss_gen, index: id.index, answer });
+        self.finish_read(origin, group, id, &answer);
     }
 }
 

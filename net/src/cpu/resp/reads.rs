@@ -88,7 +88,7 @@ impl Cpu {
         for _ in 0..self.front.backlog.begin_reads() {
             let Some(conn) = self.front.backlog.pop_reading() else { break };
             self.answer_reads(conn, &mut allowance);
-            let is_congested = self.front.outbox.queued_bytes(conn) > self.front.budget.high_water();
+            let is_congested = self.front.is_above_high_water(conn);
             let Some(resp) = self.front.conns.resp_mut(conn) else { continue };
             // A congested connection is listed again when it has drained.
             resp.reads.is_listed = !resp.reads.queue.is_empty() && !is_congested;
@@ -109,7 +109,7 @@ impl Cpu {
         let (mut queue, before) = (core::mem::take(&mut resp.reads.queue), allowance.reads);
         let high_water = self.front.budget.high_water();
         while !allowance.is_spent()
-            && self.front.outbox.queued_bytes(conn) <= high_water
+            && !self.front.is_above_high_water(conn)
             && let Some(resp) = self.front.conns.resp_mut(conn)
         {
             let session = resp.replies.session();
@@ -121,7 +121,7 @@ impl Cpu {
             match self.front.router.next_read(engine, &mut queue, may_route, &mut self.scratch) {
                 Some(Read::Answered(origin, group, id)) => {
                     allowance.bytes += self.scratch.len();
-                    self.finish_read(origin, group, id);
+                    self.front.finish_read(origin, group, id, &self.scratch);
                 }
                 Some(Read::Route(origin, task)) => self.execute(origin, &task),
                 None => break,

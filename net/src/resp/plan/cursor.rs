@@ -1,6 +1,8 @@
 //! Cursors of scans, as clients see them.
 
 use quorate_engine::ids::Slot;
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::slots::SLOT_COUNT;
 
 /// Where a scan over all keys goes on: a slot, and a position in the order of hashes within it.
@@ -8,9 +10,9 @@ use quorate_engine::slots::SLOT_COUNT;
 /// A client sees one number, the position shifted left by the 14 bits of the slot. 0 begins a scan and ends it. Clients in JavaScript know numbers up to
 /// 2^53 - 1 only, so none is larger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::resp) struct ScanCursor {
-    pub(in crate::resp) slot: Slot,
-    pub(in crate::resp) position: i64,
+pub(crate) struct ScanCursor {
+    pub(crate) slot: Slot,
+    pub(crate) position: i64,
 }
 
 impl ScanCursor {
@@ -20,6 +22,21 @@ impl ScanCursor {
         let slot = u16::try_from(number & SLOT_MASK).expect("masked to 14 bits");
         let position = i64::try_from(number >> SLOT_BITS).expect("64 bits less 14 fit 63");
         Some(Self { slot: Slot(slot), position })
+    }
+
+    /// Returns the step that looks at about `count` keys from here.
+    pub(crate) fn step(self, count: i64) -> Command<'static> {
+        let time = count << SLOT_FIELD_BITS | i64::from(self.slot.0);
+        Command { number: self.position, time, ..Command::new(Op::Scan, &[]) }
+    }
+
+    /// Reads the answer to a step: the next cursor, unless the group is finished, and the list of keys.
+    pub(crate) fn read_step(answer: Answer<'_>) -> Option<(Option<Self>, Answer<'_>)> {
+        let Answer::Array { count: 3, rest } = answer else { return None };
+        let (Answer::Int(slot), rest) = Answer::read(rest)? else { return None };
+        let (Answer::Int(position), rest) = Answer::read(rest)? else { return None };
+        let next = Self { slot: Slot(slot.try_into().ok()?), position };
+        Some(((slot != 0 || position != 0).then_some(next), Answer::read(rest)?.0))
     }
 
     /// Returns the number a client gets, `None` if slot or position are beyond what fits it.
@@ -37,6 +54,8 @@ pub(super) fn read_number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
+/// Bits of the engine's `time` in which a scan has its slot; the count stands above.
+const SLOT_FIELD_BITS: u32 = 16;
 const SLOT_BITS: u32 = SLOT_COUNT.trailing_zeros();
 const SLOT_MASK: u64 = SLOT_COUNT as u64 - 1;
 /// First position that a cursor does not hold.

@@ -17,13 +17,12 @@ pub(super) fn keys(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pla
 
 /// One step over the keys of one group. The reply names the next slot of the group, or of the next group.
 pub(super) fn scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    let ScanCursor { slot, position } = ScanCursor::read(request.arg(1)).ok_or(PlanError::Cursor)?;
+    let cursor = ScanCursor::read(request.arg(1)).ok_or(PlanError::Cursor)?;
     let options = Options::read(request, 2, Scanned::Keys)?;
     let filter = options.pattern.map_or(Filter::All, |pattern| filter(pattern, parts));
     let value = options.type_name.map_or(&b""[..], known_type);
-    let time = options.count << SLOT_FIELD_BITS | i64::from(slot.0);
-    parts.push(slot, &Command { number: position, time, value, ..Command::new(Op::Scan, &[]) });
-    Ok(commit(Shape::Scan { next_group: next_group(request.context.map, slot), filter }))
+    parts.push(cursor.slot, &Command { value, ..cursor.step(options.count) });
+    Ok(commit(Shape::Scan { next_group: next_group(request.context.map, cursor.slot), filter }))
 }
 
 pub(super) fn hash_scan(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
@@ -104,6 +103,3 @@ const COUNT_DEFAULT: i64 = 10;
 
 /// Most keys looked at in one step, so that one answer stays small; `COUNT` is a hint.
 const COUNT_MAX: i64 = 1 << 16;
-
-/// Bits of the engine's `time` in which a scan has its slot; the count stands above.
-const SLOT_FIELD_BITS: u32 = 16;

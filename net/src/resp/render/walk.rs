@@ -73,7 +73,7 @@ fn write_head<B: ReplyBuffer + ?Sized>(answer: Answer<'_>, out: &mut Encoder<'_,
 }
 
 /// Iterates over the members of a list of byte strings, `None` for each that is something else. `None` if it is no list.
-pub(super) fn bulks(list: Answer<'_>) -> Option<impl Iterator<Item = Option<&[u8]>>> {
+pub(crate) fn bulks(list: Answer<'_>) -> Option<impl Iterator<Item = Option<&[u8]>>> {
     let Answer::Array { count, mut rest } = list else { return None };
     Some((0..count).map(move |_| {
         let (Answer::Bulk(bytes), behind) = Answer::read(rest)? else { return None };
