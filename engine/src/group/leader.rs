@@ -473,8 +473,7 @@ impl Leading<'_> {
             return shared.outputs.notify(Event::Malformed { group: self.config.group, from, what });
         }
         if ack.stream != StreamId::LIVE {
-            peer.heard = now;
-            return peer.shrink_window(ack.matched);
+            return peer.on_snapshot_ack(&ack, now);
         }
         if !self.compare(shared, position, &ack) {
             // It may have been repaired since, and can say so only behind the entries that it lacks.
@@ -550,6 +549,8 @@ impl Leading<'_> {
             is_complete: false,
             is_asked_for: false,
             next_at: next_chunk_at(shared, self.config.group, shared.settings.chunk_bytes, now),
+            chunk_sent_at: now,
+            progressed_at: now,
         });
     }
 
@@ -561,7 +562,7 @@ impl Leading<'_> {
         if send.stream != ack.stream {
             return;
         }
-        peer.heard = now;
+        (peer.heard, send.progressed_at) = (now, now);
         match ack.progress {
             ChunkProgress::Received { sequence } => {
                 send.acked = send.acked.max(sequence.saturating_add(1)).min(send.sent)

@@ -176,8 +176,7 @@ impl Leading<'_> {
             let is_last = send.cursor.take(state, chunk_bytes, out)?;
             bytes = out.len() - start;
             let sequence = send.sent;
-            send.sent += 1;
-            send.is_complete = is_last;
+            send.on_chunk_sent(is_last, now);
             let at = applied.max(if planted::is(15) { send.base } else { applied });
             Ok(ChunkHead { stream: send.stream, sequence, is_last, base: send.base, at, time })
         });

@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 
 use crate::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::machine::snapshot::SnapshotCursor;
-use crate::message::StreamId;
+use crate::message::{Ack, StreamId};
 use crate::planted::{self, coherence, rule};
 use crate::replication::comparison::Compared;
 use crate::time::Instant;
@@ -114,6 +114,27 @@ pub(crate) struct SnapshotSend {
     pub(crate) is_asked_for: bool,
     /// When the next chunk may leave, or might if there were one: as long as the last one takes at the rate of copies.
     pub(crate) next_at: Instant,
+    /// When the latest chunk was sent.
+    pub(crate) chunk_sent_at: Instant,
+    /// When the transfer last made progress. Unlike [`Peer::heard`] it ignores acknowledgements of entries sent after an
+    /// unanswered chunk: steady writes would keep a transfer that has lost a chunk, or its answer, from ever timing out.
+    pub(crate) progressed_at: Instant,
+}
+
+impl SnapshotSend {
+    /// Whether the peer owes the answer to a chunk, or the news that it has installed the snapshot.
+    fn awaits_answer(&self) -> bool {
+        self.is_complete || self.acked < self.sent
+    }
+
+    /// Notes that the next chunk is sent.
+    pub(crate) fn on_chunk_sent(&mut self, is_last: bool, now: Instant) {
+        if !self.awaits_answer() {
+            self.progressed_at = now;
+        }
+        self.sent += 1;
+        (self.is_complete, self.chunk_sent_at) = (is_last, now);
+    }
 }
 
 impl Peer {
@@ -264,6 +285,19 @@ impl Peer {
         self.go_on(matched, now);
     }
 
+    /// Notes an acknowledgement of entries that were sent with a snapshot.
+    pub(crate) fn on_snapshot_ack(&mut self, ack: &Ack, now: Instant) {
+        self.heard = now;
+        self.shrink_window(ack.matched);
+        // A chunk may be queued behind these entries, or a copy that has all chunks may need them to be installed.
+        if let Progress::Snapshot(send) = &mut self.progress
+            && send.stream == ack.stream
+            && (ack.sent <= send.chunk_sent_at || send.acked == send.sent)
+        {
+            send.progressed_at = now;
+        }
+    }
+
     /// Is sent what lies behind what it has acknowledged.
     pub(crate) fn go_on(&mut self, matched: LogIndex, now: Instant) {
         self.heard = now;
@@ -314,7 +348,7 @@ impl Peer {
     pub(crate) fn owes_since(&self) -> Option<Instant> {
         let is_waiting = match &self.progress {
             // It may have answered all that was sent, and wait for its next chunk.
-            Progress::Snapshot(send) => send.is_complete || send.acked < send.sent || !self.window.is_empty(),
+            Progress::Snapshot(send) => send.awaits_answer() || !self.window.is_empty(),
             Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => self.owes_answer(),
         };
         is_waiting.then_some(self.heard)
@@ -325,7 +359,10 @@ impl Peer {
     pub(crate) fn answers_by(&self, probe_after: Duration) -> Option<Instant> {
         let since = self.owes_since()?;
         Some(match &self.progress {
-            Progress::Snapshot(send) => since.max(send.next_at).saturating_add(SNAPSHOT_PATIENCE * probe_after),
+            Progress::Snapshot(send) => {
+                let since = if send.awaits_answer() { send.progressed_at } else { since };
+                since.max(send.next_at).saturating_add(SNAPSHOT_PATIENCE * probe_after)
+            }
             Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => since.saturating_add(probe_after),
         })
     }

@@ -23,6 +23,7 @@ mod replication;
 mod silence;
 mod sim;
 mod sink;
+mod snapshot_transfer;
 mod takeover;
 mod timer_wheel;
 mod transactions;

@@ -1,0 +1,126 @@
+//! Snapshot transfers whose messages are lost or delayed.
+
+use core::time::Duration;
+
+use quorate_engine::config::Config;
+use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::message::{ChunkAck, ChunkProgress, Message};
+use quorate_engine::output::Event;
+use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::{GroupState, Standing};
+
+const A: NodeId = NodeId(1);
+const C: NodeId = NodeId(3);
+/// With one partition, its first leader is A.
+const G: GroupId = GroupId(0);
+
+/// How long the leader waits for the answer to a chunk: 15 times `probe_after`.
+const TIMEOUT_MS: u64 = 300;
+
+/// Returns a group of three in which C is behind the start of the leader's log.
+fn with_lagging_follower() -> Cluster {
+    let config = Config {
+        log_bytes: 64 << 10,
+        segment_bytes: 1 << 10,
+        value_bytes_max: 1 << 10,
+        key_bytes_max: 256,
+        chunks_in_flight: 1,
+        probe_after: Duration::from_millis(TIMEOUT_MS / 15),
+        ..Config::default()
+    };
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
+    cluster.settle();
+    cluster.pause(C);
+    for number in 0..120_u8 {
+        write(&mut cluster, &[b'k', number], &[b'v'; 900]);
+    }
+    cluster.drop_messages(A, C);
+    cluster.resume(C);
+    cluster
+}
+
+#[track_caller]
+fn write(cluster: &mut Cluster, key: &[u8], value: &[u8]) {
+    let token = cluster.set(key, value);
+    cluster.settle();
+    cluster.assert_done(token);
+}
+
+/// Writes for two timeouts, with pauses far shorter than one.
+fn write_steadily(cluster: &mut Cluster) {
+    for _ in 0..20 {
+        write(cluster, b"x", b"1");
+        cluster.run_for(TIMEOUT_MS / 10);
+    }
+}
+
+/// Runs A and C until a matching message is in flight, and keeps a copy of it.
+#[track_caller]
+fn run_until_sent(cluster: &mut Cluster, from: NodeId, to: NodeId, is_like: impl Fn(&Message<'_>) -> bool) {
+    for _ in 0..1_000 {
+        if cluster.keep(from, to, &is_like) {
+            return;
+        }
+        if !cluster.deliver(A, C) && !cluster.deliver(C, A) {
+            cluster.tick(1);
+            cluster.end_turn(A);
+        }
+    }
+    panic!("the message was never sent");
+}
+
+fn is_chunk(sequence: u32) -> impl Fn(&Message<'_>) -> bool {
+    move |message| matches!(message, Message::Chunk(chunk) if chunk.sequence == sequence)
+}
+
+#[track_caller]
+fn assert_caught_up(cluster: &Cluster) {
+    let (leader, follower) = (cluster.status(A, G), cluster.status(C, G));
+    assert!(matches!(follower.state, GroupState::Following { .. }), "{:?}", follower.state);
+    assert_eq!(follower.applied, leader.applied);
+    assert_eq!(leader.members.iter().find(|member| member.node == C).unwrap().standing, Standing::Voter);
+    cluster.check();
+}
+
+/// The follower acknowledges every entry that is interleaved with the snapshot, and no later chunk reveals the gap.
+#[test]
+fn a_lost_chunk_times_out_while_writes_go_on() {
+    let mut cluster = with_lagging_follower();
+    run_until_sent(&mut cluster, A, C, is_chunk(1));
+    cluster.drop_messages(A, C);
+    write_steadily(&mut cluster);
+    assert_caught_up(&cluster);
+}
+
+/// The follower has installed the snapshot and acknowledges entries as live ones, while the leader waits to hear that it has.
+#[test]
+fn a_lost_answer_to_the_last_chunk_times_out_while_writes_go_on() {
+    let mut cluster = with_lagging_follower();
+    run_until_sent(&mut cluster, C, A, |message| {
+        matches!(message, Message::ChunkAck(ChunkAck { progress: ChunkProgress::Installed { .. }, .. }))
+    });
+    cluster.drop_messages(C, A);
+    write_steadily(&mut cluster);
+    assert_caught_up(&cluster);
+}
+
+#[test]
+fn a_chunk_queued_behind_entries_on_a_slow_link_does_not_time_out() {
+    let mut cluster = with_lagging_follower();
+    run_until_sent(&mut cluster, C, A, |message| matches!(message, Message::ChunkAck(_)));
+    for _ in 0..4 {
+        cluster.set(b"x", b"1");
+        cluster.end_turn(A);
+    }
+    cluster.tick(5);
+    assert!(cluster.deliver(C, A));
+    assert!(cluster.keep(A, C, is_chunk(1)));
+    for _ in 0..4 {
+        cluster.tick(TIMEOUT_MS / 2);
+        assert!(cluster.deliver(A, C) && cluster.deliver(C, A));
+    }
+    cluster.run_for(TIMEOUT_MS);
+    assert_caught_up(&cluster);
+    let started = cluster.events().iter().filter(|(_, event)| matches!(event, Event::SnapshotStarted { .. }));
+    assert_eq!(started.count(), 1);
+}
