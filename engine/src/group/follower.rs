@@ -398,15 +398,16 @@ impl Group {
         ChunkProgress::Received { sequence: chunk.sequence }
     }
 
-    /// Goes on with a copy that lacks nothing but entries, if some have come with its stream.
+    /// Goes on with a copy that lacks nothing but entries, if some have come with its stream. Drops any copy if the leader has
+    /// extended the live log instead.
     fn go_on_installing(&mut self, shared: &mut Shared, from: ReplicaId, stream: StreamId) {
         let Role::Follower(follower) = &self.role else { return };
         let Install::UnderWay(copy) = &follower.install else { return };
-        if !copy.is_complete {
+        let (is_live, stream) = (stream == StreamId::LIVE, copy.stream);
+        if !is_live && !copy.is_complete {
             return;
         }
-        let (is_live, stream) = (stream == StreamId::LIVE, copy.stream);
-        // If they have not, the leader has given up that copy, or they were overtaken by it.
+        // After a live append, the leader has given up that copy, or the append was overtaken by it.
         let progress = if is_live { ChunkProgress::Broken } else { self.finish_install(shared) };
         match progress {
             ChunkProgress::Received { .. } => return,

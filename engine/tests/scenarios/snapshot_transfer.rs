@@ -124,3 +124,18 @@ fn a_chunk_queued_behind_entries_on_a_slow_link_does_not_time_out() {
     let started = cluster.events().iter().filter(|(_, event)| matches!(event, Event::SnapshotStarted { .. }));
     assert_eq!(started.count(), 1);
 }
+
+/// A late first chunk begins a copy that the leader will never continue.
+#[test]
+fn an_abandoned_snapshot_is_dropped_when_replication_goes_on() {
+    let mut cluster = with_lagging_follower();
+    run_until_sent(&mut cluster, A, C, is_chunk(0));
+    cluster.run_for(TIMEOUT_MS);
+    assert_caught_up(&cluster);
+    cluster.repeat_kept(A, C);
+    cluster.settle();
+    assert_eq!(cluster.status(C, G).state, GroupState::Installing);
+    write(&mut cluster, b"x", b"1");
+    cluster.run_for(10);
+    assert_caught_up(&cluster);
+}
