@@ -20,6 +20,7 @@
 //! refusal. When the log is full, the oldest applied segment of any group goes.
 
 mod content;
+mod deferred;
 #[cfg(feature = "testing")]
 mod inspection;
 mod prefetch;
@@ -47,6 +48,10 @@ use crate::sync::pool::Pool;
 use crate::time::Instant;
 use crate::waiting::earlier;
 use crate::wheel::Wheel;
+
+use deferred::Deferred;
+#[doc(hidden)]
+pub use prefetch::Upcoming;
 
 /// When a request that found the log full may be tried again.
 const LOG_RETRY_AFTER: core::time::Duration = core::time::Duration::from_millis(1);
@@ -111,6 +116,9 @@ pub struct Engine {
     alarms: Vec<Option<Instant>>,
     /// By position: the last entry whose key was prefetched.
     prefetched: Vec<LogIndex>,
+    /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
+    may_be_stuck: Vec<bool>,
+    deferred: Option<Deferred>,
     scrub: Scrub,
     garbage: Garbage,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
@@ -188,6 +196,8 @@ impl Engine {
             queue: BinaryHeap::with_capacity(2 * groups.len()),
             alarms: vec![None; groups.len()],
             prefetched: vec![LogIndex(0); groups.len()],
+            may_be_stuck: vec![true; groups.len()],
+            deferred: None,
             groups,
             scrub: Scrub::default(),
             garbage: Garbage::default(),
@@ -255,14 +265,9 @@ impl Engine {
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
         self.shared.notices.begin_turn(self.dirty.len());
-        self.prefetch_writes();
-        while let Some(&Reverse((at, position))) = self.queue.peek()
-            && at <= now
-        {
-            self.queue.pop();
-            if self.alarms[position] == Some(at) {
-                self.ring(now, position);
-            }
+        self.reschedule_applying(now);
+        if self.queue.peek().is_some_and(|Reverse((at, _))| *at <= now) {
+            self.ring_due(now);
         }
         while let Some(timer) = self.shared.timers.take_due(now) {
             self.handle_timer(now, timer);
@@ -277,6 +282,7 @@ impl Engine {
         while let Some(position) = self.dirty.pop() {
             self.groups[position].end_turn(&mut self.shared, now);
             self.groups[position].take_garbage(&mut self.garbage);
+            self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
             if let Some(offers) = self.offers.get_mut(position) {
                 offers.review(&self.shared, now, &self.groups[position]);
             }
@@ -310,7 +316,7 @@ impl Engine {
     /// Whether a turn has something to end.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.dirty.is_empty() || !self.garbage.is_empty()
+        !self.dirty.is_empty() || !self.garbage.is_empty() || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
 
     /// Refuses all who wait for something else than the log: a host that ends would have to wait as long as they do.
@@ -349,7 +355,8 @@ impl Engine {
     /// # Errors
     /// [`Refusal::Diverged`]: its state is wrong, or may be, and nobody repairs it.
     pub fn check_sound(&self, group: GroupId) -> Result<(), Refusal> {
-        self.position(group).map_or(Ok(()), |position| self.groups[position].refuse_if_stuck())
+        let position = self.position(group).filter(|position| self.may_be_stuck[*position]);
+        position.map_or(Ok(()), |position| self.groups[position].refuse_if_stuck())
     }
 
     /// Whether `group` lives here.
@@ -430,6 +437,7 @@ impl Engine {
         if self.is_for_cache(now, position, envelope) {
             return;
         }
+        self.prefetch_applied_by(position, &envelope.message);
         self.mark_dirty(position);
         loop {
             match self.groups[position].handle_message(&mut self.shared, now, envelope) {
@@ -517,18 +525,27 @@ impl Engine {
             return true;
         }
         // What is committed can be applied now, rather than at the end of the turn.
+        self.resume_applying(Instant(u64::MAX));
         for &position in &self.dirty {
             self.groups[position].apply_committed(&mut self.shared);
         }
         self.release_applied()
     }
 
-    /// Has a group do what the time asks for.
+    /// Has the groups whose alarms are due do what the time asks for.
     #[inline(never)]
-    fn ring(&mut self, now: Instant, position: usize) {
-        self.alarms[position] = None;
-        while self.groups[position].on_alarm(&mut self.shared, now).is_err() && self.release_oldest() {}
-        self.mark_dirty(position);
+    fn ring_due(&mut self, now: Instant) {
+        while let Some(&Reverse((at, position))) = self.queue.peek()
+            && at <= now
+        {
+            self.queue.pop();
+            if self.alarms[position] == Some(at) {
+                self.prefetch(&[Upcoming::visit(self.groups[position].id())]);
+                self.alarms[position] = None;
+                while self.groups[position].on_alarm(&mut self.shared, now).is_err() && self.release_oldest() {}
+                self.mark_dirty(position);
+            }
+        }
     }
 
     /// Asks peers that no group has heard for a while, each through one group that is led here.
@@ -608,6 +625,7 @@ impl Engine {
     fn mark_dirty(&mut self, position: usize) {
         if self.groups[position].mark_dirty() {
             self.dirty.push(position);
+            self.may_be_stuck[position] = true;
         }
     }
 

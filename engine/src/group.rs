@@ -443,6 +443,12 @@ impl Group {
         })
     }
 
+    /// Whether a consistent core decides who holds the group. Usually answered without reading the members.
+    #[inline]
+    fn has_core(&self) -> bool {
+        self.news.is_some() || self.config.is_assigned()
+    }
+
     /// Whether this replica has promised `epoch` to `from`, and does not lead itself.
     fn follows(&self, from: ReplicaId, epoch: Epoch) -> bool {
         epoch == self.promise && matches!(&self.role, Role::Follower(follower) if follower.leader() == Some(from))
@@ -453,6 +459,23 @@ impl Group {
         if let Role::Follower(follower) = &mut self.role {
             follower.flush_ack(shared, self.config.group, &self.replica, false);
         }
+    }
+
+    /// Acknowledges new entries in place of [`Group::end_turn`], if this follower has earlier ones to apply and nobody waits for
+    /// that. Returns whether it did; the caller then ends a later turn of the group.
+    #[inline]
+    pub(crate) fn try_defer(&mut self, shared: &mut Shared, now: Instant) -> bool {
+        let Role::Follower(follower) = &mut self.role else { return false };
+        let may_defer = self.replica.applied.index < self.replica.commit
+            && follower.owes_urgent_ack()
+            && !follower.reading().is_leased(now)
+            && self.left.len() == 0
+            && self.diverged.is_none();
+        if may_defer {
+            follower.flush_ack(shared, self.config.group, &self.replica, false);
+            self.is_dirty = false;
+        }
+        may_defer
     }
 
     /// Does what was put off to the end of the turn: one append for each peer, one acknowledgement, applying.

@@ -35,7 +35,7 @@ use crate::entry::{
     BODY_BYTES_MAX, ENTRY_ALIGN, Entry, EntryHeader, EntryKind, HEADER_BYTES, StoredEntries, checksum, padded_len,
 };
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::sync::hardware::prefetch;
+use crate::sync::hardware::{touch, touch_all};
 use crate::sync::pool::{Link, Pool, Run};
 use crate::time::LogTime;
 
@@ -74,6 +74,8 @@ pub struct Log {
     /// That of the entry which is the base now, if it was in this log.
     base_checksum: Option<u32>,
     last: EntryId,
+    /// The entries from this one on have the epoch of the last.
+    same_epoch_from: LogIndex,
     published_last: LogIndex,
     bytes: usize,
     pages: VecDeque<Page>,
@@ -110,6 +112,7 @@ impl Log {
             base,
             base_checksum: None,
             last: base,
+            same_epoch_from: base.index,
             published_last: base.index,
             bytes: 0,
             pages: VecDeque::with_capacity(PAGES_RESERVED),
@@ -193,6 +196,9 @@ impl Log {
                 assert!(id.index == last.index.next(), "L1: entry {id} where {} is next", last.index.next());
                 assert!(id.epoch >= last.epoch, "L2: entry {id} behind {last}");
                 page.add(pool, entry_len);
+                if id.epoch != last.epoch {
+                    self.same_epoch_from = id.index;
+                }
                 self.last = id;
                 len += entry_len;
             }
@@ -231,7 +237,7 @@ impl Log {
             }
             None => self.published.set_anchor(Anchor { first: from, segment: None }),
         }
-        self.last = EntryId { epoch, index: last };
+        (self.last, self.same_epoch_from) = (EntryId { epoch, index: last }, self.same_epoch_from.min(last));
     }
 
     /// Gives the oldest page back if all its entries are at or below `through` and it is not the last page. The entry
@@ -287,7 +293,7 @@ impl Log {
         }
         self.bytes = 0;
         (self.base, self.base_checksum) = (base, None);
-        self.last = base;
+        (self.last, self.same_epoch_from) = (base, base.index);
         self.published_last = base.index;
         self.published.set_commit(base.index);
         self.published.set_anchor(Anchor { first: base.index.next(), segment: None });
@@ -405,7 +411,7 @@ impl Log {
     /// Cost: as [`Log::entry`].
     #[must_use]
     pub fn epoch_at(&self, pool: &Pool, index: LogIndex) -> Option<Epoch> {
-        if index == self.last.index {
+        if (self.same_epoch_from.max(self.base.index)..=self.last.index).contains(&index) {
             return Some(self.last.epoch);
         }
         if index == self.base.index {
@@ -469,6 +475,7 @@ impl Log {
             assert!(page.last() >= page.first(), "L1: a page without entries");
             for index in page.first().0..=page.last().0 {
                 let entry = self.entry(pool, LogIndex(index)).expect("L1: the entry is in the log");
+                assert_eq!(self.epoch_at(pool, entry.id().index), Some(entry.id().epoch), "L2: the cached epoch");
                 assert_eq!(entry.verify(), Ok(()), "L2");
                 assert_eq!(entry.id().index, previous.index.next(), "L2: consecutive");
                 assert!(entry.id().epoch >= previous.epoch, "L2: epochs never fall");
@@ -483,17 +490,31 @@ impl Log {
         assert!(self.published_last <= self.last.index, "L3: published {} last {}", self.published_last, self.last);
     }
 
-    /// Starts loading the description of the last page.
+    /// Loads the description of the last page.
     #[inline]
     pub(crate) fn prefetch_page(&self) {
-        prefetch(self.pages.back().map_or(core::ptr::null(), core::ptr::from_ref));
-        prefetch(Arc::as_ptr(&self.published));
+        self.pages.back().inspect(|page| touch_all(*page));
+        self.published.prefetch();
     }
 
-    /// Starts loading the last entries, and the memory of the next one.
+    /// Loads about the last entry.
     #[inline]
-    pub(crate) fn prefetch_tail(&self, pool: &Pool) {
-        self.pages.back().inspect(|page| page.prefetch_tail(pool));
+    pub(crate) fn prefetch_last(&self, pool: &Pool) {
+        self.pages.back().inspect(|page| page.last_words(pool).into_iter().for_each(touch));
+    }
+
+    /// Loads the memory of about the next entry.
+    #[inline]
+    pub(crate) fn prefetch_free(&self, pool: &Pool) {
+        self.pages.back().inspect(|page| page.free_words(pool).into_iter().for_each(touch));
+    }
+
+    /// As [`Log::prefetch_free`], without waiting for it.
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn prefetch_for_append(&self, pool: &Pool) {
+        let words = self.pages.back().into_iter().flat_map(|page| page.free_words(pool));
+        words.for_each(|word| crate::sync::hardware::prefetch_for_write(word));
     }
 
     /// Makes room for the next entry, `id`, of `len` bytes and counts it in. Returns where its bytes go.
@@ -502,6 +523,9 @@ impl Log {
         self.make_room(pool, len)?;
         let page = self.pages.back_mut().expect("a page with room was found or added");
         let offset = page.add(pool, len);
+        if id.epoch != self.last.epoch {
+            self.same_epoch_from = id.index;
+        }
         self.last = id;
         self.bytes += len;
         Ok((page.run(), offset))
@@ -555,7 +579,17 @@ impl Log {
 impl Hash for Log {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Whose log it was once says nothing of what it is.
-        let Self { owner, base, base_checksum: _, last, published_last, bytes, pages, published: _ } = self;
+        let Self {
+            owner,
+            base,
+            base_checksum: _,
+            last,
+            same_epoch_from: _,
+            published_last,
+            bytes,
+            pages,
+            published: _,
+        } = self;
         (owner, base, last, published_last, bytes, pages).hash(state);
     }
 }

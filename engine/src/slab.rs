@@ -42,11 +42,15 @@ enum Place<T> {
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { chunks: Vec::new(), freed: Vec::new(), open: Vec::new(), has_empty: false, len: 0 }
+        Self::new()
     }
 }
 
 impl<T> Slab<T> {
+    pub(crate) const fn new() -> Self {
+        Self { chunks: Vec::new(), freed: Vec::new(), open: Vec::new(), has_empty: false, len: 0 }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.len
     }

@@ -151,10 +151,10 @@ impl WaitingList {
         self.writes.pop_front().map(|waiter| waiter.token)
     }
 
-    /// Starts loading the first waiting write.
+    /// Loads the first waiting write.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        crate::sync::hardware::prefetch(self.writes.as_slices().0.as_ptr());
+        crate::sync::hardware::touch_front(&self.writes);
     }
 
     /// Takes the first write whose deadline has come.

@@ -133,6 +133,7 @@ impl Cpu {
         let me = ReplicaId { node: facts.node, incarnation: Incarnation(0) };
         let mut engine = Engine::new(facts.engine.clone(), me, facts.groups_on(id));
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
+        engine.defer_applying();
         engine.follow(facts.settings.sink().is_some());
         if facts.cpu_count > 1 {
             lines::share(&mut engine, &shared);
@@ -161,10 +162,10 @@ impl Cpu {
 
     /// Does what is to be done after a turn of the transport: messages of other CPUs, the engine's batched sends, new
     /// connections to peers, requests that took too long. Returns whether there was anything to do.
-    pub(crate) fn end_turn(&mut self) -> bool {
+    pub(crate) fn end_turn(&mut self, has_received: bool) -> bool {
         self.front.count_turn();
         self.front.backlog.end_receiving();
-        let mut has_worked = self.receive_records();
+        let mut has_worked = self.receive_records() || has_received;
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         self.front.now = clock::now();
         if self.front.is_stopping {
@@ -184,6 +185,7 @@ impl Cpu {
         let (alarm_at, wake_at) = self.engine.wakes_at();
         let has_work = self.engine.has_work() || is_due(alarm_at);
         if has_work || is_due(wake_at) {
+            self.engine.set_idle(!has_worked);
             has_worked |= has_work;
             for output in self.engine.end_turn(now) {
                 self.front.perform(output);
@@ -211,6 +213,16 @@ impl Cpu {
         self.front.send_read_index_queries();
         self.front.end_turn();
         has_worked
+    }
+
+    /// Ends the engine's turn early, while the groups that it has to look at are cached.
+    #[inline]
+    fn end_full_batch(&mut self) {
+        if self.engine.is_batch_full() {
+            for output in self.engine.end_turn(self.front.now) {
+                self.front.perform(output);
+            }
+        }
     }
 
     /// Returns when the last turn ended.
@@ -521,6 +533,10 @@ fn task_of<'a>(facts: &Facts, group: GroupId, request: &wire::Request<'a>) -> Ta
 impl Handler for Cpu {
     fn fetched(&mut self) {
         self.front.now = clock::now();
+    }
+
+    fn turns_again(&self) -> bool {
+        true
     }
 
     fn accepted(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {

@@ -90,7 +90,7 @@ impl Driver {
         if wait != Wait::No {
             self.bell.doorbell.cancel_park();
         }
-        let has_worked = self.cpu.end_turn() | (stats.events > 0);
+        let has_worked = self.cpu.end_turn(stats.events > 0);
         let now = self.cpu.now();
         self.idle = (!has_worked).then(|| match self.idle {
             None => Idle { since: now, until: now, away: Duration::ZERO },

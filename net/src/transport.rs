@@ -87,6 +87,12 @@ pub trait Handler {
     /// before it (T3).
     fn fetched(&mut self);
 
+    /// Whether a turn that has received something is always followed by another one at once. A busy turn may then leave its
+    /// sends to that one, where they join what was written in between.
+    fn turns_again(&self) -> bool {
+        false
+    }
+
     /// A peer has connected to `listener`.
     fn accepted(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr);
 

@@ -24,6 +24,9 @@ use crate::slots::{SLOT_COUNT, SlotMap};
 use crate::sync::lines::LineReader;
 use crate::time::Instant;
 
+/// Short appends keep both threads busy: the leader applies the first entries of a window while the followers copy the rest.
+const APPEND_BYTES_MAX: usize = 16 << 10;
+
 /// The replicas: the first leads, the others share a thread.
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// How many of them must hold a write.
@@ -218,7 +221,7 @@ impl Builder {
         // the ring full is lost, and the leader asks again only after `probe_after`.
         let ring_bytes = self.ring_bytes.next_power_of_two();
         let window_bytes = self.config.window_bytes.min(ring_bytes / 2 / partitions).max(256);
-        let append_bytes_max = self.config.append_bytes_max.min(ring_bytes / 8).max(256);
+        let append_bytes_max = self.config.append_bytes_max.min(ring_bytes / 8).clamp(256, APPEND_BYTES_MAX);
         let settings = Config { window_bytes, append_bytes_max, ..self.config.clone() }.build()?;
         Ok((settings, map))
     }

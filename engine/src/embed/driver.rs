@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! submit: append
-//! turn: is there anything? read the clock
-//!       acknowledgements of the followers    ──▶ commit, apply, answer
+//! turn: what was submitted                   ──▶ appends to each follower
+//!       is there anything? read the clock
+//!       acknowledgements of each follower    ──▶ commit, apply, complete
 //!       requests of each port                ──▶ append
 //!       end of the turn                      ──▶ one append to each follower, completions, wake who sleeps
 //! ```
@@ -37,7 +38,7 @@ use crate::engine::{Engine, Input};
 use crate::group::{GroupState, Level, Request};
 use crate::ids::{NodeId, ReplicaId};
 use crate::machine::command::Command;
-use crate::output::{Outcome, Output, Token};
+use crate::output::{Outcome, Output, Outputs, Token};
 use crate::time::Instant;
 
 /// Batches of requests of one port that a turn takes.
@@ -239,19 +240,27 @@ impl Driver {
     /// there was anything to do that more may follow from. Never waits.
     ///
     /// Cost: nothing found, a load for each port and follower; else one clock read for the whole turn.
-    pub fn turn(&mut self, complete: impl FnMut(Completion<'_>)) -> bool {
+    pub fn turn(&mut self, mut complete: impl FnMut(Completion<'_>)) -> bool {
         self.turns = self.turns.wrapping_add(1);
         if self.turns.is_multiple_of(TURNS_PER_LOOK) {
             self.look_around();
         }
-        let has_input = self.host.now.is_some() || self.has_input();
+        if let Some(now) = self.host.now.take() {
+            // The followers start on what was submitted while the leader looks at its inputs.
+            self.end_turn(now, &mut complete);
+            if self.has_input() {
+                self.take_inputs(now, complete);
+            }
+            return true;
+        }
+        let has_input = self.has_input();
         if !has_input {
             self.empty_turns = self.empty_turns.wrapping_add(1);
             if !self.empty_turns.is_multiple_of(TURNS_PER_CLOCK) && !self.engine.has_work() {
                 return false;
             }
         }
-        let now = self.host.now.take().unwrap_or_else(clock::now);
+        let now = clock::now();
         let mut has_work = has_input || self.engine.has_work();
         if !has_work {
             let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -261,9 +270,7 @@ impl Driver {
             }
             has_work = is_due(alarm_at);
         }
-        self.take_answers(now);
-        self.take_requests(now);
-        self.end_turn(now, complete);
+        self.take_inputs(now, complete);
         has_work
     }
 
@@ -379,20 +386,31 @@ impl Driver {
             || (!self.is_stopping && self.ports.iter().flatten().any(Port::has_request))
     }
 
-    fn take_answers(&mut self, now: Instant) {
-        let Self { engine, peers, .. } = self;
-        for peer in peers {
-            let Peer { replica, inlet, outlet, is_busy } = peer;
-            inlet.poll(ANSWERS_PER_TURN, |record| {
-                let envelope = codec::read(record, *replica).expect("links carry what the codec wrote");
-                // Here and below: what comes of an input is taken at the end of the turn; it stays queued until then.
-                let _ = engine.handle(now, Input::Message(envelope));
-            });
-            if *is_busy && outlet.is_drained() {
-                *is_busy = false;
-                let _ = engine.handle(now, Input::PeerReady(*replica));
+    #[inline]
+    fn take_inputs(&mut self, now: Instant, mut complete: impl FnMut(Completion<'_>)) {
+        for peer in 0..self.peers.len() {
+            if self.take_answers(now, peer) {
+                // One acknowledgement commits a write: its completion need not wait for the rest of the turn.
+                self.perform(now, Engine::flush, &mut complete);
             }
         }
+        self.take_requests(now);
+        self.end_turn(now, complete);
+    }
+
+    /// Returns whether the peer had any.
+    fn take_answers(&mut self, now: Instant, peer: usize) -> bool {
+        let (engine, Peer { replica, inlet, outlet, is_busy }) = (&mut self.engine, &mut self.peers[peer]);
+        let count = inlet.poll(ANSWERS_PER_TURN, |record| {
+            let envelope = codec::read(record, *replica).expect("links carry what the codec wrote");
+            // Here and below: the outputs stay queued until they are performed.
+            let _ = engine.handle(now, Input::Message(envelope));
+        });
+        if *is_busy && outlet.is_drained() {
+            *is_busy = false;
+            let _ = engine.handle(now, Input::PeerReady(*replica));
+        }
+        count > 0
     }
 
     fn take_requests(&mut self, now: Instant) {
@@ -421,18 +439,29 @@ impl Driver {
     }
 
     #[inline]
-    fn end_turn(&mut self, now: Instant, mut complete: impl FnMut(Completion<'_>)) {
+    fn end_turn(&mut self, now: Instant, complete: impl FnMut(Completion<'_>)) {
+        self.perform(now, |engine| engine.end_turn(now), complete);
+        self.ports.iter_mut().flatten().for_each(Port::end_turn);
+    }
+
+    #[inline]
+    fn perform(
+        &mut self,
+        now: Instant,
+        outputs: impl FnOnce(&mut Engine) -> Outputs<'_>,
+        mut complete: impl FnMut(Completion<'_>),
+    ) {
         let Self { engine, peers, ports, host, followers_bed, .. } = self;
-        let mut has_sent = false;
+        let mut sent = None;
         let mut has_lost = false;
-        for output in engine.end_turn(now) {
+        for output in outputs(engine) {
             match output {
                 Output::Send { to, group, epoch, message } => {
                     let Some(peer) = peers.iter_mut().find(|peer| peer.replica == to) else { continue };
                     let is_lost = codec::push(&mut peer.outlet, group, epoch, &message).is_err();
                     peer.is_busy |= is_lost;
                     has_lost |= is_lost;
-                    has_sent = true;
+                    sent = Some(group);
                 }
                 Output::Reply { token, outcome } => {
                     let (number, is_write, tag) = parts_of(token);
@@ -448,15 +477,15 @@ impl Driver {
                 Output::Notify(_) | Output::Ask { .. } | Output::Publish { .. } => {}
             }
         }
-        if has_sent {
+        if let Some(group) = sent {
             followers_bed.wake();
+            engine.prefetch_next_entries(group);
         }
         if has_lost {
             for peer in peers.iter().filter(|peer| peer.is_busy) {
                 let _ = engine.handle(now, Input::PeerBusy(peer.replica));
             }
         }
-        ports.iter_mut().flatten().for_each(Port::end_turn);
     }
 
     // ---- rarely ----

@@ -47,18 +47,20 @@ impl Follower {
     /// longer, and then have all of them to commit. Returns whether there was one.
     fn answer(&mut self) -> bool {
         let Self { leader, engine, inlet, outlet, now, .. } = self;
-        let count = inlet.poll(1, |record| {
+        let mut group = None;
+        inlet.poll(1, |record| {
             let envelope = codec::read(record, *leader).expect("links carry what the codec wrote");
+            group = Some(envelope.group);
             if let Message::Append(append) = &envelope.message {
                 *now = append.sent.max(*now);
             }
             // What comes of it is taken below: it stays queued.
             let _ = engine.handle(*now, Input::Message(envelope));
         });
-        if count > 0 {
-            perform(engine.flush(), outlet);
-        }
-        count > 0
+        let Some(group) = group else { return false };
+        perform(engine.flush(), outlet);
+        engine.prefetch_next_entries(group);
+        true
     }
 
     /// Applies what is committed; returns whether there was anything to do.

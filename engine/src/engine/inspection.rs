@@ -35,6 +35,8 @@ impl Engine {
             scrub: _,
             garbage: _,
             prefetched: _,
+            deferred: _,
+            may_be_stuck: _,
             cache: _,
             followed: _,
             offers: _,

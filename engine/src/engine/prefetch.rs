@@ -1,42 +1,153 @@
 //! Hides the latency of memory. A large store and the state of a thousand groups do not fit the processor's caches, and
-//! the requests of one turn are spread over all of them. Nothing here changes what the engine does.
+//! the inputs of one turn are spread over all of them. Nothing here changes what the engine does.
+//!
+//! A host announces a batch of inputs, handles them, and ends the turn while they are cached: what is loaded a millisecond
+//! earlier is evicted by then.
 
 use super::Engine;
 use crate::group::Group;
-use crate::ids::{GroupId, Slot};
+use crate::ids::{GroupId, LogIndex, Slot};
 use crate::machine::kv::KeyPrefetcher;
+use crate::message::Message;
 
 /// A smaller store stays cached.
 const CACHED_BYTES_MAX: usize = 1 << 20;
 /// So do this many groups.
 const CACHED_GROUPS_MAX: usize = 128;
 
-impl Engine {
-    /// How many groups [`Engine::prefetch_groups`] takes at once.
-    #[doc(hidden)]
-    pub const PREFETCH_GROUPS_LEN: usize = 16;
+/// What an input is likely to touch. It need not be true.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Upcoming {
+    group: GroupId,
+    appends: bool,
+    /// The entries through this one may be applied.
+    commit: LogIndex,
+}
 
-    /// Hints that the next inputs are for these groups.
+impl Upcoming {
+    /// An input that leaves the log alone.
+    #[must_use]
+    pub fn visit(group: GroupId) -> Self {
+        Self { group, appends: false, commit: LogIndex(0) }
+    }
+
+    /// A write, or an append with this commit index.
+    #[must_use]
+    pub fn append(group: GroupId, commit: LogIndex) -> Self {
+        Self { group, appends: true, commit }
+    }
+
+    /// An acknowledgement.
+    #[must_use]
+    pub fn ack(group: GroupId, matched: LogIndex) -> Self {
+        Self { group, appends: false, commit: matched }
+    }
+}
+
+impl Engine {
+    /// How many inputs [`Engine::prefetch`] takes at once.
+    #[doc(hidden)]
+    pub const PREFETCH_LEN: usize = 16;
+
+    /// Loads what the next inputs touch.
     #[doc(hidden)]
     #[inline]
-    pub fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId>) {
-        if self.groups.len() <= CACHED_GROUPS_MAX {
+    pub fn prefetch(&mut self, upcoming: &[Upcoming]) {
+        if self.has_many_groups() || (upcoming.len() > 1 && self.has_large_store()) {
+            self.load(upcoming);
+        }
+    }
+
+    /// Whether the host should end the turn before it handles more inputs, because their groups would evict each other.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn is_batch_full(&self) -> bool {
+        self.dirty.len() >= 2 * Self::PREFETCH_LEN && self.has_many_groups()
+    }
+
+    /// Loads what the read indexes of up to [`Engine::PREFETCH_LEN`] groups depend on.
+    pub(crate) fn prefetch_leaders(&self, groups: impl Iterator<Item = GroupId> + Clone) {
+        if self.has_many_groups() {
+            let groups = groups.filter_map(|group| Some(&self.groups[self.position(group)?]));
+            groups.clone().for_each(Group::prefetch_fields);
+            groups.clone().for_each(Group::prefetch_role);
+            groups.for_each(Group::prefetch_peers);
+        }
+    }
+
+    #[inline(never)]
+    fn load(&mut self, upcoming: &[Upcoming]) {
+        let mut batch = [(0, Upcoming::default()); Self::PREFETCH_LEN];
+        let is_deferred = |input: &Upcoming| input.appends && self.deferred.is_some();
+        let known = upcoming.iter().filter_map(|input| {
+            let commit = if is_deferred(input) { LogIndex(0) } else { input.commit };
+            Some((self.position(input.group)?, Upcoming { commit, ..*input }))
+        });
+        let len = batch.iter_mut().zip(known).map(|(slot, input)| *slot = input).count();
+        let (batch, pool) = (&batch[..len], &self.shared.pool);
+        let groups = || batch.iter().map(|(position, input)| (&self.groups[*position], input));
+        let has_many_groups = self.has_many_groups();
+        if has_many_groups {
+            groups().for_each(|(group, _)| group.prefetch_fields());
+            groups().for_each(|(group, _)| group.prefetch_role());
+            groups().for_each(|(group, _)| group.prefetch_peers());
+        }
+        groups().for_each(|(group, input)| group.prefetch_log(pool, input.appends, input.commit));
+        if has_many_groups {
+            groups().for_each(|(group, _)| group.prefetch_windows());
+        }
+        self.load_keys(batch.iter().map(|(position, input)| (*position, Some(input.commit))));
+    }
+
+    /// Loads the keys that a message is about to write, unless the host has announced it.
+    #[inline]
+    pub(super) fn prefetch_applied_by(&mut self, position: usize, message: &Message<'_>) {
+        let commit = if let Message::Ack(ack) = message {
+            ack.matched
+        } else if let (Message::Append(append), None) = (message, &self.deferred) {
+            append.commit
+        } else {
             return;
+        };
+        if self.has_large_store() && commit > self.prefetched[position].next() {
+            self.load_keys([(position, Some(commit))].into_iter());
         }
-        let mut batch = [None; Self::PREFETCH_GROUPS_LEN];
-        let mut len = 0;
-        for (slot, group) in batch.iter_mut().zip(groups) {
-            *slot = self.position(group).map(|position| &self.groups[position]);
-            len += 1;
+    }
+
+    /// Loads the keys that the dirty groups from `first` on are about to write.
+    #[inline]
+    pub(super) fn prefetch_committed(&mut self, first: usize) {
+        if first < self.dirty.len() && self.has_large_store() {
+            let dirty = core::mem::take(&mut self.dirty);
+            self.load_keys(dirty[first..].iter().map(|position| (*position, None)));
+            self.dirty = dirty;
         }
-        for step in 0..Group::PREFETCH_STEPS {
-            batch[..len].iter().flatten().for_each(|group| group.prefetch(&self.shared.pool, step));
+    }
+
+    /// `commits`: positions, each with the index that it applies; `None` for its own commit index.
+    #[inline(never)]
+    fn load_keys(&mut self, commits: impl Iterator<Item = (usize, Option<LogIndex>)>) {
+        if self.has_large_store() {
+            let mut prefetcher = KeyPrefetcher::new();
+            for (position, commit) in commits {
+                let (group, done): (&Group, _) = (&self.groups[position], &mut self.prefetched[position]);
+                *done = group.prefetch_writes(&self.shared.pool, (*done, commit), &mut prefetcher);
+            }
+            prefetcher.flush();
         }
+    }
+
+    /// Starts loading the memory of a group's next entries.
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn prefetch_next_entries(&self, group: GroupId) {
+        self.position(group).inspect(|position| self.groups[*position].prefetch_next_entries(&self.shared.pool));
     }
 
     /// Hints that these keys are read soon.
     pub(crate) fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = (GroupId, Slot, &'a [u8])>) {
-        if self.shared.used_bytes > CACHED_BYTES_MAX {
+        if self.has_large_store() {
             let mut prefetcher = KeyPrefetcher::new();
             for (group, slot, key) in keys {
                 self.position(group).inspect(|at| self.groups[*at].prefetch_key(slot, key, &mut prefetcher));
@@ -45,16 +156,11 @@ impl Engine {
         }
     }
 
-    /// Loads the keys that the groups of this turn write next.
-    #[inline]
-    pub(super) fn prefetch_writes(&mut self) {
-        if self.shared.used_bytes > CACHED_BYTES_MAX {
-            let mut prefetcher = KeyPrefetcher::new();
-            for &position in &self.dirty {
-                let done = &mut self.prefetched[position];
-                *done = self.groups[position].prefetch_writes(&self.shared.pool, *done, &mut prefetcher);
-            }
-            prefetcher.flush();
-        }
+    fn has_large_store(&self) -> bool {
+        self.shared.used_bytes > CACHED_BYTES_MAX
+    }
+
+    pub(super) fn has_many_groups(&self) -> bool {
+        self.groups.len() > CACHED_GROUPS_MAX
     }
 }

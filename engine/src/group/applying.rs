@@ -58,9 +58,10 @@ impl Leading<'_> {
         let Shared { pool, outputs, waiter_count, parked_count, used_bytes, reserved_bytes, timers, .. } = at_all;
         self.replica.apply_through(pool, through, |state, entry| {
             *reserved_bytes -= uncommitted.take(entry.raw().len());
-            let called = lines.take_called(entry.id().index);
+            let called = lines.existing_mut().and_then(|lines| lines.take_called(entry.id().index));
             let Some(token) = waiting.take_write(entry.id().index) else {
-                return apply(state, entry, &mut quorums.writes.answer_sink(entry.id().index));
+                let held = quorums.existing_mut().map(|quorums| quorums.writes.answer_sink(entry.id().index));
+                return apply(state, entry, &mut held.unwrap_or_else(AnswerSink::discard));
             };
             let is_crowded = outputs.answer_bytes() + coherence.held_bytes > answer_bytes_max;
             let execute = |state: &mut State, out: &mut Vec<u8>| {
@@ -87,7 +88,9 @@ impl Leading<'_> {
             });
         });
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
-        self.leader.expiry.advance(self.replica.applied.index);
+        if let Some(expiry) = self.leader.expiry.existing_mut() {
+            expiry.advance(self.replica.applied.index);
+        }
         self.spread_news(shared, now);
     }
 

@@ -230,7 +230,7 @@ impl Leading<'_> {
         let view = self.replica.log.last().next();
         let first_view = before.as_ref().map_or(view, |before| before.first_view);
         let change = LiveChange { config: config.clone(), view, first_view, state: ChangeState::Proposed };
-        self.leader.change = Some(change);
+        self.leader.change = Some(Box::new(change));
         if let Err(full) = self.append_view(shared, now) {
             self.leader.change = before;
             return Err(full);

@@ -176,7 +176,7 @@ impl Group {
     /// Tells the leader, if there is one, that this replica needs a snapshot. A candidate is not told: it may have use for the
     /// log.
     pub(super) fn tell_diverged(&mut self, shared: &mut Shared, now: Instant) {
-        let is_active = !self.config.is_assigned() || self.config.epoch == self.promise;
+        let is_active = !self.has_core() || self.config.epoch == self.promise;
         let Some(diverged) = self.diverged.as_mut().filter(|diverged| diverged.stuck.is_none()) else { return };
         if diverged.tell_at > now {
             return;

@@ -18,6 +18,7 @@ use super::leader::{NewEntry, Status};
 use super::{Leading, Shared};
 use crate::entry::EntryKind;
 use crate::ids::{LogIndex, Slot};
+use crate::lazy_box::Empty;
 use crate::log::LogFull;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::extension::{Extension, set_value_limit};
@@ -43,6 +44,17 @@ pub(super) struct Expiry {
     indexed: usize,
     ends: BTreeMap<End, LogIndex>,
     ends_in_order: VecDeque<(LogIndex, End)>,
+}
+
+impl Empty for Expiry {
+    const EMPTY: &'static Self = &Self {
+        deadlines_in_order: VecDeque::new(),
+        minima: VecDeque::new(),
+        deadlines: BTreeSet::new(),
+        indexed: 0,
+        ends: BTreeMap::new(),
+        ends_in_order: VecDeque::new(),
+    };
 }
 
 impl Expiry {

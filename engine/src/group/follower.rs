@@ -148,6 +148,10 @@ impl Follower {
         }
     }
 
+    pub(super) fn owes_urgent_ack(&self) -> bool {
+        self.ack.is_some_and(|ack| ack.is_urgent)
+    }
+
     /// Sends what is owed: only what is urgent, or all of it.
     pub(super) fn flush_ack(&mut self, shared: &mut Shared, group: GroupId, replica: &Replica, is_all: bool) {
         if let Some(owed) = self.ack.take_if(|ack| ack.is_urgent || is_all) {
@@ -195,7 +199,7 @@ impl Group {
         envelope: &Envelope<'_>,
     ) -> Result<(), LogFull> {
         let Envelope { from, epoch, .. } = *envelope;
-        let is_accepted = if self.config.is_assigned() {
+        let is_accepted = if self.has_core() {
             if epoch > self.promise && self.is_named(from) {
                 self.promise_to(shared, epoch, from);
             }

@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use crate::config::{GroupConfig, Settings};
 use crate::entry::EntryKind;
 use crate::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
+use crate::lazy_box::LazyBox;
 use crate::links::Links;
 use crate::log::{EntryStamp, LogFull};
 use crate::machine::snapshot::SnapshotCursor;
@@ -29,6 +30,7 @@ use crate::replica::Replica;
 use crate::replication::founding::{Founding, Verdict, view_quorum};
 use crate::replication::progress::{Peer, Progress, SnapshotSend, Tally};
 use crate::replication::quorum::nth_largest;
+use crate::sync::hardware::touch_front;
 use crate::time::{Instant, LogTime, nanos};
 use crate::waiting::{WaitingList, earlier};
 
@@ -51,15 +53,15 @@ pub(super) struct Leader {
     pub(super) status: Status,
     pub(super) waiting: WaitingList,
     /// Who waits for leases and business requests.
-    pub(super) lines: Lines,
-    pub(super) quorums: QuorumRequests,
+    pub(super) lines: LazyBox<Lines>,
+    pub(super) quorums: LazyBox<QuorumRequests>,
     pub(super) uncommitted: Uncommitted,
     /// How far those who answer reads agree.
     pub(super) coherence: Coherence,
     /// How far renewals of leases have spread.
     pub(super) spread: Spread,
     /// A change to another configuration that this leader leads too.
-    pub(super) change: Option<LiveChange>,
+    pub(super) change: Option<Box<LiveChange>>,
     /// Replicas that are to be counted when they hold the log.
     pub(super) learners: Vec<ReplicaId>,
     /// When the core is asked again for what it has not answered.
@@ -80,7 +82,7 @@ pub(super) struct Leader {
     pub(super) expiring: LogIndex,
     /// No key is looked at before this: the log had no room.
     pub(super) expire_from: Instant,
-    pub(super) expiry: Expiry,
+    pub(super) expiry: LazyBox<Expiry>,
     /// When peers that do not know the commit index yet must be told.
     notice_due: Option<Instant>,
     /// Whether the read lease is to be renewed at the end of the turn.
@@ -109,9 +111,9 @@ impl Uncommitted {
         self.reserved.push_back(growth);
     }
 
-    /// Returns where the oldest reservation lies, for prefetching.
-    pub(super) fn address(&self) -> *const usize {
-        self.reserved.as_slices().0.as_ptr()
+    /// Loads the oldest reservation.
+    pub(super) fn prefetch(&self) {
+        touch_front(&self.reserved);
     }
 
     /// Forgets the oldest entry, as it is applied; returns what was reserved for it.
@@ -161,8 +163,8 @@ impl Leader {
             peers: Vec::new(),
             status,
             waiting: WaitingList::default(),
-            lines: Lines::default(),
-            quorums: QuorumRequests::default(),
+            lines: LazyBox::default(),
+            quorums: LazyBox::default(),
             uncommitted: Uncommitted::default(),
             coherence: Coherence::default(),
             spread: Spread::default(),
@@ -176,7 +178,7 @@ impl Leader {
             found_at: None,
             stamped: LogTime(0),
             expiring: LogIndex(0),
-            expiry: Expiry::default(),
+            expiry: LazyBox::default(),
             expire_from: Instant(0),
             notice_due: None,
             wants_lease: false,
@@ -539,7 +541,7 @@ impl Leading<'_> {
         }
         peer.clear_window();
         peer.heard = now;
-        peer.progress = Progress::Snapshot(SnapshotSend {
+        peer.progress = Progress::Snapshot(Box::new(SnapshotSend {
             stream,
             base,
             next: base.index.next(),
@@ -551,7 +553,7 @@ impl Leading<'_> {
             next_at: next_chunk_at(shared, self.config.group, shared.settings.chunk_bytes, now),
             chunk_sent_at: now,
             progressed_at: now,
-        });
+        }));
     }
 
     #[cold]

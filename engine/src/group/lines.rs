@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::EntryKind;
 use crate::ids::{EntryId, LogIndex, Slot};
+use crate::lazy_box::Empty;
 use crate::log::LogFull;
 use crate::machine::answer::AnswerSink;
 use crate::machine::carried::Carried;
@@ -104,6 +105,18 @@ impl What {
             Self::Lease(slot, _) | Self::Topic(slot, ..) => *slot,
         }
     }
+}
+
+impl Empty for Lines {
+    const EMPTY: &'static Self = &Self {
+        lines: BTreeMap::new(),
+        waiters: BTreeMap::new(),
+        called: BTreeMap::new(),
+        freed: Vec::new(),
+        retry_at: None,
+        full: None,
+        next: 0,
+    };
 }
 
 impl Lines {
@@ -378,8 +391,8 @@ impl Leading<'_> {
     /// # Errors
     /// There is none still: the caller makes some and calls again, or leaves it for a moment.
     pub(super) fn call_again(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        if self.leader.lines.full.take().is_some() {
-            self.leader.lines.retry_at = None;
+        if self.leader.lines.full.is_some() {
+            (self.leader.lines.full, self.leader.lines.retry_at) = (None, None);
             self.call_freed(shared, now);
         }
         self.leader.lines.full.map_or(Ok(()), Err)
@@ -387,7 +400,7 @@ impl Leading<'_> {
 
     /// Calls those who wait for what may be free.
     pub(super) fn call_freed(&mut self, shared: &mut Shared, now: Instant) {
-        let lines = &mut self.leader.lines;
+        let Some(lines) = self.leader.lines.existing_mut() else { return };
         if lines.freed.is_empty() || lines.retry_at.is_some_and(|at| at > now) {
             return;
         }

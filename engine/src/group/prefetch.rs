@@ -5,56 +5,83 @@ use crate::entry::StoredEntries;
 use crate::ids::{LogIndex, Slot};
 use crate::machine::command::Command;
 use crate::machine::kv::KeyPrefetcher;
-use crate::sync::hardware::{prefetch, prefetch_all};
+use crate::replica::Replica;
+use crate::sync::hardware::touch_all;
 use crate::sync::pool::Pool;
 
 /// More entries of one group would evict each other before they are applied.
 const ENTRIES_MAX: u64 = 1024;
 
+/// The steps that load a group come in order: each follows pointers that an earlier one has loaded.
 impl Group {
-    /// The steps that load a group. Each follows pointers that the one before has loaded.
-    pub(crate) const PREFETCH_STEPS: usize = 4;
+    #[inline(always)]
+    pub(crate) fn prefetch_fields(&self) {
+        touch_all(self);
+    }
 
     #[inline(always)]
-    pub(crate) fn prefetch(&self, pool: &Pool, step: usize) {
-        let log = &self.replica.log;
-        let leader = || if let Role::Leader(leader) = &self.role { Some(leader) } else { None };
-        match step {
-            0 => prefetch_all(self),
-            1 => {
-                log.prefetch_page();
-                self.replica.notes.prefetch(self.replica.applied.index);
-                match &self.role {
-                    Role::Leader(leader) => prefetch_all(&**leader),
-                    Role::Follower(follower) => prefetch_all(&**follower),
-                    Role::Candidate(_) => {}
-                }
-            }
-            2 => {
-                log.prefetch_tail(pool);
-                if let Some(leader) = leader() {
-                    prefetch_all(&leader.peers[..]);
-                    prefetch(leader.uncommitted.address());
-                    leader.waiting.prefetch();
-                }
-            }
-            _ => leader().into_iter().flat_map(|leader| &leader.peers).for_each(|peer| peer.prefetch()),
+    pub(crate) fn prefetch_role(&self) {
+        self.replica.log.prefetch_page();
+        match &self.role {
+            Role::Leader(leader) => touch_all(&**leader),
+            Role::Follower(follower) => touch_all(&**follower),
+            Role::Candidate(_) => {}
         }
     }
 
-    /// Passes on the keys of the entries after `done` that are applied next; returns the last such entry. A leader applies
-    /// what it has appended as soon as that is acknowledged, a follower only what it knows to be committed.
-    pub(crate) fn prefetch_writes<'a>(&'a self, pool: &Pool, done: LogIndex, keys: &mut KeyPrefetcher<'a>) -> LogIndex {
-        let replica = &self.replica;
-        let last = if self.leads() { replica.log.last() } else { replica.commit };
-        let first = done.max(replica.applied.index).next();
-        if first <= last {
-            let slices = replica.log.slices(pool, first..=last.min(LogIndex(first.0 + ENTRIES_MAX)), usize::MAX);
-            for entry in slices.flat_map(StoredEntries::new) {
-                Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
+    #[inline(always)]
+    pub(crate) fn prefetch_peers(&self) {
+        if let Role::Leader(leader) = &self.role {
+            touch_all(&leader.peers[..]);
+            leader.uncommitted.prefetch();
+            leader.waiting.prefetch();
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn prefetch_log(&self, pool: &Pool, appends: bool, commit: LogIndex) {
+        let Replica { log, applied, notes, .. } = &self.replica;
+        if appends {
+            log.prefetch_free(pool);
+        }
+        if commit > applied.index {
+            log.prefetch_last(pool);
+            notes.prefetch(applied.index.next());
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn prefetch_windows(&self) {
+        if let Role::Leader(leader) = &self.role {
+            leader.peers.iter().for_each(|peer| peer.prefetch());
+        }
+    }
+
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn prefetch_next_entries(&self, pool: &Pool) {
+        self.replica.log.prefetch_for_append(pool);
+    }
+
+    /// Passes on the keys of the unapplied entries after `done` through `commit`; returns the last entry that is done.
+    #[inline]
+    pub(crate) fn prefetch_writes<'a>(
+        &'a self,
+        pool: &Pool,
+        (done, commit): (LogIndex, Option<LogIndex>),
+        keys: &mut KeyPrefetcher<'a>,
+    ) -> LogIndex {
+        let Replica { log, applied, .. } = &self.replica;
+        let done = done.min(log.last()).max(applied.index);
+        let last = commit.unwrap_or(self.replica.commit).min(log.last()).min(LogIndex(done.0 + ENTRIES_MAX));
+        if done < last {
+            for slice in log.slices(pool, done.next()..=last, usize::MAX) {
+                for entry in StoredEntries::new(slice) {
+                    Command::key_in(entry.body()).inspect(|key| self.prefetch_key(entry.slot(), key, keys));
+                }
             }
         }
-        last
+        done.max(last)
     }
 
     #[inline]

@@ -16,6 +16,7 @@ use super::readers::HeldAnswer;
 use super::{Leading, Shared};
 use crate::config::{GroupConfig, Settings};
 use crate::ids::EntryId;
+use crate::lazy_box::Empty;
 use crate::machine::answer::AnswerSink;
 use crate::output::{Refusal, Token};
 use crate::quorum::meter::RoundTimer;
@@ -45,6 +46,10 @@ impl SharedQuorums {
 pub(super) struct QuorumRequests {
     reads: reads::Reads,
     pub(super) writes: writes::Writes,
+}
+
+impl Empty for QuorumRequests {
+    const EMPTY: &'static Self = &Self { reads: reads::Reads::new(), writes: writes::Writes::new() };
 }
 
 impl QuorumRequests {
@@ -150,6 +155,12 @@ struct Queues<K, T> {
 
 impl<K, T> Default for Queues<K, T> {
     fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<K, T> Queues<K, T> {
+    const fn new() -> Self {
         Self { queues: Vec::new(), len: 0 }
     }
 }

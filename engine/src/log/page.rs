@@ -10,6 +10,7 @@
 use core::hash::{Hash, Hasher};
 
 use crate::ids::{Epoch, LogIndex};
+use crate::sync::AtomicU64;
 use crate::sync::pool::{Pool, Run};
 
 /// Bytes of a word.
@@ -139,12 +140,19 @@ impl Page {
         LogIndex(fits - 1)
     }
 
-    /// Starts loading about one small entry on either side of the end, and their offsets.
+    /// Returns a word in each cache line of a small last entry and its offset, for prefetching.
     #[inline]
-    pub(super) fn prefetch_tail(&self, pool: &Pool) {
+    pub(super) fn last_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 5] {
         let (end, (offsets, _)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
-        let words = [end.saturating_sub(18), end.saturating_sub(8), end, end + 8, end + 17, offsets, offsets + 1];
-        words.into_iter().for_each(|word| pool.prefetch(self.run, word));
+        let [first, second, third, last] = [19, 13, 7, 1].map(|back| end.saturating_sub(back));
+        [first, second, third, last, offsets + 1].map(|word| pool.word_near(self.run, word))
+    }
+
+    /// The same for the next entry.
+    #[inline]
+    pub(super) fn free_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 5] {
+        let (end, (offsets, _)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
+        [end, end + 6, end + 12, end + 18, offsets].map(|word| pool.word_near(self.run, word))
     }
 
     /// Returns the place of `index` in the page, from 0.

@@ -27,7 +27,9 @@ impl<'a> Slices<'a> {
     ) -> Self {
         let (first, last) = range.into_inner();
         let mut slices = Self { pool, pages, next: first, last };
-        slices.last = slices.last_within(max_bytes);
+        if max_bytes < usize::MAX {
+            slices.last = slices.last_within(max_bytes);
+        }
         slices
     }
 

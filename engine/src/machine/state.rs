@@ -37,6 +37,7 @@ use super::staged::{self, Staged};
 use super::stored::Stored;
 use super::table::{AnyTable, Changed, Table};
 use crate::ids::{EntryId, Slot};
+use crate::lazy_box::LazyBox;
 use crate::slots::{SlotRange, slot_of};
 use crate::sync::lines::{LineReader, LineWriter};
 use crate::time::LogTime;
@@ -55,14 +56,14 @@ const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PRE
 #[derive(Debug)]
 pub struct State {
     kv: Kv,
-    leases: Table<Lease>,
+    leases: LazyBox<Table<Lease>>,
     renewals: Renewals,
-    staged: Table<Staged>,
-    proposed: Table<Proposed>,
-    brought: Table<Brought>,
-    answered: Table<Answered>,
+    staged: LazyBox<Table<Staged>>,
+    proposed: LazyBox<Table<Proposed>>,
+    brought: LazyBox<Table<Brought>>,
+    answered: LazyBox<Table<Answered>>,
     modules: Modules,
-    machines: Table<Automaton>,
+    machines: LazyBox<Table<Automaton>>,
     hosted: Hosted,
     /// So many tables the present pass of the scrub has gone through.
     scrubbed: usize,
@@ -113,14 +114,14 @@ impl State {
     fn with_keys(kv: Kv) -> Self {
         Self {
             kv,
-            leases: Table::default(),
+            leases: LazyBox::default(),
             renewals: Renewals::default(),
-            staged: Table::default(),
-            proposed: Table::default(),
-            brought: Table::default(),
-            answered: Table::default(),
+            staged: LazyBox::default(),
+            proposed: LazyBox::default(),
+            brought: LazyBox::default(),
+            answered: LazyBox::default(),
             modules: Modules::default(),
-            machines: Table::default(),
+            machines: LazyBox::default(),
             hosted: Hosted::default(),
             scrubbed: 0,
             lines: None,
@@ -303,7 +304,7 @@ impl State {
         self.kv.history_mut().begin_entry(id.index);
         if command.op == Op::Flush {
             // Who brings a feed again wants its keys back.
-            self.brought = Table::default();
+            self.brought = LazyBox::default();
         }
         // By far the most writes. Of keys that a snapshot has not reached yet, `kv` knows itself.
         if command.op.writes_keys() && self.leases.is_empty() {

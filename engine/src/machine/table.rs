@@ -25,6 +25,7 @@ use std::hash::DefaultHasher;
 use super::key::Key;
 use super::kv::digest_of_record;
 use crate::ids::Slot;
+use crate::lazy_box::{Empty, LazyBox};
 use crate::slab::Slab;
 use crate::time::LogTime;
 
@@ -191,8 +192,18 @@ impl<R: Record> Row<R> {
 
 impl<R> Default for Table<R> {
     fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<R: 'static> Empty for Table<R> {
+    const EMPTY: &'static Self = &Self::new();
+}
+
+impl<R> Table<R> {
+    const fn new() -> Self {
         Self {
-            rows: Slab::default(),
+            rows: Slab::new(),
             slots: BTreeMap::new(),
             due: BTreeSet::new(),
             owned: BTreeSet::new(),
@@ -353,6 +364,36 @@ impl<R: Record> Table<R> {
         self.scratch.clear();
         record.encode(&mut self.scratch);
         (digest_of_record(R::KIND, name, &self.scratch), self.scratch.len())
+    }
+}
+
+impl<R: Record + 'static> AnyTable for LazyBox<Table<R>> {
+    fn has_kind(&self, kind: u8) -> bool {
+        kind == R::KIND
+    }
+
+    fn has(&self, slot: Slot) -> bool {
+        Table::has(self, slot)
+    }
+
+    fn take(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed> {
+        Table::take(self, slot, push)
+    }
+
+    fn install(&mut self, slot: Slot, kind: u8, name: &[u8], bytes: &[u8]) -> bool {
+        Table::install(self, slot, kind, name, bytes)
+    }
+
+    fn clear(&mut self, slot: Slot) {
+        self.existing_mut().into_iter().for_each(|table| table.clear(slot));
+    }
+
+    fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed> {
+        self.existing_mut().map_or(Ok(true), |table| table.scrub(budget))
+    }
+
+    fn check(&self) {
+        Table::check(self);
     }
 }
 

@@ -19,7 +19,7 @@ use core::hash::{Hash, Hasher};
 
 use crate::config::MEMBERS_MAX;
 use crate::ids::{Incarnation, LogIndex};
-use crate::sync::hardware::prefetch;
+use crate::sync::hardware::touch;
 
 const NOTES: usize = 64;
 /// Of the indexes before the last [`NOTES`], every how many is noted.
@@ -40,11 +40,14 @@ pub(crate) struct Notes {
     /// Boxed, so that the fields of a group that every write touches lie close together.
     recent: Box<[Note; NOTES]>,
     spaced: Box<[Note; NOTES]>,
+    /// The last of each again: nearly every look-up is for one of these.
+    latest: [Note; 2],
 }
 
 impl Default for Notes {
     fn default() -> Self {
-        Self { recent: Box::new([Note::default(); NOTES]), spaced: Box::new([Note::default(); NOTES]) }
+        let empty = || Box::new([Note::default(); NOTES]);
+        Self { recent: empty(), spaced: empty(), latest: [Note::default(); 2] }
     }
 }
 
@@ -57,24 +60,22 @@ impl Notes {
     #[inline]
     pub(crate) fn note(&mut self, applied: LogIndex, digest: u64) {
         let note = Note { applied, digest };
-        self.recent[place(applied.0)] = note;
+        (self.recent[place(applied.0)], self.latest[0]) = (note, note);
         if applied.0.is_multiple_of(STRIDE) {
-            self.spaced[place(applied.0 / STRIDE)] = note;
+            (self.spaced[place(applied.0 / STRIDE)], self.latest[1]) = (note, note);
         }
     }
 
-    /// Starts loading the notes that the entries around `applied` use.
+    /// Loads the memory of the note at `applied`.
     #[inline]
     pub(crate) fn prefetch(&self, applied: LogIndex) {
-        prefetch(&self.recent[place(applied.0)]);
-        prefetch(&self.recent[place(applied.0 + 1)]);
-        prefetch(&self.spaced[place(applied.0 / STRIDE)]);
+        touch(&self.recent[place(applied.0)]);
     }
 
     /// Returns the digest at an index, if it is noted.
     pub(crate) fn at(&self, applied: LogIndex) -> Option<u64> {
-        let places = [&self.recent[place(applied.0)], &self.spaced[place(applied.0 / STRIDE)]];
-        let known = places.into_iter().find(|note| note.applied == applied)?;
+        let places = [&self.spaced[place(applied.0 / STRIDE)], &self.recent[place(applied.0)]];
+        let known = self.latest.iter().chain(places).find(|note| note.applied == applied)?;
         (applied > LogIndex(0)).then_some(known.digest)
     }
 

@@ -95,7 +95,7 @@ pub(crate) enum Progress {
         next: LogIndex,
     },
     /// It is behind the start of the log.
-    Snapshot(SnapshotSend),
+    Snapshot(Box<SnapshotSend>),
 }
 
 /// A snapshot on its way.
@@ -333,10 +333,10 @@ impl Peer {
         self.window_bytes = 0;
     }
 
-    /// Starts loading the window.
+    /// Loads the window.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        crate::sync::hardware::prefetch(self.window.as_slices().0.as_ptr());
+        crate::sync::hardware::touch_front(&self.window);
     }
 
     /// Returns how many more bytes may be sent before an acknowledgement.

@@ -110,9 +110,9 @@ impl ReadIndexes {
     pub(super) fn answer(&mut self, engine: &mut Engine, now: Instant, round: Round, query: &[u8]) -> Command<'_> {
         self.arguments.clear();
         let groups = query.as_chunks().0;
-        for batch in groups[..groups.len().min(SLOT_COUNT.into())].chunks(Engine::PREFETCH_GROUPS_LEN) {
+        for batch in groups[..groups.len().min(SLOT_COUNT.into())].chunks(Engine::PREFETCH_LEN) {
             let batch = batch.iter().map(|group| GroupId(u32::from_le_bytes(*group)));
-            engine.prefetch_groups(batch.clone());
+            engine.prefetch_leaders(batch.clone());
             for group in batch {
                 let index = engine.read_index(now, group);
                 let words = index.map_or([0; 3], |index| [index.epoch.0, index.commit.0, index.time.0]);

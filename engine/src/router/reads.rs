@@ -8,7 +8,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use super::read_index::{Round, Status};
+use super::read_index::{ReadIndexes, Round, Status};
 use super::{Router, Task};
 use crate::engine::Engine;
 use crate::group::Level;
@@ -22,7 +22,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
 const COMMAND_BYTES_MAX: usize = 1024;
 /// A connection keeps this much of its buffer between pipelines.
 const KEPT_BYTES_MAX: usize = 16 << 10;
-const PREFETCH_LEN: usize = 64;
+const PREFETCH_LEN: usize = 32;
 
 /// The queued reads of one connection.
 #[derive(Debug)]
@@ -85,9 +85,14 @@ impl<O> ReadQueue<O> {
         self.reads.is_empty()
     }
 
-    fn prefetch(&mut self, engine: &Engine) {
+    /// Loads the keys of the first read, and of those behind it that need not wait for a leader.
+    fn prefetch(&mut self, engine: &Engine, indexes: &ReadIndexes) {
         let mut rest = &self.bytes[self.start..];
-        let batch = self.reads.iter().take(PREFETCH_LEN);
+        let is_ready = |read: &&Queued<O>| {
+            read.round.is_none_or(|round| !matches!(indexes.status(read.group, round, self.forwarded), Status::Pending))
+        };
+        let ready_len = self.reads.iter().take(PREFETCH_LEN).skip(1).take_while(is_ready).count();
+        let batch = self.reads.iter().take(1 + ready_len);
         self.prefetched = batch.len();
         engine.prefetch_keys(
             batch.filter_map(|read| Some((read.group, read.slot, Command::key_in(rest.split_off(..read.len)?)?))),
@@ -130,7 +135,7 @@ impl<O: Copy> Router<O> {
             Some(Status::Pending | Status::Denied) => None,
         };
         if queue.prefetched == 0 {
-            queue.prefetch(engine);
+            queue.prefetch(engine, &self.read_indexes);
         }
         let task = Task::new(group, slot, &queue.bytes[queue.start..queue.start + len]);
         answer.clear();

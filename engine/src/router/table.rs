@@ -32,8 +32,9 @@ pub enum Route<'a> {
 #[derive(Debug)]
 pub struct RoutingTable {
     version: u64,
-    /// By slot. Follows the slot ranges of the active configurations, so a slot can change its group.
-    owners: Box<[u16]>,
+    partitions: SlotMap,
+    /// By slot, once a group's range differs from its partition's. Follows the active configurations.
+    owners: Option<Box<[u16]>>,
     /// By group: what every request needs, in few cache lines.
     summaries: Vec<Summary>,
     /// By group; `None` until the core has formed it.
@@ -58,7 +59,8 @@ impl RoutingTable {
         let count = slots.group_count() as usize;
         Self {
             version: 0,
-            owners: (0..SLOT_COUNT).map(|slot| short(slots.group_of(Slot(slot)))).collect(),
+            partitions: slots,
+            owners: None,
             summaries: vec![Summary::default(); count],
             groups: vec![None; count],
             additional: BTreeSet::new(),
@@ -74,7 +76,11 @@ impl RoutingTable {
         if let Some(own) = own {
             self.note_assignment(group, &update.news, own);
         }
-        self.owners[usize::from(active.slots.first.0)..=usize::from(active.slots.last.0)].fill(short(group));
+        if self.owners.is_some() || active.slots != self.partitions.slots_of(group) {
+            let first_owners = || (0..SLOT_COUNT).map(|slot| short(self.partitions.group_of(Slot(slot)))).collect();
+            let owners = self.owners.get_or_insert_with(first_owners);
+            owners[usize::from(active.slots.first.0)..=usize::from(active.slots.last.0)].fill(short(group));
+        }
         let leader = update.missing.is_empty().then_some(active.leader);
         self.summaries[index] = Summary { leader, is_member: active.has_node(node), loss_gen: active.loss_gen };
         self.groups[index] = Some(update);
@@ -91,7 +97,10 @@ impl RoutingTable {
     #[inline]
     #[must_use]
     pub fn group_of(&self, slot: Slot) -> GroupId {
-        GroupId(self.owners[usize::from(slot.0)].into())
+        match &self.owners {
+            None => self.partitions.group_of(slot),
+            Some(owners) => GroupId(owners[usize::from(slot.0)].into()),
+        }
     }
 
     fn note_assignment(&mut self, group: GroupId, news: &News, own: ReplicaId) {

@@ -1,8 +1,12 @@
 //! Processor instructions that the standard library has no portable form of.
 
+use std::collections::VecDeque;
+
 const CACHE_LINE_BYTES: usize = 64;
 
 /// Starts loading the cache line at `address`, which may be any address. Does nothing except on x86-64 and AArch64.
+///
+/// A processor drops such hints when many come at once (on Zen 4, about half of a burst of 96): a batch uses [`touch`].
 #[inline(always)]
 pub(crate) fn prefetch<T>(address: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
@@ -18,12 +22,60 @@ pub(crate) fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
-/// Starts loading every cache line of `value`.
+/// As [`prefetch`], and takes the line from other processors' caches.
 #[inline(always)]
-pub(crate) fn prefetch_all<T: ?Sized>(value: &T) {
-    let (start, len) = (core::ptr::from_ref(value).cast::<u8>(), size_of_val(value));
-    (0..len).step_by(CACHE_LINE_BYTES).for_each(|offset| prefetch(start.wrapping_add(offset)));
-    prefetch(start.wrapping_add(len.saturating_sub(1)));
+pub(crate) fn prefetch_for_write<T>(address: *const T) {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: a prefetch never faults, and x86-64 processors without this one ignore it.
+    unsafe {
+        core::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(all(target_arch = "aarch64", not(miri)))]
+    // SAFETY: a prefetch never faults and changes no register.
+    unsafe {
+        core::arch::asm!("prfm pstl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    let _ = address;
+}
+
+/// Loads the first cache line of `value`. Nothing depends on the result, so consecutive calls overlap.
+#[inline(always)]
+pub(crate) fn touch<T: ?Sized>(value: &T) {
+    touch_at(value, 0);
+}
+
+/// Loads every cache line of `value`.
+#[inline(always)]
+pub(crate) fn touch_all<T: ?Sized>(value: &T) {
+    let len = size_of_val(value);
+    (0..len).step_by(CACHE_LINE_BYTES).for_each(|offset| touch_at(value, offset));
+    touch_at(value, len.wrapping_sub(1));
+}
+
+/// Loads the front of a queue, or starts loading where its next element goes.
+#[inline(always)]
+pub(crate) fn touch_front<T>(queue: &VecDeque<T>) {
+    queue.front().map_or_else(|| prefetch(queue.as_slices().0.as_ptr()), touch);
+}
+
+/// Loads the byte of `value` at `offset`, if there is one. In assembly, because it may be padding or part of an atomic.
+#[inline(always)]
+fn touch_at<T: ?Sized>(value: &T, offset: usize) {
+    if offset >= size_of_val(value) {
+        return;
+    }
+    let address = core::ptr::from_ref(value).cast::<u8>().wrapping_add(offset);
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: the byte lies within `value`, a load of one byte is atomic, and the result is discarded.
+    unsafe {
+        core::arch::asm!("cmp byte ptr [{}], 0", in(reg) address, options(nostack, readonly));
+    }
+    #[cfg(all(target_arch = "aarch64", not(miri)))]
+    // SAFETY: as above.
+    unsafe {
+        core::arch::asm!("ldrb wzr, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    let _ = address;
 }
 
 /// Returns the CRC-32C of `bytes`.
@@ -44,8 +96,15 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 #[target_feature(enable = "sse4.2")]
 fn short_crc32c(bytes: &[u8]) -> u32 {
     use core::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
+    // An entry is summed from its fifth byte, right after it was stored. A load that spans two stores would wait for both.
+    let (start, bytes) = match bytes.split_first_chunk() {
+        Some((half, rest)) if bytes.as_ptr().addr() % 8 == 4 => {
+            (_mm_crc32_u32(u32::MAX, u32::from_le_bytes(*half)), rest)
+        }
+        _ => (u32::MAX, bytes),
+    };
     let (words, mut rest) = bytes.as_chunks();
-    let sum = words.iter().fold(u64::from(u32::MAX), |sum, word| _mm_crc32_u64(sum, u64::from_le_bytes(*word)));
+    let sum = words.iter().fold(u64::from(start), |sum, word| _mm_crc32_u64(sum, u64::from_le_bytes(*word)));
     #[expect(clippy::cast_possible_truncation, reason = "the instruction clears the upper half")]
     let mut sum = sum as u32;
     if let Some((half, last)) = rest.split_first_chunk() {

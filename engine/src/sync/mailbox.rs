@@ -41,6 +41,7 @@ use std::sync::Arc;
 use crossbeam_utils::CachePadded;
 use thiserror::Error;
 
+use super::hardware::{prefetch, prefetch_for_write};
 use super::words::{WORD_BYTES, Words};
 use super::{AtomicU64, Ordering, fence};
 
@@ -51,6 +52,8 @@ pub const CAPACITY_MIN: usize = 64;
 pub const LINES_FROM: usize = 4096;
 
 const LINE_BYTES: usize = 64;
+/// The processor prefetches a longer record by itself.
+const PREFETCHED_LINES_MAX: usize = 8;
 
 /// A record is there. The low 32 bits are its length.
 const PRESENT: u64 = 1 << 63;
@@ -97,6 +100,13 @@ struct Ring {
 }
 
 impl Ring {
+    /// Iterates over a word of each cache line in the `len` bytes after `position`, but for the first line and all beyond a few.
+    #[inline]
+    fn lines_after(&self, position: u64, len: usize) -> impl Iterator<Item = &AtomicU64> {
+        let lines = 1..1 + (len / LINE_BYTES).min(PREFETCHED_LINES_MAX);
+        lines.map(move |line| self.words.word(self.offset(position + (line * LINE_BYTES) as u64) / WORD_BYTES))
+    }
+
     /// Returns where in the ring, in bytes, `position` lies.
     #[inline]
     fn offset(&self, position: u64) -> usize {
@@ -175,6 +185,8 @@ impl Producer {
             self.ring.store_word(self.tail, PADDING, Ordering::Release);
         }
         self.tail = start + size as u64;
+        // The consumer polls the line at the tail. Owning the lines behind it shortens the next push.
+        self.ring.lines_after(self.tail, size).for_each(|word| prefetch_for_write(word));
         Ok(())
     }
 
@@ -251,6 +263,7 @@ impl Consumer {
         }
         let len = to_usize(word & u64::from(u32::MAX));
         self.pending = self.ring.record_bytes(len);
+        self.ring.lines_after(self.head, len).for_each(|word| prefetch(word));
         let start = self.ring.offset(self.head) / WORD_BYTES + 1;
         #[cfg(loom)]
         return Some(self.ring.words.bytes(start, len));

@@ -234,11 +234,10 @@ impl Pool {
         u64::from_le(self.memory.words.word(self.memory.start(run.head) + index).load(Ordering::Relaxed))
     }
 
-    /// Starts loading a word of a run, or one beyond its end.
+    /// Returns a word of a run, or one beyond its end, for prefetching.
     #[inline]
-    pub(crate) fn prefetch(&self, run: Run, index: usize) {
-        let index = (self.memory.start(run.head) + index).min(self.memory.words.len() - 1);
-        super::hardware::prefetch(self.memory.words.word(index));
+    pub(crate) fn word_near(&self, run: Run, index: usize) -> &AtomicU64 {
+        self.memory.words.word((self.memory.start(run.head) + index).min(self.memory.words.len() - 1))
     }
 
     /// Stores a word of `run`, counted from its beginning.

@@ -6,7 +6,10 @@
 
 use core::alloc::Layout;
 use core::marker::PhantomData;
+use core::mem::MaybeUninit;
 use core::ptr::NonNull;
+
+use super::hardware::{prefetch, touch};
 
 const LEN_BYTES: usize = size_of::<u16>();
 const IS_BOXED: usize = 1;
@@ -55,10 +58,13 @@ impl<T> Thin<T> {
         Self(start, PhantomData)
     }
 
-    /// Returns an address for prefetching, without reading through it.
+    /// Loads the first cache line of what it points to, and hints at the second.
     #[inline]
-    pub(crate) fn address(&self) -> *const u8 {
-        self.0.as_ptr()
+    pub(crate) fn touch(&self) {
+        // SAFETY: T1, T2: with or without its lowest bit, the address lies within the allocation, which `self` borrows.
+        // `MaybeUninit` admits padding.
+        touch(unsafe { self.0.cast::<MaybeUninit<u8>>().as_ref() });
+        prefetch(self.0.as_ptr().wrapping_add(64));
     }
 
     #[inline]

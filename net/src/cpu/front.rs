@@ -92,6 +92,9 @@ pub(super) struct Front {
 
 /// How often the counters that others read are brought up to date.
 const COUNTERS_EVERY: Duration = Duration::from_millis(20);
+/// That visits every group, so it takes one period for this many of them, up to a limit.
+const GROUPS_PER_PERIOD: u32 = 256;
+const PERIODS_MAX: u32 = 4;
 
 impl Front {
     pub(super) fn new(
@@ -308,7 +311,8 @@ impl Front {
 
     /// Brings what other threads read of this CPU up to date, now and then; returns whether it was time.
     pub(super) fn publish_counters(&mut self, engine: &Engine, now: Instant) -> bool {
-        if now < self.counted_at.saturating_add(COUNTERS_EVERY) {
+        let factor = (self.facts.placement.slots().group_count() / GROUPS_PER_PERIOD).clamp(1, PERIODS_MAX);
+        if now < self.counted_at.saturating_add(COUNTERS_EVERY * factor) {
             return false;
         }
         self.counted_at = now;

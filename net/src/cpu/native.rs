@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::engine::Engine;
+use quorate_engine::engine::{Engine, Upcoming};
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::machine::command::Op;
 use quorate_engine::output::Token;
@@ -130,11 +130,17 @@ impl Cpu {
             return;
         };
         let mut frames = reader.frames(bytes);
-        for number in 0.. {
-            // The first frame may have begun in the previous read.
-            if number % Engine::PREFETCH_GROUPS_LEN == 1 {
-                self.engine.prefetch_groups(frames.upcoming_groups());
+        let mut announced = 0;
+        loop {
+            if announced == 0 {
+                self.end_full_batch();
+                let mut upcoming = [Upcoming::default(); Engine::PREFETCH_LEN];
+                let (frames_len, len) = frames.peek(&mut upcoming);
+                self.engine.prefetch(&upcoming[..len]);
+                // A frame that began in the previous read is not announced.
+                announced = frames_len.max(1);
             }
+            announced -= 1;
             let Some(frame) = frames.next() else { break };
             let next = match frame {
                 Ok(frame) => self.handle_frame(conn, &frame),

@@ -322,6 +322,7 @@ impl Cpu {
             (resp.input, resp.handled) = (input, handled);
         }
         self.front.throttle(conn);
+        self.end_full_batch();
     }
 
     /// Handles what connections have received and could not be handled before. Returns whether there was any.

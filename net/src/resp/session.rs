@@ -245,7 +245,8 @@ impl Session {
         request: Request<'_>,
         out: &mut Reply<'_>,
     ) -> Option<Outcome> {
-        let container = spec.name.split_once('|').map(|(container, _)| container)?;
+        // Most commands have no subcommands and short names, for which this is faster than a search for a `char`.
+        let container = &spec.name[..spec.name.bytes().position(|byte| byte == b'|')?];
         if spec.verb() == "help" {
             docs::write_help(self.catalog.find_full(container.as_bytes())?, out);
             return Some(Outcome::Answered);

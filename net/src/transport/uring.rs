@@ -57,6 +57,8 @@ use slot::Slot;
 
 /// Calls into the kernel to fetch in one turn; what is left then waits for the next turn.
 const FETCHES_PER_TURN: u32 = 8;
+/// After receiving this much, one send per connection and turn matters more than the earliest reply.
+const BUSY_TURN_BYTES: u64 = 2 << 10;
 
 /// Waits for the kernel to give everything back when the transport is dropped, each at most [`DROP_WAIT`].
 const DROP_WAITS_MAX: u32 = 40;
@@ -145,6 +147,9 @@ impl UringTransport {
             self.stats.syscalls += 1;
             self.ring.park(timeout);
             self.fetch(handler);
+        }
+        if self.stats.bytes >= BUSY_TURN_BYTES && handler.turns_again() {
+            return self.stats;
         }
         self.prepare(handler.outbox());
         if self.ring.has_submissions() {

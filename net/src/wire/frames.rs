@@ -18,11 +18,13 @@
 //! The remainder is less than one frame, so at most the header and the limit of its kind; memory is taken as bytes
 //! arrive, not as the header announces them. Above [`REMAINDER_KEPT_BYTES`] it is given back after use.
 
-use quorate_engine::ids::GroupId;
+use quorate_engine::engine::Upcoming;
+use quorate_engine::ids::{GroupId, LogIndex};
 
 use super::decode::{Announced, announce};
 use super::error::DecodeError;
-use super::header::{HEADER_BYTES, Header};
+use super::header::{HEADER_BYTES, Header, access};
+use super::peer::{APPEND_HEAD_BYTES, ArchivedAckHead, ArchivedAppendHead};
 use super::{BodyLimits, Frame, Kind, Stage};
 
 /// Capacity that a reader keeps between frames, in bytes: enough that values up to this size cost no allocation.
@@ -135,15 +137,22 @@ impl Frames<'_> {
         Some(frame)
     }
 
-    /// Returns the groups that the headers of the next frames name, unchecked: a hint for prefetching.
-    pub(crate) fn upcoming_groups(&self) -> impl Iterator<Item = GroupId> {
+    /// Fills `upcoming` with what the next frames are likely to touch; returns how many frames it has looked at, and how many
+    /// of them concern a group. Nothing is checked: this is a hint for prefetching.
+    pub(crate) fn peek(&self, upcoming: &mut [Upcoming]) -> (usize, usize) {
         let mut rest = if self.taken < self.reader.remainder.len() { &[] } else { self.received };
-        let headers = std::iter::from_fn(move || {
-            let header = Header::read(rest.first_chunk()?)?;
-            rest = rest.get(HEADER_BYTES + header.length as usize..).unwrap_or_default();
-            Some(header)
-        });
-        headers.map(|header| GroupId(if header.kind == Kind::Reply as u16 { u32::MAX } else { header.group }))
+        let (mut frames, mut len) = (0, 0);
+        while len < upcoming.len()
+            && let Some(header) = rest.first_chunk().and_then(Header::read)
+            && let Some((frame, after)) = rest.split_at_checked(HEADER_BYTES + header.length as usize)
+        {
+            if let Some(hint) = hint_of(&header, &frame[HEADER_BYTES..]) {
+                upcoming[len] = hint;
+                len += 1;
+            }
+            (frames, rest) = (frames + 1, after);
+        }
+        (frames, len)
     }
 
     /// Enters another stage in the middle of a piece: a greeting and what follows it may arrive together.
@@ -197,6 +206,19 @@ impl Frames<'_> {
             Ok(_) | Err(DecodeError::Truncated { .. }) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+}
+
+#[inline]
+fn hint_of(header: &Header, body: &[u8]) -> Option<Upcoming> {
+    let group = GroupId(header.group);
+    if header.kind == Kind::Append as u16 {
+        let head = access::<ArchivedAppendHead>(body.get(..APPEND_HEAD_BYTES)?)?;
+        Some(Upcoming::append(group, LogIndex(head.commit.to_native())))
+    } else if header.kind == Kind::Ack as u16 {
+        Some(Upcoming::ack(group, LogIndex(access::<ArchivedAckHead>(body)?.matched.to_native())))
+    } else {
+        (header.kind == Kind::Request as u16).then(|| Upcoming::append(group, LogIndex(0)))
     }
 }
 

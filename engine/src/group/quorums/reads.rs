@@ -68,6 +68,10 @@ impl HeldRead {
 }
 
 impl Reads {
+    pub(super) const fn new() -> Self {
+        Self { queues: Queues::new(), bytes: 0, newest: Instant(0), round: Instant(0), announce_from: Instant(0) }
+    }
+
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.queues.len

@@ -40,6 +40,10 @@ struct Tally {
 }
 
 impl Writes {
+    pub(super) const fn new() -> Self {
+        Self(Queues::new())
+    }
+
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.0.len

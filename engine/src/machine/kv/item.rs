@@ -12,7 +12,7 @@
 use super::fields::{FieldTree, Fields, OwnedFields, PACKED_BYTES_MAX};
 use super::overwrite;
 use crate::ids::LogIndex;
-use crate::sync::hardware::prefetch;
+use crate::sync::hardware::touch;
 use crate::sync::thin::{Pointee, Thin};
 use crate::time::LogTime;
 
@@ -253,9 +253,18 @@ impl Item {
         LogIndex(current.0.saturating_sub(current.0.wrapping_sub(low) & CHANGED_MASK))
     }
 
-    /// Starts loading the first 96 bytes, which hold a typical key and value.
+    /// Loads the head.
     #[inline]
-    pub(super) fn prefetch(&self) {
-        [0, 64, 95].into_iter().for_each(|offset| prefetch(self.0.address().wrapping_add(offset)));
+    pub(super) fn prefetch_head(&self) {
+        self.0.touch();
+    }
+
+    /// Loads a typical key and value, once the head is there.
+    #[inline]
+    pub(super) fn prefetch_rest(&self) {
+        match self.0.get() {
+            Pointee::Bytes(flat) => [62, 126].into_iter().for_each(|at| touch(&flat[at.min(flat.len() - 1)])),
+            Pointee::Boxed(large) => touch(&*large.key),
+        }
     }
 }

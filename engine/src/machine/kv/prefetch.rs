@@ -1,6 +1,6 @@
 //! Loads the items of many keys into the processor's cache at once.
 //!
-//! A look-up in a large store misses four times in a row: the slot's table, its control bytes, the bucket and the item.
+//! A look-up in a large store misses four times in a row: the slot's table, the bucket, the item's head and its rest.
 //! Taking each step for a whole batch before the next lets the misses of different keys overlap.
 
 use super::{Item, Kv, SlotKeys, digest_of_key};
@@ -38,10 +38,13 @@ impl<'a> KeyPrefetcher<'a> {
         if batch.len() < 2 {
             return;
         }
-        let mut buckets: [Option<&Item>; BATCH_LEN] = [None; BATCH_LEN];
-        for (bucket, (table, hash)) in buckets.iter_mut().zip(batch.iter().flatten()) {
-            *bucket = table.candidate(*hash).inspect(|bucket| prefetch(*bucket));
+        batch.iter().flatten().for_each(|(table, hash)| table.prefetch_bucket(*hash));
+        let mut items: [Option<&Item>; BATCH_LEN] = [None; BATCH_LEN];
+        for (item, (table, hash)) in items.iter_mut().zip(batch.iter().flatten()) {
+            *item = table.candidate(*hash);
         }
-        buckets[..batch.len()].iter().flatten().for_each(|item| item.prefetch());
+        let items = items[..batch.len()].iter().flatten();
+        items.clone().for_each(|item| item.prefetch_head());
+        items.for_each(|item| item.prefetch_rest());
     }
 }

@@ -12,6 +12,7 @@ use hashbrown::HashTable;
 
 use super::{Item, digest_of_key};
 use crate::machine::key::Key;
+use crate::sync::hardware::touch;
 
 pub(super) const HASHED_LEN_MAX: usize = 1024;
 
@@ -46,6 +47,17 @@ impl SlotKeys {
         match self {
             Self::Hashed(table) => table.find_mut(hash, |item| item.key() == key),
             Self::Sorted(tree) => tree.get_mut(key),
+        }
+    }
+
+    /// Loads the bucket at which a look-up of `hash` starts, and its control byte. It is rarely vacant if the key is there,
+    /// so the processor loads both at once.
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, hash: u64) {
+        if let Self::Hashed(table) = self {
+            #[expect(clippy::cast_possible_truncation, reason = "the table uses the low bits")]
+            let index = hash as usize & (table.num_buckets() - 1);
+            table.get_bucket(index).inspect(|bucket| touch(*bucket));
         }
     }
 

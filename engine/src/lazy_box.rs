@@ -1,0 +1,47 @@
+//! A box that is allocated when it is first changed.
+//!
+//! A CPU may hold a thousand groups, and every write touches its group's state. What most groups never use, such as leases
+//! and wait queues, takes one word there instead of several cache lines.
+
+use core::hash::{Hash, Hasher};
+use core::ops::{Deref, DerefMut};
+
+/// A type whose default value needs no allocation.
+pub(crate) trait Empty: Default + 'static {
+    /// Equals `Self::default()`.
+    const EMPTY: &'static Self;
+}
+
+/// Reads as [`Empty::EMPTY`] until it is borrowed mutably. Frequent callers use [`LazyBox::existing_mut`].
+#[derive(Debug, Default)]
+pub(crate) struct LazyBox<T>(Option<Box<T>>);
+
+impl<T> LazyBox<T> {
+    /// Returns the value without allocating it.
+    #[inline]
+    pub(crate) fn existing_mut(&mut self) -> Option<&mut T> {
+        self.0.as_deref_mut()
+    }
+}
+
+impl<T: Empty> Deref for LazyBox<T> {
+    type Target = T;
+
+    #[inline]
+    fn deref(&self) -> &T {
+        self.0.as_deref().unwrap_or(T::EMPTY)
+    }
+}
+
+impl<T: Empty> DerefMut for LazyBox<T> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut T {
+        self.0.get_or_insert_default()
+    }
+}
+
+impl<T: Empty + Hash> Hash for LazyBox<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (**self).hash(state);
+    }
+}
