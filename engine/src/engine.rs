@@ -23,6 +23,7 @@ mod content;
 mod deferred;
 #[cfg(feature = "testing")]
 mod inspection;
+mod load;
 mod prefetch;
 mod quorums;
 mod read_index;
@@ -38,6 +39,7 @@ use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, S
 use crate::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::links::Links;
 use crate::log::LogFull;
+use crate::machine::command::Command;
 use crate::machine::kv::Garbage;
 use crate::machine::scrub::Scrubbed;
 use crate::message::{Envelope, Message};
@@ -50,6 +52,9 @@ use crate::waiting::earlier;
 use crate::wheel::Wheel;
 
 use deferred::Deferred;
+use load::Meter;
+#[doc(hidden)]
+pub use load::{CpuLoad, GroupLoad, LoadSample};
 #[doc(hidden)]
 pub use prefetch::Upcoming;
 
@@ -119,6 +124,7 @@ pub struct Engine {
     /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
     may_be_stuck: Vec<bool>,
     deferred: Option<Deferred>,
+    meter: Meter,
     scrub: Scrub,
     garbage: Garbage,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
@@ -198,6 +204,7 @@ impl Engine {
             prefetched: vec![LogIndex(0); groups.len()],
             may_be_stuck: vec![true; groups.len()],
             deferred: None,
+            meter: Meter::new(groups.len()),
             groups,
             scrub: Scrub::default(),
             garbage: Garbage::default(),
@@ -419,6 +426,7 @@ impl Engine {
             let refusal = Refusal::NotHere { group: request.group };
             return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
         };
+        self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
         loop {
             match self.groups[position].submit(&mut self.shared, now, request) {
                 Ok(Submitted::Taken) => return self.mark_dirty(position),

@@ -25,6 +25,7 @@ mod quorums;
 mod read_index;
 mod readers;
 mod reading;
+mod release;
 mod renewals;
 mod requests;
 mod sending;
@@ -53,6 +54,7 @@ use follower::Follower;
 use leader::Leader;
 use left::LeftWrites;
 use readers::Readers;
+use release::Tenure;
 
 pub(crate) use offers::Offers;
 pub(crate) use quorums::SharedQuorums;
@@ -191,6 +193,7 @@ pub(crate) struct Group {
     /// a snapshot knows it by that and by who sends it, and may hear of nobody else before this run leads again.
     snapshot_count: u64,
     role: Role,
+    tenure: Tenure,
     /// Whether the state of the replica is wrong.
     diverged: Option<Diverged>,
     /// What was applied when it last had a leader's state put in the place of one that was wrong.
@@ -236,6 +239,7 @@ impl Group {
             loss_gen: 0,
             snapshot_count: 0,
             role,
+            tenure: Tenure::Never,
             diverged: None,
             repaired: LogIndex(0),
             scrubbed: [LogIndex(0); 2],
@@ -310,6 +314,7 @@ impl Group {
     ) -> Result<(), LogFull> {
         let Envelope { from, epoch, .. } = *envelope;
         match &envelope.message {
+            Message::Append(_) | Message::Chunk(_) if self.tenure == Tenure::Released => Ok(()),
             Message::Append(_) | Message::Chunk(_) => self.handle_from_leader(shared, now, envelope),
             Message::Ack(_)
             | Message::Refused(_)

@@ -22,7 +22,9 @@
 //! | 15 | a gap between snapshot and log | the log behind a snapshot starts one entry late | simulator |
 //! | 16 | half a snapshot is taken for the state | a seal puts an unfinished snapshot in the place of the log | simulator |
 //! | 17 | two snapshots get mixed | chunks of one continue another | simulator |
+//! | 19 | the source of a move is freed too early | a replica is freed when its removal begins | simulator |
 //! | 20 | both leaders accept during a move | a replica goes on acknowledging a leader after it has promised a later epoch | simulator |
+//! | 21 | a move leaves orphans behind | a removed replica is never freed | simulator |
 //! | 23 | a holder whose lease has passed on writes | any token that was ever granted will do | simulator |
 //! | 24 | an old leader ends a lease that was renewed | what ends a lease does not say which one | simulator |
 //! | 25 | changes of the leader renew a lease for ever | whoever takes over takes every holder for heard of a day later | a story of ten takeovers |
@@ -79,10 +81,6 @@
 //! Coherent reads also depend on [`rule::WAIT_FOR_LEASES`], [`rule::WHOLE_GRANT`] and [`rule::SEALED_IS_DEPOSED`], which
 //! the model covers. Removing the other guards on reader leases across epochs has no visible effect: a reader answers only
 //! in an epoch it knows to be active, and new members grant the leader its lease later than any reader got one.
-//! [`rule::SEALED_IS_DEPOSED`], which the model finds, and `fill_nobase` is bug 41. Without `loose`, `live_cap_new` or `live_nocheck` nothing
-//! goes wrong here: a reader answers only in an epoch that it knows to be active, and new members have granted the leader its lease later
-//! than any reader has got one. `coh_low` shows nothing old, as who asks waits;
-//! and of `coh_unmatched` the protocol itself says that nothing was found.
 //!
 //! # Threads
 //! One switch for the process: seeds with different bugs do not run side by side.
@@ -247,6 +245,18 @@ pub mod router {
     pub const ALL: &[u32] = &[WRITE_RESENT, READ_IGNORES_WRITES, READ_INDEX_IGNORED];
 }
 
+/// Bugs of moves between nodes. The simulator finds each (`tests/planted.rs`).
+#[doc(hidden)]
+pub mod moves {
+    /// The old replica is freed when its removal begins, with writes that the new one lacks.
+    pub const RELEASED_EARLY: u32 = 19;
+    /// A replica that was removed, or whose move was taken back, keeps its keys.
+    pub const NEVER_RELEASED: u32 = 21;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[RELEASED_EARLY, NEVER_RELEASED];
+}
+
 /// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
 pub mod quorum {
     /// A read lease does not replace the confirmation.
@@ -291,7 +301,7 @@ pub fn choose(bug: u32) {
 #[must_use]
 pub fn is(bug: u32) -> bool {
     debug_assert!(
-        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL, router::ALL]
+        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL, router::ALL, moves::ALL]
             .iter()
             .any(|all| all.contains(&bug)),
         "{bug} is not listed"

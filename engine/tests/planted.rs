@@ -15,7 +15,7 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
-use quorate_engine::planted::{ADDED, ALL, choose, coherence, quorum, router};
+use quorate_engine::planted::{ADDED, ALL, choose, coherence, moves, quorum, router};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
@@ -98,6 +98,8 @@ const ROUTER: [(u32, u64); 3] = [
     (router::READ_IGNORES_WRITES, 6_000_000),
     (router::READ_INDEX_IGNORED, 6_000_000),
 ];
+
+const MOVES: [(u32, u64); 2] = [(moves::RELEASED_EARLY, 7_000_000), (moves::NEVER_RELEASED, 7_000_000)];
 
 /// Found by a test of the transport, which is no part of the engine.
 const TRANSPORT: u32 = 45;
@@ -369,7 +371,9 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     let mut wrong = Vec::new();
     // What fails says so at length, and is meant to.
     std::panic::set_hook(Box::new(|_| ()));
-    for (bug, first) in FOUND.into_iter().chain(COHERENCE).chain(VERSIONS).chain(QUORUM_FOUND).chain(ROUTER) {
+    for (bug, first) in
+        FOUND.into_iter().chain(COHERENCE).chain(VERSIONS).chain(QUORUM_FOUND).chain(ROUTER).chain(MOVES)
+    {
         choose(bug);
         let found = (first..first + SEEDS).find(|seed| fails_with(*seed));
         choose(0);
@@ -412,4 +416,9 @@ fn every_rule_of_quorum_reads_is_accounted_for() {
 #[test]
 fn every_bug_of_the_router_is_accounted_for() {
     assert_eq!(ROUTER.map(|(bug, _)| bug), router::ALL);
+}
+
+#[test]
+fn every_bug_of_moves_is_accounted_for() {
+    assert_eq!(MOVES.map(|(bug, _)| bug), moves::ALL);
 }

@@ -15,6 +15,7 @@ pub mod drain;
 pub mod events;
 pub mod happenings;
 pub mod ingest;
+mod partition;
 pub mod replay;
 pub mod replay_options;
 mod safe_to_stop;
@@ -60,6 +61,8 @@ enum Verb {
     Events(events::Arguments),
     /// Move all leaderships and replicas off a node
     Drain(drain::Arguments),
+    /// Show where groups are and how busy they are, and move them
+    Partition(partition::Arguments),
     /// Check that a node can be stopped without losing data or a quorum; exits with 4 if not
     SafeToStop(safe_to_stop::Arguments),
     /// Administer the consistent core: recover groups, replace or remove nodes, store metadata
@@ -210,6 +213,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Verb::Status(arguments) => status::run(&arguments),
         Verb::Events(arguments) => events::run(&arguments),
         Verb::Drain(arguments) => drain::run(&arguments),
+        Verb::Partition(arguments) => partition::run(&arguments),
         Verb::SafeToStop(arguments) => safe_to_stop::run(&arguments),
         Verb::Core(arguments) => core::run(&arguments),
         Verb::Replay(arguments) => replay::run(&arguments),

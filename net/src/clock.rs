@@ -33,6 +33,11 @@ pub fn wall_clock_ns() -> u64 {
     read_ns(ClockId::CLOCK_REALTIME)
 }
 
+/// Returns the processor time that the calling thread has used.
+pub(crate) fn thread_time() -> std::time::Duration {
+    std::time::Duration::from_nanos(read_ns(ClockId::CLOCK_THREAD_CPUTIME_ID))
+}
+
 fn read_ns(clock: ClockId) -> u64 {
     let time = clock_gettime(clock).expect("the clock exists on every system this is compiled for");
     let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);

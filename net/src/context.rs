@@ -178,4 +178,6 @@ pub(crate) struct Counters {
     pub under_way: AtomicU64,
     /// Turns of the loop.
     pub turns: AtomicU64,
+    /// Microseconds of turns with work.
+    pub busy_us: AtomicU64,
 }

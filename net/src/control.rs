@@ -30,6 +30,7 @@
 //! # Threads
 //! One, named `control`. It meets the CPUs in the exchange only.
 
+mod balance;
 mod links;
 pub mod meeting;
 mod probes;
@@ -107,6 +108,7 @@ pub(crate) struct Control {
     said: Said,
     upgrade: Upgrade,
     register_zone_at: Instant,
+    report_load_at: Instant,
 }
 
 /// What becomes of a connection after a frame.
@@ -158,6 +160,7 @@ impl Control {
             told_events_at: Instant(0),
             said: Said::default(),
             register_zone_at: Instant(0),
+            report_load_at: Instant(0),
         };
         // A core of one has nobody to wait for.
         control.end_meeting();
@@ -222,6 +225,7 @@ impl Control {
             self.beat();
             self.close_silent_visitors();
         }
+        self.report_load();
         self.expire_probes();
         self.pass_on_asks();
         self.pass_on_wishes();

@@ -42,6 +42,7 @@ mod key_events;
 mod lines;
 mod links;
 mod listings;
+mod load;
 mod log_read;
 mod mailboxes;
 mod meta;
@@ -94,6 +95,7 @@ use conns::Conn;
 use ending::Ending;
 use front::Front;
 use links::RecordKind;
+use load::BusyTime;
 use origin::Origin;
 use peers::Change;
 use sink::Outflow;
@@ -119,6 +121,7 @@ pub(crate) struct Cpu {
     spare: Vec<Vec<u8>>,
     /// When to look again at what can wait a little.
     chores_at: Instant,
+    busy_time: BusyTime,
 }
 
 impl Cpu {
@@ -151,6 +154,7 @@ impl Cpu {
             records: Vec::new(),
             spare: Vec::new(),
             chores_at: Instant(0),
+            busy_time: BusyTime::default(),
         }
     }
 
@@ -305,6 +309,7 @@ impl Cpu {
             // One more connection to a node that is connected is no change by itself.
             self.front.note_hearing(&self.engine, self.front.facts.groups());
         }
+        self.sample_load(now);
         self.front.obey_kills();
         self.front.close_late_handshakes(now);
         self.front.close_refused(now);

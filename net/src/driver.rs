@@ -86,11 +86,17 @@ impl Driver {
         if wait == Wait::No && self.idle.is_some() {
             std::thread::yield_now();
         }
+        let mut began = self.cpu.now();
         let stats = self.transport.turn(&mut self.cpu, wait);
         if wait != Wait::No {
+            began = self.cpu.now();
             self.bell.doorbell.cancel_park();
         }
         let has_worked = self.cpu.end_turn(stats.events > 0);
+        // The turn after one with work sends its output.
+        if has_worked || self.idle.is_none() {
+            self.cpu.add_busy_time(began);
+        }
         let now = self.cpu.now();
         self.idle = (!has_worked).then(|| match self.idle {
             None => Idle { since: now, until: now, away: Duration::ZERO },

@@ -84,6 +84,14 @@ impl Default for LocalOptions {
     }
 }
 
+/// A cluster that starts with only some of its nodes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    /// How many nodes form it; also its replica count.
+    pub(crate) founders: u16,
+    pub(crate) partitions: u32,
+}
+
 /// Why a cluster did not start.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -175,6 +183,8 @@ pub enum LocalError {
 pub struct LocalCluster {
     name: String,
     nodes: Vec<LocalNode>,
+    /// The nodes that [`Self::grow`] starts.
+    waiting: Vec<(u16, ports::NodePorts)>,
     /// How long it took until all groups were served.
     ready_after: Duration,
     /// What moves data, and why.
@@ -216,6 +226,11 @@ impl LocalCluster {
     /// # Errors
     /// See [`LocalError`]; nothing is left running.
     pub fn start(options: &LocalOptions) -> Result<Self, LocalError> {
+        Self::start_with(options, None)
+    }
+
+    /// Like [`Self::start`]; with `growth`, only the founders start.
+    pub(crate) fn start_with(options: &LocalOptions, growth: Option<Growth>) -> Result<Self, LocalError> {
         let caches = u16::from(!options.cache.is_empty());
         let nodes = options.nodes.clamp(1, NODES_MAX - caches) + caches;
         let cpus = options.cpus.clamp(1, CPUS_MAX);
@@ -227,7 +242,7 @@ impl LocalCluster {
                 Some(taken) if is_fixed => return Err(taken.into()),
                 Some(_) => continue,
             }
-            match Self::start_at(options, &plan) {
+            match Self::start_at(options, &plan, growth) {
                 // Somebody was faster than we: the ports were free when we looked.
                 Err(LocalError::PortTaken { .. }) if !is_fixed => {}
                 ended => return ended,
@@ -360,27 +375,52 @@ impl LocalCluster {
         left
     }
 
-    fn start_at(options: &LocalOptions, plan: &PortPlan) -> Result<Self, LocalError> {
+    fn start_at(options: &LocalOptions, plan: &PortPlan, growth: Option<Growth>) -> Result<Self, LocalError> {
         let started = clock::now();
-        let binary = options.find_binary()?;
         let name = format!("local-{:08x}", random_number() & 0xFFFF_FFFF);
         let folder = Folder::create(&name)?;
         let nodes = Vec::with_capacity(plan.nodes().len());
         let is_interrupted = Arc::clone(&options.is_interrupted);
-        let mut cluster = Self { name, nodes, ready_after: Duration::ZERO, io: String::new(), folder, is_interrupted };
+        let mut cluster = Self {
+            name,
+            nodes,
+            waiting: Vec::new(),
+            ready_after: Duration::ZERO,
+            io: String::new(),
+            folder,
+            is_interrupted,
+        };
         let last = plan.nodes().last().map_or(0, |(id, _)| *id);
         for (id, ports) in plan.nodes() {
             let config = cluster.folder.path().join(format!("node-{id}.toml"));
-            cluster.folder.write(&config, &plan.config(&cluster.name, *id, cluster.folder.path(), options))?;
-            let log = cluster.folder.path().join(format!("node-{id}.log"));
-            let is_cache = !options.cache.is_empty() && *id == last;
-            let birth = if is_cache { Birth::Join } else { Birth::Create };
-            let child = Child::spawn(&binary, &config, log, birth)?;
-            let (id, ports) = (*id, *ports);
-            cluster.nodes.push(LocalNode { id, child, ports, cpus: options.cpus, config, is_cache });
+            cluster.folder.write(&config, &plan.config(&cluster.name, *id, cluster.folder.path(), options, growth))?;
+            if growth.is_some_and(|growth| *id > growth.founders) {
+                cluster.waiting.push((*id, *ports));
+            } else {
+                let is_cache = !options.cache.is_empty() && *id == last;
+                cluster.spawn((*id, *ports), options, if is_cache { Birth::Join } else { Birth::Create })?;
+            }
         }
         cluster.wait_until_ready(started, options)?;
         Ok(cluster)
+    }
+
+    /// Starts the nodes that are not founders; returns at once.
+    pub(crate) fn grow(&mut self, options: &LocalOptions) -> Result<(), LocalError> {
+        core::mem::take(&mut self.waiting).into_iter().try_for_each(|node| self.spawn(node, options, Birth::Join))
+    }
+
+    fn spawn(
+        &mut self,
+        (id, ports): (u16, ports::NodePorts),
+        options: &LocalOptions,
+        birth: Birth,
+    ) -> Result<(), LocalError> {
+        let [config, log] = ["toml", "log"].map(|kind| self.folder.path().join(format!("node-{id}.{kind}")));
+        let is_cache = !options.cache.is_empty() && matches!(birth, Birth::Join);
+        let child = Child::spawn(&options.find_binary()?, &config, log, birth)?;
+        self.nodes.push(LocalNode { id, child, ports, cpus: options.cpus, config, is_cache });
+        Ok(())
     }
 
     fn wait_until_ready(&mut self, started: Instant, options: &LocalOptions) -> Result<(), LocalError> {

@@ -56,8 +56,11 @@ use self::consensus::Consensus;
 pub use self::entry::{Entry, Image};
 pub use self::era::{Era, EraId, EraStore, Pledge, ReplaceError};
 use self::leading::Leadership;
+#[cfg(feature = "testing")]
+pub(crate) use self::leading::observe;
 pub use self::restoration::{NotRestored, Place, Prospect, Restoration, Standing, known};
 pub use self::words::{CoreInput, CoreOutput};
+use crate::control::balance::Balancer;
 use crate::control::detector::Detector;
 use crate::control::operation::Operation;
 use crate::control::state::{Birth, Command, State};
@@ -88,6 +91,7 @@ pub struct Core<S: EraStore> {
     state: Option<State>,
     applied: usize,
     detector: Detector,
+    balancer: Balancer,
     role: Role,
     /// When this round of the election began, and when it ends.
     round_began: Instant,
@@ -179,6 +183,7 @@ impl<S: EraStore> Core<S> {
             era: settings.era.clone(),
             strangers: BTreeMap::new(),
             detector: Detector::new(*suspicion, others),
+            balancer: Balancer::default(),
             round_began: now,
             next_round: now.saturating_add(*round),
             short_rounds: 0,
@@ -269,7 +274,20 @@ impl<S: EraStore> Core<S> {
         self.advance(now);
     }
 
+    /// Returns the balancer, for its settings and the load of the nodes.
+    #[doc(hidden)]
+    pub fn balancer_mut(&mut self) -> &mut Balancer {
+        &mut self.balancer
+    }
+
     // ---- outputs ----
+
+    /// Returns the operation that this node must submit to balance the cluster, if it leads the core.
+    #[doc(hidden)]
+    pub fn balance_step(&mut self, now: Instant) -> Option<Operation> {
+        let state = self.state.as_ref().filter(|_| self.is_leader() && self.hears_majority(now))?;
+        Some(self.balancer.step(state, now)?.operation())
+    }
 
     /// Returns when [`Self::on_alarm`] is due.
     #[must_use]

@@ -13,6 +13,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::control::balance::OrderError;
 use crate::control::core::ReplaceError;
 use crate::control::journal::Event;
 use crate::control::keyspace::{KeyspaceError, Stored};
@@ -210,4 +211,7 @@ pub enum Refusal {
     /// The cluster cannot have this N, R and W.
     #[error(transparent)]
     Quorum(#[from] QuorumError),
+    /// The group cannot be moved so.
+    #[error(transparent)]
+    Order(#[from] OrderError),
 }

@@ -4,7 +4,7 @@
 //!
 //! | a change is pending | the active leader is well | then |
 //! |---|---|---|
-//! | no | yes | a learner is counted, or the epoch renewed, if the leader asks for that; a member that is not to hold the group any more goes once those hold it that are to come, and if that is the leader, another one takes over first; then the group gets the configured W |
+//! | no | yes | a learner is counted, or the epoch renewed, if the leader asks for that; the preferred leader takes over; a member that is not to hold the group any more goes once those hold it that are to come, and if that is the leader, another one takes over first; then the group gets the configured W |
 //! | no | no | a member that is well takes over |
 //! | yes, and its leader is well and in time | | wait |
 //! | yes, but not in time, or its leader is suspected | yes | the active leader goes on in a new epoch |
@@ -151,7 +151,7 @@ impl Planner {
                     let asked = asked.filter(|(from, _)| leader == Some(*from));
                     asked
                         .and_then(|(_, ask)| view.answer(ask))
-                        .or_else(|| view.leave(&load, |node| self.is_behind(group, node, now)))
+                        .or_else(|| view.relocate(&load, |node| self.is_behind(group, node, now)))
                         .or_else(|| view.change_write_quorum())
                 }
                 // A leader that was deposed for nothing may be the only one that is well, or the only one that can lead: then it
@@ -450,6 +450,18 @@ impl View<'_> {
             members.clone_from(&self.record.active().members);
         }
         Some(self.planned(ChangeKind::Live, leader.node, members))
+    }
+
+    /// Transfers the leadership to the preferred leader once that is a member. A leader that is to leave waits for it, so that
+    /// clients pause once and not twice.
+    fn relocate(&self, load: &Load, is_behind: impl Fn(NodeId) -> bool) -> Option<Planned> {
+        let active = self.record.active();
+        let is_fit = |run: &ReplicaId| (self.is_well)(*run) && !(self.is_unable)(*run) && !is_behind(run.node);
+        match self.state.preferred_leader(active.group).and_then(|node| self.state.current(node)).filter(is_fit) {
+            Some(run) if active.counts(run) => self.take_over(|node| node == run.node, load),
+            Some(_) if !self.is_placed(active.leader) => None,
+            Some(_) | None => self.leave(load, is_behind),
+        }
     }
 
     /// Has members go that are not to hold the group any more: if the leader is among them, another one takes over first;

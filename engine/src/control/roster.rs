@@ -7,8 +7,8 @@
 //! # Which nodes hold a group
 //! Each group is to be held by as many nodes as there are replicas. Those that hold it go on; in the place of one that leaves comes,
 //! of those that are up and stay, the one that holds the fewest groups, and of two the one with the smaller number. If there is
-//! none, the group has fewer replicas until another node comes. Nothing moves because a node has come: that is for
-//! whoever balances.
+//! none, the group has fewer replicas until another node comes. Moving groups to a node that has joined is the
+//! balancer's job.
 //!
 //! # Bounds
 //! [`NODES_MAX`] nodes; a process of one more is not registered.

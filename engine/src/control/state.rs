@@ -25,6 +25,7 @@
 mod birth;
 mod groups;
 mod nodes;
+mod placement;
 mod quorums;
 mod restored;
 mod versions;
@@ -35,6 +36,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::config::Member;
+use crate::control::balance::Order;
 use crate::control::journal::{Event, Journal};
 use crate::control::keyspace::Keyspace;
 use crate::control::operation::{Decision, Left, Outcome, Refusal};
@@ -77,6 +79,8 @@ pub struct State {
     /// Set once an operator has changed N, R or W, which needs version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quorum_config: Option<QuorumConfig>,
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    is_balancing_paused: bool,
 }
 
 /// How the last operation of a run ended.
@@ -110,6 +114,14 @@ struct Group {
     record: Record,
     /// The nodes that shall hold it.
     nodes: Vec<NodeId>,
+    /// The one of them that is to take over from a healthy leader. This and the following need feature version 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    preferred: Option<NodeId>,
+    /// The target of its last move of a replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    newest: Option<NodeId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pin: Option<placement::Pin>,
 }
 
 /// What can be agreed on.
@@ -254,6 +266,7 @@ impl State {
             replaced: None,
             feature_version: FeatureVersion::V1,
             quorum_config: None,
+            is_balancing_paused: false,
         }
     }
 
@@ -297,7 +310,7 @@ impl State {
             Command::Barrier { .. } => {}
             Command::Place { group, nodes } => {
                 if let Some(group) = self.groups.get_mut(group.0 as usize) {
-                    group.nodes.clone_from(nodes);
+                    group.replace_nodes(nodes.clone());
                 }
             }
         }
@@ -499,6 +512,15 @@ impl State {
             Decision::AcceptLoss(losses) => self.accept_losses(losses, happened),
             Decision::Set { key, value, .. } if key == VERSION_KEY && !self.try_finalize(value) => {
                 Outcome::Refused(Refusal::Overtaken)
+            }
+            Decision::Set { key, value, .. }
+                if self.takes_orders()
+                    && let Some(order) = Order::of(key, value) =>
+            {
+                match order.and_then(|order| self.execute(order, happened)) {
+                    Ok(()) => Outcome::Reported,
+                    Err(error) => Outcome::Refused(error.into()),
+                }
             }
             Decision::Set { key, value, version } => match self.store(key, value, *version) {
                 Ok(version) => {

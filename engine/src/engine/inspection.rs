@@ -35,6 +35,7 @@ impl Engine {
             scrub: _,
             garbage: _,
             prefetched: _,
+            meter: _,
             deferred: _,
             may_be_stuck: _,
             cache: _,

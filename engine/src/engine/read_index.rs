@@ -31,6 +31,7 @@ impl Engine {
         if self.groups[position].catch_up(&mut self.shared, index) {
             self.mark_dirty(position);
         }
+        self.meter.record(position, || command.key);
         let mut id = None;
         AnswerSink::bounded(answer, self.shared.settings.answer_bytes_max, |answer| {
             id = self.groups[position].read_at(index, command, answer);

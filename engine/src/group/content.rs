@@ -115,6 +115,11 @@ impl Group {
         self.replica.state.key_stats(self.replica.time)
     }
 
+    /// Returns the last entry applied and the bytes of the state.
+    pub(crate) fn footprint(&self) -> (LogIndex, usize) {
+        (self.replica.applied.index, self.replica.state.used_bytes())
+    }
+
     pub(crate) fn key_count(&self) -> usize {
         self.replica.state.key_count()
     }

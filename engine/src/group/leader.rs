@@ -520,7 +520,10 @@ impl Leading<'_> {
             }
             return;
         }
-        // An acknowledged prefix never has to be looked for again.
+        // An acknowledged prefix never has to be looked for again, except at a learner that was removed and has freed it.
+        if self.config.is_assigned() && !peer.is_voter_present() && peer.next_voter.is_none() {
+            peer.matched = peer.matched.min(mismatch.hint);
+        }
         let hint = mismatch.hint.max(peer.matched).min(last);
         if hint < self.replica.log.base().index {
             self.begin_snapshot(shared, position, now);

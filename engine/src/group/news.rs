@@ -61,6 +61,7 @@ impl Group {
             self.begun = config.epoch;
             self.start_takeover(shared, now, change, active);
         }
+        self.release_if_removed(shared);
         self.has_news = false;
         Ok(())
     }

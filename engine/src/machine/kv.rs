@@ -539,7 +539,7 @@ impl Kv {
         answer.count(deleted);
     }
 
-    fn flush(&mut self, answer: &mut AnswerSink<'_>) {
+    pub(super) fn flush(&mut self, answer: &mut AnswerSink<'_>) {
         let garbage = Garbage::of(&mut self.tables, core::mem::take(&mut self.deadlines));
         if !garbage.is_empty() {
             self.garbage = garbage;

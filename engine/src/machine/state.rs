@@ -236,6 +236,14 @@ impl State {
         self.kv.garbage_mut()
     }
 
+    /// Drops the state, except for what takes long to free.
+    pub(crate) fn into_garbage(mut self) -> Garbage {
+        let mut garbage = core::mem::take(self.kv.garbage_mut());
+        self.kv.flush(&mut AnswerSink::discard());
+        garbage.append(self.kv.garbage_mut());
+        garbage
+    }
+
     /// Forgets what nobody has taken.
     pub fn forget_news(&mut self) {
         self.news.clear();

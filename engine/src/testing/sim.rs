@@ -31,6 +31,7 @@ mod guest;
 mod judge;
 mod key;
 mod loss;
+mod moves;
 mod network;
 mod node;
 mod order;
@@ -73,6 +74,7 @@ use sink::Outlet;
 use watchers::Watcher;
 
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
+pub use moves::MOVE_SEEDS;
 pub use pipelines::ROUTER_SEEDS;
 pub use quorums::QUORUM_SEEDS;
 
@@ -338,7 +340,7 @@ impl Sim {
         let mut rng = Rng::with_seed(seed ^ 0x51b0_1e5e_ed00_0001);
         let slots = SlotMap::new(plan.partitions).expect("1 to 16384 partitions");
         if mode == Mode::Static {
-            (plan.joiners, plan.pipelines) = (0, 0);
+            (plan.joiners, plan.pipelines, plan.moves) = (0, 0, None);
         }
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         let placement =
@@ -414,7 +416,8 @@ impl Sim {
             let at = self.rng.u64(..100 * MS);
             self.schedule(at, Event::Client(client));
         }
-        (0..self.plan.pipelines).for_each(|client| self.schedule(0, Event::Pipeline(client)));
+        let at = if self.plan.is_faultless() { moves::FORMED_NS } else { 0 };
+        (0..self.plan.pipelines).for_each(|client| self.schedule(at, Event::Pipeline(client)));
         for fault in [Fault::Break, Fault::Cut, Fault::Pause, Fault::Crash, Fault::Clog] {
             self.schedule_fault(fault);
         }
@@ -696,6 +699,7 @@ impl Sim {
             &producer::SOMETIMES,
             &quorums::SOMETIMES,
             &pipelines::SOMETIMES,
+            &moves::SOMETIMES,
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

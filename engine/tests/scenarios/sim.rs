@@ -1,7 +1,7 @@
 //! The first seeds of the simulator, with debug assertions; `.ci/run seeds` runs thousands without, and says what they
 //! never reached.
 
-use quorate_engine::testing::sim::{EVENT_SEEDS, Mode, ROUTER_SEEDS, TRANSACTION_SEEDS, run};
+use quorate_engine::testing::sim::{EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, TRANSACTION_SEEDS, run};
 
 /// Seeds in each of the tests, so that they run side by side.
 const SEEDS: u64 = 100;
@@ -101,6 +101,20 @@ fn seeds_with_pipelines_through_the_router_pass() {
         "a read saw a write that was in flight when it was sent",
         "a refused request was parked",
         "a replica took over",
+    ] {
+        assert!(reached.contains(&what), "never reached: {what}");
+    }
+}
+
+#[test]
+fn seeds_with_rebalancing_pass() {
+    let reached: Vec<_> = (MOVE_SEEDS.start..).take(40).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
+    for what in [
+        "a group moved to even out the counts",
+        "a group moved without any fault",
+        "a group moved because of load",
+        "an operator moved a group",
+        "a move was taken back",
     ] {
         assert!(reached.contains(&what), "never reached: {what}");
     }

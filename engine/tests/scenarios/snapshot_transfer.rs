@@ -78,7 +78,7 @@ fn assert_caught_up(cluster: &Cluster) {
     let (leader, follower) = (cluster.status(A, G), cluster.status(C, G));
     assert!(matches!(follower.state, GroupState::Following { .. }), "{:?}", follower.state);
     assert_eq!(follower.applied, leader.applied);
-    assert_eq!(leader.members.iter().find(|member| member.node == C).unwrap().standing, Standing::Voter);
+    assert_eq!(leader.members.iter().find(|member| member.node == C).expect("C is a member").standing, Standing::Voter);
     cluster.check();
 }
 

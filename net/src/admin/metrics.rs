@@ -13,6 +13,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use quorate_engine::control::balance::Cause;
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::events::EventCounts;
 use quorate_engine::{GroupState, GroupStatus};
@@ -121,6 +122,8 @@ impl Page {
         self.counter("line_reads", "Reads served from another CPU's shared cache", of_each(|c| &c.line_reads));
         self.counter("connections", "Connections of RESP clients accepted", of_each(|c| &c.connections));
         self.counter("turns", "Event loop iterations", of_each(|counters| &counters.turns));
+        let busy = of_each(|counters| &counters.busy_us).into_iter().map(|(labels, us)| (labels, us / 1e6));
+        self.counter("busy_seconds", "Time that a data thread had work, without idle polling", busy);
         self.gauge("keys", "Keys held, brought up to date every 20 ms", of_each(|counters| &counters.keys));
         let used = of_each(|counters| &counters.used_bytes);
         self.gauge("memory_used_bytes", "Bytes of keys and values, with overhead", used);
@@ -206,6 +209,11 @@ impl Page {
         let takeovers = takeovers.map(|(reason, count)| (vec![("reason", reason.to_owned())], whole(count)));
         let help = "Leader changes started in the cluster, as seen by this process";
         self.counter("takeovers", help, takeovers);
+        let decisions = shared.exchange.decisions();
+        let count =
+            |cause: &Cause| (labelled("cause", cause.name()), whole(decisions.get(cause).copied().unwrap_or(0)));
+        let help = "Moves started and hot keys reported in the cluster, as seen by this process";
+        self.counter("rebalance_decisions", help, Cause::ALL.iter().map(count));
     }
 
     fn groups(&mut self, groups: &[&GroupCensus]) {

@@ -1,5 +1,6 @@
 //! `quorate demo`: stories that run by themselves on this machine, and check themselves at the end.
 
+mod bank;
 mod clinic;
 mod desk;
 pub mod factory;
@@ -25,6 +26,8 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Story {
+    /// Grow a bank from three nodes to five under load, and compare what moves with hashing modulo the node count
+    Bank(bank::Arguments),
     /// Share patient records by quorum: five nodes work with two down and refuse with three
     Clinic(clinic::Arguments),
     /// A replicated state machine shuts down an overheating machine
@@ -50,7 +53,14 @@ fn on_nodes(
     options: &LocalOptions,
     play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
-    let mut cluster = match LocalCluster::start(options) {
+    on_started(LocalCluster::start(options), play)
+}
+
+fn on_started(
+    started: Result<LocalCluster, LocalError>,
+    play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    let mut cluster = match started {
         Ok(cluster) => cluster,
         Err(LocalError::Interrupted) => return Ok(Exit::Failed),
         Err(error) => return Err(dev::failure(error)),
@@ -66,6 +76,7 @@ fn on_nodes(
 /// As the story.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     match &arguments.story {
+        Story::Bank(arguments) => bank::run(arguments),
         Story::Clinic(arguments) => clinic::run(arguments),
         Story::Factory(arguments) => factory::run(arguments),
         Story::Failover(arguments) => failover::run(arguments),

@@ -90,7 +90,7 @@ fn gap(first: u64, last: u64, is_json: bool) -> String {
 }
 
 /// Writes an event for people: its index, when, what, and the rest as name=value.
-fn line(event: &Value) -> String {
+pub(super) fn line(event: &Value) -> String {
     let mut text = format!(
         "{:>6}  {}  {}",
         event["index"].as_u64().unwrap_or_default(),

@@ -238,6 +238,7 @@ pub const SECTIONS: &[(&str, &str)] = &[
     ("clients", "defaults for RESP connections"),
     ("limits", "limits on client requests"),
     ("replication", "replication and failure detection"),
+    ("balance", "automatic rebalancing; the core nodes' values apply"),
     ("reads", "read routing; the same on every node"),
     ("sink", "a database that receives the cluster's writes; the same on every node"),
 ];

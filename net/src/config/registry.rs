@@ -4,15 +4,41 @@
 //! environment, `--set` and `quorate config` pick it up through [`all`]. A new section also needs a row in
 //! [`SECTIONS`](super::keys::SECTIONS).
 
+use std::time::Duration;
+
 use super::error::Problem;
 use super::keys::{Fallback, KEYS, Key, KeyId, Kind, PEERS, SECTIONS};
 use super::value::ValueProblem;
 
 pub(super) static NAMED: &[&Key] = &[
     // One line per key.
+    &BALANCE_AUTO,
+    &BALANCE_CAPACITY,
+    &BALANCE_COOL_DOWN,
     &CLIENTS_ORDERED,
     &NODE_ZONE,
 ];
+
+pub(crate) static BALANCE_AUTO: Key = named(
+    ("balance", "auto"),
+    Kind::Flag,
+    Fallback::Text("true"),
+    "whether leaders and replicas move by themselves to even out counts and load",
+);
+
+pub(crate) static BALANCE_CAPACITY: Key = named(
+    ("balance", "capacity"),
+    Kind::Count { min: 1, max: 100 },
+    Fallback::Text("90"),
+    "busy time of a data thread, in percent, above which its groups move to other nodes",
+);
+
+pub(crate) static BALANCE_COOL_DOWN: Key = named(
+    ("balance", "cool_down"),
+    Kind::Span { min: Duration::from_secs(1), max: Duration::from_secs(86_400) },
+    Fallback::Text("60 s"),
+    "how long a group that has moved because of load stays before it may move again",
+);
 
 pub(crate) static CLIENTS_ORDERED: Key = named(
     ("clients", "ordered"),

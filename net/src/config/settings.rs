@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_engine::control::balance::BalanceSettings;
 use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::{CpuId, NodeId};
 
@@ -237,6 +238,19 @@ impl Settings {
     /// Whether RESP connections start with `CLIENT ORDERED ON`.
     pub(crate) fn are_clients_ordered(&self) -> bool {
         self.named(&registry::CLIENTS_ORDERED) == Some(&Value::Flag(true))
+    }
+
+    /// Returns `[balance]`.
+    pub(crate) fn balance(&self) -> BalanceSettings {
+        let is_automatic = self.named(&registry::BALANCE_AUTO) == Some(&Value::Flag(true));
+        let mut settings = BalanceSettings { is_automatic, ..BalanceSettings::default() };
+        if let Some(Value::Count(percent)) = self.named(&registry::BALANCE_CAPACITY) {
+            settings.capacity_percent = *percent;
+        }
+        if let Some(Value::Span(cool_down)) = self.named(&registry::BALANCE_COOL_DOWN) {
+            settings.cool_down = *cool_down;
+        }
+        settings
     }
 
     /// Returns `node.zone`.

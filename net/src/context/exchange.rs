@@ -17,10 +17,12 @@ use std::sync::{Arc, OnceLock, mpsc};
 
 use crossbeam::utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
+use quorate_engine::control::balance::{Cause, LoadReport};
 use quorate_engine::control::journal::{EVENTS_MAX, Event, Journal, Recorded};
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::Ask;
 use quorate_engine::control::state::REPORTS_MAX;
+use quorate_engine::engine::LoadSample;
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId, ReplicaId};
 use quorate_engine::output::Token;
 use quorate_engine::quorum::QuorumPolicy;
@@ -139,6 +141,7 @@ struct Desk {
     mail: Mutex<Mail>,
     /// Groups that are led here and have no quorum.
     unled: Mutex<Vec<GroupId>>,
+    load: Mutex<LoadSample>,
     bell: Arc<Bell>,
 }
 
@@ -232,6 +235,7 @@ impl Exchange {
                 has_mail: AtomicBool::new(false),
                 mail: Mutex::default(),
                 unled: Mutex::default(),
+                load: Mutex::default(),
                 bell: Arc::clone(bell),
             })
         };
@@ -286,6 +290,11 @@ impl Exchange {
         for desk in &self.cpus {
             desk.ring();
         }
+    }
+
+    /// Returns the last load of each CPU.
+    pub(crate) fn load_report(&self) -> LoadReport {
+        self.cpus.iter().map(|desk| desk.load.lock().summarize()).collect()
     }
 
     pub(crate) fn take_asks(&self) -> BTreeMap<GroupId, Ask> {
@@ -377,6 +386,11 @@ impl Exchange {
     /// Returns how many takeovers were heard of here, by why.
     pub(crate) fn takeovers(&self) -> [(&'static str, u64); 3] {
         self.tally.lock().takeovers()
+    }
+
+    /// Returns how many decisions of the balancer this process has heard of, by cause.
+    pub(crate) fn decisions(&self) -> BTreeMap<Cause, u64> {
+        self.tally.lock().decisions().clone()
     }
 
     /// Asks a CPU how its groups are.
@@ -494,6 +508,11 @@ impl Exchange {
     /// Says which groups of a CPU are led here and have no quorum; it goes out with the next heartbeat.
     pub(crate) fn set_unled(&self, cpu: CpuId, groups: Vec<GroupId>) {
         *self.desk(cpu).unled.lock() = groups;
+    }
+
+    /// Returns a CPU's load sample, unless the control thread is reading it.
+    pub(crate) fn try_lock_load(&self, cpu: CpuId) -> Option<MutexGuard<'_, LoadSample>> {
+        self.desk(cpu).load.try_lock()
     }
 
     fn desk(&self, cpu: CpuId) -> &Desk {

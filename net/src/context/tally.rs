@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_engine::control::balance::{Cause, Decision};
 use quorate_engine::control::journal::{Event, Reason, Recorded};
 use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 
@@ -15,6 +16,7 @@ pub(crate) struct Tally {
     draining: BTreeSet<NodeId>,
     /// Takeovers that have begun, by why: leader gone, down, moved.
     takeovers: [u64; 3],
+    decisions: BTreeMap<Cause, u64>,
     /// The index of the event that would be heard next.
     next: u64,
 }
@@ -43,6 +45,9 @@ impl Tally {
             Event::DrainEnded { node } | Event::NodeRemoved { node } => drop(self.draining.remove(node)),
             _ => {}
         }
+        if let Some(decision) = Decision::of(&recorded.event) {
+            *self.decisions.entry(decision.cause).or_default() += 1;
+        }
     }
 
     fn see(&mut self, run: ReplicaId, is_up: bool) {
@@ -61,6 +66,10 @@ impl Tally {
 
     pub(crate) fn nodes(&self) -> &BTreeMap<NodeId, NodeRun> {
         &self.nodes
+    }
+
+    pub(crate) fn decisions(&self) -> &BTreeMap<Cause, u64> {
+        &self.decisions
     }
 
     /// Returns how many takeovers this process has heard of, by why.

@@ -287,6 +287,8 @@ impl Part {
             round: (replication.suspicion * 4 / 15).min(ROUND_MAX),
         };
         store.survive_write_failures();
-        Self::Core(Box::new(Core::new(settings, store.clone(), clock::now())), Box::new(store))
+        let mut core = Core::new(settings, store.clone(), clock::now());
+        core.balancer_mut().configure(facts.settings.balance());
+        Self::Core(Box::new(core), Box::new(store))
     }
 }

@@ -157,10 +157,11 @@ impl Control {
             ToCore::Operate { from: run, number, operation } if run.node == from => {
                 self.input(CoreInput::Operate { from: run, number, operation });
             }
+            ToCore::Load { from: run, report } if run.node == from => self.record_load(run, report),
             ToCore::Store(store) => self.hear_visitor(index, from, store.standing),
             ToCore::Era(era) => self.hear_era(from, era),
             ToCore::Consensus { era, message } => self.input(CoreInput::Message { from, era, message }),
-            ToCore::Heartbeat(_) | ToCore::Ask { .. } | ToCore::Operate { .. } => {
+            ToCore::Heartbeat(_) | ToCore::Ask { .. } | ToCore::Operate { .. } | ToCore::Load { .. } => {
                 tracing::warn!(node = from.0, "dropped a control message that names another node as its sender");
             }
         }

@@ -37,7 +37,8 @@ impl Control {
                 .or_else(|| self.upgrade.take_step().map(own))
                 .or_else(|| self.take_zone_step().map(own))
                 .or_else(|| self.shared.exchange.take_wanted(self.now))
-                .or_else(|| self.reports());
+                .or_else(|| self.reports())
+                .or_else(|| self.take_balance_step());
             let Some(wanted) = wanted else { return };
             self.wish_count += 1;
             self.wish = Some(Wish { wanted, number: self.wish_count, say_at: self.now });

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use omnipaxos::messages::Message;
+use quorate_engine::control::balance::LoadReport;
 use quorate_engine::control::core::{Entry, Era, EraId, Standing};
 use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::journal::Recorded;
@@ -56,6 +57,13 @@ pub(super) enum ToCore {
         number: u64,
         /// What it wants.
         operation: Operation,
+    },
+    /// How busy its CPUs are. Needs feature version 2.
+    Load {
+        /// Its incarnation.
+        from: ReplicaId,
+        /// By CPU.
+        report: LoadReport,
     },
     /// From one node of the core to another, first of all: which store it has.
     Store(StoreInfo),

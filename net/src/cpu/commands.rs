@@ -5,6 +5,7 @@
 
 mod events;
 mod ordering;
+mod partitions;
 mod quorums;
 mod shards;
 mod transactions;
@@ -25,10 +26,13 @@ use crate::resp::table::{Categories, Flags, Group};
 use crate::resp::{Args, CommandId, CommandSpec, Session};
 use crate::transport::ConnId;
 
+pub(super) use partitions::Format;
+
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &events::Events,
     &ordering::Ordering,
+    &partitions::Partitions,
     &quorums::Quorums,
     &upgrade::Upgrade,
     &shards::Shards,

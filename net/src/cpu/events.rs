@@ -7,6 +7,7 @@
 //! A page has at most `COUNT_MAX` events. `PUSHED_PER_TURN` events are pushed to a connection in one turn, and none while it does
 //! not read what it was sent.
 
+use quorate_engine::control::balance;
 use quorate_engine::control::journal::{Event, Journal, Recorded};
 use serde_json::Value;
 
@@ -155,7 +156,9 @@ impl Front {
                     out.text("core-event");
                     write(recorded, Form::Maps, out);
                 }
-                (Filter::Keys(prefix), Event::Stored { key, version }) if key.as_bytes().starts_with(prefix) => {
+                (Filter::Keys(prefix), Event::Stored { key, version })
+                    if key.as_bytes().starts_with(prefix) && balance::describe(&recorded.event).is_none() =>
+                {
                     out.push(4);
                     out.text("core-watch");
                     out.text(key);
@@ -207,9 +210,9 @@ fn write(recorded: &Recorded, form: Form, out: &mut Encoder<'_, Vec<u8>>) {
 }
 
 /// Returns an event as one object, runs by their names.
-fn flat(recorded: &Recorded) -> Value {
+pub(super) fn flat(recorded: &Recorded) -> Value {
     let mut all = serde_json::json!({ "index": recorded.index, "at_ms": recorded.at_ms });
-    let event = serde_json::to_value(&recorded.event).expect("numbers, texts and lists have a form in JSON");
+    let event = balance::describe(&recorded.event).unwrap_or_else(|| serde_json::json!(recorded.event));
     if let (Value::Object(all), Value::Object(event)) = (&mut all, event) {
         all.extend(event.into_iter().map(|(name, value)| (name, named(value))));
     }

@@ -63,6 +63,8 @@ impl Front {
             Outcome::Stored { version } => sink.int(i64::try_from(*version).unwrap_or(i64::MAX)),
             Outcome::Deleted { was_there } => sink.int(i64::from(*was_there)),
             Outcome::Value(None) => sink.nil(),
+            // Computed by the balancer: stored values have a version.
+            Outcome::Value(Some(stored)) if stored.version == 0 => sink.bulk(&stored.value),
             Outcome::Value(Some(stored)) => {
                 sink.map(2);
                 sink.bulk(b"value");

@@ -35,6 +35,8 @@ pub(super) enum Finish {
     Versions,
     /// At most so many keys of the lists of all groups.
     Conflicts(u32),
+    /// A report of the balancer.
+    Report(commands::Format),
     /// Streams with what has changed.
     Streams,
     /// What has changed in one stream.
@@ -50,7 +52,7 @@ impl Finish {
                 write_one(shape, answer, pattern, wall_now, out);
             }
             Self::Encoded => out.encoded(answer),
-            Self::Status(_) | Self::Versions | Self::Conflicts(_) | Self::Streams | Self::Changes => {
+            Self::Status(_) | Self::Report(_) | Self::Versions | Self::Conflicts(_) | Self::Streams | Self::Changes => {
                 self.write_many(&[answer.to_vec()], pattern, out)
             }
         }
@@ -73,6 +75,7 @@ impl Finish {
             Self::Status(view) => view.write(answers, pattern, out),
             Self::Versions => coherence::write(answers, pattern, out),
             Self::Conflicts(count) => commands::versions::write_conflicts(answers, count, out),
+            Self::Report(format) => answers.iter().for_each(|answer| format.write_report(answer, out)),
             Self::Streams => streams::write_streams(answers, pattern, out),
             Self::Changes => streams::write_changes(answers, out),
         }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::str::FromStr;
 
 use super::folder::random_number;
-use super::{LocalError, LocalOptions};
+use super::{Growth, LocalError, LocalOptions};
 
 /// The RESP port of the first node, if it is free.
 pub const BASE_DEFAULT: u16 = 7400;
@@ -139,12 +139,19 @@ impl PortPlan {
     }
 
     /// Writes the configuration of one node, which keeps its part of the core in `folder`.
-    pub(super) fn config(&self, cluster: &str, id: u16, folder: &Path, options: &LocalOptions) -> String {
-        let founders = self.nodes.len() - usize::from(!options.cache.is_empty());
-        let is_cache = usize::from(id) > founders;
+    pub(super) fn config(
+        &self,
+        cluster: &str,
+        id: u16,
+        folder: &Path,
+        options: &LocalOptions,
+        growth: Option<Growth>,
+    ) -> String {
+        let all = self.nodes.len() - usize::from(!options.cache.is_empty());
+        let founders = growth.map_or(all, |growth| growth.founders.into());
         let own = self.nodes.iter().find(|(node, _)| *node == id).expect("it is one of ours").1;
         let mut text = format!(
-            "[cluster]\nid = \"{cluster}\"\nreplicas = {founders}\n\n\
+            "[cluster]\nid = \"{cluster}\"\nreplicas = {founders}\n{partitions}\n\
              [node]\nid = {id}\ncpus = {cpus}\nio = \"{io}\"\npoll = \"adaptive\"\n\
              data_dir = {data_dir}\n{cache}\n\
              [listen]\nresp = \"{resp}\"\nnative = \"{native}\"\npeer = \"{peer}\"\n\
@@ -152,8 +159,11 @@ impl PortPlan {
             cpus = self.cpus,
             io = options.io,
             data_dir = toml::Value::from(folder.join(format!("node-{id}")).display().to_string()),
-            cache = if is_cache {
+            partitions = growth.map_or(String::new(), |growth| format!("partitions = {}\n", growth.partitions)),
+            cache = if usize::from(id) > all {
                 format!("core = false\ncache = {}\n", toml::Value::from(options.cache.clone()))
+            } else if usize::from(id) > founders {
+                String::from("core = false\n")
             } else {
                 String::new()
             },
@@ -174,7 +184,7 @@ impl PortPlan {
         if let Some(database) = &options.database {
             text.push_str(&format!("\n[sink]\ndatabase = {}\n", toml::Value::from(database.as_str())));
         }
-        // A cache is learned of from the core.
+        // The other nodes are learned of from the core.
         for (other, ports) in self.nodes.iter().take(founders).filter(|(other, _)| *other != id) {
             text.push_str(&format!("\n[[peers]]\nid = {other}\npeer = \"{}\"\n", local(ports.peer)));
         }
@@ -227,7 +237,7 @@ mod tests {
                     reads_any,
                     ..LocalOptions::default()
                 };
-                let text = plan.config("local-1", id, Path::new("/nowhere"), &options);
+                let text = plan.config("local-1", id, Path::new("/nowhere"), &options, None);
                 let folder = super::super::Folder::create(&format!("test-{:x}", random_number())).expect("a folder");
                 let path = folder.path().join("node.toml");
                 folder.write(&path, &text).expect("a file");

@@ -435,6 +435,13 @@ fn the_shop_demo_prices_the_recorded_week() {
 }
 
 #[test]
+fn the_bank_demo_grows_to_five_nodes_without_an_error() {
+    let ended = quorate(&["demo", "bank", "--accounts", "4000", "--port-base", "any"]);
+    assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);
+    assert!(ended.output.contains("hash modulo node count") && ended.output.contains("PASSED"), "{}", ended.output);
+}
+
+#[test]
 fn the_warehouse_demo_ends_with_90_everywhere() {
     let ended = quorate(&["demo", "warehouse", "--seed", "7", "--port-base", "any"]);
     assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);

@@ -39,6 +39,7 @@ mod membership;
 mod meta;
 mod promises;
 mod quorums;
+mod rebalancing;
 mod redis_tools;
 mod relays;
 mod resp;

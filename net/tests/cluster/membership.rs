@@ -14,7 +14,7 @@ fn three_and_one() -> Shape {
 }
 
 /// Runs a verb against one node; returns its exit code and what it printed, errors included.
-fn verb(cluster: &Cluster, arguments: &[&str], node: u16) -> (i32, String) {
+pub(crate) fn verb(cluster: &Cluster, arguments: &[&str], node: u16) -> (i32, String) {
     let ended =
         quorate().args(arguments).args(["--connect", &cluster.resp(node)]).output().expect("the binary was built");
     let text = [ended.stdout, ended.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();

@@ -49,6 +49,7 @@ impl<S: EraStore> Core<S> {
     fn become_leader(&mut self, round: u32, now: Instant) {
         let planner = Planner::new(self.settings.patience);
         self.wants_look = true;
+        self.balancer.restart();
         let (proposed, learners, activations) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
         let reads = Default::default();
         self.role = Role::Leader(Box::new(Leadership { round, planner, proposed, learners, activations, reads }));
@@ -97,7 +98,7 @@ impl<S: EraStore> Core<S> {
 }
 
 /// Returns what has changed about who is down, and whose clock is off, if anything.
-fn observe(state: &State, detector: &Detector, now: Instant) -> Option<Command> {
+pub(crate) fn observe(state: &State, detector: &Detector, now: Instant) -> Option<Command> {
     let is_down = |run: &ReplicaId| state.down().contains(run);
     let (suspected, well): (Vec<ReplicaId>, Vec<ReplicaId>) =
         state.runs().partition(|run| detector.is_suspected(*run, now));

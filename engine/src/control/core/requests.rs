@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use super::leading::Proposal;
 use super::{Core, CoreOutput, EraStore, ReplaceError, Role};
+use crate::control::balance::Order;
 use crate::control::detector::Detector;
-use crate::control::keyspace;
+use crate::control::keyspace::{self, Stored};
 use crate::control::operation::{Decision, Operation, Outcome, Refusal, Scope};
 use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
@@ -96,10 +97,17 @@ impl<S: EraStore> Core<S> {
             Operation::AcceptLoss(_) if !is_hearing || !self.detector.knows_all(state.runs(), now) => return,
             Operation::AcceptLoss(scope) => accept_loss(state, &self.detector, scope, now).map(Decision::AcceptLoss),
             Operation::Report(events) => Ok(Decision::Report(events)),
-            Operation::Set { key, value, version } => match keyspace::check(&key, &value) {
-                Ok(()) => Ok(Decision::Set { key, value, version }),
-                Err(error) => Err(error.into()),
-            },
+            // A repetition that is in the log already must not be refused for what has changed since.
+            Operation::Set { .. } if leadership.proposed.contains(&Proposal::Operation(from, number)) => return,
+            Operation::Set { key, value, version } => {
+                let order = Order::of(&key, &value).map(|order| self.balancer.check(state, now, &order?));
+                let checked = keyspace::check(&key, &value).map_err(Refusal::from);
+                checked.and(order.unwrap_or(Ok(())).map_err(Refusal::from)).map(|()| Decision::Set {
+                    key,
+                    value,
+                    version,
+                })
+            }
             Operation::Delete { key, version } => Ok(Decision::Delete { key, version }),
             // What is so already is not written down: an operator asks until it is done, and a node says it at each start.
             Operation::Drain { node, is_wanted } if state.is_draining(node) == Some(is_wanted) => {
@@ -152,7 +160,8 @@ impl<S: EraStore> Core<S> {
             return;
         }
         for Read { from, number, key } in leadership.reads[0].drain(..) {
-            let outcome = Outcome::Value(state.keyspace().get(&key).cloned());
+            let computed = self.balancer.answer(state, now, &key).map(|value| Stored { value, version: 0 });
+            let outcome = Outcome::Value(computed.or_else(|| state.keyspace().get(&key).cloned()));
             self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });
         }
         self.begin_barrier(now);

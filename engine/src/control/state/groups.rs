@@ -29,7 +29,7 @@ impl State {
                 members: holders.iter().map(member).collect(),
                 write_quorum: *write_quorum,
             });
-            self.groups.push(Group { record, nodes: holders });
+            self.groups.push(Group::new(record, holders));
         }
     }
 
@@ -54,10 +54,13 @@ impl State {
     pub(super) fn change(&mut self, planned: &Planned, happened: &mut Vec<Event>) {
         let Planned { group, version, kind, leader, members, write_quorum } = planned;
         let caller = self.current(*leader);
-        let Some(Group { record, .. }) = self.groups.get_mut(group.0 as usize) else { return };
+        let Some(Group { record, preferred, .. }) = self.groups.get_mut(group.0 as usize) else { return };
         if record.version() != *version && !planted::is(rule::LIVE_FROM_ACTIVE) {
             return;
         }
+        // A transfer of leadership that has failed is not tried again at once.
+        preferred
+            .take_if(|node| node != leader && record.pending().is_some_and(|change| change.config.leader == *node));
         let (epoch, from) = (record.active().epoch, record.active().leader_replica());
         // What makes no configuration is not planned; if it is, nothing happens, at every core node alike.
         let begun = match (kind, caller) {
@@ -123,10 +126,13 @@ impl State {
             return;
         }
         let Activation { group, epoch, .. } = activation;
-        let Some(Group { record, .. }) = self.groups.get_mut(group.0 as usize) else { return };
-        let before = record.active().clone();
-        record.activate(epoch);
-        let active = record.active();
+        let Some(placement) = self.groups.get_mut(group.0 as usize) else { return };
+        let before = placement.record.active().clone();
+        placement.record.activate(epoch);
+        if placement.record.active().leader != before.leader {
+            placement.on_leader_changed();
+        }
+        let active = placement.record.active();
         if let Some(leader) = active.leader_replica().filter(|leader| before.leader_replica() != Some(*leader)) {
             happened.push(Event::LeaderChanged { group, epoch: active.epoch, leader });
         }
@@ -144,7 +150,7 @@ impl State {
     }
 
     pub(super) fn set_learners(&mut self, happened: &mut Vec<Event>) {
-        for Group { record, nodes } in &mut self.groups {
+        for Group { record, nodes, .. } in &mut self.groups {
             let runs = nodes.iter().filter_map(|node| {
                 let known = self.nodes.get(node).filter(|known| known.holder != Holder::Nobody)?;
                 Some(ReplicaId { node: *node, incarnation: known.incarnation })

@@ -53,7 +53,7 @@ impl State {
     pub(super) fn place(&mut self) {
         let placed = self.placed_without(&self.roster.idle());
         for (group, nodes) in self.groups.iter_mut().zip(placed) {
-            group.nodes = nodes;
+            group.replace_nodes(nodes);
         }
     }
 

@@ -46,10 +46,7 @@ impl State {
     /// Returns what leaders need to serve quorum requests; `None` below feature version 2.
     #[must_use]
     pub fn quorum_policy(&self) -> Option<QuorumPolicy> {
-        let zone = |node: &NodeId| {
-            let stored = self.keyspace.get(&zone_key(*node))?;
-            Some((*node, String::from_utf8_lossy(&stored.value).into_owned()))
-        };
+        let zone = |node: &NodeId| Some((*node, self.zone_of(*node)?));
         (self.feature_version >= FeatureVersion::V2)
             .then(|| QuorumPolicy::new(self.quorum_config()).with_zones(self.nodes.keys().filter_map(zone)))
     }
@@ -66,8 +63,13 @@ impl State {
             return Err(QuorumError::TooFewNodes { have: able.len(), need: config.replicas() });
         }
         self.quorum_config = Some(config);
-        let groups = self.groups.iter_mut().map(|group| (group.record.active(), &mut group.nodes));
-        shrink(groups.collect(), &able, config.replicas());
+        let mut placed: Vec<Vec<NodeId>> = self.groups.iter().map(|group| group.nodes.clone()).collect();
+        shrink(
+            self.groups.iter().map(|group| group.record.active()).zip(&mut placed).collect(),
+            &able,
+            config.replicas(),
+        );
+        self.groups.iter_mut().zip(placed).for_each(|(group, nodes)| group.replace_nodes(nodes));
         self.place();
         Ok(())
     }

@@ -5,12 +5,13 @@
 //! deposed and groups placed elsewhere for no reason.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::MS;
 use super::quorums::Clocks;
 use super::{Event, LossGen, Sim};
 use crate::config::{GroupConfig, Member};
+use crate::control::balance::Balancer;
 use crate::control::detector::{Detector, Heartbeat};
 use crate::control::operation::Decision;
 use crate::control::planner::Planner;
@@ -34,6 +35,7 @@ pub(super) struct Core {
     pub(super) state: State,
     pub(super) detector: Detector,
     planner: Planner,
+    pub(super) balancer: Balancer,
     /// Nothing reaches it, or comes from it, before then.
     pub(super) out_until: u64,
     /// Nor does anything of these nodes, before then; and whether it does then.
@@ -42,6 +44,8 @@ pub(super) struct Core {
     is_promoting: bool,
     /// The loss generation of each epoch that there ever was.
     loss_gens: BTreeMap<(GroupId, Epoch), LossGen>,
+    /// Replicas that were once left out of an active configuration. News of that may come late.
+    left_out: BTreeSet<(ReplicaId, GroupId)>,
     /// Operations until now.
     pub(super) operations: u64,
 }
@@ -50,19 +54,37 @@ impl Core {
     pub(super) fn new(birth: Birth, patience: Duration, suspicion: Duration, is_promoting: bool) -> Self {
         let (detector, planner) = (Detector::new(suspicion, Vec::new()), Planner::new(patience));
         let (state, cuts, loss_gens) = (State::new(birth), BTreeMap::new(), BTreeMap::new());
-        Self { state, detector, planner, out_until: 0, cuts, is_promoting, loss_gens, operations: 0 }
+        Self {
+            state,
+            detector,
+            planner,
+            balancer: super::moves::balancer(),
+            out_until: 0,
+            cuts,
+            is_promoting,
+            loss_gens,
+            left_out: BTreeSet::new(),
+            operations: 0,
+        }
     }
 
     /// Has the core agree on something.
     fn apply(&mut self, command: &Command) -> Applied {
         let applied = self.state.apply(command);
         for record in applied.changed.iter().filter_map(|group| self.state.group(*group)) {
+            let left_out = self.state.runs().filter(|run| !record.active().counts(*run));
+            self.left_out.extend(left_out.map(|run| (run, record.active().group)));
             let pending = record.pending().map(|change| &change.config);
             for config in [Some(record.active()), pending].into_iter().flatten() {
                 self.loss_gens.insert((config.group, config.epoch), config.loss_gen);
             }
         }
         applied
+    }
+
+    /// Whether a replica may have been told to free a group.
+    pub(super) fn may_release(&self, replica: ReplicaId, group: GroupId) -> bool {
+        self.left_out.contains(&(replica, group)) || self.active(group).is_some_and(|active| !active.counts(replica))
     }
 
     /// Returns the loss generation of an epoch of a group.
@@ -130,13 +152,21 @@ impl Sim {
         (0..self.plan.partitions).map(GroupId)
     }
 
+    fn has_faults(&self) -> bool {
+        !self.is_healed && !self.plan.is_faultless()
+    }
+
     // ---- what is asked ----
 
     /// Returns the run that a node which starts is registered as; `None` if there is no core.
     pub(super) fn register(&mut self, node: NodeId, nonce: u64) -> Option<ReplicaId> {
         let now = Instant(self.now);
         let core = self.core.as_mut()?;
-        let nonce = if self.plan.quorums.is_some() { FeatureVersion::LATEST.nonce(nonce) } else { nonce };
+        let nonce = if self.plan.quorums.is_some() || self.plan.moves.is_some() {
+            FeatureVersion::LATEST.nonce(nonce)
+        } else {
+            nonce
+        };
         let applied = core.apply(&Command::Register { node, nonce, is_cache: false });
         let run = applied.registered.expect("a registration");
         core.detector.expect(run, now);
@@ -181,7 +211,8 @@ impl Sim {
         self.schedule(self.now + self.plan.suspicion_ns / 4 + 1, Event::Beat(run, number + 1));
         let at = self.core_delay(run.node).filter(|_| !is_still);
         if let Some(at) = at {
-            if !self.is_healed && self.rng.u32(..1000) < REFUSED_PERMILLE {
+            self.report_load(run);
+            if self.has_faults() && self.rng.u32(..1000) < REFUSED_PERMILLE {
                 return self.schedule(at, Event::Gone(run));
             }
             let clock_ns = if self.plan.quorums == Some(Clocks::Arbitrary) { self.now } else { now.0 };
@@ -217,7 +248,7 @@ impl Sim {
         let cut = self.core.as_ref().and_then(|core| core.cuts.get(&node).copied());
         let (cut_until, is_held) = cut.filter(|(until, _)| *until > self.now).unwrap_or((self.now, true));
         let is_out = !is_held || self.core.as_ref().is_some_and(|core| core.out_until > self.now);
-        let is_lost = !self.is_healed && (is_out || self.rng.u32(..1000) < LOSS_PERMILLE);
+        let is_lost = self.has_faults() && (is_out || self.rng.u32(..1000) < LOSS_PERMILLE);
         (!is_lost).then(|| cut_until + self.links.delay() + self.rng.u64(..5 * MS))
     }
 
@@ -251,6 +282,7 @@ impl Sim {
         if self.is_healed {
             self.restore_members();
         }
+        self.balance();
         let now = Instant(self.now);
         let Some(core) = &mut self.core else { return };
         let plan = core.planner.plan(&core.state, &core.detector, now);
@@ -280,6 +312,8 @@ impl Sim {
     pub(super) fn place_elsewhere(&mut self) {
         if self.plan.quorums.is_some() {
             return self.reconfigure();
+        } else if self.plan.moves.is_some() {
+            return self.order_move();
         }
         let group = GroupId(self.rng.u32(..self.plan.partitions));
         let Some(core) = self.core.as_ref().filter(|core| core.state.group(group).is_some()) else { return };
@@ -306,7 +340,7 @@ impl Sim {
         }
     }
 
-    /// Has all nodes hold all groups, and reaches all nodes.
+    /// Reaches all nodes, ends drains and, unless the balancer places the groups, has all nodes hold all of them.
     fn restore_members(&mut self) {
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         let draining = self.core.as_ref().map(|core| core.state.roster().draining().clone());
@@ -314,7 +348,7 @@ impl Sim {
         for group in self.groups() {
             let Some(core) = &mut self.core else { return };
             core.cuts.clear();
-            if core.state.group(group).is_some() && core.state.nodes_of(group) != nodes {
+            if self.plan.moves.is_none() && core.state.group(group).is_some() && core.state.nodes_of(group) != nodes {
                 self.decide(&Command::Place { group, nodes: nodes.clone() });
             }
         }

@@ -3,7 +3,7 @@
 //! I1: replicas that have applied the same index of a group, by entries of one loss generation, are in the same state; where a
 //! loss was accepted, by the same entry, as what goes on then may begin with entries of a leader before that were never
 //! committed, and others were in their place. I2: the
-//! commit index of one run of a node never falls, unless it says that it gives up what was lost, and what one run has applied
+//! commit index of one run of a node never falls, unless it says that it gives up what was lost or the core has removed it, and what one run has applied
 //! another never sees otherwise. Nobody answers in an earlier loss generation of a group than somebody has before. The engine
 //! asserts the others itself, and that what is kept of a state fits its bytes, unless one was flipped there.
 
@@ -46,12 +46,16 @@ impl Judge {
         replica: ReplicaId,
         engine: &Engine,
         history_of: impl Fn(GroupId, Epoch) -> History,
+        may_release: impl Fn(GroupId) -> bool,
         is_damaged: bool,
     ) {
         self.turns += 1;
         engine.visit_positions(|group, commit, applied, digest| {
             let before = self.commits.insert((replica, group), commit).unwrap_or_default();
-            assert!(before <= commit, "I2: commit of {group} fell from {before} to {commit} at {replica:?}");
+            assert!(
+                before <= commit || may_release(group),
+                "I2: commit of {group} fell from {before} to {commit} at {replica:?}"
+            );
             let place = (group, history_of(group, applied.epoch), applied.index);
             let (other, known) = *self.states.entry(place).or_insert((replica, digest));
             assert_eq!(digest, known, "I1: {replica:?} and {other:?} differ at {applied} of {group}");

@@ -145,7 +145,8 @@ impl Sim {
                 stamp: core.has_lost(group).then_some(epoch),
             })
         };
-        self.judge.look(replica, engine, history_of, is_damaged);
+        let may_release = |group| core.is_some_and(|core| core.may_release(replica, group));
+        self.judge.look(replica, engine, history_of, may_release, is_damaged);
         let wants_turn = !node.inbox.is_empty() || engine.has_work();
         let wake_at = earlier(engine.wake_at(), node.host.as_mut().and_then(|host| host.wake_at(clock)));
         self.watch(id);
@@ -179,6 +180,8 @@ impl Sim {
             Sent::Frame(at, carried) => self.schedule(at, Event::Frame(carried)),
             Sent::Note(what) => self.note(what),
             Sent::Outcome { client, sequence, outcome } => {
+                let is_served = matches!(outcome, routing::Outcome::Done(..) | routing::Outcome::Accepted(_));
+                assert!(is_served || !self.plan.is_faultless(), "a move alone caused {outcome:?} at {}", self.now);
                 if self.pipelines.receive(client, sequence, outcome) {
                     self.note("a read saw a write that was in flight when it was sent");
                 }

@@ -12,6 +12,7 @@ use crate::group::{self, Level};
 use crate::ids::{GroupId, NodeId};
 use crate::slots::slot_of;
 use crate::testing::history::{Operation, is_linearizable};
+use crate::time::Instant;
 
 impl Sim {
     pub(super) fn heal(&mut self) {
@@ -42,14 +43,18 @@ impl Sim {
             return false;
         }
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
-        if self.core.as_ref().is_some_and(|core| !core.is_settled(&nodes)) {
+        let is_placed = match self.plan.moves {
+            Some(_) => self.is_balanced(),
+            None => self.core.as_ref().is_none_or(|core| core.is_settled(&nodes)),
+        };
+        if !is_placed {
             return false;
         }
         let mut applied: BTreeMap<GroupId, BTreeSet<_>> = BTreeMap::new();
         for (id, node) in &self.nodes {
             let Some(engine) = &node.engine else { continue };
             for status in engine.status() {
-                if self.is_orphan(status.group) {
+                if self.is_orphan(status.group) || !self.is_holder(*id, status.group) {
                     continue;
                 }
                 if let group::GroupState::Diverged { .. } = status.state {
@@ -135,6 +140,9 @@ impl Sim {
             let record = self.core.as_ref().and_then(|core| core.state.group(group));
             lines.push(format!("core: group {group}: {record:?}"));
         }
+        lines.extend(
+            self.core.iter().map(|core| format!("{:?}", core.balancer.progress(&core.state, Instant(self.now)))),
+        );
         lines.extend(self.versions.iter().flat_map(super::versions::Workload::describe));
         let busy = self.clients.iter().filter(|client| !client.is_idle());
         lines.extend(busy.map(|client| format!("{client:?}")));

@@ -34,6 +34,8 @@ pub(super) struct Plan {
     pub(super) pipelines: usize,
     /// Set if clients use quorum reads and writes.
     pub(super) quorums: Option<super::quorums::Clocks>,
+    /// Set if groups are rebalanced.
+    pub(super) moves: Option<super::moves::Moves>,
     /// Whether the host has a state machine of its own. Guests use it then, and stage writes.
     pub(super) is_hosting: bool,
     pub(super) keys: u32,
@@ -78,7 +80,7 @@ pub(super) struct Network {
 }
 
 /// Mean time between faults of each class, in nanoseconds; `None` for never.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Faults {
     /// A connection ends, and comes back later.
     pub(super) breaks: Option<u64>,
@@ -123,6 +125,7 @@ impl Plan {
             producers: 0,
             pipelines: 0,
             quorums: None,
+            moves: None,
             is_hosting: false,
             // Few, so that clients get in each other's way; many, so that a snapshot takes long.
             keys: if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) },
@@ -170,6 +173,9 @@ impl Plan {
         }
         if super::ROUTER_SEEDS.contains(&seed) {
             plan.add_pipelines(&mut Rng::with_seed(seed ^ 0x2007_e200));
+        }
+        if super::MOVE_SEEDS.contains(&seed) {
+            plan.add_moves(&mut Rng::with_seed(seed ^ 0xba1a_2ce0));
         }
         plan
     }

@@ -1,0 +1,316 @@
+//! Evens out replicas, leaders and load. It runs on the leader of the core, outside the replicated state: only its decisions
+//! are logged, so builds that balance differently still agree. This module is not a stable API.
+//!
+//! ```text
+//! balancer ── order ──▶ the group's nodes and preferred leader ──▶ planner: copy, promote, transfer leadership, remove
+//! ```
+//!
+//! The balancer keeps no plan. Each step computes the moves that are left ([`layout`]) and starts a few, so a new leader of the
+//! core goes on where the last one stopped. A group that was moved for its load or by an operator is *pinned*: it counts where it
+//! was before, so that evening out the counts neither undoes the move nor compensates for it.
+//!
+//! # Time and units
+//! The core node's monotonic clock.
+//!
+//! # Bounds
+//! One move per group at a time, [`COPIES_PER_NODE_MAX`] copies to one node, and [`TRANSFERS_MAX`] changes of leader alone.
+
+pub mod layout;
+mod load;
+mod order;
+mod stability;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::control::operation::Operation;
+use crate::control::state::State;
+use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::time::Instant;
+
+use layout::{Holder, Placed};
+use load::Loads;
+use stability::Stability;
+
+pub use load::{CpuReport, LoadReport};
+pub(super) use order::Notice;
+pub use order::{Cause, Decision, Move, Order, OrderError, Transfer, describe};
+
+const COPIES_PER_NODE_MAX: usize = 8;
+const TRANSFERS_MAX: usize = 8;
+/// More would not fit a value of the core.
+const DECISIONS_PER_ORDER_MAX: usize = 12;
+const STEPS_PER_SETTLE: u32 = 20;
+const PLANNED_SHOWN_MAX: usize = 1000;
+
+/// What the balancer is told by its node.
+#[derive(Clone, Copy, Debug)]
+pub struct BalanceSettings {
+    /// Whether it moves anything by itself.
+    pub is_automatic: bool,
+    /// The busy time of a CPU above which it is relieved, in percent.
+    pub capacity_percent: u64,
+    /// How long a group stays where its load has taken it.
+    pub cool_down: Duration,
+    /// How long a change or an overload must last before the balancer acts on it.
+    pub settle: Duration,
+}
+
+impl Default for BalanceSettings {
+    fn default() -> Self {
+        Self {
+            is_automatic: true,
+            capacity_percent: 90,
+            cool_down: Duration::from_secs(60),
+            settle: Duration::from_secs(2),
+        }
+    }
+}
+
+/// A question that only the leader of the core can answer. The answer is JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// The [`Progress`].
+    Plan,
+    /// A [`CpuReport`] for each CPU.
+    Load,
+}
+
+impl Query {
+    const fn key(self) -> &'static str {
+        match self {
+            Self::Plan => "quorate:partition:plan",
+            Self::Load => "quorate:partition:load",
+        }
+    }
+
+    /// Returns the operation that asks it. The value that comes back has the version 0.
+    #[must_use]
+    pub fn operation(self) -> Operation {
+        Operation::Get { key: self.key().to_owned() }
+    }
+}
+
+/// What moves, and what would move next.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Progress {
+    /// Whether automatic moves are paused or switched off.
+    pub paused: bool,
+    /// The moves that have begun.
+    pub moving: Vec<Move>,
+    /// The first of those that would even out the counts.
+    pub planned: Vec<Move>,
+    /// How many there are in all.
+    pub planned_count: usize,
+    /// The groups that the balancer leaves alone.
+    pub pinned: Vec<GroupId>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Balancer {
+    settings: BalanceSettings,
+    loads: Loads,
+    stability: Stability,
+    step_at: Instant,
+    /// The index of the core's next event when nothing was left to move. Every change of placement records an event.
+    balanced_at: Option<u64>,
+}
+
+impl Balancer {
+    /// Replaces the settings.
+    pub fn configure(&mut self, settings: BalanceSettings) {
+        self.settings = settings;
+    }
+
+    /// Takes the load that a node reports about once a second.
+    pub fn record_load(&mut self, now: Instant, from: ReplicaId, report: LoadReport) {
+        self.loads.record(&self.settings, now, from, report);
+    }
+
+    /// Forgets what it has observed as the leader of the core.
+    pub fn restart(&mut self) {
+        (self.stability, self.balanced_at) = (Stability::default(), None);
+    }
+
+    /// Returns what to do next, if anything. To be called often, and only after the previous order has ended.
+    pub fn step(&mut self, state: &State, now: Instant) -> Option<Order> {
+        if now < self.step_at || !state.takes_orders() {
+            return None;
+        }
+        let settings = self.settings;
+        self.step_at = now.saturating_add(settings.settle / STEPS_PER_SETTLE);
+        self.stability.observe(state, settings.settle, now);
+        // A failed move is taken back even while paused: its group would be left with a replica too few.
+        let mut decisions = self.reverts(state, now);
+        if decisions.is_empty() && !self.is_paused(state) && self.stability.are_nodes_settled(now) {
+            let idle: Vec<GroupId> =
+                state.pinned().filter(|group| state.pin_cause(*group) == Some(Cause::Load)).collect();
+            if !idle.is_empty() && self.loads.has_calmed(&settings, now) {
+                return Some(Order::Unpin(idle.into_iter().take(DECISIONS_PER_ORDER_MAX).collect()));
+            }
+            decisions = self.next_moves(state, now);
+            if decisions.is_empty() && self.stability.are_leaders_settled(now) {
+                let holders = self.holders(state, now);
+                decisions = self.loads.relieve(&settings, now, state, &holders);
+            }
+        }
+        decisions.truncate(DECISIONS_PER_ORDER_MAX);
+        decisions.iter().for_each(|decision| self.stability.expect(&decision.step));
+        let version = |decision: &Decision| state.group(decision.step.group).map_or(0, |record| record.version());
+        let decisions: Vec<(u64, Decision)> = decisions.into_iter().map(|it| (version(&it), it)).collect();
+        (!decisions.is_empty()).then_some(Order::Decide(decisions))
+    }
+
+    /// Checks what the replicated state cannot: that the target of an operator's move has room.
+    pub(super) fn check(&self, state: &State, now: Instant, order: &Order) -> Result<(), OrderError> {
+        let Order::MoveReplica(group, transfer) = *order else { return Ok(()) };
+        state.check_order(order)?;
+        self.loads.check_room(state, now, group, transfer.to, 0)
+    }
+
+    /// Answers a read of the core's keys, if it is a [`Query`].
+    pub(super) fn answer(&self, state: &State, now: Instant, key: &str) -> Option<Vec<u8>> {
+        let json = if key == Query::Plan.key() {
+            serde_json::to_vec(&self.progress(state, now))
+        } else if key == Query::Load.key() {
+            serde_json::to_vec(&self.loads.reports(state, now))
+        } else {
+            return None;
+        };
+        Some(json.expect("plain data"))
+    }
+
+    /// Returns what moves, and what would move next.
+    #[must_use]
+    pub fn progress(&self, state: &State, now: Instant) -> Progress {
+        let mut planned = layout::plan(&self.holders(state, now), &placed(state));
+        let planned_count = planned.len();
+        planned.truncate(PLANNED_SHOWN_MAX);
+        let moving = group_ids(state).filter_map(|group| state.move_of(group)).take(PLANNED_SHOWN_MAX).collect();
+        Progress { paused: self.is_paused(state), moving, planned, planned_count, pinned: state.pinned().collect() }
+    }
+
+    fn is_paused(&self, state: &State) -> bool {
+        state.is_balancing_paused() || !self.settings.is_automatic
+    }
+
+    fn holders(&self, state: &State, now: Instant) -> Vec<Holder> {
+        let holder = |id: NodeId| {
+            let run = state.current(id).filter(|run| !state.down().contains(run));
+            let leads = run.is_some_and(|run| !state.off().contains(&run) && self.stability.trusts(run, now));
+            let host = state.roster().doors().get(&id).map(|addresses| addresses.peer.ip());
+            let host = host.filter(|host| !host.is_loopback()).map(|host| host.to_string());
+            Holder { id, domains: [state.zone_of(id), host], takes_replicas: run.is_some(), takes_leaders: leads }
+        };
+        state.holders().map(holder).collect()
+    }
+
+    /// Takes back the moves whose target is down.
+    fn reverts(&self, state: &State, now: Instant) -> Vec<Decision> {
+        let has_failed = |moved: &Transfer| self.stability.has_failed(moved.to, now);
+        let back = |Transfer { from, to }| Transfer { from: to, to: from };
+        let revert = |moving: Move| {
+            let replica = moving.replica.filter(|moved| has_failed(moved) && state.check_target(moved.from).is_ok());
+            let leader = moving.leader.filter(has_failed);
+            let reason = format!("node {} is down", replica.or(leader)?.to);
+            let step = Move { replica: replica.map(back), leader: leader.map(back), ..moving };
+            Some(Decision::new(step, Cause::Revert, reason))
+        };
+        group_ids(state).filter_map(|group| revert(state.move_of(group)?)).collect()
+    }
+
+    /// Returns the moves of the layout that may begin now.
+    fn next_moves(&mut self, state: &State, now: Instant) -> Vec<Decision> {
+        if self.balanced_at == Some(state.journal().next()) {
+            return Vec::new();
+        }
+        let (holders, groups) = (self.holders(state, now), placed(state));
+        let mut moves = layout::plan(&holders, &groups);
+        if moves.is_empty() && holders.iter().all(|holder| holder.takes_leaders == holder.takes_replicas) {
+            self.balanced_at = Some(state.journal().next());
+        }
+        moves.dedup_by_key(|step| step.group);
+        let mut pace = Pace::of(state);
+        let are_leaders_settled = self.stability.are_leaders_settled(now);
+        let begin = |step: Move| {
+            let is_copying = |moved: Transfer| groups[step.group.0 as usize].uncopied.contains(&moved.from);
+            // The target of a drain changes before it has copied much.
+            let step = match step.replica.is_some_and(is_copying) {
+                true if are_leaders_settled => step,
+                true => Move { leader: None, ..step },
+                false => Some(step).filter(|_| are_leaders_settled && state.is_at_rest(step.group))?,
+            };
+            let has_room = |to, coming| self.loads.check_room(state, now, step.group, to, coming).is_ok();
+            let is_begun = pace.try_begin(&step, self.loads.size_of(step.group), has_room);
+            is_begun.then(|| Decision::new(step, Cause::Placement, counts_of(&step, &groups)))
+        };
+        moves.into_iter().filter_map(begin).take(DECISIONS_PER_ORDER_MAX).collect()
+    }
+}
+
+/// The moves in progress.
+struct Pace {
+    /// By target: how many replicas it copies, and the bytes of those that begin in this step.
+    copies: BTreeMap<NodeId, (usize, u64)>,
+    transfers: usize,
+}
+
+impl Pace {
+    fn of(state: &State) -> Self {
+        let mut copies: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
+        state.groups().flat_map(|record| record.learners()).for_each(|run| copies.entry(run.node).or_default().0 += 1);
+        let transfers =
+            group_ids(state).filter_map(|group| state.move_of(group)).filter(|it| it.replica.is_none()).count();
+        Self { copies, transfers }
+    }
+
+    fn try_begin(&mut self, step: &Move, bytes: u64, has_room: impl FnOnce(NodeId, u64) -> bool) -> bool {
+        let Some(Transfer { to, .. }) = step.replica else {
+            self.transfers += 1;
+            return self.transfers <= TRANSFERS_MAX;
+        };
+        let (count, coming) = self.copies.entry(to).or_default();
+        let may_begin = *count < COPIES_PER_NODE_MAX && has_room(to, *coming);
+        if may_begin {
+            (*count, *coming) = (*count + 1, *coming + bytes);
+        }
+        may_begin
+    }
+}
+
+fn group_ids(state: &State) -> impl Iterator<Item = GroupId> {
+    state.groups().map(|record| record.active().group)
+}
+
+/// Returns the groups as the layout counts them.
+fn placed(state: &State) -> Vec<Placed> {
+    let is_up = |node: &NodeId| state.current(*node).is_some_and(|run| !state.down().contains(&run));
+    let placed = |group| {
+        let (nodes, leader) = state.counted_placement(group);
+        let is_free = state.pin_cause(group).is_none() && state.is_led(group);
+        let is_moving = state.move_of(group).is_some_and(|moving| moving.replica.is_some());
+        let learners = state.group(group).filter(|_| is_moving).into_iter().flat_map(|record| record.learners());
+        let (uncopied, moves_replicas) = (learners.map(|run| run.node).collect(), is_free && nodes.iter().all(is_up));
+        Placed { nodes: nodes.to_vec(), uncopied, leader: leader.filter(is_up), moves_replicas, moves_leader: is_free }
+    };
+    group_ids(state).map(placed).collect()
+}
+
+/// Returns the counts that have led to a move.
+fn counts_of(step: &Move, groups: &[Placed]) -> String {
+    let replicas = step.replica.map(|Transfer { from, to }| {
+        let [gives, takes] = [from, to].map(|node| groups.iter().filter(|group| group.nodes.contains(&node)).count());
+        format!("node {from} holds {gives} replicas and node {to} holds {takes}")
+    });
+    let leaders = step.leader.map(|Transfer { from, to }| {
+        let [gives, takes] = [from, to].map(|node| groups.iter().filter(|group| group.leader == Some(node)).count());
+        format!("node {from} leads {gives} groups and node {to} leads {takes}")
+    });
+    replicas.into_iter().chain(leaders).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,259 @@
+//! The load that nodes report, and the moves that relieve a CPU above its capacity.
+//!
+//! The busy time of a CPU is shared among its groups by their operations. Moves are made only if together they lower the peak
+//! by a tenth and leave their targets below capacity, so a cluster that is evenly overloaded stays as it is. Leaders move before
+//! replicas, which have to be copied.
+//!
+//! # Time and units
+//! Loads are in thousandths of one CPU. A report counts for [`FRESH_FOR`].
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::layout::{Holder, crowding};
+use super::{BalanceSettings, Cause, Decision, Move, OrderError, TRANSFERS_MAX, Transfer};
+use crate::control::state::State;
+use crate::engine::{CpuLoad, GroupLoad};
+use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::time::Instant;
+
+const FRESH_FOR: Duration = Duration::from_secs(3);
+
+/// What a node reports: one load for each CPU. Group `g` lives on CPU `g` modulo their number.
+pub type LoadReport = Vec<CpuLoad>;
+
+/// The load of one CPU, as operators see it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CpuReport {
+    /// Its node.
+    pub node: NodeId,
+    /// Its number there.
+    pub cpu: usize,
+    /// Its busy time.
+    pub busy_percent: u64,
+    /// Bytes of keys and values.
+    pub used_bytes: u64,
+    /// Their limit.
+    pub memory_max: u64,
+    /// Its busiest groups.
+    pub groups: Vec<GroupReport>,
+}
+
+/// The part of one group in that.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GroupReport {
+    /// The group.
+    pub group: GroupId,
+    /// Its share of the CPU's time.
+    pub busy_percent: u64,
+    /// Requests per second that it serves as the leader.
+    pub requests: u64,
+    /// The key that most of its requests name, if there is one.
+    pub hot_key: Option<String>,
+}
+
+/// A node and the number of one of its CPUs.
+type Cpu = (NodeId, usize);
+
+#[derive(Debug, Default)]
+pub(super) struct Loads {
+    nodes: BTreeMap<NodeId, (ReplicaId, Instant, LoadReport)>,
+    /// Bytes of each group, as its leader has reported last.
+    sizes: BTreeMap<GroupId, u64>,
+    /// Since when a CPU has been above capacity without a break, or a move that concerns it.
+    overloaded_since: BTreeMap<Cpu, Instant>,
+    /// When a CPU was last above 4/9 of its capacity: 40 % by default.
+    busy_at: Instant,
+    /// Until when a group is neither moved nor reported for its load.
+    cools_until: BTreeMap<GroupId, Instant>,
+}
+
+impl Loads {
+    pub(super) fn record(&mut self, settings: &BalanceSettings, now: Instant, from: ReplicaId, mut report: LoadReport) {
+        let capacity = capacity_of(settings);
+        for (number, cpu) in report.iter_mut().enumerate() {
+            self.sizes.extend(core::mem::take(&mut cpu.sizes));
+            if cpu.busy_permille >= capacity {
+                self.overloaded_since.entry((from.node, number)).or_insert(now);
+            } else {
+                self.overloaded_since.remove(&(from.node, number));
+            }
+            if 9 * cpu.busy_permille >= 4 * capacity {
+                self.busy_at = now;
+            }
+        }
+        self.nodes.insert(from.node, (from, now, report));
+    }
+
+    fn fresh(&self, state: &State, now: Instant, node: NodeId) -> Option<&LoadReport> {
+        let (run, at, report) = self.nodes.get(&node)?;
+        (state.is_current(*run) && now.since(*at) <= FRESH_FOR && !report.is_empty()).then_some(report)
+    }
+
+    /// Returns the CPU of `node` on which `group` lives.
+    fn cpu_of(&self, state: &State, now: Instant, group: GroupId, node: NodeId) -> Option<(Cpu, &CpuLoad)> {
+        let report = self.fresh(state, now, node)?;
+        let number = group.0 as usize % report.len();
+        Some(((node, number), &report[number]))
+    }
+
+    pub(super) fn size_of(&self, group: GroupId) -> u64 {
+        self.sizes.get(&group).copied().unwrap_or(0)
+    }
+
+    /// Checks that `node` has room for a group, beside the groups that it is copying and `coming` bytes more. A follower cannot
+    /// refuse entries, so nothing else keeps it below its limit.
+    pub(super) fn check_room(
+        &self,
+        state: &State,
+        now: Instant,
+        group: GroupId,
+        node: NodeId,
+        coming: u64,
+    ) -> Result<(), OrderError> {
+        let leader = state.group(group).map_or(node, |record| record.active().leader);
+        let need = *self.sizes.get(&group).ok_or(OrderError::Unreported(leader))?;
+        let (cpu, load) = self.cpu_of(state, now, group, node).ok_or(OrderError::Unreported(node))?;
+        let copied = state.groups().filter(|record| record.learners().iter().any(|run| run.node == node));
+        let is_there = |group: &GroupId| self.cpu_of(state, now, *group, node).is_some_and(|(other, _)| other == cpu);
+        let copying: u64 = copied.map(|record| record.active().group).filter(is_there).map(|it| self.size_of(it)).sum();
+        let free = load.memory_max.saturating_sub(load.used_bytes.saturating_add(copying).saturating_add(coming));
+        if need <= free { Ok(()) } else { Err(OrderError::Full { node, free, need }) }
+    }
+
+    /// Whether every CPU has been far below its capacity for the cool-down.
+    pub(super) fn has_calmed(&self, settings: &BalanceSettings, now: Instant) -> bool {
+        now.since(self.busy_at) >= settings.cool_down
+    }
+
+    pub(super) fn reports(&self, state: &State, now: Instant) -> Vec<CpuReport> {
+        let nodes = self.nodes.keys().filter_map(|node| Some((*node, self.fresh(state, now, *node)?)));
+        let cpus = nodes.flat_map(|(node, report)| report.iter().enumerate().map(move |(cpu, load)| (node, cpu, load)));
+        let report = |(node, cpu, load): (NodeId, usize, &CpuLoad)| {
+            let group = |of: &GroupLoad| GroupReport {
+                group: of.group,
+                busy_percent: load.share(of.operations) / 10,
+                requests: of.requests,
+                hot_key: of.hot_key.clone(),
+            };
+            let (&CpuLoad { used_bytes, memory_max, .. }, groups) = (load, load.groups.iter().map(group).collect());
+            CpuReport { node, cpu, busy_percent: load.busy_permille / 10, used_bytes, memory_max, groups }
+        };
+        cpus.map(report).collect()
+    }
+
+    /// Returns the moves that relieve one overloaded CPU, or else the finding that one key overloads it.
+    pub(super) fn relieve(
+        &mut self,
+        settings: &BalanceSettings,
+        now: Instant,
+        state: &State,
+        holders: &[Holder],
+    ) -> Vec<Decision> {
+        self.cools_until.retain(|_, until| now < *until);
+        let overloaded = self.overloaded_since.iter().filter(|(_, since)| now.since(**since) >= settings.settle);
+        let relief = |cpu: Cpu| {
+            let load = self.fresh(state, now, cpu.0)?.get(cpu.1)?;
+            let relief =
+                Relief { loads: self, state, holders, now, capacity: capacity_of(settings), node: cpu.0, load };
+            let moves = relief.moves(false).or_else(|| relief.moves(true));
+            Some((cpu, moves.or_else(|| relief.popular_key())?))
+        };
+        let Some((cpu, decisions)) = overloaded.map(|(cpu, _)| *cpu).find_map(relief) else { return Vec::new() };
+        self.overloaded_since.remove(&cpu);
+        for Decision { step, .. } in &decisions {
+            self.cools_until.insert(step.group, now.saturating_add(settings.cool_down));
+            // The target's report is outdated, so nothing else may count on its spare capacity.
+            step.replica.or(step.leader).and_then(|moved| self.nodes.remove(&moved.to));
+        }
+        decisions
+    }
+}
+
+fn capacity_of(settings: &BalanceSettings) -> u64 {
+    10 * settings.capacity_percent
+}
+
+/// One overloaded CPU.
+struct Relief<'a> {
+    loads: &'a Loads,
+    state: &'a State,
+    holders: &'a [Holder],
+    now: Instant,
+    capacity: u64,
+    node: NodeId,
+    load: &'a CpuLoad,
+}
+
+impl Relief<'_> {
+    fn is_free(&self, group: GroupId) -> bool {
+        !self.loads.cools_until.contains_key(&group)
+            && self.state.is_at_rest(group)
+            && self.state.pin_cause(group) != Some(Cause::Operator)
+    }
+
+    /// Moves the busiest groups until the CPU is below capacity and the peak a tenth lower; `None` if the peak is not.
+    fn moves(&self, may_copy: bool) -> Option<Vec<Decision>> {
+        let (before, mut left) = (self.load.busy_permille, self.load.busy_permille);
+        let goal = before * 9 / 10;
+        let (mut targets, mut coming, mut decisions) = (BTreeMap::<Cpu, u64>::new(), 0, Vec::new());
+        for group in self.load.groups.iter().filter(|of| self.is_free(of.group)) {
+            let options = self.holders.iter().filter_map(|holder| {
+                let (step, share) = self.option(group, holder, may_copy.then_some(coming))?;
+                let (cpu, load) = self.loads.cpu_of(self.state, self.now, group.group, holder.id)?;
+                let after = targets.get(&cpu).unwrap_or(&load.busy_permille) + share;
+                (share > 0 && after <= goal && after < self.capacity).then_some((step, share, cpu, after))
+            });
+            let Some((step, share, cpu, after)) =
+                options.min_by_key(|(_, share, _, after)| *after.max(&left.saturating_sub(*share)))
+            else {
+                continue;
+            };
+            let [busy, capacity, percent, there] = [before, self.capacity, share, after - share].map(|load| load / 10);
+            let reason = format!(
+                "node {} is at {busy}% with a capacity of {capacity}%; the move shifts {percent}% to node {} at {there}%",
+                self.node, cpu.0
+            );
+            decisions.push(Decision::new(step, Cause::Load, reason));
+            targets.insert(cpu, after);
+            coming += step.replica.map_or(0, |_| self.loads.size_of(group.group));
+            left = left.saturating_sub(share);
+            if (left <= goal && left < self.capacity) || decisions.len() == TRANSFERS_MAX {
+                break;
+            }
+        }
+        (left <= goal).then_some(decisions)
+    }
+
+    /// Returns how a group can move to `to`, and how much load goes with it. `coming`: replicas may move, and so many bytes do.
+    fn option(&self, of: &GroupLoad, to: &Holder, coming: Option<u64>) -> Option<(Move, u64)> {
+        let (group, transfer) = (of.group, Transfer { from: self.node, to: to.id });
+        let (nodes, leads) = (self.state.nodes_of(group), self.state.group(group)?.active().leader == self.node);
+        if to.id == self.node || !nodes.contains(&self.node) || (leads && !to.takes_leaders) {
+            return None;
+        }
+        let leader = leads.then_some(transfer);
+        if nodes.contains(&to.id) {
+            return leads.then(|| (Move { group, replica: None, leader }, self.load.share(of.requests)));
+        }
+        let crowding_with = |one: NodeId| {
+            let is_holder =
+                |holder: &&Holder| holder.id == one || (holder.id != self.node && nodes.contains(&holder.id));
+            crowding(&self.holders.iter().filter(is_holder).collect::<Vec<_>>())
+        };
+        let may_move = to.takes_replicas
+            && self.loads.check_room(self.state, self.now, group, to.id, coming?).is_ok()
+            && crowding_with(to.id) <= crowding_with(self.node);
+        may_move.then(|| (Move { group, replica: Some(transfer), leader }, self.load.share(of.operations)))
+    }
+
+    fn popular_key(&self) -> Option<Vec<Decision>> {
+        let of =
+            self.load.groups.first().filter(|of| 2 * of.operations > self.load.operations && self.is_free(of.group))?;
+        let (key, busy) = (of.hot_key.as_ref()?, self.load.busy_permille / 10);
+        let reason = format!("node {} is at {busy}%, mostly for the key {key}, which no move can spread", self.node);
+        Some(vec![Decision::new(Move { group: of.group, replica: None, leader: None }, Cause::PopularKey, reason)])
+    }
+}

@@ -1,0 +1,222 @@
+//! What the balancer or an operator asks the core to do about placement, and what the core records of it.
+//!
+//! An order travels as a write to a reserved key, and a decision as an event about one, so neither the log nor the stream of
+//! events has a new kind of entry. Both need feature version 2.
+
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::control::journal::Event;
+use crate::control::operation::Operation;
+use crate::ids::{GroupId, NodeId};
+
+const ORDER_KEY: &str = "quorate:partition:order";
+const EVENT_PREFIX: &str = "quorate:partition:event ";
+
+/// From one node to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Transfer {
+    /// The node that gives.
+    pub from: NodeId,
+    /// The node that takes.
+    pub to: NodeId,
+}
+
+/// One step of a group: one replica, its leadership, or both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Move {
+    /// The group.
+    pub group: GroupId,
+    /// The replica that moves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<Transfer>,
+    /// The leadership, which moves once its new node holds the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader: Option<Transfer>,
+}
+
+/// Why something is decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Cause {
+    /// Counts are uneven, or replicas share a failure domain.
+    Placement,
+    /// A CPU is above its capacity.
+    Load,
+    /// An operator has asked for it.
+    Operator,
+    /// The target of an earlier move has failed.
+    Revert,
+    /// One key has most of the load of a busy CPU. Nothing moves.
+    PopularKey,
+}
+
+/// A move, or a finding, with the inputs that led to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Decision {
+    /// What moves.
+    #[serde(flatten)]
+    pub step: Move,
+    /// Why.
+    pub cause: Cause,
+    /// The inputs, for people.
+    pub reason: String,
+}
+
+/// A change of placement.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Order {
+    /// Decisions of the balancer. Each is dropped unless its group's record still has the given version.
+    Decide(Vec<(u64, Decision)>),
+    /// Moves the leadership to a node that holds the group, and pins the group.
+    MoveLeader(GroupId, NodeId),
+    /// Moves a replica, and pins the group.
+    MoveReplica(GroupId, Transfer),
+    /// Returns pinned groups to the balancer.
+    Unpin(Vec<GroupId>),
+    /// Stops or resumes automatic moves. Those in progress finish.
+    Pause(bool),
+}
+
+/// Why an operator's order is refused.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum OrderError {
+    /// The order cannot be read.
+    #[error("ERR the order is malformed; nothing was changed")]
+    Malformed,
+    /// There is no such group.
+    #[error("ERR there is no group {0}; PARTITION MAP lists them")]
+    NoGroup(GroupId),
+    /// There is no such node.
+    #[error("ERR node {0} does not belong to the cluster; `quorate status` lists its nodes")]
+    NoNode(NodeId),
+    /// The target is down.
+    #[error("UNAVAILABLE node {0} is down; start it or choose another node; nothing was changed")]
+    Down(NodeId),
+    /// The target is a cache.
+    #[error("ERR node {0} is a cache and holds no replicas; choose another node; nothing was changed")]
+    Cache(NodeId),
+    /// The target is draining.
+    #[error("ERR node {0} is draining; cancel the drain or choose another node; nothing was changed")]
+    Draining(NodeId),
+    /// The target has no room.
+    #[error(
+        "OOM node {node} has {free} bytes free for a group of {need}; raise its node.memory_max; nothing was changed"
+    )]
+    Full {
+        /// The target.
+        node: NodeId,
+        /// Bytes that the group's CPU there has left.
+        free: u64,
+        /// Bytes of the group.
+        need: u64,
+    },
+    /// The size of the group or the memory of the target is not known.
+    #[error("UNAVAILABLE node {0} has not reported its memory use yet; retry in a second; nothing was changed")]
+    Unreported(NodeId),
+    /// The node has no replica of the group.
+    #[error("ERR node {1} holds no replica of group {0}; PARTITION MAP lists its nodes; nothing was changed")]
+    NotHeld(GroupId, NodeId),
+    /// The target has one already.
+    #[error("ERR node {1} already holds a replica of group {0}; nothing was changed")]
+    AlreadyHeld(GroupId, NodeId),
+    /// The group is changing.
+    #[error("CONFLICT group {0} is moving or recovering; check PARTITION PLAN and retry; nothing was changed")]
+    Busy(GroupId),
+}
+
+impl Order {
+    /// Returns the operation that submits it.
+    #[must_use]
+    pub fn operation(&self) -> Operation {
+        let value = serde_json::to_vec(self).expect("plain data");
+        Operation::Set { key: ORDER_KEY.to_owned(), value, version: None }
+    }
+
+    /// Reads the order in a write to the core's keys; `None` if the key is another one.
+    pub(in crate::control) fn of(key: &str, value: &[u8]) -> Option<Result<Self, OrderError>> {
+        (key == ORDER_KEY).then(|| serde_json::from_slice(value).map_err(|_| OrderError::Malformed))
+    }
+}
+
+impl Decision {
+    pub(in crate::control) fn new(step: Move, cause: Cause, reason: String) -> Self {
+        Self { step, cause, reason }
+    }
+
+    /// Returns the decision that an event records, if it does.
+    #[must_use]
+    pub fn of(event: &Event) -> Option<Self> {
+        if let Notice::Rebalance(decision) = Notice::of(event)? { Some(decision) } else { None }
+    }
+}
+
+/// An event about placement.
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub(in crate::control) enum Notice {
+    Rebalance(Decision),
+    RebalancePaused,
+    RebalanceResumed,
+    Unpinned { group: GroupId },
+}
+
+impl Notice {
+    fn of(event: &Event) -> Option<Self> {
+        let Event::Stored { key, .. } = event else { return None };
+        serde_json::from_str(key.strip_prefix(EVENT_PREFIX)?).ok()
+    }
+
+    pub(in crate::control) fn event(&self) -> Event {
+        let json = serde_json::to_string(self).expect("plain data");
+        Event::Stored { key: format!("{EVENT_PREFIX}{json}"), version: 0 }
+    }
+}
+
+/// Returns the fields of an event about placement as users see them; `None` for any other event.
+#[must_use]
+pub fn describe(event: &Event) -> Option<Value> {
+    let mut fields = serde_json::Map::new();
+    let Value::Object(nested) = serde_json::json!(Notice::of(event)?) else { return None };
+    for (name, value) in nested {
+        if let Value::Object(ends) = value {
+            fields.extend(ends.into_iter().map(|(end, node)| (format!("{name}_{end}"), node)));
+        } else {
+            fields.insert(name, value);
+        }
+    }
+    Some(fields.into())
+}
+
+impl Cause {
+    /// All of them.
+    pub const ALL: &[Self] = &[Self::Placement, Self::Load, Self::Operator, Self::Revert, Self::PopularKey];
+
+    /// Returns its name in events and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Placement => "placement",
+            Self::Load => "load",
+            Self::Operator => "operator",
+            Self::Revert => "revert",
+            Self::PopularKey => "popular_key",
+        }
+    }
+}
+
+impl fmt::Display for Move {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {}", self.group)?;
+        let mut parts = [("replica", self.replica), ("leader", self.leader)].into_iter();
+        parts.try_for_each(|(what, moved)| {
+            moved.map_or(Ok(()), |Transfer { from, to }| write!(f, ", {what} {from} -> {to}"))
+        })
+    }
+}

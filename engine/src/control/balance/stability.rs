@@ -1,0 +1,83 @@
+//! Whether the cluster has been stable long enough to balance it, and which nodes may be given leaderships.
+//!
+//! A node that is heard by the core but cannot reach its peers looks fine until it leads. Each time it loses a leadership, or
+//! fails to take one, it waits twice as long for the next.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Move;
+use crate::control::state::State;
+use crate::ids::{NodeId, ReplicaId};
+use crate::time::Instant;
+
+const DOUBLINGS_MAX: u32 = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Stability {
+    up: BTreeSet<ReplicaId>,
+    /// By node that is down: when it counts as failed.
+    fails_at: BTreeMap<NodeId, Instant>,
+    nodes_settle_at: Instant,
+    leaders_settle_at: Instant,
+    /// By group: its leader, and the one that it is moving to.
+    leaders: Vec<(NodeId, Option<NodeId>)>,
+    /// Until when an incarnation is given no leadership, and how often that has happened.
+    backoff: BTreeMap<ReplicaId, (Instant, u32)>,
+}
+
+impl Stability {
+    pub(super) fn observe(&mut self, state: &State, settle: Duration, now: Instant) {
+        let settled_at = now.saturating_add(settle);
+        let up: BTreeSet<ReplicaId> = state.runs().filter(|run| !state.down().contains(run)).collect();
+        let down = state.holders().filter(|node| state.current(*node).is_none_or(|run| !up.contains(&run)));
+        self.fails_at = down.map(|node| (node, self.fails_at.get(&node).copied().unwrap_or(settled_at))).collect();
+        if up != self.up {
+            (self.up, self.nodes_settle_at) = (up, settled_at);
+        }
+        let forgotten = settle * (1 << DOUBLINGS_MAX);
+        self.backoff.retain(|run, (until, _)| state.is_current(*run) && now.since(*until) < forgotten);
+        let leader = |record: &crate::control::record::Record| {
+            (record.active().leader, state.preferred_leader(record.active().group))
+        };
+        let before = core::mem::replace(&mut self.leaders, state.groups().map(leader).collect());
+        for ((record, (was, was_preferred)), (is, preferred)) in state.groups().zip(before).zip(&self.leaders) {
+            let is_unplanned =
+                *is != was && was_preferred != Some(*is) && state.pin_cause(record.active().group).is_none();
+            let refused = was_preferred.filter(|node| *is == was && *node != was && preferred.is_none());
+            if is_unplanned {
+                self.leaders_settle_at = settled_at;
+            }
+            let Some(run) = refused.or(is_unplanned.then_some(was)).and_then(|node| state.current(node)) else {
+                continue;
+            };
+            let (until, count) = self.backoff.entry(run).or_default();
+            if *until <= now {
+                (*until, *count) = (now.saturating_add(settle * (1 << (*count).min(DOUBLINGS_MAX))), *count + 1);
+            }
+        }
+    }
+
+    /// Records a move that may be over before the next observation.
+    pub(super) fn expect(&mut self, step: &Move) {
+        if let (Some((_, preferred)), Some(moved)) = (self.leaders.get_mut(step.group.0 as usize), step.leader) {
+            *preferred = Some(moved.to);
+        }
+    }
+
+    pub(super) fn are_nodes_settled(&self, now: Instant) -> bool {
+        now >= self.nodes_settle_at
+    }
+
+    pub(super) fn are_leaders_settled(&self, now: Instant) -> bool {
+        now >= self.leaders_settle_at
+    }
+
+    pub(super) fn has_failed(&self, node: NodeId, now: Instant) -> bool {
+        self.fails_at.get(&node).is_some_and(|at| now >= *at)
+    }
+
+    pub(super) fn trusts(&self, run: ReplicaId, now: Instant) -> bool {
+        self.backoff.get(&run).is_none_or(|(until, _)| now >= *until)
+    }
+}

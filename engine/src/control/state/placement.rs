@@ -1,0 +1,233 @@
+//! Where each group is to be: its nodes, its preferred leader, and whether the balancer may change them.
+//!
+//! [Orders](crate::control::balance::Order) change only this. The planner then brings the group's configuration in line, one safe
+//! change at a time.
+
+use serde::{Deserialize, Serialize};
+
+use super::quorums::zone_key;
+use super::{Group, Hope, State};
+use crate::control::balance::{Cause, Decision, Move, Notice, Order, OrderError, Transfer};
+use crate::control::journal::Event;
+use crate::control::record::Record;
+use crate::feature::FeatureVersion;
+use crate::ids::{GroupId, NodeId};
+
+/// Where a group counts although it was moved away. A failover or a drain ends it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Pin {
+    nodes: Vec<NodeId>,
+    leader: NodeId,
+    cause: Cause,
+}
+
+impl Group {
+    pub(super) fn new(record: Record, nodes: Vec<NodeId>) -> Self {
+        Self { record, nodes, preferred: None, newest: None, pin: None }
+    }
+
+    /// Returns the leader that it has, or is moving to.
+    fn target_leader(&self) -> NodeId {
+        self.preferred.unwrap_or(self.record.active().leader)
+    }
+
+    /// Gives it other nodes for another reason than a move.
+    pub(super) fn replace_nodes(&mut self, nodes: Vec<NodeId>) {
+        if nodes != self.nodes {
+            (self.preferred, self.newest, self.pin) = (self.preferred.filter(|node| nodes.contains(node)), None, None);
+            self.nodes = nodes;
+        }
+    }
+
+    /// Ends the transfer of its leadership, now that another node leads than before.
+    pub(super) fn on_leader_changed(&mut self) {
+        if self.preferred.take() != Some(self.record.active().leader) {
+            self.pin = None;
+        }
+    }
+}
+
+impl State {
+    /// Whether every node understands orders.
+    pub(in crate::control) fn takes_orders(&self) -> bool {
+        self.feature_version >= FeatureVersion::V2 && self.is_formed()
+    }
+
+    pub(in crate::control) fn is_balancing_paused(&self) -> bool {
+        self.is_balancing_paused
+    }
+
+    /// Iterates over the nodes that are meant to hold replicas, up or not.
+    pub(in crate::control) fn holders(&self) -> impl Iterator<Item = NodeId> {
+        let idle = self.roster.idle();
+        self.nodes.keys().copied().filter(move |node| !idle.contains(node))
+    }
+
+    pub(in crate::control) fn zone_of(&self, node: NodeId) -> Option<String> {
+        self.keyspace.get(&zone_key(node)).map(|stored| String::from_utf8_lossy(&stored.value).into_owned())
+    }
+
+    fn placement(&self, group: GroupId) -> Option<&Group> {
+        self.groups.get(group.0 as usize)
+    }
+
+    /// Returns the node that is to take over a group from its healthy leader.
+    pub(in crate::control) fn preferred_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.placement(group)?.preferred
+    }
+
+    pub(in crate::control) fn pin_cause(&self, group: GroupId) -> Option<Cause> {
+        Some(self.placement(group)?.pin.as_ref()?.cause)
+    }
+
+    pub(crate) fn pinned(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.iter().filter(|group| group.pin.is_some()).map(|group| group.record.active().group)
+    }
+
+    /// Returns the nodes and the leader for which a group counts.
+    pub(in crate::control) fn counted_placement(&self, group: GroupId) -> (&[NodeId], Option<NodeId>) {
+        let Some(group) = self.placement(group) else { return (&[], None) };
+        let (nodes, leader) =
+            group.pin.as_ref().map_or((&group.nodes, group.target_leader()), |pin| (&pin.nodes, pin.leader));
+        (nodes, Some(leader).filter(|leader| nodes.contains(leader)))
+    }
+
+    /// Whether a group needs no operator to be served.
+    pub(in crate::control) fn is_led(&self, group: GroupId) -> bool {
+        self.hope(group) == Hope::Some
+    }
+
+    /// Whether a group is where it is to be, with all its members up.
+    pub(crate) fn is_at_rest(&self, group: GroupId) -> bool {
+        self.placement(group).is_some_and(|Group { record, nodes, preferred, .. }| {
+            let is_member = |node: &NodeId| {
+                self.current(*node).is_some_and(|run| record.active().counts(run) && !self.down.contains(&run))
+            };
+            record.pending().is_none()
+                && !record.is_uncertain()
+                && preferred.is_none()
+                && record.active().members.len() == nodes.len()
+                && nodes.iter().all(is_member)
+        })
+    }
+
+    /// Returns what is left of a group's move.
+    pub(in crate::control) fn move_of(&self, group: GroupId) -> Option<Move> {
+        let Group { record, nodes, preferred, newest, .. } = self.placement(group)?;
+        let active = record.active();
+        let leaving = active.members.iter().map(|member| member.node).find(|node| !nodes.contains(node));
+        let coming = nodes.iter().copied().find(|node| !active.has_node(*node)).or(*newest);
+        let replica = leaving.zip(coming).map(|(from, to)| Transfer { from, to });
+        let leader = preferred.map(|to| Transfer { from: active.leader, to });
+        (replica.is_some() || leader.is_some()).then_some(Move { group, replica, leader })
+    }
+
+    /// Checks that a node may be given a replica or a leadership.
+    pub(in crate::control) fn check_target(&self, node: NodeId) -> Result<(), OrderError> {
+        match self.is_draining(node) {
+            None => Err(OrderError::NoNode(node)),
+            Some(true) => Err(OrderError::Draining(node)),
+            Some(false) if self.roster.idle().contains(&node) => Err(OrderError::Cache(node)),
+            Some(false) if self.current(node).is_none_or(|run| self.down.contains(&run)) => Err(OrderError::Down(node)),
+            Some(false) => Ok(()),
+        }
+    }
+
+    /// Returns the move that an operator's order amounts to, if it is one.
+    pub(in crate::control) fn check_order(&self, order: &Order) -> Result<Option<Move>, OrderError> {
+        let known = |group| self.placement(group).ok_or(OrderError::NoGroup(group));
+        let step = match *order {
+            Order::MoveLeader(group, to) => {
+                Move { group, replica: None, leader: Some(Transfer { from: known(group)?.target_leader(), to }) }
+            }
+            Order::MoveReplica(group, moved) => {
+                let leader =
+                    Some(moved).filter(|_| known(group).is_ok_and(|known| known.target_leader() == moved.from));
+                Move { group, replica: Some(moved), leader }
+            }
+            Order::Unpin(ref groups) => {
+                return groups.iter().try_for_each(|group| known(*group).map(drop)).map(|()| None);
+            }
+            Order::Decide(_) | Order::Pause(_) => return Ok(None),
+        };
+        self.check_move(&step)?;
+        if self.is_at_rest(step.group) { Ok(Some(step)) } else { Err(OrderError::Busy(step.group)) }
+    }
+
+    fn check_move(&self, &Move { group, replica, leader }: &Move) -> Result<(), OrderError> {
+        let placement = self.placement(group).ok_or(OrderError::NoGroup(group))?;
+        let holds = |node: NodeId| placement.nodes.contains(&node);
+        if let Some(Transfer { from, to }) = replica {
+            self.check_target(to)?;
+            if !holds(from) {
+                return Err(OrderError::NotHeld(group, from));
+            }
+            if holds(to) {
+                return Err(OrderError::AlreadyHeld(group, to));
+            }
+        }
+        let Some(Transfer { from, to }) = leader else { return Ok(()) };
+        self.check_target(to)?;
+        if !holds(to) && replica.is_none_or(|replica| replica.to != to) {
+            return Err(OrderError::NotHeld(group, to));
+        }
+        if from == placement.target_leader() { Ok(()) } else { Err(OrderError::Busy(group)) }
+    }
+
+    /// Carries out an order. A refused one changes nothing.
+    pub(super) fn execute(&mut self, order: Order, happened: &mut Vec<Event>) -> Result<(), OrderError> {
+        if let Some(step) = self.check_order(&order)? {
+            self.begin_move(&Decision::new(step, Cause::Operator, String::from("PARTITION MOVE")), happened);
+        }
+        match order {
+            Order::MoveLeader(..) | Order::MoveReplica(..) => {}
+            Order::Unpin(groups) => {
+                for group in groups {
+                    happened
+                        .extend(self.groups[group.0 as usize].pin.take().map(|_| Notice::Unpinned { group }.event()));
+                }
+            }
+            Order::Pause(is_paused) => {
+                self.is_balancing_paused = is_paused;
+                happened.push(if is_paused { Notice::RebalancePaused } else { Notice::RebalanceResumed }.event());
+            }
+            Order::Decide(decisions) => {
+                for (version, decision) in decisions {
+                    let Decision { step, cause, .. } = &decision;
+                    let is_current = self.group(step.group).is_some_and(|record| record.version() == version);
+                    // The version does not cover the order of an operator that came first.
+                    let is_allowed = !self.is_balancing_paused && self.pin_cause(step.group) != Some(Cause::Operator);
+                    let is_valid = if *cause == Cause::Revert {
+                        self.check_move(&Move { leader: None, ..*step }).is_ok()
+                    } else {
+                        is_allowed && self.check_move(step).is_ok()
+                    };
+                    if is_current && is_valid {
+                        self.begin_move(&decision, happened);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_move(&mut self, decision: &Decision, happened: &mut Vec<Event>) {
+        let (Decision { step, cause, .. }, group) = (decision, &mut self.groups[decision.step.group.0 as usize]);
+        match cause {
+            Cause::Load | Cause::Operator => {
+                let counted = Pin { nodes: group.nodes.clone(), leader: group.target_leader(), cause: *cause };
+                group.pin.get_or_insert(counted).cause = *cause;
+            }
+            Cause::Revert => group.pin = None,
+            Cause::Placement | Cause::PopularKey => {}
+        }
+        if let Some(Transfer { from, to }) = step.replica {
+            group.nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
+            group.nodes.sort_unstable();
+            group.newest = Some(to);
+        }
+        let preferred = step.leader.map(|moved| moved.to).or(group.preferred);
+        group.preferred = preferred.filter(|node| group.nodes.contains(node) && *node != group.record.active().leader);
+        happened.push(Notice::Rebalance(decision.clone()).event());
+    }
+}

@@ -1,0 +1,195 @@
+//! What the groups of one CPU have to do, for the [balancer](crate::control::balance).
+//!
+//! An operation is a request that a leader takes, a read that a follower answers, or an entry that a replica applies. So a write
+//! counts twice at its leader, which is about what it costs.
+//!
+//! # Bounds
+//! A request costs one increment; every [`SAMPLE_EVERY`]th one has its key copied, unless that is longer than [`KEY_BYTES_MAX`].
+//! Only the first [`LoadSample`] allocates; another thread summarizes it.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Engine;
+use crate::ids::{GroupId, LogIndex};
+
+/// A prime, so that it does not fall into step with a pipeline.
+const SAMPLE_EVERY: u32 = 61;
+const SAMPLES_MAX: usize = 128;
+/// Fewer samples of a key may be chance.
+const HOT_SAMPLES_MIN: usize = 8;
+const KEY_BYTES_MAX: usize = 64;
+const GROUPS_REPORTED_MAX: usize = 16;
+
+/// The load of one CPU. Rates are per second.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct CpuLoad {
+    /// How much of the time it had work, without idle polling, in thousandths.
+    pub busy_permille: u64,
+    /// The operations of all its groups.
+    pub operations: u64,
+    /// Bytes of keys and values.
+    pub used_bytes: u64,
+    /// Their limit.
+    pub memory_max: u64,
+    /// The busiest groups, in descending order.
+    pub groups: Vec<GroupLoad>,
+    /// The bytes of each group that it leads.
+    pub sizes: Vec<(GroupId, u64)>,
+}
+
+/// The load of one replica.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GroupLoad {
+    /// The group.
+    pub group: GroupId,
+    /// Its operations.
+    pub operations: u64,
+    /// Those that would move with its leadership.
+    pub requests: u64,
+    /// The key that most requests name, with unprintable bytes escaped.
+    pub hot_key: Option<String>,
+}
+
+impl CpuLoad {
+    /// Returns the busy time that so many of its operations take.
+    pub(crate) fn share(&self, operations: u64) -> u64 {
+        self.busy_permille.saturating_mul(operations).checked_div(self.operations).unwrap_or(0)
+    }
+}
+
+/// The counts of one CPU over some time, from which a [`CpuLoad`] is computed.
+#[derive(Debug, Default)]
+pub struct LoadSample {
+    elapsed: Duration,
+    busy: Duration,
+    used_bytes: u64,
+    memory_max: u64,
+    /// By position.
+    groups: Vec<GroupCounts>,
+    keys: Vec<SampledKey>,
+}
+
+#[derive(Debug)]
+struct GroupCounts {
+    group: GroupId,
+    leads: bool,
+    requests: u64,
+    entries: u64,
+    bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SampledKey {
+    position: usize,
+    len: usize,
+    bytes: [u8; KEY_BYTES_MAX],
+}
+
+impl LoadSample {
+    /// Returns the rates and the busiest groups.
+    #[must_use]
+    pub fn summarize(&self) -> CpuLoad {
+        let per = |count: u128| u64::try_from(count / self.elapsed.as_nanos().max(1)).unwrap_or(u64::MAX);
+        let rate = |count: u64| per(u128::from(count) * 1_000_000_000);
+        let operations = |counts: &GroupCounts| rate(counts.requests + counts.entries);
+        let mut busiest: Vec<_> = self.groups.iter().enumerate().filter(|(_, counts)| operations(counts) > 0).collect();
+        busiest.sort_by_key(|(_, counts)| core::cmp::Reverse(operations(counts)));
+        let load = |(position, counts): (usize, &GroupCounts)| GroupLoad {
+            group: counts.group,
+            operations: operations(counts),
+            requests: if counts.leads { rate(counts.requests) } else { 0 },
+            hot_key: self.hot_key(position),
+        };
+        CpuLoad {
+            busy_permille: per(self.busy.as_nanos() * 1000).min(1000),
+            operations: self.groups.iter().map(operations).sum(),
+            used_bytes: self.used_bytes,
+            memory_max: self.memory_max,
+            groups: busiest.into_iter().take(GROUPS_REPORTED_MAX).map(load).collect(),
+            sizes: self
+                .groups
+                .iter()
+                .filter(|counts| counts.leads)
+                .map(|counts| (counts.group, counts.bytes))
+                .collect(),
+        }
+    }
+
+    fn hot_key(&self, position: usize) -> Option<String> {
+        let mut counts: BTreeMap<&[u8], usize> = BTreeMap::new();
+        let samples = self.keys.iter().filter(|key| key.position == position);
+        samples.clone().for_each(|key| *counts.entry(&key.bytes[..key.len]).or_default() += 1);
+        let (key, count) = counts.into_iter().filter(|(key, _)| !key.is_empty()).max_by_key(|(_, count)| *count)?;
+        (count >= HOT_SAMPLES_MIN && 2 * count > samples.count()).then(|| key.escape_ascii().to_string())
+    }
+}
+
+/// Groups are named by position.
+#[derive(Debug)]
+pub(super) struct Meter {
+    requests: Vec<u32>,
+    /// What was applied at the last sample.
+    applied: Vec<LogIndex>,
+    countdown: u32,
+    /// A ring.
+    keys: Vec<SampledKey>,
+    key_count: usize,
+}
+
+impl Meter {
+    pub(super) fn new(group_count: usize) -> Self {
+        Self {
+            requests: vec![0; group_count],
+            applied: vec![LogIndex(0); group_count],
+            countdown: SAMPLE_EVERY,
+            keys: vec![SampledKey { position: 0, len: 0, bytes: [0; KEY_BYTES_MAX] }; SAMPLES_MAX],
+            key_count: 0,
+        }
+    }
+
+    #[inline]
+    pub(super) fn record<'a>(&mut self, position: usize, key: impl FnOnce() -> &'a [u8]) {
+        self.requests[position] = self.requests[position].wrapping_add(1);
+        self.countdown -= 1;
+        if self.countdown == 0 {
+            self.sample(position, key());
+        }
+    }
+
+    #[cold]
+    fn sample(&mut self, position: usize, key: &[u8]) {
+        let key = if key.len() <= KEY_BYTES_MAX { key } else { &[] };
+        let sample = &mut self.keys[self.key_count % SAMPLES_MAX];
+        (sample.position, sample.len) = (position, key.len());
+        sample.bytes[..key.len()].copy_from_slice(key);
+        (self.key_count, self.countdown) = (self.key_count.wrapping_add(1), SAMPLE_EVERY);
+    }
+}
+
+impl Engine {
+    /// Overwrites `sample` with the counts since the last call, which was `elapsed` ago; the host had work for `busy` of that
+    /// time.
+    ///
+    /// Cost: one pass over the groups.
+    #[doc(hidden)]
+    pub fn sample_load(&mut self, elapsed: Duration, busy: Duration, sample: &mut LoadSample) {
+        (sample.elapsed, sample.busy) = (elapsed, busy);
+        (sample.used_bytes, sample.memory_max) =
+            (self.used_bytes() as u64, self.shared.settings.memory_bytes_max as u64);
+        let meter = &mut self.meter;
+        sample.keys.clone_from(&meter.keys);
+        sample.keys.truncate(core::mem::take(&mut meter.key_count));
+        sample.groups.clear();
+        sample.groups.extend(self.groups.iter().enumerate().map(|(position, group)| {
+            let (applied, bytes) = group.footprint();
+            let before = core::mem::replace(&mut meter.applied[position], applied);
+            // A new replica has not applied the entries that its snapshot stands for.
+            let entries = if before == LogIndex(0) { 0 } else { applied.0.saturating_sub(before.0) };
+            let requests = core::mem::take(&mut meter.requests[position]).into();
+            GroupCounts { group: group.id(), leads: group.leads(), requests, entries, bytes: bytes as u64 }
+        }));
+    }
+}

@@ -1,0 +1,229 @@
+//! `quorate partition`: the `PARTITION` commands for people, with progress.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::{ArgGroup, Args, Subcommand};
+use indicatif::ProgressBar;
+use quorate_engine::control::balance::{CpuReport, Move, Progress};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::core::{ask, text_of};
+use super::door::Door;
+use super::terminal::{escaped, write_output};
+use super::{Exit, Failure, events};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const GROUPS_SHOWN_PER_CPU: usize = 3;
+
+#[derive(Debug, Args)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show the slots, leader and members of every group
+    Map(Report),
+    /// Show the group that holds a key
+    Of {
+        /// Any key; it need not exist
+        key: String,
+        #[command(flatten)]
+        report: Report,
+    },
+    /// Show the busy time and memory of every CPU, with its busiest groups
+    Load(Report),
+    /// Show the moves in progress and those that would even out the counts
+    Plan {
+        /// Wait until no move is left, or none is in progress while rebalancing is paused
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        report: Report,
+    },
+    /// Show the last 100 rebalancing decisions with their reasons
+    Explain(Report),
+    /// Move a group's leader or one replica; the group then stays there until --auto, a failover or a drain
+    Move(MoveArguments),
+    /// Stop automatic moves; those in progress finish
+    Pause(Door),
+    /// Resume automatic moves
+    Resume(Door),
+}
+
+#[derive(Debug, Args)]
+struct Report {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    endpoint: Door,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("target").required(true).args(["leader", "from", "auto"]))]
+struct MoveArguments {
+    /// Group number
+    #[arg(value_name = "GROUP")]
+    number: u32,
+    /// The member that is to lead
+    #[arg(long, value_name = "NODE")]
+    leader: Option<u16>,
+    /// The node that gives up its replica
+    #[arg(long, value_name = "NODE", requires = "to")]
+    from: Option<u16>,
+    /// The node that takes the replica
+    #[arg(long, value_name = "NODE", requires = "from", conflicts_with_all = ["leader", "auto"])]
+    to: Option<u16>,
+    /// Return the group to automatic rebalancing
+    #[arg(long)]
+    auto: bool,
+    /// Wait until the move has ended
+    #[arg(long, conflicts_with = "auto")]
+    wait: bool,
+    #[command(flatten)]
+    endpoint: Door,
+}
+
+/// A row of `PARTITION MAP`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub(super) struct Placement {
+    pub(super) group: u32,
+    slots: [u16; 2],
+    pub(super) leader: Option<u16>,
+    pub(super) members: Vec<u16>,
+    pub(super) learners: Vec<u16>,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    let text = match &arguments.command {
+        Command::Map(report) => report.show(&["MAP"], |groups: Vec<Placement>| map_table(&groups))?,
+        Command::Of { key, report } => report.show(&["OF", key], |group| map_table(&[group]))?,
+        Command::Load(report) => report.show(&["LOAD"], |cpus: Vec<CpuReport>| load_table(&cpus))?,
+        Command::Plan { wait, report } => {
+            if *wait {
+                wait_until(&report.endpoint, |it| it.moving.is_empty() && (it.paused || it.planned_count == 0))?;
+            }
+            report.show(&["PLAN"], |progress| plan_text(&progress))?
+        }
+        Command::Explain(report) => report.show(&["EXPLAIN"], |decisions: Vec<Value>| match decisions.is_empty() {
+            true => String::from("no recent decisions"),
+            false => decisions.iter().map(events::line).collect::<Vec<_>>().join("\n"),
+        })?,
+        Command::Move(arguments) => move_group(arguments)?,
+        Command::Pause(endpoint) => request(endpoint, &["PAUSE"]).map(|_| String::from("rebalancing is paused"))?,
+        Command::Resume(endpoint) => request(endpoint, &["RESUME"]).map(|_| String::from("rebalancing is resumed"))?,
+    };
+    write_output(&text)?;
+    Ok(Exit::Done)
+}
+
+impl Report {
+    fn show<T: DeserializeOwned>(&self, args: &[&str], render: impl FnOnce(T) -> String) -> Result<String, Failure> {
+        if self.json {
+            query::<Value>(&self.endpoint, args).map(|json| json.to_string())
+        } else {
+            query(&self.endpoint, args).map(render)
+        }
+    }
+}
+
+fn request(endpoint: &Door, args: &[&str]) -> Result<String, Failure> {
+    let args: Vec<&[u8]> = ["PARTITION"].iter().chain(args).map(|arg| arg.as_bytes()).collect();
+    ask(endpoint, &args).map(|reply| text_of(&reply))
+}
+
+fn query<T: DeserializeOwned>(endpoint: &Door, args: &[&str]) -> Result<T, Failure> {
+    serde_json::from_str(&request(endpoint, &[args, &["JSON"]].concat())?)
+        .map_err(|error| Failure::new(Exit::Failed, anyhow!("cannot read the reply to PARTITION {}: {error}", args[0])))
+}
+
+fn wait_until(endpoint: &Door, is_done: impl Fn(&Progress) -> bool) -> Result<(), Failure> {
+    // Shown on a terminal only.
+    let spinner = ProgressBar::new_spinner();
+    loop {
+        let progress: Progress = query(endpoint, &["PLAN"])?;
+        if is_done(&progress) {
+            spinner.finish_and_clear();
+            return Ok(());
+        }
+        spinner.set_message(format!(
+            "{} groups moving, {} moves planned",
+            progress.moving.len(),
+            progress.planned_count
+        ));
+        spinner.tick();
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn move_group(arguments: &MoveArguments) -> Result<String, Failure> {
+    let MoveArguments { number, leader, from, to, wait, endpoint, .. } = arguments;
+    let target = match (leader, from.zip(*to)) {
+        (Some(node), _) => format!("LEADER {node}"),
+        (None, Some((from, to))) => format!("FROM {from} TO {to}"),
+        (None, None) => String::from("AUTO"),
+    };
+    request(endpoint, &format!("MOVE {number} {target}").split(' ').collect::<Vec<_>>())?;
+    if arguments.auto {
+        return Ok(format!("group {number} is rebalanced automatically"));
+    } else if !wait {
+        return Ok(format!("group {number} is moving; `quorate partition plan` shows its progress"));
+    }
+    wait_until(endpoint, |progress| progress.moving.iter().all(|step| step.group.0 != *number))?;
+    let has_moved = |group: &Placement| match to {
+        Some(to) => group.members.contains(to) && from.is_some_and(|from| !group.members.contains(&from)),
+        None => group.leader == *leader,
+    };
+    // The plan comes from the leader of the core, and this node's map may be a moment behind it.
+    for _ in 0..10 {
+        let groups: Vec<Placement> = query(endpoint, &["MAP"])?;
+        if let Some(group) = groups.into_iter().find(|group| group.group == *number).filter(has_moved) {
+            return Ok(map_table(&[group]));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(Failure::new(Exit::Failed, anyhow!("the move of group {number} was rolled back; see `quorate events`")))
+}
+
+fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.is_empty() { String::from("-") } else { items.join(",") }
+}
+
+fn map_table(groups: &[Placement]) -> String {
+    let row = |Placement { group, slots: [first, last], leader, members, learners }: &Placement| {
+        let (slots, leader, members) = (format!("{first}-{last}"), list(leader), list(members));
+        format!("\n{group:<5}  {slots:<11}  {leader:<6}  {members:<10}  {}", list(learners))
+    };
+    format!("GROUP  SLOTS        LEADER  MEMBERS     LEARNERS{}", groups.iter().map(row).collect::<String>())
+}
+
+fn load_table(cpus: &[CpuReport]) -> String {
+    let row = |CpuReport { node, cpu, busy_percent, used_bytes, memory_max, groups }: &CpuReport| {
+        let busiest = groups.iter().take(GROUPS_SHOWN_PER_CPU).map(|of| {
+            let key = of.hot_key.as_ref().map_or(String::new(), |key| format!(", hot key {}", escaped(key)));
+            format!("  {} ({}%{key})", of.group, of.busy_percent)
+        });
+        let memory = format!("{}/{} MiB", used_bytes >> 20, memory_max >> 20);
+        format!("\n{:<4}  {cpu:<3}  {busy_percent:>3}%  {memory:>15}{}", node.0, busiest.collect::<String>())
+    };
+    format!("NODE  CPU  BUSY           MEMORY  BUSIEST GROUPS{}", cpus.iter().map(row).collect::<String>())
+}
+
+fn plan_text(progress: &Progress) -> String {
+    let Progress { paused, moving, planned, planned_count, pinned } = progress;
+    let lines = |label: &str, moves: &[Move]| moves.iter().map(|step| format!("{label}  {step}\n")).collect::<String>();
+    let pinned = if pinned.is_empty() { String::new() } else { format!("; pinned groups: {}", list(pinned)) };
+    let state = if *paused { "paused or off" } else { "automatic" };
+    format!(
+        "{}{}rebalancing is {state}: {} moving, {planned_count} planned{pinned}",
+        lines("moving ", moving),
+        lines("planned", planned),
+        moving.len()
+    )
+}
