@@ -238,6 +238,12 @@ impl<O: Copy> Router<O> {
     pub fn begin_task(&mut self, now: Instant, origin: O, executor: Executor, task: &Task<'_>) -> Option<Token> {
         let request = InFlight { origin, executor, effect: task.effect(), group: task.group };
         match if executor == Executor::Here { 0 } else { task.command.patience_ns() } {
+            // If this node steps down while the read waits, it goes to the next leader.
+            0 if executor == Executor::Here && request.effect == Effect::None && task.hops == 0 => {
+                let token = self.begin(now, request)?;
+                self.requests.keep_copy(token, task, now.saturating_add(self.request_timeout));
+                Some(token)
+            }
             0 => self.begin(now, request),
             wait => {
                 let timeout = self.request_timeout + EXECUTOR_GRACE + Duration::from_nanos(wait);
@@ -252,7 +258,7 @@ impl<O: Copy> Router<O> {
         self.requests.take(token)
     }
 
-    /// Handles a node's refusal that it does not lead the group. The request is parked, or returned to be ended.
+    /// Handles the refusal of a node, possibly this one, that it does not lead the group. The request is parked, or returned to be ended.
     pub fn handle_not_leader(
         &mut self,
         now: Instant,
@@ -313,7 +319,7 @@ impl<O: Copy> Router<O> {
         (!self.parked.insert(request.group, parked)).then_some((request, Failure::Unreachable))
     }
 
-    /// Returns a forwarded request, if its copy was kept.
+    /// Returns a forwarded request or a local read, if its copy was kept.
     #[must_use]
     pub fn forwarded(&self, token: Token) -> Option<Task<'_>> {
         self.requests.kept(token).map(StoredTask::task)

@@ -75,7 +75,7 @@ use quorate_engine::control::record::Ask;
 use quorate_engine::engine::{Engine, Input};
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, ReplicaId};
 use quorate_engine::message::Message;
-use quorate_engine::output::{Output, Token};
+use quorate_engine::output::{Outcome, Output, Refusal, Token};
 use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::Task;
 use quorate_engine::slots::slot_of;
@@ -370,6 +370,8 @@ impl Cpu {
             }
         }
         if is_news {
+            // At once: a replica that was freed must not be written to the sink.
+            self.follow_leaders();
             self.review_versions();
         }
         if !mail.database.is_empty() {
@@ -601,6 +603,12 @@ impl Front {
     fn perform(&mut self, output: Output<'_>) {
         match output {
             Output::Send { to, group, epoch, message } => self.send_to_peer(to, About { group, epoch }, &message),
+            Output::Reply { token, outcome: Outcome::Refused(refusal @ Refusal::NotLeader { .. }) }
+                if self.router.forwarded(token).is_some() =>
+            {
+                self.awaiting.take(token);
+                self.retry(token, &Ending::Failed((&refusal).into()));
+            }
             Output::Reply { token, outcome } => {
                 if let Some(in_flight) = self.router.complete(token) {
                     self.shared.counters(self.id).engine_replies.fetch_add(1, Ordering::Relaxed);

@@ -31,7 +31,7 @@ use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
 
 use layout::{Holder, Placed};
-use load::Loads;
+use load::{Loads, Room};
 use stability::Stability;
 
 pub use load::{CpuReport, LoadReport};
@@ -115,8 +115,9 @@ pub struct Balancer {
     loads: Loads,
     stability: Stability,
     step_at: Instant,
-    /// The index of the core's next event when nothing was left to move. Every change of placement records an event.
-    balanced_at: Option<u64>,
+    /// The index of the core's next event when no move could begin, and when to plan again if it is still the same. Every change
+    /// of placement records an event.
+    idle: (u64, Instant),
 }
 
 impl Balancer {
@@ -132,7 +133,7 @@ impl Balancer {
 
     /// Forgets what it has observed as the leader of the core.
     pub fn restart(&mut self) {
-        (self.stability, self.balanced_at) = (Stability::default(), None);
+        (self.stability, self.idle) = Default::default();
     }
 
     /// Returns what to do next, if anything. To be called often, and only after the previous order has ended.
@@ -158,7 +159,10 @@ impl Balancer {
             }
         }
         decisions.truncate(DECISIONS_PER_ORDER_MAX);
-        decisions.iter().for_each(|decision| self.stability.expect(&decision.step));
+        decisions
+            .iter()
+            .filter(|it| it.cause != Cause::Revert)
+            .for_each(|decision| self.stability.expect(&decision.step));
         let version = |decision: &Decision| state.group(decision.step.group).map_or(0, |record| record.version());
         let decisions: Vec<(u64, Decision)> = decisions.into_iter().map(|it| (version(&it), it)).collect();
         (!decisions.is_empty()).then_some(Order::Decide(decisions))
@@ -168,7 +172,7 @@ impl Balancer {
     pub(super) fn check(&self, state: &State, now: Instant, order: &Order) -> Result<(), OrderError> {
         let Order::MoveReplica(group, transfer) = *order else { return Ok(()) };
         state.check_order(order)?;
-        self.loads.check_room(state, now, group, transfer.to, 0)
+        self.loads.room(state, now).check(group, transfer.to)
     }
 
     /// Answers a read of the core's keys, if it is a [`Query`].
@@ -208,14 +212,18 @@ impl Balancer {
         state.holders().map(holder).collect()
     }
 
-    /// Takes back the moves whose target is down.
+    /// Takes back the moves whose target is down or does not take over.
     fn reverts(&self, state: &State, now: Instant) -> Vec<Decision> {
         let has_failed = |moved: &Transfer| self.stability.has_failed(moved.to, now);
         let back = |Transfer { from, to }| Transfer { from: to, to: from };
         let revert = |moving: Move| {
             let replica = moving.replica.filter(|moved| has_failed(moved) && state.check_target(moved.from).is_ok());
-            let leader = moving.leader.filter(has_failed);
-            let reason = format!("node {} is down", replica.or(leader)?.to);
+            let leader = moving
+                .leader
+                .filter(|moved| has_failed(moved) || self.stability.has_transfer_failed(moving.group, now));
+            let moved = replica.or(leader)?;
+            let reason =
+                format!("node {} {}", moved.to, if has_failed(&moved) { "is down" } else { "has not taken over" });
             let step = Move { replica: replica.map(back), leader: leader.map(back), ..moving };
             Some(Decision::new(step, Cause::Revert, reason))
         };
@@ -224,16 +232,15 @@ impl Balancer {
 
     /// Returns the moves of the layout that may begin now.
     fn next_moves(&mut self, state: &State, now: Instant) -> Vec<Decision> {
-        if self.balanced_at == Some(state.journal().next()) {
+        if self.idle.0 == state.journal().next() && now < self.idle.1 {
             return Vec::new();
         }
         let (holders, groups) = (self.holders(state, now), placed(state));
         let mut moves = layout::plan(&holders, &groups);
-        if moves.is_empty() && holders.iter().all(|holder| holder.takes_leaders == holder.takes_replicas) {
-            self.balanced_at = Some(state.journal().next());
-        }
+        let is_balanced =
+            moves.is_empty() && holders.iter().all(|holder| holder.takes_leaders == holder.takes_replicas);
         moves.dedup_by_key(|step| step.group);
-        let mut pace = Pace::of(state);
+        let (mut pace, mut room) = (Pace::of(state), self.loads.room(state, now));
         let are_leaders_settled = self.stability.are_leaders_settled(now);
         let begin = |step: Move| {
             let is_copying = |moved: Transfer| groups[step.group.0 as usize].uncopied.contains(&moved.from);
@@ -243,39 +250,44 @@ impl Balancer {
                 true => Move { leader: None, ..step },
                 false => Some(step).filter(|_| are_leaders_settled && state.is_at_rest(step.group))?,
             };
-            let has_room = |to, coming| self.loads.check_room(state, now, step.group, to, coming).is_ok();
-            let is_begun = pace.try_begin(&step, self.loads.size_of(step.group), has_room);
+            let is_begun = pace.try_begin(&step, &mut room);
             is_begun.then(|| Decision::new(step, Cause::Placement, counts_of(&step, &groups)))
         };
-        moves.into_iter().filter_map(begin).take(DECISIONS_PER_ORDER_MAX).collect()
+        let decisions: Vec<Decision> = moves.into_iter().filter_map(begin).take(DECISIONS_PER_ORDER_MAX).collect();
+        if decisions.is_empty() {
+            let plan_at = if is_balanced { Instant(u64::MAX) } else { now.saturating_add(self.settings.settle / 2) };
+            self.idle = (state.journal().next(), plan_at);
+        }
+        decisions
     }
 }
 
 /// The moves in progress.
 struct Pace {
-    /// By target: how many replicas it copies, and the bytes of those that begin in this step.
-    copies: BTreeMap<NodeId, (usize, u64)>,
+    /// By target: how many replicas it copies.
+    copies: BTreeMap<NodeId, usize>,
     transfers: usize,
 }
 
 impl Pace {
     fn of(state: &State) -> Self {
-        let mut copies: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
-        state.groups().flat_map(|record| record.learners()).for_each(|run| copies.entry(run.node).or_default().0 += 1);
+        let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
+        state.groups().flat_map(|record| record.learners()).for_each(|run| *copies.entry(run.node).or_default() += 1);
         let transfers =
             group_ids(state).filter_map(|group| state.move_of(group)).filter(|it| it.replica.is_none()).count();
         Self { copies, transfers }
     }
 
-    fn try_begin(&mut self, step: &Move, bytes: u64, has_room: impl FnOnce(NodeId, u64) -> bool) -> bool {
+    fn try_begin(&mut self, step: &Move, room: &mut Room<'_>) -> bool {
         let Some(Transfer { to, .. }) = step.replica else {
             self.transfers += 1;
             return self.transfers <= TRANSFERS_MAX;
         };
-        let (count, coming) = self.copies.entry(to).or_default();
-        let may_begin = *count < COPIES_PER_NODE_MAX && has_room(to, *coming);
+        let count = self.copies.entry(to).or_default();
+        let may_begin = *count < COPIES_PER_NODE_MAX && room.check(step.group, to).is_ok();
         if may_begin {
-            (*count, *coming) = (*count + 1, *coming + bytes);
+            *count += 1;
+            room.reserve(step.group, to);
         }
         may_begin
     }

@@ -49,6 +49,8 @@ pub struct Planner {
     asked: BTreeMap<GroupId, (ReplicaId, Ask)>,
     /// Who could not take over a group, as it lacked what has left the logs.
     behind: BTreeMap<(GroupId, NodeId), Behind>,
+    /// Until when no member of a group is removed, after a takeover.
+    lingers_until: BTreeMap<GroupId, Instant>,
 }
 
 /// Somebody who is behind has to copy the whole state, and each attempt to take over ends that.
@@ -62,6 +64,10 @@ struct Behind {
 
 /// How long a member is left to copy what it lacks after it was behind for the first time; twice as long each time after that.
 const COPYING: Duration = Duration::from_secs(2);
+
+/// How long a former leader stays a member. It answers its last writes when it applies them, and nodes that hear of the takeover
+/// and of its removal together take it for failed.
+const LINGER: Duration = Duration::from_millis(100);
 
 /// A change as this planner has seen it.
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +97,13 @@ impl Planner {
     /// Creates a planner that has seen nothing.
     #[must_use]
     pub fn new(patience: Duration) -> Self {
-        Self { patience, seen: BTreeMap::new(), asked: BTreeMap::new(), behind: BTreeMap::new() }
+        Self {
+            patience,
+            seen: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            behind: BTreeMap::new(),
+            lingers_until: BTreeMap::new(),
+        }
     }
 
     /// Notes what a replica asks; it is looked at with the next plan. Activation is no matter of planning.
@@ -117,6 +129,10 @@ impl Planner {
             if record.is_uncertain() && record.pending().is_none() {
                 continue;
             }
+            if record.pending().is_some_and(|change| change.kind == ChangeKind::Takeover) {
+                self.lingers_until.insert(group, now.saturating_add(LINGER));
+            }
+            let lingers = self.lingers_until.get(&group).is_some_and(|until| now < *until);
             self.record_quorum_report(record, detector);
             let is_settling = self.is_settling(record, now);
             let is_unable = |run: ReplicaId| {
@@ -152,6 +168,7 @@ impl Planner {
                     asked
                         .and_then(|(_, ask)| view.answer(ask))
                         .or_else(|| view.relocate(&load, |node| self.is_behind(group, node, now)))
+                        .filter(|planned| !lingers || !view.removes_healthy_member(planned))
                         .or_else(|| view.change_write_quorum())
                 }
                 // A leader that was deposed for nothing may be the only one that is well, or the only one that can lead: then it
@@ -462,6 +479,10 @@ impl View<'_> {
             Some(_) if !self.is_placed(active.leader) => None,
             Some(_) | None => self.leave(load, is_behind),
         }
+    }
+
+    fn removes_healthy_member(&self, planned: &Planned) -> bool {
+        self.well().iter().any(|member| !planned.members.contains(member))
     }
 
     /// Has members go that are not to hold the group any more: if the leader is among them, another one takes over first;

@@ -17,7 +17,7 @@ use crate::sync::lines::LineReader;
 use crate::sync::pool::Pool;
 use crate::time::LogTime;
 
-use super::{Group, Role, Shared};
+use super::{Group, Role, Shared, Tenure};
 
 impl Group {
     /// Moves what a flush has left to free into `garbage`.
@@ -134,10 +134,10 @@ impl Group {
         self.replica.time
     }
 
-    /// Returns the state here and the last entry applied to it, if it is whole and not known to be wrong.
+    /// Returns the state here and the last entry applied to it, if it is whole, not known to be wrong, and not freed.
     pub(crate) fn whole_state(&self) -> Option<(&State, EntryId)> {
         let Replica { state, applied, .. } = &self.replica;
-        let is_whole = self.diverged.is_none() && state.is_whole();
+        let is_whole = self.diverged.is_none() && state.is_whole() && self.tenure != Tenure::Released;
         is_whole.then_some((state, *applied))
     }
 

@@ -140,6 +140,13 @@ impl<O: Copy> Requests<O> {
         } else {
             Some(self.lanes.record_sent(task.group, leader))
         };
+        self.keep_copy(token, task, until);
+    }
+
+    /// Keeps a copy of a request that may be sent again until `until`, if there is room.
+    #[inline]
+    pub(super) fn keep_copy(&mut self, token: Token, task: &Task<'_>, until: Instant) {
+        let row = &mut self.rows[index_of(token)];
         if self.kept_bytes + task.bytes.len() <= KEPT_BYTES_MAX {
             row.kept.set(task);
             row.kept_until = Some(until);

@@ -18,6 +18,7 @@ mod left_writes;
 mod limits;
 mod linearizability;
 mod log;
+mod moves;
 mod quorums;
 mod replication;
 mod silence;

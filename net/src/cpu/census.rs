@@ -10,6 +10,7 @@ impl Cpu {
     pub(super) fn census(&self) -> Census {
         let front = &self.front;
         let mut held = self.engine.status();
+        let replicas = front.shared.exchange.quorums.config(&front.facts).replicas();
         let home = front.facts.groups().filter(|group| front.facts.home_of(*group) == front.id);
         let groups = home.map(|group| {
             let lead = match front.router.table().route(group) {
@@ -23,7 +24,11 @@ impl Cpu {
             let node = front.facts.node;
             let news = front.router.table().news(group);
             let is_member = news.zip(front.run).is_some_and(|(news, own)| news.active.counts(own));
-            let is_rejoining = front.holds(group) && !is_member && !front.router.table().is_additional(group);
+            // The target of a move adds a replica to a full group.
+            let is_surplus =
+                news.is_some_and(|news| !news.active.has_node(node) && news.active.members.len() >= replicas);
+            let is_rejoining =
+                front.holds(group) && !is_member && !is_surplus && !front.router.table().is_additional(group);
             let is_led_here = news.zip(front.run).is_some_and(|(news, own)| {
                 let mut configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
                 configs.any(|config| config.leader_replica() == Some(own))

@@ -12,13 +12,14 @@ pub(super) const POOL_BYTES_MAX: usize = 8 << 20;
 /// Capacity above which an idle send buffer is not kept. Larger ones exist only while a large reply or a backlog does.
 pub(super) const POOLED_BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Received bytes after which a turn ends and what it caused is sent: about a millisecond of work. A longer turn puts more entries
-/// of a group into one append, but those that wait for its first answers stand idle meanwhile.
-pub(super) const TURN_BYTES: u64 = 128 << 10;
+/// Received bytes after which a turn ends and what it caused is sent. More would be cheaper for each byte, but while a CPU
+/// works through a large batch, those that wait for its first answers and appends stand idle: with 512 requests of 64
+/// bytes under way, a tenth more of them were acknowledged each second with 32 KiB than with 128 KiB.
+pub(super) const TURN_BYTES: u64 = 32 << 10;
 
 /// What a turn reads of preferred connections besides. Several times as much: a short request of a client becomes a longer one to its
 /// leader, appends, acknowledgements and a reply, and what is begun has to be finished faster than more is begun.
-pub(super) const PREFERRED_BYTES: u64 = 256 << 10;
+pub(super) const PREFERRED_BYTES: u64 = 8 * TURN_BYTES;
 
 /// How long a connection that is being closed may take to flush and to hear the peer's end of stream.
 pub const CLOSE_GRACE: core::time::Duration = core::time::Duration::from_secs(2);

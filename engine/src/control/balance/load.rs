@@ -99,28 +99,13 @@ impl Loads {
         Some(((node, number), &report[number]))
     }
 
-    pub(super) fn size_of(&self, group: GroupId) -> u64 {
-        self.sizes.get(&group).copied().unwrap_or(0)
-    }
-
-    /// Checks that `node` has room for a group, beside the groups that it is copying and `coming` bytes more. A follower cannot
-    /// refuse entries, so nothing else keeps it below its limit.
-    pub(super) fn check_room(
-        &self,
-        state: &State,
-        now: Instant,
-        group: GroupId,
-        node: NodeId,
-        coming: u64,
-    ) -> Result<(), OrderError> {
-        let leader = state.group(group).map_or(node, |record| record.active().leader);
-        let need = *self.sizes.get(&group).ok_or(OrderError::Unreported(leader))?;
-        let (cpu, load) = self.cpu_of(state, now, group, node).ok_or(OrderError::Unreported(node))?;
-        let copied = state.groups().filter(|record| record.learners().iter().any(|run| run.node == node));
-        let is_there = |group: &GroupId| self.cpu_of(state, now, *group, node).is_some_and(|(other, _)| other == cpu);
-        let copying: u64 = copied.map(|record| record.active().group).filter(is_there).map(|it| self.size_of(it)).sum();
-        let free = load.memory_max.saturating_sub(load.used_bytes.saturating_add(copying).saturating_add(coming));
-        if need <= free { Ok(()) } else { Err(OrderError::Full { node, free, need }) }
+    /// Returns the memory that is left, beside the groups that are being copied. Cost: one pass over the groups.
+    pub(super) fn room<'a>(&'a self, state: &'a State, now: Instant) -> Room<'a> {
+        let mut room = Room { loads: self, state, now, reserved: BTreeMap::new() };
+        for record in state.groups() {
+            record.learners().iter().for_each(|learner| room.reserve(record.active().group, learner.node));
+        }
+        room
     }
 
     /// Whether every CPU has been far below its capacity for the cool-down.
@@ -172,6 +157,34 @@ impl Loads {
     }
 }
 
+/// The memory of each CPU that moves may take. A follower cannot refuse entries, so nothing else keeps it below its limit.
+pub(super) struct Room<'a> {
+    loads: &'a Loads,
+    state: &'a State,
+    now: Instant,
+    reserved: BTreeMap<Cpu, u64>,
+}
+
+impl Room<'_> {
+    pub(super) fn check(&self, group: GroupId, node: NodeId) -> Result<(), OrderError> {
+        let leader = self.state.group(group).map_or(node, |record| record.active().leader);
+        let need = *self.loads.sizes.get(&group).ok_or(OrderError::Unreported(leader))?;
+        let (cpu, load) = self.loads.cpu_of(self.state, self.now, group, node).ok_or(OrderError::Unreported(node))?;
+        let free =
+            load.memory_max.saturating_sub(load.used_bytes).saturating_sub(*self.reserved.get(&cpu).unwrap_or(&0));
+        if need <= free { Ok(()) } else { Err(OrderError::Full { node, free, need }) }
+    }
+
+    pub(super) fn reserve(&mut self, group: GroupId, node: NodeId) {
+        if let Some(((cpu, _), bytes)) =
+            self.loads.cpu_of(self.state, self.now, group, node).zip(self.loads.sizes.get(&group))
+        {
+            let reserved = self.reserved.entry(cpu).or_default();
+            *reserved = reserved.saturating_add(*bytes);
+        }
+    }
+}
+
 fn capacity_of(settings: &BalanceSettings) -> u64 {
     10 * settings.capacity_percent
 }
@@ -198,10 +211,11 @@ impl Relief<'_> {
     fn moves(&self, may_copy: bool) -> Option<Vec<Decision>> {
         let (before, mut left) = (self.load.busy_permille, self.load.busy_permille);
         let goal = before * 9 / 10;
-        let (mut targets, mut coming, mut decisions) = (BTreeMap::<Cpu, u64>::new(), 0, Vec::new());
+        let (mut targets, mut decisions) = (BTreeMap::<Cpu, u64>::new(), Vec::new());
+        let mut room = may_copy.then(|| self.loads.room(self.state, self.now));
         for group in self.load.groups.iter().filter(|of| self.is_free(of.group)) {
             let options = self.holders.iter().filter_map(|holder| {
-                let (step, share) = self.option(group, holder, may_copy.then_some(coming))?;
+                let (step, share) = self.option(group, holder, room.as_ref())?;
                 let (cpu, load) = self.loads.cpu_of(self.state, self.now, group.group, holder.id)?;
                 let after = targets.get(&cpu).unwrap_or(&load.busy_permille) + share;
                 (share > 0 && after <= goal && after < self.capacity).then_some((step, share, cpu, after))
@@ -218,7 +232,9 @@ impl Relief<'_> {
             );
             decisions.push(Decision::new(step, Cause::Load, reason));
             targets.insert(cpu, after);
-            coming += step.replica.map_or(0, |_| self.loads.size_of(group.group));
+            if let Some((room, moved)) = room.as_mut().zip(step.replica) {
+                room.reserve(group.group, moved.to);
+            }
             left = left.saturating_sub(share);
             if (left <= goal && left < self.capacity) || decisions.len() == TRANSFERS_MAX {
                 break;
@@ -227,8 +243,8 @@ impl Relief<'_> {
         (left <= goal).then_some(decisions)
     }
 
-    /// Returns how a group can move to `to`, and how much load goes with it. `coming`: replicas may move, and so many bytes do.
-    fn option(&self, of: &GroupLoad, to: &Holder, coming: Option<u64>) -> Option<(Move, u64)> {
+    /// Returns how a group can move to `to`, and how much load goes with it. Replicas move only with `room`.
+    fn option(&self, of: &GroupLoad, to: &Holder, room: Option<&Room<'_>>) -> Option<(Move, u64)> {
         let (group, transfer) = (of.group, Transfer { from: self.node, to: to.id });
         let (nodes, leads) = (self.state.nodes_of(group), self.state.group(group)?.active().leader == self.node);
         if to.id == self.node || !nodes.contains(&self.node) || (leads && !to.takes_leaders) {
@@ -243,9 +259,8 @@ impl Relief<'_> {
                 |holder: &&Holder| holder.id == one || (holder.id != self.node && nodes.contains(&holder.id));
             crowding(&self.holders.iter().filter(is_holder).collect::<Vec<_>>())
         };
-        let may_move = to.takes_replicas
-            && self.loads.check_room(self.state, self.now, group, to.id, coming?).is_ok()
-            && crowding_with(to.id) <= crowding_with(self.node);
+        let may_move =
+            to.takes_replicas && room?.check(group, to.id).is_ok() && crowding_with(to.id) <= crowding_with(self.node);
         may_move.then(|| (Move { group, replica: Some(transfer), leader }, self.load.share(of.operations)))
     }
 

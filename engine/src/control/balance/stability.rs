@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Move;
 use crate::control::state::State;
-use crate::ids::{NodeId, ReplicaId};
+use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
 
 const DOUBLINGS_MAX: u32 = 8;
+/// How many settling times a member has to take over.
+const TRANSFER_SETTLES_MAX: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Stability {
@@ -22,6 +24,8 @@ pub(super) struct Stability {
     leaders_settle_at: Instant,
     /// By group: its leader, and the one that it is moving to.
     leaders: Vec<(NodeId, Option<NodeId>)>,
+    /// By group whose preferred leader is a member: when the transfer counts as failed.
+    transfer_fails_at: BTreeMap<GroupId, Instant>,
     /// Until when an incarnation is given no leadership, and how often that has happened.
     backoff: BTreeMap<ReplicaId, (Instant, u32)>,
 }
@@ -35,6 +39,15 @@ impl Stability {
         if up != self.up {
             (self.up, self.nodes_settle_at) = (up, settled_at);
         }
+        let waiting = state.groups().map(|record| record.active()).filter(|active| {
+            state
+                .preferred_leader(active.group)
+                .and_then(|node| state.current(node))
+                .is_some_and(|run| active.counts(run))
+        });
+        let late = now.saturating_add(settle * TRANSFER_SETTLES_MAX);
+        let fails_at = |group| (group, self.transfer_fails_at.get(&group).copied().unwrap_or(late));
+        self.transfer_fails_at = waiting.map(|active| fails_at(active.group)).collect();
         let forgotten = settle * (1 << DOUBLINGS_MAX);
         self.backoff.retain(|run, (until, _)| state.is_current(*run) && now.since(*until) < forgotten);
         let leader = |record: &crate::control::record::Record| {
@@ -75,6 +88,10 @@ impl Stability {
 
     pub(super) fn has_failed(&self, node: NodeId, now: Instant) -> bool {
         self.fails_at.get(&node).is_some_and(|at| now >= *at)
+    }
+
+    pub(super) fn has_transfer_failed(&self, group: GroupId, now: Instant) -> bool {
+        self.transfer_fails_at.get(&group).is_some_and(|at| now >= *at)
     }
 
     pub(super) fn trusts(&self, run: ReplicaId, now: Instant) -> bool {

@@ -23,6 +23,8 @@ struct Cluster {
     hot_key: Option<String>,
     memory_max: u64,
     is_copying: bool,
+    /// A node that reports that it cannot lead any group.
+    unable: Option<NodeId>,
 }
 
 impl Cluster {
@@ -37,6 +39,7 @@ impl Cluster {
             hot_key: None,
             memory_max: 1 << 20,
             is_copying: true,
+            unable: None,
         };
         (1..=3).for_each(|node| cluster.start(node, false));
         cluster.run(5);
@@ -84,7 +87,8 @@ impl Cluster {
         let (mut detector, mut planner) = (Detector::new(TICK / 2, Vec::new()), Planner::new(TICK));
         self.state.runs().for_each(|run| detector.expect(run, Instant(0)));
         for from in self.state.runs().filter(|run| !self.state.down().contains(run)) {
-            let (turns, without_quorum, silent) = Default::default();
+            let (turns, silent) = Default::default();
+            let without_quorum = group_ids(&self.state).filter(|_| self.unable == Some(from.node)).collect();
             detector.hear(&Heartbeat { from, turns, without_quorum, silent, clock_ns: self.now.0 }, self.now);
             self.balancer.record_load(self.now, from, vec![self.load_of(from.node)]);
         }
@@ -214,6 +218,15 @@ fn moves_are_taken_back_when_their_target_fails() {
     assert_eq!(cluster.run(10).iter().map(|it| it.cause).collect::<Vec<_>>(), [Cause::Revert; 6]);
     assert!(group_ids(&cluster.state).all(|group| cluster.state.is_at_rest(group)));
     assert_eq!(cluster.counts(), [[0, 2, 3, 3], [0, 8, 8, 8]]);
+}
+
+#[test]
+fn a_transfer_to_a_member_that_cannot_lead_is_taken_back() {
+    let mut cluster = Cluster::of_three(1);
+    cluster.unable = Some(NodeId(2));
+    cluster.order(&Order::MoveLeader(GroupId(0), NodeId(2))).unwrap();
+    assert_eq!(cluster.run(20).iter().map(|it| it.cause).collect::<Vec<_>>(), [Cause::Revert]);
+    assert!(cluster.state.is_at_rest(GroupId(0)));
 }
 
 #[test]

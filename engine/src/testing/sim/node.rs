@@ -116,6 +116,7 @@ impl Sim {
             return self.schedule(at, Event::Turn(id));
         }
         let count = rng.usize(..=node.inbox.len()).max(1).min(node.inbox.len());
+        engine.set_idle(count == 0);
         let mut sent = Vec::new();
         let mut performer = Performer {
             links: &mut self.links,
@@ -257,6 +258,10 @@ impl Sim {
         });
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
         let mut engine = Engine::new(settings, me, groups.collect());
+        if self.plan.pipelines > 0 {
+            // As the daemon does.
+            engine.defer_applying();
+        }
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         let host = (self.plan.pipelines > 0).then(|| Host::new(id, slots, &self.plan));
         self.nodes.insert(id, Node { incarnation: me.incarnation, engine: Some(engine), lines, host, ..Node::down() });

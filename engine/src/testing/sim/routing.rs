@@ -162,17 +162,6 @@ impl Turn<'_, '_> {
                 let task = Task { level: *level, after: *after, hops: 1, ..Task::new(*group, *slot, bytes) };
                 self.route(Origin::Peer(from, *token), &task);
             }
-            Frame::Reply(token, Outcome::NotLeader) => {
-                let retry_of = |origin| match origin {
-                    Origin::Client(client, _) if self.host.connections[&client].in_flight.len() == 1 => Retry::Always,
-                    Origin::Client(..) => Retry::InOrder,
-                    Origin::Peer(..) => Retry::Never,
-                };
-                match self.host.router.handle_not_leader(self.now, *token, retry_of) {
-                    None => self.performer.note("a refused request was parked"),
-                    failed => self.fail_all(failed),
-                }
-            }
             Frame::Reply(token, outcome) => self.complete(*token, outcome.clone()),
             Frame::Message(bytes) => {
                 let message = Command::check(bytes).expect("routers send valid commands");
@@ -283,8 +272,23 @@ impl Turn<'_, '_> {
         }
     }
 
+    fn retry(&mut self, token: Token) {
+        let retry_of = |origin| match origin {
+            Origin::Client(client, _) if self.host.connections[&client].in_flight.len() == 1 => Retry::Always,
+            Origin::Client(..) => Retry::InOrder,
+            Origin::Peer(..) => Retry::Never,
+        };
+        match self.host.router.handle_not_leader(self.now, token, retry_of) {
+            None => self.performer.note("a refused request was parked"),
+            Some((request, Failure::Refused)) => self.finish(request.origin, Outcome::NotLeader),
+            failed => self.fail_all(failed),
+        }
+    }
+
     fn complete(&mut self, token: Token, outcome: Outcome) {
-        if let Some(request) = self.host.router.complete(token) {
+        if matches!(outcome, Outcome::NotLeader) {
+            self.retry(token);
+        } else if let Some(request) = self.host.router.complete(token) {
             self.finish(request.origin, outcome);
         }
     }

@@ -1,0 +1,29 @@
+//! A replica that is moved away is freed, and copied anew if it returns.
+
+use quorate_engine::config::Config;
+use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::testing::cluster::Cluster;
+
+const A: NodeId = NodeId(1);
+const B: NodeId = NodeId(2);
+const C: NodeId = NodeId(3);
+const G: GroupId = GroupId(0);
+
+#[test]
+fn a_removed_replica_is_freed_and_shows_the_sink_no_empty_state() {
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+    cluster.settle();
+    let write = cluster.set(b"k", b"1");
+    cluster.run_for(50);
+    cluster.assert_done(write);
+    let held = cluster.peek(C, b"k");
+
+    cluster.change_members(G, &[A, B]);
+    cluster.run_for(50);
+    assert_eq!((cluster.engine(C).used_bytes(), cluster.engine(C).applied(G)), (0, None));
+
+    cluster.place(G, &[A, B, C]);
+    cluster.run_for(500);
+    assert_eq!((cluster.peek(C, b"k"), cluster.engine(C).applied(G)), (held, cluster.engine(A).applied(G)));
+    cluster.check();
+}
