@@ -166,15 +166,15 @@ impl<O: Copy> Router<O> {
         path_to: impl FnOnce(NodeId) -> Option<Path<L>>,
     ) -> Option<Action<L>> {
         let Some(leader) = self.table.leader(task.group) else { return Some(Action::Fail(Failure::Unreachable)) };
-        let path = path_to(leader);
         if task.hops > 0 {
-            // It goes back and waits at the node that forwarded it.
-            let is_here = matches!(path, Some(Path::Local));
+            // It goes back and waits at the node that forwarded it. That node may have heard of a takeover before the new leader
+            // has; refusing its first requests then would let the later ones overtake them.
+            let is_here = matches!(path_to(self.node), Some(Path::Local));
             return Some(if is_here { Action::Execute } else { Action::Fail(Failure::NotLeader(leader)) });
         }
         let deadline = now.saturating_add(self.request_timeout);
         let is_next = self.parked.first(task.group).is_none() && self.requests.lanes().is_open(task.group, leader, now);
-        match path.filter(|_| is_next) {
+        match path_to(leader).filter(|_| is_next) {
             Some(path) => Some(self.dispatch((now, deadline), origin, task, (leader, path))),
             None => {
                 let parked = ParkedTask { origin, task: StoredTask::of(task), deadline, resend: None };

@@ -44,10 +44,11 @@ fn seeds_with_fixed_leaders_that_failed_once_pass() {
 /// 514182 and 516994: a leader that had not heard of a repair never counted that replica again. 701751: a damaged replica could not
 /// take the state of a leader that knew less to be committed, and acknowledged nothing that would have told it more. 20007540: the judge
 /// did not know that what is found after a loss may still wait for the database. 3009288 and 4009103: acknowledgements of entries
-/// kept a snapshot that had lost a chunk from timing out.
+/// kept a snapshot that had lost a chunk from timing out. 7000416: a new leader refused forwarded writes until it heard of its own
+/// activation.
 #[test]
 fn seeds_that_failed_once_pass() {
-    for seed in [514_182, 516_994, 701_751, 3_009_288, 4_009_103, 20_007_540] {
+    for seed in [514_182, 516_994, 701_751, 3_009_288, 4_009_103, 7_000_416, 20_007_540] {
         assert_eq!(run(seed, Mode::Core).undecided, 0);
     }
 }

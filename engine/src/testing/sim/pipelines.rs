@@ -97,7 +97,7 @@ impl KeyRecord {
         let bytes = || self.longest.iter().map(|byte| usize::from(*byte));
         for (at, byte) in bytes().enumerate() {
             assert!(!bytes().take(at).any(|earlier| earlier == byte), "R2: write {byte} ran twice: {self:?}");
-            let is_refused = matches!(self.writes[byte].1, Some(Outcome::Refused | Outcome::NotLeader));
+            let is_refused = matches!(self.writes[byte].1, Some(Outcome::Refused(_) | Outcome::NotLeader));
             assert!(!is_refused, "write {byte} was refused and ran: {self:?}");
         }
         assert!(bytes().filter(|byte| self.is_done(*byte)).is_sorted(), "R3: writes were reordered: {self:?}");

@@ -36,7 +36,8 @@ pub(super) enum Outcome {
     Done(EntryId, Vec<u8>),
     Accepted(EntryId),
     NotLeader,
-    Refused,
+    /// With the reason.
+    Refused(String),
     Unknown,
 }
 
@@ -247,7 +248,7 @@ impl Turn<'_, '_> {
                     self.performer.perform(self.engine.handle(self.now, input), self.notices);
                     self.collect_replies();
                 }
-                None => self.finish(origin, Outcome::Refused),
+                None => self.fail(origin, task.effect(), Failure::Full),
             },
             Action::Forward(to, token) => {
                 let Task { group, slot, level, after, .. } = *task;
@@ -265,7 +266,7 @@ impl Turn<'_, '_> {
                 End::Done(id, answer, _) => Outcome::Done(id, answer),
                 End::Accepted(id, _) => Outcome::Accepted(id),
                 End::Refused(Refusal::NotLeader { .. } | Refusal::NotHere { .. }) => Outcome::NotLeader,
-                End::Refused(_) => Outcome::Refused,
+                End::Refused(refusal) => Outcome::Refused(refusal.to_string()),
                 End::Unknown(..) | End::Gone { .. } => Outcome::Unknown,
             };
             self.complete(Token(token.0 & !ROUTED), outcome);
@@ -309,7 +310,7 @@ impl Turn<'_, '_> {
             | Failure::Full
             | Failure::Overtaken
             | Failure::Refused
-            | Failure::NoSuccessor(_) => Outcome::Refused,
+            | Failure::NoSuccessor(_) => Outcome::Refused(format!("{failure:?}")),
         };
         self.finish(origin, outcome);
     }
@@ -326,7 +327,7 @@ impl Turn<'_, '_> {
             (Outcome::Done(_, answer), Effect::None) => session.record_read(answer.len()),
             (Outcome::Done(id, _), Effect::Write) => session.record_write(sequence, group, *id, 0, true),
             (Outcome::Accepted(id), _) => session.record_write(sequence, group, *id, 0, false),
-            (Outcome::NotLeader | Outcome::Refused | Outcome::Unknown, _) => {}
+            (Outcome::NotLeader | Outcome::Refused(_) | Outcome::Unknown, _) => {}
         }
         self.performer.sent.push(Sent::Outcome { client, sequence, outcome });
     }
