@@ -424,6 +424,8 @@ fn the_core_is_asked_again_after_a_while_and_not_with_every_answer() {
 fn nobody_asks_to_count_a_run_that_is_not_to_hold_the_group() {
     let mut cluster = three();
     cluster.restart(C);
+    // Otherwise it would free the group, and not catch up.
+    cluster.keep_news_from(C);
     cluster.place(G, &[A, B]);
     for _ in 0..10 {
         cluster.set(b"x", b"1");

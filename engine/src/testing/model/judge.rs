@@ -21,7 +21,10 @@ pub(super) fn chain(chains: &mut Interned<Vec<Line>>, lines: Vec<Line>) -> u32 {
 pub(super) fn judge(tables: &mut Tables, world: &mut World, node: u16, before: u32, step: &Step) {
     let after = world.process(node);
     if after != before {
-        let may_fall = step.has_forgotten && tables.cores.get(world.core).has_lost();
+        let (core, process) = (tables.cores.get(world.core), tables.processes.get(after));
+        // A replica that does not count may free the group.
+        let has_released = process.view.log.is_empty() && !core.active().counts(process.me);
+        let may_fall = has_released || (step.has_forgotten && core.has_lost());
         let fell = !may_fall && commit_fell(tables, before, after);
         let forked = is_forked(tables, world, node);
         let fault = fell.then_some(Fault::Uncommitted).or_else(|| forked.then_some(Fault::Forked));
