@@ -13,7 +13,7 @@
 //! The core node's monotonic clock.
 //!
 //! # Bounds
-//! One move per group at a time, [`COPIES_PER_NODE_MAX`] copies to one node, and [`TRANSFERS_MAX`] changes of leader alone.
+//! One move per group at a time, `COPIES_PER_NODE_MAX` copies to one node, and `TRANSFERS_MAX` changes of leader alone.
 
 pub mod layout;
 mod load;
