@@ -108,7 +108,7 @@ pub struct Progress {
     pub pinned: Vec<GroupId>,
 }
 
-/// See the module.
+/// Decides which groups move, from the core's state and the nodes' load.
 #[derive(Debug, Default)]
 pub struct Balancer {
     settings: BalanceSettings,
@@ -203,7 +203,7 @@ impl Balancer {
 
     fn holders(&self, state: &State, now: Instant) -> Vec<Holder> {
         let holder = |id: NodeId| {
-            let run = state.current(id).filter(|run| !state.down().contains(run));
+            let run = state.live_incarnation(id);
             let leads = run.is_some_and(|run| !state.off().contains(&run) && self.stability.trusts(run, now));
             let host = state.roster().doors().get(&id).map(|addresses| addresses.peer.ip());
             let host = host.filter(|host| !host.is_loopback()).map(|host| host.to_string());
@@ -299,7 +299,7 @@ fn group_ids(state: &State) -> impl Iterator<Item = GroupId> {
 
 /// Returns the groups as the layout counts them.
 fn placed(state: &State) -> Vec<Placed> {
-    let is_up = |node: &NodeId| state.current(*node).is_some_and(|run| !state.down().contains(&run));
+    let is_up = |node: &NodeId| state.live_incarnation(*node).is_some();
     let placed = |group| {
         let (nodes, leader) = state.counted_placement(group);
         let is_free = state.pin_cause(group).is_none() && state.is_led(group);

@@ -10,6 +10,8 @@ use quorate_engine::replication::comparison::Window;
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::{GroupState, Standing};
 
+use crate::takeover::write;
+
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
@@ -39,13 +41,6 @@ fn with_keys(members: u16, config: Config) -> Cluster {
     }
     cluster.run_for(10);
     cluster
-}
-
-#[track_caller]
-fn write(cluster: &mut Cluster, key: &[u8], value: &[u8]) {
-    let token = cluster.set(key, value);
-    cluster.settle();
-    cluster.assert_done(token);
 }
 
 #[track_caller]

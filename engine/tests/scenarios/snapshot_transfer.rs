@@ -9,6 +9,8 @@ use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::{GroupState, Standing};
 
+use crate::takeover::write;
+
 const A: NodeId = NodeId(1);
 const C: NodeId = NodeId(3);
 /// With one partition, its first leader is A.
@@ -37,13 +39,6 @@ fn with_lagging_follower() -> Cluster {
     cluster.drop_messages(A, C);
     cluster.resume(C);
     cluster
-}
-
-#[track_caller]
-fn write(cluster: &mut Cluster, key: &[u8], value: &[u8]) {
-    let token = cluster.set(key, value);
-    cluster.settle();
-    cluster.assert_done(token);
 }
 
 /// Writes for two timeouts, with pauses far shorter than one.

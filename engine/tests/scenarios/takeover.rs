@@ -39,7 +39,7 @@ fn three() -> Cluster {
 }
 
 #[track_caller]
-fn write(cluster: &mut Cluster, key: &[u8], value: &[u8]) {
+pub(crate) fn write(cluster: &mut Cluster, key: &[u8], value: &[u8]) {
     let token = cluster.set(key, value);
     cluster.settle();
     cluster.assert_done(token);

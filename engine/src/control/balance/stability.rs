@@ -34,7 +34,7 @@ impl Stability {
     pub(super) fn observe(&mut self, state: &State, settle: Duration, now: Instant) {
         let settled_at = now.saturating_add(settle);
         let up: BTreeSet<ReplicaId> = state.runs().filter(|run| !state.down().contains(run)).collect();
-        let down = state.holders().filter(|node| state.current(*node).is_none_or(|run| !up.contains(&run)));
+        let down = state.holders().filter(|node| state.live_incarnation(*node).is_none());
         self.fails_at = down.map(|node| (node, self.fails_at.get(&node).copied().unwrap_or(settled_at))).collect();
         if up != self.up {
             (self.up, self.nodes_settle_at) = (up, settled_at);

@@ -99,15 +99,13 @@ impl<S: EraStore> Core<S> {
             Operation::Report(events) => Ok(Decision::Report(events)),
             // A repetition that is in the log already must not be refused for what has changed since.
             Operation::Set { .. } if leadership.proposed.contains(&Proposal::Operation(from, number)) => return,
-            Operation::Set { key, value, version } => {
-                let order = Order::of(&key, &value).map(|order| self.balancer.check(state, now, &order?));
-                let checked = keyspace::check(&key, &value).map_err(Refusal::from);
-                checked.and(order.unwrap_or(Ok(())).map_err(Refusal::from)).map(|()| Decision::Set {
-                    key,
-                    value,
-                    version,
+            Operation::Set { key, value, version } => keyspace::check(&key, &value)
+                .map_err(Refusal::from)
+                .and_then(|()| match Order::of(&key, &value) {
+                    Some(order) => Ok(self.balancer.check(state, now, &order?)?),
+                    None => Ok(()),
                 })
-            }
+                .map(|()| Decision::Set { key, value, version }),
             Operation::Delete { key, version } => Ok(Decision::Delete { key, version }),
             // What is so already is not written down: an operator asks until it is done, and a node says it at each start.
             Operation::Drain { node, is_wanted } if state.is_draining(node) == Some(is_wanted) => {

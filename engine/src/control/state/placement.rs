@@ -11,7 +11,7 @@ use crate::control::balance::{Cause, Decision, Move, Notice, Order, OrderError, 
 use crate::control::journal::Event;
 use crate::control::record::Record;
 use crate::feature::FeatureVersion;
-use crate::ids::{GroupId, NodeId};
+use crate::ids::{GroupId, NodeId, ReplicaId};
 
 /// Where a group counts although it was moved away. A failover or a drain ends it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -63,6 +63,11 @@ impl State {
         self.nodes.keys().copied().filter(move |node| !idle.contains(node))
     }
 
+    /// Returns the current incarnation of a node, unless it is down.
+    pub(in crate::control) fn live_incarnation(&self, node: NodeId) -> Option<ReplicaId> {
+        self.current(node).filter(|replica| !self.down.contains(replica))
+    }
+
     pub(in crate::control) fn zone_of(&self, node: NodeId) -> Option<String> {
         self.keyspace.get(&zone_key(node)).map(|stored| String::from_utf8_lossy(&stored.value).into_owned())
     }
@@ -100,9 +105,8 @@ impl State {
     /// Whether a group is where it is to be, with all its members up.
     pub(crate) fn is_at_rest(&self, group: GroupId) -> bool {
         self.placement(group).is_some_and(|Group { record, nodes, preferred, .. }| {
-            let is_member = |node: &NodeId| {
-                self.current(*node).is_some_and(|run| record.active().counts(run) && !self.down.contains(&run))
-            };
+            let is_member =
+                |node: &NodeId| self.live_incarnation(*node).is_some_and(|replica| record.active().counts(replica));
             record.pending().is_none()
                 && !record.is_uncertain()
                 && preferred.is_none()
@@ -128,7 +132,7 @@ impl State {
             None => Err(OrderError::NoNode(node)),
             Some(true) => Err(OrderError::Draining(node)),
             Some(false) if self.roster.idle().contains(&node) => Err(OrderError::Cache(node)),
-            Some(false) if self.current(node).is_none_or(|run| self.down.contains(&run)) => Err(OrderError::Down(node)),
+            Some(false) if self.live_incarnation(node).is_none() => Err(OrderError::Down(node)),
             Some(false) => Ok(()),
         }
     }
