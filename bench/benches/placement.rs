@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use quorate_engine::control::balance::layout::{Holder, Placed, plan};
-use quorate_engine::ids::NodeId;
+use quorate_engine::ids::{GroupId, NodeId};
 
 fn placement(c: &mut Criterion) {
     let holder = |id: u16| Holder {
@@ -19,7 +19,14 @@ fn placement(c: &mut Criterion) {
     for founders in [999, 500, 10] {
         let placed = |number: u16| {
             let nodes: Vec<NodeId> = (0..3).map(|copy| NodeId((number + copy) % founders)).collect();
-            Placed { leader: Some(nodes[0]), nodes, uncopied: Vec::new(), moves_replicas: true, moves_leader: true }
+            Placed {
+                group: GroupId(number.into()),
+                leader: Some(nodes[0]),
+                nodes,
+                uncopied: Vec::new(),
+                moves_replicas: true,
+                moves_leader: true,
+            }
         };
         let groups: Vec<Placed> = (0..16_384).map(placed).collect();
         group.bench_with_input(BenchmarkId::new("grow_from", founders), &groups, |b, groups| {

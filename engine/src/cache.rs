@@ -199,4 +199,10 @@ impl Cache {
             self.follow(group, None, None);
         }
     }
+
+    /// Drops all that it knows of a retired group.
+    pub(crate) fn forget(&mut self, group: GroupId) {
+        self.leave(group);
+        self.groups.remove(&group);
+    }
 }

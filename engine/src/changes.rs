@@ -116,7 +116,8 @@ pub(crate) fn tell(
     visit: impl FnMut(ChangeId, &Change<'_>),
 ) -> Result<Progress, Untold> {
     let copying = Untold::Copying { group: group.id() };
-    let last = group.whole_state().and_then(|_| group.last_change(pool)).ok_or(copying)?;
+    let is_whole = group.whole_state().is_some() || group.has_complete_log();
+    let last = group.last_change(pool).filter(|_| is_whole).ok_or(copying)?;
     let (applied, after, known) = (group.told(), wanted.after, group.changes_known_from());
     if after != ChangeId::END && after.seen() > applied {
         return Err(Untold::Ahead { group: group.id(), after, applied });

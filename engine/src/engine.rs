@@ -20,6 +20,7 @@
 //! refusal. When the log is full, the oldest applied segment of any group goes.
 
 mod content;
+mod cutover;
 mod deferred;
 #[cfg(feature = "testing")]
 mod inspection;
@@ -30,7 +31,7 @@ mod read_index;
 mod versions;
 
 use core::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use crate::cache::Cache;
 use crate::config::{GroupConfig, Settings};
@@ -44,6 +45,7 @@ use crate::machine::kv::Garbage;
 use crate::machine::scrub::Scrubbed;
 use crate::message::{Envelope, Message};
 use crate::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
+use crate::partition::ByGroup;
 use crate::replication::notices::Notices;
 use crate::replication::pace::Pace;
 use crate::sync::pool::Pool;
@@ -51,6 +53,7 @@ use crate::time::Instant;
 use crate::waiting::earlier;
 use crate::wheel::Wheel;
 
+use cutover::Retired;
 use deferred::Deferred;
 use load::Meter;
 #[doc(hidden)]
@@ -113,8 +116,9 @@ pub enum LogReadError {
 pub struct Engine {
     shared: Shared,
     groups: Vec<Group>,
-    /// Position in `groups` by group number; `None` for groups that live elsewhere.
-    positions: Vec<Option<usize>>,
+    /// Position in `groups`; `None` for groups that live elsewhere or are retired.
+    positions: ByGroup<Option<usize>>,
+    retired: BTreeMap<GroupId, Retired>,
     dirty: Vec<usize>,
     /// When a group wants to be looked at. A group can be here more than once; `alarms` has its earliest.
     queue: BinaryHeap<Reverse<(Instant, usize)>>,
@@ -166,7 +170,9 @@ impl Engine {
     pub fn new(settings: Settings, me: ReplicaId, groups: Vec<GroupConfig>) -> Self {
         let size = settings.pool_size(groups.len());
         let timers = Wheel::new(settings.timer_tick, settings.timer_lists.trailing_zeros(), Instant(0));
+        let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
         let shared = Shared {
+            successors_from,
             pool: Pool::new(size),
             links: Links::new(&settings),
             pace: Pace::default(),
@@ -183,10 +189,9 @@ impl Engine {
             timers,
             quorums: SharedQuorums::default(),
         };
-        let position_count = groups.iter().map(|group| group.group.0 as usize + 1).max().unwrap_or(0);
-        let mut positions = vec![None; position_count];
+        let mut positions: ByGroup<Option<usize>> = ByGroup::new(successors_from.0);
         for (position, group) in groups.iter().enumerate() {
-            let place = &mut positions[group.group.0 as usize];
+            let place = positions.entry(group.group);
             assert!(place.is_none(), "{:?} is listed twice", group.group);
             *place = Some(position);
         }
@@ -198,6 +203,7 @@ impl Engine {
             shared,
             cache,
             positions,
+            retired: BTreeMap::new(),
             dirty: Vec::with_capacity(groups.len()),
             queue: BinaryHeap::with_capacity(2 * groups.len()),
             alarms: vec![None; groups.len()],
@@ -247,7 +253,7 @@ impl Engine {
                 }
             }
             Input::PeerReady(peer) => self.on_peer_ready(peer),
-            Input::News { group, news } => self.handle_news(now, group, news),
+            Input::News { group, news } => self.handle_news(now, group, news, false),
         }
         if !self.offers.is_empty() {
             self.review_offers(now, &input);
@@ -375,7 +381,7 @@ impl Engine {
     /// Returns all groups as they are now.
     #[must_use]
     pub fn status(&self) -> Vec<GroupStatus> {
-        self.groups.iter().map(|group| group.status(&self.shared)).collect()
+        self.live_groups().map(|group| group.status(&self.shared)).collect()
     }
 
     /// Returns bytes of keys and values in use, with overhead, and of copies.
@@ -405,7 +411,11 @@ impl Engine {
     // ---- private ----
 
     fn position(&self, group: GroupId) -> Option<usize> {
-        *self.positions.get(group.0 as usize)?
+        *self.positions.get(group)?
+    }
+
+    fn live_groups(&self) -> impl Iterator<Item = &Group> {
+        self.groups.iter().filter(|group| !group.is_retired())
     }
 
     /// Has other threads answer with nothing that an input has made doubtful, before anybody hears of that input.
@@ -418,7 +428,9 @@ impl Engine {
                 0..self.groups.len()
             }
         };
-        positions.for_each(|position| self.offers[position].review(&self.shared, now, &self.groups[position]));
+        for (offers, group) in self.offers.iter_mut().zip(&self.groups).take(positions.end).skip(positions.start) {
+            offers.review(&self.shared, now, group);
+        }
     }
 
     fn handle_request(&mut self, now: Instant, request: &Request<'_>) {
@@ -511,11 +523,13 @@ impl Engine {
     }
 
     #[cold]
-    fn handle_news(&mut self, now: Instant, group: GroupId, news: &News) {
+    fn handle_news(&mut self, now: Instant, group: GroupId, news: &News, is_closing: bool) {
         let Some(position) = self.position(group) else { return };
         self.mark_dirty(position);
         // If there is no room and none can be made, an alarm comes back to it.
-        while self.groups[position].handle_news(&mut self.shared, now, news).is_err() && self.release_oldest() {}
+        while self.groups[position].handle_news(&mut self.shared, now, news, is_closing).is_err()
+            && self.release_oldest()
+        {}
     }
 
     #[inline(never)]

@@ -10,6 +10,7 @@ mod caches;
 mod candidate;
 mod change;
 mod content;
+mod cutover;
 mod divergence;
 mod expiry;
 mod follower;
@@ -56,6 +57,7 @@ use left::LeftWrites;
 use readers::Readers;
 use release::Tenure;
 
+pub(crate) use cutover::Source;
 pub(crate) use offers::Offers;
 pub(crate) use quorums::SharedQuorums;
 pub(crate) use read_index::ReadIndex;
@@ -91,6 +93,8 @@ pub(crate) struct Shared {
     pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
     pub(crate) notices: crate::replication::notices::Notices,
+    /// Every group that the engine was created with has a lower id, and no successor has.
+    pub(crate) successors_from: GroupId,
 }
 
 /// What a timer is about.
@@ -181,7 +185,11 @@ pub(crate) struct Group {
     readers: Readers,
     /// What the core has said last.
     news: Option<News>,
-    /// Whether that asks for something that was not done yet.
+    /// Whether its pending change is the group's last one.
+    is_closing: bool,
+    /// The index behind which the group's log begins, if this replica was seeded from the group's sources.
+    seeded_at: Option<LogIndex>,
+    /// Whether the news ask for something that was not done yet.
     has_news: bool,
     /// When it is looked at again, because the log had no room the last time.
     news_retry_at: Option<Instant>,
@@ -233,6 +241,8 @@ impl Group {
             granted_until: Instant(0),
             readers: Readers::default(),
             news: None,
+            is_closing: false,
+            seeded_at: None,
             has_news: false,
             news_retry_at: None,
             begun: Epoch(0),
@@ -370,9 +380,15 @@ impl Group {
     ///
     /// # Errors
     /// The log has no room for the first entry of an epoch: the caller makes room and calls again, or leaves it for a moment.
-    pub(crate) fn handle_news(&mut self, shared: &mut Shared, now: Instant, news: &News) -> Result<(), LogFull> {
+    pub(crate) fn handle_news(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        news: &News,
+        is_closing: bool,
+    ) -> Result<(), LogFull> {
         if self.news.as_ref().is_none_or(|known| known.version < news.version) {
-            (self.news, self.has_news) = (Some(news.clone()), true);
+            (self.news, self.is_closing, self.has_news) = (Some(news.clone()), is_closing, true);
         }
         self.follow_news(shared, now)
     }
@@ -494,6 +510,9 @@ impl Group {
         if let Some(mut leading) = self.leading() {
             leading.end_turn(shared, now, position);
             self.follow_own_fault(shared);
+            if self.is_closing {
+                self.go_on_closing(shared, now);
+            }
         } else if let Role::Follower(_) = self.role {
             self.flush(shared);
             self.apply_committed(shared);
@@ -548,7 +567,12 @@ impl Group {
                 let alarm = leader.next_alarm(&self.config, &self.replica, settings, set);
                 // Somebody may wait to be told what readers have not agreed on.
                 let is_untold = self.tells_agreed && leader.coherence.through() < self.replica.commit;
-                earlier(alarm, self.readers.next_end().filter(|_| is_untold || leader.coherence.held_count() > 0))
+                earlier(
+                    alarm,
+                    self.readers
+                        .next_end()
+                        .filter(|_| is_untold || leader.is_closing || leader.coherence.held_count() > 0),
+                )
             }
             Role::Candidate(candidate) => Some(candidate.ask_at),
             Role::Follower(_) => self.next_tell(),

@@ -23,6 +23,8 @@ pub mod log;
 pub mod machine;
 pub mod message;
 pub mod output;
+#[doc(hidden)]
+pub mod partition;
 pub mod planted;
 pub mod quorum;
 mod replica;

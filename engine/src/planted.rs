@@ -253,8 +253,27 @@ pub mod moves {
     /// A replica that was removed, or whose move was taken back, keeps its keys.
     pub const NEVER_RELEASED: u32 = 21;
 
+    /// A leader takes writes after the last entry of its group.
+    pub const CLOSED_GROUP_WRITES: u32 = 901;
+    /// A write quorum that holds the last entry is enough for a cutover.
+    pub const CUTOVER_BY_QUORUM: u32 = 902;
+    /// A merge leaves the deadlines of the group whose clock is behind where they are.
+    pub const DEADLINES_NOT_DELAYED: u32 = 903;
+    /// Successors know nothing of the read leases that were granted in their sources.
+    pub const LEASES_NOT_INHERITED: u32 = 904;
+    /// Requests for a successor overtake those that wait for its source.
+    pub const SOURCE_OVERTAKEN: u32 = 905;
+
     /// All of them.
-    pub const ALL: &[u32] = &[RELEASED_EARLY, NEVER_RELEASED];
+    pub const ALL: &[u32] = &[
+        RELEASED_EARLY,
+        NEVER_RELEASED,
+        CLOSED_GROUP_WRITES,
+        CUTOVER_BY_QUORUM,
+        DEADLINES_NOT_DELAYED,
+        LEASES_NOT_INHERITED,
+        SOURCE_OVERTAKEN,
+    ];
 }
 
 /// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).

@@ -87,6 +87,14 @@ impl Replica {
         }
     }
 
+    /// Creates the replica of a successor, whose log begins behind `base`.
+    pub(crate) fn seeded(owner: u32, state: State, base: EntryId, time: LogTime) -> Self {
+        let mut notes = Notes::default();
+        notes.note(base.index, state.digest());
+        let (log, effects) = (Log::starting_after(owner, base), Effects::behind(base.index));
+        Self { log, state, commit: base.index, applied: base, time, notes, effects }
+    }
+
     /// Whether the log is equal, through `prev`, to that of whoever holds `prev` and may lead.
     pub(crate) fn knows(&self, pool: &Pool, prev: EntryId) -> bool {
         // What lies before the base is committed and so equal in the logs of all leaders that may send.

@@ -18,6 +18,8 @@
 //! The node's monotonic clock.
 
 mod barrier;
+mod cutover;
+mod gather;
 mod lanes;
 pub mod leaders;
 mod parked;
@@ -30,8 +32,10 @@ mod task;
 mod written;
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::machine::command::Op;
 use crate::output::Token;
 use crate::planted;
 use crate::slots::SlotMap;
@@ -42,6 +46,8 @@ use read_index::ReadIndexes;
 use requests::Requests;
 
 pub use barrier::Barrier;
+pub use cutover::Admission;
+pub use gather::Gather;
 pub use reads::{Read, ReadQueue};
 pub use requests::{Executor, InFlight};
 pub use session::{Floor, Session};
@@ -57,6 +63,8 @@ const RESEND_AFTER: Duration = Duration::from_millis(5);
 /// The same while another node is taking over. The new leader is tried as soon as it is known.
 const RESEND_WHILE_MOVING: Duration = Duration::from_millis(100);
 
+const NEVER: Instant = Instant(u64::MAX);
+
 /// Routes the requests of one CPU.
 #[derive(Debug)]
 pub struct Router<O> {
@@ -65,6 +73,12 @@ pub struct Router<O> {
     table: RoutingTable,
     requests: Requests<O>,
     parked: Parked<O>,
+    /// Requests that wait for the end of a cutover: see [`Router::admit`].
+    held: Parked<O>,
+    /// Retired groups that requests may still be in flight or parked for.
+    draining: Vec<GroupId>,
+    /// Until when a partition, by its first group, waits for the news of successors.
+    news_due: BTreeMap<GroupId, Instant>,
     read_indexes: ReadIndexes,
 }
 
@@ -75,6 +89,8 @@ pub enum Action<L> {
     Execute,
     /// Send it to the leader under this token.
     Forward(L, Token),
+    /// Begin again with [`Router::admit`]: its group has been replaced.
+    Reroute,
     /// End it.
     Fail(Failure),
 }
@@ -126,8 +142,11 @@ impl<O: Copy> Router<O> {
             node,
             request_timeout,
             table: RoutingTable::new(slots),
-            requests: Requests::new(requests_max),
+            requests: Requests::new(requests_max, slots.partition_count()),
             parked: Parked::new(),
+            held: Parked::new(),
+            draining: Vec::new(),
+            news_due: BTreeMap::new(),
             read_indexes: ReadIndexes::new(slots.group_count()),
         }
     }
@@ -140,11 +159,14 @@ impl<O: Copy> Router<O> {
     }
 
     /// Updates the routing table; [`Router::unpark`] should follow. `own` is this incarnation, once it is registered.
-    pub fn update(&mut self, now: Instant, group: GroupId, update: GroupNews, own: Option<ReplicaId>) {
+    /// Returns the groups that are retired from now on.
+    pub fn update(&mut self, now: Instant, group: GroupId, update: GroupNews, own: Option<ReplicaId>) -> Vec<GroupId> {
+        let retired = update.map.as_ref().map(|map| self.cut_over(now, map)).unwrap_or_default();
         let before = self.table.active(group).map(|config| config.leader);
         self.table.update(group, update, own, self.node);
-        let Some((before, active)) = before.zip(self.table.active(group)) else { return };
-        if active.leader != before {
+        if let Some((before, active)) = before.zip(self.table.active(group))
+            && active.leader != before
+        {
             // A former leader that is still a member was healthy when it stepped down, and will answer.
             let is_healthy = active.has_node(before);
             if !is_healthy {
@@ -153,6 +175,7 @@ impl<O: Copy> Router<O> {
             let late = now.saturating_add(if is_healthy { EXECUTOR_GRACE } else { REPLACED_GRACE });
             self.requests.shorten_deadlines(Executor::Node(before), group, late);
         }
+        retired
     }
 
     /// Routes a request to the leader of its group; `None` if it is parked. `path_to` tells how a node that leads the group
@@ -173,7 +196,7 @@ impl<O: Copy> Router<O> {
             return Some(if is_here { Action::Execute } else { Action::Fail(Failure::NotLeader(leader)) });
         }
         let deadline = now.saturating_add(self.request_timeout);
-        let is_next = self.parked.first(task.group).is_none() && self.requests.lanes().is_open(task.group, leader, now);
+        let is_next = self.parked.first(task.group).is_none() && self.is_open(task.group, leader, now);
         match path_to(leader).filter(|_| is_next) {
             Some(path) => Some(self.dispatch((now, deadline), origin, task, (leader, path))),
             None => {
@@ -181,6 +204,11 @@ impl<O: Copy> Router<O> {
                 (!self.parked.insert(task.group, parked)).then_some(Action::Fail(Failure::Unreachable))
             }
         }
+    }
+
+    #[inline]
+    fn is_open(&self, group: GroupId, leader: NodeId, now: Instant) -> bool {
+        self.requests.lanes().is_open(group, leader, now) && !self.table.is_closing(group)
     }
 
     #[inline]
@@ -195,7 +223,7 @@ impl<O: Copy> Router<O> {
         let Some(token) = self.begin_task(now, origin, Executor::Node(leader), task) else {
             return Action::Fail(Failure::Full);
         };
-        self.requests.keep(token, leader, task, deadline);
+        self.requests.keep(token, leader, task, deadline.saturating_add(patience(task)));
         Action::Forward(link, token)
     }
 
@@ -205,13 +233,17 @@ impl<O: Copy> Router<O> {
         now: Instant,
         path_to: impl Fn(NodeId, GroupId) -> Option<Path<L>>,
     ) -> Vec<(O, StoredTask, Action<L>)> {
-        const NEVER: Instant = Instant(u64::MAX);
         let mut unparked = Vec::new();
+        self.news_due.retain(|_, due| now < *due);
         for group in self.parked.groups() {
+            if self.table.is_retired(group) {
+                self.unpark_retired(now, group, &mut unparked);
+                continue;
+            }
             let (leader, lanes) = (self.table.leader(group), self.requests.lanes());
             // A request at its deadline skips the backoff for one last attempt.
             let at = if self.parked.first(group).is_some_and(|first| first.deadline <= now) { NEVER } else { now };
-            let open = leader.filter(|leader| lanes.is_open(group, *leader, at));
+            let open = leader.filter(|leader| self.is_open(group, *leader, at));
             let route = open.and_then(|leader| Some((leader, path_to(leader, group)?)));
             let (executed, until) =
                 (lanes.executed(group), if route.is_some() || leader.is_none() { NEVER } else { now });
@@ -224,6 +256,7 @@ impl<O: Copy> Router<O> {
                 unparked.push((parked.origin, parked.task, action));
             }
         }
+        self.release_held(now, &mut unparked);
         unparked
     }
 
@@ -237,19 +270,19 @@ impl<O: Copy> Router<O> {
     #[inline]
     pub fn begin_task(&mut self, now: Instant, origin: O, executor: Executor, task: &Task<'_>) -> Option<Token> {
         let request = InFlight { origin, executor, effect: task.effect(), group: task.group };
-        match if executor == Executor::Here { 0 } else { task.command.patience_ns() } {
-            // If this node steps down while the read waits, it goes to the next leader.
-            0 if executor == Executor::Here && request.effect == Effect::None && task.hops == 0 => {
-                let token = self.begin(now, request)?;
-                self.requests.keep_copy(token, task, now.saturating_add(self.request_timeout));
-                Some(token)
-            }
-            0 => self.begin(now, request),
-            wait => {
-                let timeout = self.request_timeout + EXECUTOR_GRACE + Duration::from_nanos(wait);
-                self.requests.add_blocking(request, now.saturating_add(timeout))
-            }
+        let deadline = now.saturating_add(self.request_timeout);
+        if executor != Executor::Here {
+            return match patience(task) {
+                Duration::ZERO => self.begin(now, request),
+                wait => self.requests.add_blocking(request, deadline.saturating_add(EXECUTOR_GRACE + wait)),
+            };
         }
+        let token = self.begin(now, request)?;
+        // If this node stops leading while the request waits for something else than its entry, it goes to the next leader.
+        if task.hops == 0 && (request.effect == Effect::None || matches!(task.command.op, Op::Lease | Op::LeaseRenew)) {
+            self.requests.keep_copy(token, task, deadline.saturating_add(patience(task)));
+        }
+        Some(token)
     }
 
     /// Takes a request that has its answer; `None` if it has ended before (R1).
@@ -271,8 +304,11 @@ impl<O: Copy> Router<O> {
         let (kept, request) = (self.requests.take_kept(token), self.requests.take(token)?);
         let retry = retry_of(request.origin);
         let failure = match (kept.filter(|_| retry != Retry::Never), request.executor) {
-            (Some((task, deadline)), _) if deadline > now => {
-                let is_ordered = request.effect == Effect::Write && retry == Retry::InOrder;
+            (Some((task, until)), _) if until > now => {
+                // Later requests overtake a blocked one in any case, and a renewal may be repeated at any time.
+                let commutes = !patience(&task.task()).is_zero() || task.task().command.op == Op::LeaseRenew;
+                let is_ordered = request.effect == Effect::Write && retry == Retry::InOrder && !commutes;
+                let (task, deadline) = self.for_resending(now, task, until);
                 let resend = sequence.map(|sequence| Resend { sequence, is_ordered });
                 if self.parked.insert(group, ParkedTask { origin: request.origin, task, deadline, resend }) {
                     return None;
@@ -315,8 +351,17 @@ impl<O: Copy> Router<O> {
         let Some((task, deadline)) = kept.filter(|(_, deadline)| is_safe && *deadline > now) else {
             return Some((request, Failure::Unanswered(request.executor)));
         };
+        let (task, deadline) = self.for_resending(now, task, deadline);
         let parked = ParkedTask { origin: request.origin, task, deadline, resend: None };
         (!self.parked.insert(request.group, parked)).then_some((request, Failure::Unreachable))
+    }
+
+    /// Returns a copy that may be sent `until` some time, and how long it may be parked. A blocking command keeps the wait that it has left.
+    fn for_resending(&self, now: Instant, mut task: StoredTask, until: Instant) -> (StoredTask, Instant) {
+        if !patience(&task.task()).is_zero() {
+            task.set_patience(until.since(now).saturating_sub(self.request_timeout));
+        }
+        (task, until.min(now.saturating_add(self.request_timeout)))
     }
 
     /// Returns a forwarded request or a local read, if its copy was kept.
@@ -333,7 +378,7 @@ impl<O: Copy> Router<O> {
     /// Whether requests are parked. Then [`Router::unpark`] is due about every millisecond.
     #[must_use]
     pub fn has_parked(&self) -> bool {
-        !self.parked.is_empty()
+        !self.parked.is_empty() || !self.held.is_empty()
     }
 
     /// Returns how many requests are in flight.
@@ -348,4 +393,10 @@ impl<O: Copy> Router<O> {
     pub fn remote_len(&self) -> usize {
         self.requests.remote_len()
     }
+}
+
+/// Returns how long a command may block.
+#[inline]
+fn patience(task: &Task<'_>) -> Duration {
+    Duration::from_nanos(task.command.patience_ns())
 }

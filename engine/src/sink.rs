@@ -37,6 +37,7 @@ mod guard;
 mod kept;
 mod proposals;
 mod stream;
+mod succession;
 
 use core::fmt;
 use core::time::Duration;
@@ -53,6 +54,8 @@ pub use guard::Guard;
 pub use kept::Kept;
 pub use proposals::Settled;
 use stream::{Next, Stream};
+#[doc(hidden)]
+pub use succession::{Overlap, claim_among, covering};
 
 /// How a database is written to.
 #[derive(Clone, Debug)]
@@ -269,6 +272,8 @@ pub struct Sink {
     /// Rows in questions that are not answered.
     rows_under_way: usize,
     settled: Vec<Settled>,
+    /// Retired groups of which the database has everything, with its mark.
+    finished: BTreeMap<GroupId, Mark>,
 }
 
 /// When a group is looked after again that somebody else has claimed, or whose state cannot be read, if it is still written from here
@@ -283,7 +288,15 @@ impl Sink {
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         let (streams, queue) = (BTreeMap::new(), BTreeSet::new());
-        Self { settings, streams, queue, last_ask: 0, rows_under_way: 0, settled: Vec::new() }
+        Self {
+            settings,
+            streams,
+            queue,
+            last_ask: 0,
+            rows_under_way: 0,
+            settled: Vec::new(),
+            finished: BTreeMap::new(),
+        }
     }
 
     /// Has a group written from here until [`Sink::leave`]; nothing changes if it is already.
@@ -291,8 +304,30 @@ impl Sink {
         let is_known = self.streams.get(&group).is_some_and(|stream| stream.is_by(right));
         let Some(applied) = engine.applied(group).filter(|_| !is_known) else { return };
         self.leave(group);
-        self.streams.insert(group, Stream::new(engine, group, right, applied.index));
+        let inherited = self.inherited(engine, group);
+        self.streams.insert(group, Stream::new(engine, group, right, (applied.index, inherited)));
         self.look_at(now, group);
+    }
+
+    /// Returns the mark that a successor inherits in the database if that has all of its sources, and where its own log begins.
+    fn inherited(&self, engine: &Engine, group: GroupId) -> Option<(Mark, LogIndex)> {
+        let base = engine.seeded_at(group)?;
+        let marks = engine.sources_of(group).map(|source| self.finished.get(&source).copied());
+        Some((succession::oldest(marks)?, base))
+    }
+
+    /// As [`Sink::leave`], if successors have replaced the group.
+    #[doc(hidden)]
+    pub fn leave_if_retired(&mut self, engine: &Engine, group: GroupId) {
+        if engine.has_group(group) {
+            return;
+        }
+        self.finished.retain(|group, _| engine.successors_of(*group).is_some());
+        // The last entry of a group changes nothing.
+        let last = engine.told(group).map(LogIndex::previous);
+        let stream = self.streams.get(&group).filter(|stream| last.is_some_and(|last| stream.through() >= last));
+        self.finished.extend(stream.and_then(|stream| Some((group, stream.guard().previous?))));
+        self.leave(group);
     }
 
     /// Has a group written from here no more.
@@ -306,6 +341,7 @@ impl Sink {
 
     /// Looks at what has been applied of a group since the last time.
     pub fn look(&mut self, now: Instant, engine: &Engine, group: GroupId) {
+        self.leave_if_retired(engine, group);
         let Some(stream) = self.streams.get_mut(&group) else { return };
         stream.look(&self.settings, engine);
         if stream.has_proposals() {
@@ -323,7 +359,8 @@ impl Sink {
             && self.has_room()
         {
             self.queue.pop_first();
-            let stream = self.streams.get_mut(&group).expect("whoever leaves takes its place in the queue along");
+            self.leave_if_retired(engine, group);
+            let Some(stream) = self.streams.get_mut(&group) else { continue };
             stream.due = None;
             if stream.is_early(engine) {
                 self.look_at(now.saturating_add(AGREED_WITHIN), group);
@@ -389,6 +426,7 @@ impl Sink {
         (group, number): (GroupId, u64),
         (answer, refused): (Answer, &[Refused]),
     ) {
+        self.leave_if_retired(engine, group);
         let Some(stream) = self.streams.get_mut(&group).filter(|stream| stream.waits_for(number)) else { return };
         self.rows_under_way -= stream.rows_under_way();
         stream.look(&self.settings, engine);

@@ -122,6 +122,12 @@ impl SlotRange {
         self.first <= slot && slot <= self.last
     }
 
+    /// Whether some slot lies in both.
+    #[must_use]
+    pub fn overlaps(&self, other: Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
+
     /// Returns how many slots lie inside; at least 1.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -149,6 +149,8 @@ pub struct Stats {
     pub retirements: u64,
     /// Pairs of an actor and a slot with pending writes.
     streams: usize,
+    /// Numbers the pending writes of all groups, so that those of two groups can be merged.
+    arrivals: u64,
 }
 
 impl<'a> Submission<'a> {
@@ -174,6 +176,12 @@ impl Versions {
     pub fn takes(command: &[u8]) -> bool {
         // The flags byte rules out all but extension commands without decoding.
         command.get(1) == Some(&0x80) && Command::decode(command).is_ok_and(|command| Kind::of(&command).is_some())
+    }
+
+    /// Whether a request concerns a whole group, although it has a key.
+    pub(crate) fn is_group_wide(command: &Command<'_>) -> bool {
+        use request::Verb;
+        matches!(Verb::of(command), Some(Verb::Conflicts(_) | Verb::Sync | Verb::SetPaused(_)))
     }
 
     /// Whether a command that another node has sent is for [`Versions::receive`].
@@ -283,6 +291,11 @@ impl Versions {
     fn review_groups(&mut self, engine: &Engine, now: Instant) {
         if !core::mem::take(&mut self.needs_review) {
             return;
+        }
+        for (_, mut source) in self.groups.extract_if(.., |id, _| !engine.has_group(*id)).collect::<Vec<_>>() {
+            for (id, slots) in engine.successors() {
+                self.groups.entry(id).or_insert_with(|| Group::new(id)).inherit(&mut source, slots);
+            }
         }
         for site in engine.sites() {
             site.named().chain(site.connected.iter().copied()).for_each(|replica| self.node.note_incarnation(replica));

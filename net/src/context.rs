@@ -23,10 +23,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
-use dashmap::DashMap;
+use dashmap::{DashMap, DashSet};
 use parking_lot::{Mutex, RwLock};
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::CpuId;
+use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::sync::lines::leased::LeasedReader;
 
 use crate::resp::session::{AclLogEntry, ClientRecord, Password, Pause};
@@ -62,9 +62,11 @@ pub(crate) struct Shared {
     pub denials: Mutex<VecDeque<AclLogEntry>>,
     /// Clients that keep copies of what they read.
     pub trackers: AtomicUsize,
-    /// By group: whether the CPU on which it lives hears of all its changes.
-    pub heard: Box<[AtomicBool]>,
-    /// By group: what other CPUs may answer, once the one on which it lives runs.
+    /// By first group of a partition: whether the CPU on which it lives hears of all its changes.
+    heard: Box<[AtomicBool]>,
+    /// The successors of which that is true.
+    heard_successors: DashSet<GroupId>,
+    /// By first group of a partition: what other CPUs may answer, once the one on which it lives runs.
     pub lines: Box<[std::sync::OnceLock<LeasedReader>]>,
     pause_until_us: AtomicU64,
     is_pause_for_writes: AtomicBool,
@@ -100,6 +102,7 @@ impl Shared {
             denials: Mutex::new(VecDeque::new()),
             trackers: AtomicUsize::new(0),
             heard: facts.groups().map(|_| AtomicBool::new(false)).collect(),
+            heard_successors: DashSet::new(),
             lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
             pause_until_us: AtomicU64::new(0),
             is_pause_for_writes: AtomicBool::new(false),
@@ -118,6 +121,22 @@ impl Shared {
     /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.
     pub(crate) fn feature_version(&self) -> FeatureVersion {
         self.upgrade.version()
+    }
+
+    /// Whether this node hears of all changes of a group.
+    pub(crate) fn is_heard(&self, group: GroupId) -> bool {
+        self.heard
+            .get(group.0 as usize)
+            .map_or_else(|| self.heard_successors.contains(&group), |heard| heard.load(Ordering::Acquire))
+    }
+
+    /// Sets that; returns what it was before.
+    pub(crate) fn set_heard(&self, group: GroupId, is_heard: bool) -> bool {
+        match self.heard.get(group.0 as usize) {
+            Some(heard) => heard.swap(is_heard, Ordering::AcqRel),
+            None if is_heard => !self.heard_successors.insert(group),
+            None => self.heard_successors.remove(&group).is_some(),
+        }
     }
 
     /// Returns the counters of one CPU.

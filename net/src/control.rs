@@ -31,6 +31,7 @@
 //! One, named `control`. It meets the CPUs in the exchange only.
 
 mod balance;
+mod known;
 mod links;
 pub mod meeting;
 mod probes;
@@ -64,6 +65,7 @@ use crate::transport::{
 };
 use crate::wire::{BodyLimits, FrameReader, Role, Stage};
 
+use self::known::Known;
 use self::links::{Link, LinkState};
 use self::probes::Probe;
 use self::run::REGISTER_EVERY;
@@ -84,8 +86,7 @@ pub(crate) struct Control {
     /// Drawn at the start of this process.
     nonce: u64,
     run: Option<ReplicaId>,
-    /// The version of the last news of each group, by number; 0 before the first.
-    versions: Vec<u64>,
+    known: Known,
     links: Vec<Link>,
     visitors: Vec<Visitor>,
     probes: Vec<Probe>,
@@ -138,7 +139,7 @@ impl Control {
         let mut control = Self {
             members: Arc::new(Members::configured(&facts)),
             links: others.map(link).collect(),
-            versions: vec![0; facts.placement.slots().group_count() as usize],
+            known: Known::new(facts.placement.slots()),
             upgrade: Upgrade::new(&part),
             facts,
             shared,

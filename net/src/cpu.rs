@@ -37,6 +37,7 @@ mod ending;
 mod events;
 mod failures;
 mod front;
+mod gathers;
 mod info;
 mod key_events;
 mod lines;
@@ -76,6 +77,7 @@ use quorate_engine::engine::{Engine, Input};
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, ReplicaId};
 use quorate_engine::message::Message;
 use quorate_engine::output::{Outcome, Output, Refusal, Token};
+use quorate_engine::partition::first_group;
 use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::Task;
 use quorate_engine::slots::slot_of;
@@ -203,6 +205,7 @@ impl Cpu {
         if !self.front.questions.is_empty() {
             self.answer_questions();
         }
+        has_worked |= self.front.gathers.has_due() && self.continue_gathers();
         has_worked |= self.front.readers.has_due() && self.go_on_reading();
         // What was answered just now may let a connection go on.
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
@@ -245,6 +248,7 @@ impl Cpu {
             || self.front.mailboxes.has_records()
             || self.front.readers.has_due()
             || self.front.listings.is_due()
+            || self.front.gathers.has_due()
         {
             return None;
         }
@@ -272,6 +276,7 @@ impl Cpu {
             && !self.front.router.has_parked()
             && !self.front.backlog.has_reads()
             && !self.front.listings.is_due()
+            && !self.front.gathers.has_due()
             && !is_waiting;
         // Followers are told what was committed last: nobody will be there to tell them later.
         is_idle && self.versions.is_idle() && !self.engine.owes_notices() && self.front.all_flushed()
@@ -307,7 +312,7 @@ impl Cpu {
             self.follow_leaders();
             self.report_quorums();
             // One more connection to a node that is connected is no change by itself.
-            self.front.note_hearing(&self.engine, self.front.facts.groups());
+            self.front.note_hearing(&self.engine, &self.front.home_groups());
         }
         self.sample_load(now);
         self.front.obey_kills();
@@ -342,8 +347,9 @@ impl Cpu {
         let is_news = !mail.groups.is_empty() || mail.members.is_some() || mail.run.is_some();
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, news) in mail.groups {
-            self.front.router.update(self.front.now, group, news, self.front.run);
-            self.front.note_hearing(&self.engine, [group].into_iter());
+            let retired = self.front.router.update(self.front.now, group, news, self.front.run);
+            self.front.note_hearing(&self.engine, &retired);
+            self.front.note_hearing(&self.engine, &[group]);
         }
         if let Some(policy) = mail.quorum_policy {
             self.set_quorum_policy(policy);
@@ -355,17 +361,21 @@ impl Cpu {
             self.front.run = Some(run);
             self.engine.register(run);
             // What came before was kept for this.
-            groups = self.front.facts.groups().collect();
+            groups = self.front.home_groups();
         }
         if self.front.run.is_some() {
             groups.retain(|group| self.front.facts.home_of(*group) == self.front.id);
             for group in groups {
-                let Some(news) = self.front.router.table().news(group).map(Arc::clone) else { continue };
-                if !news.learners.is_empty() {
+                let Some(update) = self.front.router.table().get(group).cloned() else { continue };
+                if !update.news.learners.is_empty() {
                     self.front.shared.huge_pages.avoid(self.front.now);
                 }
-                for output in self.engine.handle(self.front.now, Input::News { group, news: &news }) {
+                for output in self.engine.handle_group_news(self.front.now, group, &update) {
                     self.front.perform(output);
+                }
+                if update.map.is_some() {
+                    // The engine did not have a new successor when the table got it.
+                    self.front.note_hearing(&self.engine, &[group]);
                 }
             }
         }
@@ -501,7 +511,7 @@ impl Cpu {
             }
             self.review_versions();
         }
-        self.front.note_hearing(&self.engine, self.front.facts.groups());
+        self.front.note_hearing(&self.engine, &self.front.home_groups());
     }
 
     /// Handles a message of a replica.
@@ -528,9 +538,9 @@ const SPARE_BYTES_MAX: usize = 16 << 10;
 fn task_of<'a>(facts: &Facts, group: GroupId, request: &wire::Request<'a>) -> Task<'a> {
     let RequestHead { level, hops, read_after, .. } = request.head;
     let slots = facts.placement.slots();
-    // A command without keys is about its whole group, and stands at the group's first slot.
-    let slot = if request.command.op.is_keyless() && group.0 < slots.group_count() {
-        slots.slots_of(group).first
+    // A command without keys is about its whole group, and stands at the first slot of its partition.
+    let slot = if request.command.op.is_keyless() {
+        slots.slots_of(first_group(slots, group)).first
     } else {
         slot_of(request.command.routing_key())
     };
@@ -626,7 +636,9 @@ impl Front {
                         takeover.asked_at.get_or_insert(now);
                     });
                 }
-                self.shared.exchange.ask(group, ask);
+                if !self.hold_activation(group, ask) {
+                    self.shared.exchange.ask(group, ask);
+                }
             }
             Output::Publish { channel, message } => {
                 let publish = Publish { audience: Audience::Channel, channel, payload: message };

@@ -90,6 +90,8 @@ pub(crate) struct Growth {
     /// How many nodes form it; also its replica count.
     pub(crate) founders: u16,
     pub(crate) partitions: u32,
+    /// The busy time above which groups are moved and split, in percent; `None` for the defaults.
+    pub(crate) split_at_percent: Option<u64>,
 }
 
 /// Why a cluster did not start.

@@ -195,7 +195,7 @@ impl Node {
 
     fn start_sink(&mut self, wished: Option<mpsc::Receiver<Wish>>) -> Result<(), StartError> {
         if let Some((settings, wished)) = self.facts.settings.sink().zip(wished) {
-            let thread = sink::start(settings, Arc::clone(&self.shared), wished);
+            let thread = sink::start(settings, self.facts.placement.slots(), Arc::clone(&self.shared), wished);
             self.sink = Some(thread.map_err(StartError::Thread)?);
         }
         Ok(())

@@ -27,7 +27,7 @@ use parking_lot::{Condvar, Mutex};
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId};
 use quorate_engine::sink::{self, Answer, Ask, Batch, Guard, Kept, Progress, Question, Row};
-use quorate_engine::slots::SlotRange;
+use quorate_engine::slots::{SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
 use crate::clock;
@@ -171,7 +171,7 @@ pub(crate) struct Refused {
 /// One kind of database.
 trait Database {
     /// Connects, and makes what is needed there.
-    fn open(&mut self, history: u64) -> Result<(), String>;
+    fn open(&mut self, history: u64, partitions: SlotMap) -> Result<(), String>;
 
     /// Answers all questions in one transaction. After an error nobody knows what was done, and it has to be opened again.
     fn answer(&mut self, requests: &[Request]) -> Result<Done, String>;
@@ -182,8 +182,8 @@ trait Database {
     /// Returns up to [`PAGE_ROWS_MAX`] rows of some slots behind `after`, in the order of slot and key.
     fn read(&mut self, slots: SlotRange, after: Option<&Row>) -> Result<Vec<Row>, String>;
 
-    /// Whether a full copy of the group was begun and not finished.
-    fn is_partial(&mut self, group: GroupId) -> Result<bool, String>;
+    /// Whether a full copy of the group was begun and not finished, or the rows here may be only those of some of its successors.
+    fn is_partial(&mut self, group: GroupId, slots: SlotRange) -> Result<bool, String>;
 
     /// Returns how old the rows of a group are, if other nodes have copies of their own; `None`: all write to this one.
     fn age(&self, group: GroupId, slots: SlotRange) -> Result<Option<Age>, String>;
@@ -342,6 +342,7 @@ pub(crate) fn values(address: &str, keys: &[&str]) -> Result<BTreeMap<String, St
 /// Starts the thread that writes.
 pub(crate) fn start(
     settings: &SinkSettings,
+    partitions: SlotMap,
     shared: Arc<Shared>,
     wished: mpsc::Receiver<Wish>,
 ) -> std::io::Result<JoinHandle<()>> {
@@ -354,6 +355,7 @@ pub(crate) fn start(
         give_way();
         let writer = Writer {
             shared: &shared,
+            partitions,
             shown,
             wished,
             failures_in_a_row: 0,
@@ -379,6 +381,7 @@ fn give_way() {
 
 struct Writer<'a> {
     shared: &'a Shared,
+    partitions: SlotMap,
     /// Which database it is, without its password.
     shown: String,
     wished: mpsc::Receiver<Wish>,
@@ -395,7 +398,7 @@ impl Writer<'_> {
         let mut history = None;
         while let Some(wishes) = self.next_wishes() {
             while !self.is_open {
-                match self.history(&mut history).and_then(|history| database.open(history)) {
+                match self.history(&mut history).and_then(|history| database.open(history, self.partitions)) {
                     Ok(()) => (self.is_open, self.verify_at) = (true, Some(clock::now())),
                     Err(why) => self.note_failure(why),
                 }

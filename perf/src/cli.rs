@@ -199,7 +199,7 @@ struct FaultsArgs {
     /// Stop after this many rounds
     #[arg(long, group = "limit", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     rounds: Option<u32>,
-    /// Inject only these faults; kill-leader also reports write downtime
+    /// Inject only these faults, and order no moves, splits or merges; kill-leader also reports write downtime
     #[arg(long, value_enum, default_value_t = Selection::All)]
     only: Selection,
     /// Read and write registers with QUORUM.GET and QUORUM.SET

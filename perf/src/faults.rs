@@ -16,6 +16,7 @@ pub mod clients;
 pub mod history;
 pub mod network;
 pub mod nodes;
+mod operator;
 pub mod plan;
 pub mod watch;
 
@@ -34,6 +35,7 @@ use clients::{Clients, Commands, Load};
 use history::{COUNTER, Call, Ending, Tally, text_of, violations};
 use network::Cut;
 use nodes::{Nodes, Shape};
+use operator::Operator;
 use plan::{Fault, Kind, Round, Selection, Victim};
 use watch::Watch;
 
@@ -156,7 +158,12 @@ impl Run {
         };
         let load = Load { round: round.number, nodes: self.shape.nodes, clients: self.clients, seed: self.seed, probe };
         let (watch, mut clients) = (Watch::start(self.shape.nodes), Clients::start_with(&load, commands));
+        let seed = self.seed.wrapping_add(u64::from(round.number) << 32);
+        let operator = (self.selection == Selection::All).then(|| Operator::start(self.shape.nodes, seed));
         perform(nodes, round)?;
+        if let Some(operator) = operator {
+            eprintln!("round {}: {} moves, splits and merges were ordered", round.number, operator.stop()?);
+        }
         let mut found = Vec::new();
         let healed = Instant::now();
         nodes.heal()?;
@@ -305,7 +312,7 @@ fn find(nodes: &Nodes, victim: Victim) -> Option<u16> {
         Victim::Node(node) => Some(node),
         Victim::Leader(group) => {
             let reports = nodes.ids().into_iter().filter(|id| nodes.is_well(*id)).find_map(|id| Nodes::status(id).ok());
-            reports?.groups.iter().find(|known| known.group == group).map(|known| known.leader)
+            reports?.groups.get(group as usize).map(|known| known.leader)
         }
     }
 }
@@ -327,7 +334,7 @@ fn cuts(node: u16, kind: Kind, ids: &[u16]) -> BTreeSet<Cut> {
 /// Returns a counter that lies in `group`, and a node that does not lead that.
 fn probe(round: u32, group: u32) -> Result<(String, u16)> {
     let report = Nodes::status(1)?;
-    let group = report.groups.iter().find(|known| known.group == group).context("there is no such group")?;
+    let group = report.groups.get(group as usize).context("there is no such group")?;
     let [first, last] = group.slots;
     let mut keys = (0..).map(|number: u32| format!("{COUNTER}{round}:probe:{number}"));
     let key = keys.find(|key| (first..=last).contains(&slot_of(key.as_bytes()).0)).context("every slot has a key")?;

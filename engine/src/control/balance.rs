@@ -36,7 +36,7 @@ use stability::Stability;
 
 pub use load::{CpuReport, LoadReport};
 pub(super) use order::Notice;
-pub use order::{Cause, Decision, Move, Order, OrderError, Transfer, describe};
+pub use order::{Cause, Decision, Move, Order, OrderError, Reshape, Transfer, describe};
 
 const COPIES_PER_NODE_MAX: usize = 8;
 const TRANSFERS_MAX: usize = 8;
@@ -50,6 +50,8 @@ const PLANNED_SHOWN_MAX: usize = 1000;
 pub struct BalanceSettings {
     /// Whether it moves anything by itself.
     pub is_automatic: bool,
+    /// Whether it may split a group that overloads a CPU by itself, and merge the parts later.
+    pub may_split: bool,
     /// The busy time of a CPU above which it is relieved, in percent.
     pub capacity_percent: u64,
     /// How long a group stays where its load has taken it.
@@ -62,6 +64,7 @@ impl Default for BalanceSettings {
     fn default() -> Self {
         Self {
             is_automatic: true,
+            may_split: false,
             capacity_percent: 90,
             cool_down: Duration::from_secs(60),
             settle: Duration::from_secs(2),
@@ -100,7 +103,9 @@ pub struct Progress {
     pub paused: bool,
     /// The moves that have begun.
     pub moving: Vec<Move>,
-    /// The first of those that would even out the counts.
+    /// The splits and merges that have begun.
+    pub reshaping: Vec<Reshape>,
+    /// The first of the moves that would even out the counts.
     pub planned: Vec<Move>,
     /// How many there are in all.
     pub planned_count: usize,
@@ -147,6 +152,9 @@ impl Balancer {
         // A failed move is taken back even while paused: its group would be left with a replica too few.
         let mut decisions = self.reverts(state, now);
         if decisions.is_empty() && !self.is_paused(state) && self.stability.are_nodes_settled(now) {
+            if let Some(merge) = self.loads.merge(&settings, now, state) {
+                return Some(decide(state, vec![merge]));
+            }
             let idle: Vec<GroupId> =
                 state.pinned().filter(|group| state.pin_cause(*group) == Some(Cause::Load)).collect();
             if !idle.is_empty() && self.loads.has_calmed(&settings, now) {
@@ -163,16 +171,24 @@ impl Balancer {
             .iter()
             .filter(|it| it.cause != Cause::Revert)
             .for_each(|decision| self.stability.expect(&decision.step));
-        let version = |decision: &Decision| state.group(decision.step.group).map_or(0, |record| record.version());
-        let decisions: Vec<(u64, Decision)> = decisions.into_iter().map(|it| (version(&it), it)).collect();
-        (!decisions.is_empty()).then_some(Order::Decide(decisions))
+        (!decisions.is_empty()).then(|| decide(state, decisions))
     }
 
-    /// Checks what the replicated state cannot: that the target of an operator's move has room.
+    /// Checks what the replicated state cannot: that the targets of an operator's move or merge have room.
     pub(super) fn check(&self, state: &State, now: Instant, order: &Order) -> Result<(), OrderError> {
-        let Order::MoveReplica(group, transfer) = *order else { return Ok(()) };
-        state.check_order(order)?;
-        self.loads.room(state, now).check(group, transfer.to)
+        if let Order::MoveReplica(..) | Order::Reshape(_) = order {
+            state.check_order(order)?;
+        }
+        match *order {
+            Order::MoveReplica(group, transfer) => self.loads.room(state, now).check(group, transfer.to),
+            Order::Reshape(Reshape::Merge { first, second }) => self.loads.room(state, now).check_merge(first, second),
+            Order::Reshape(_)
+            | Order::Decide(_)
+            | Order::MoveLeader(..)
+            | Order::Unpin(_)
+            | Order::Pause(_)
+            | Order::Adopt(_) => Ok(()),
+        }
     }
 
     /// Answers a read of the core's keys, if it is a [`Query`].
@@ -194,7 +210,15 @@ impl Balancer {
         let planned_count = planned.len();
         planned.truncate(PLANNED_SHOWN_MAX);
         let moving = group_ids(state).filter_map(|group| state.move_of(group)).take(PLANNED_SHOWN_MAX).collect();
-        Progress { paused: self.is_paused(state), moving, planned, planned_count, pinned: state.pinned().collect() }
+        let reshaping = state.reshapes().take(PLANNED_SHOWN_MAX).cloned().collect();
+        Progress {
+            paused: self.is_paused(state),
+            moving,
+            reshaping,
+            planned,
+            planned_count,
+            pinned: state.pinned().collect(),
+        }
     }
 
     fn is_paused(&self, state: &State) -> bool {
@@ -243,7 +267,11 @@ impl Balancer {
         let (mut pace, mut room) = (Pace::of(state), self.loads.room(state, now));
         let are_leaders_settled = self.stability.are_leaders_settled(now);
         let begin = |step: Move| {
-            let is_copying = |moved: Transfer| groups[step.group.0 as usize].uncopied.contains(&moved.from);
+            let is_copying = |moved: Transfer| {
+                groups
+                    .binary_search_by_key(&step.group, |placed| placed.group)
+                    .is_ok_and(|at| groups[at].uncopied.contains(&moved.from))
+            };
             // The target of a drain changes before it has copied much.
             let step = match step.replica.is_some_and(is_copying) {
                 true if are_leaders_settled => step,
@@ -293,6 +321,11 @@ impl Pace {
     }
 }
 
+fn decide(state: &State, decisions: Vec<Decision>) -> Order {
+    let version = |decision: &Decision| state.group(decision.step.group).map_or(0, |record| record.version());
+    Order::Decide(decisions.into_iter().map(|decision| (version(&decision), decision)).collect())
+}
+
 fn group_ids(state: &State) -> impl Iterator<Item = GroupId> {
     state.groups().map(|record| record.active().group)
 }
@@ -302,11 +335,18 @@ fn placed(state: &State) -> Vec<Placed> {
     let is_up = |node: &NodeId| state.live_incarnation(*node).is_some();
     let placed = |group| {
         let (nodes, leader) = state.counted_placement(group);
-        let is_free = state.pin_cause(group).is_none() && state.is_led(group);
+        let is_free = state.pin_cause(group).is_none() && state.is_led(group) && !state.is_source(group);
         let is_moving = state.move_of(group).is_some_and(|moving| moving.replica.is_some());
         let learners = state.group(group).filter(|_| is_moving).into_iter().flat_map(|record| record.learners());
         let (uncopied, moves_replicas) = (learners.map(|run| run.node).collect(), is_free && nodes.iter().all(is_up));
-        Placed { nodes: nodes.to_vec(), uncopied, leader: leader.filter(is_up), moves_replicas, moves_leader: is_free }
+        Placed {
+            group,
+            nodes: nodes.to_vec(),
+            uncopied,
+            leader: leader.filter(is_up),
+            moves_replicas,
+            moves_leader: is_free,
+        }
     };
     group_ids(state).map(placed).collect()
 }

@@ -143,9 +143,9 @@ impl Planner {
             if let Some(seen) = self.seen.get_mut(&group).filter(|_| view.is_copying(asked)) {
                 seen.at = now;
             }
-            let is_stuck = record.pending().is_some_and(|change| {
-                self.is_late(record, change.config.epoch, now) || !change.config.leader_replica().is_some_and(is_well)
-            });
+            let is_stuck = record
+                .pending()
+                .is_some_and(|change| self.is_late(record, change.config.epoch, now) || view.is_doomed(change));
             let leader = record.active().leader_replica();
             let leads_well = leader.is_some_and(|leader| is_well(leader) && !is_unable(leader));
             let has_quorum = |run: ReplicaId| !detector.is_unable(run, group, &BTreeMap::new());
@@ -420,9 +420,20 @@ impl View<'_> {
             && self.well().iter().all(|member| config.members.contains(member))
     }
 
+    /// Whether the pending change lacks a replica that it cannot do without: its leader, or any member for a cutover.
+    fn is_doomed(&self, change: &Change) -> bool {
+        !change.config.leader_replica().is_some_and(self.is_well)
+            || (self.is_closing() && self.well().len() < change.config.members.len())
+    }
+
+    /// Whether the pending change is the group's last one.
+    fn is_closing(&self) -> bool {
+        self.state.final_epoch(self.record.active().group).is_some()
+    }
+
     /// Whether this is what is pending already.
     fn is_pending(&self, planned: &Planned) -> bool {
-        self.record.pending().is_some_and(|Change { config, kind }| {
+        self.record.pending().filter(|_| !self.is_closing()).is_some_and(|Change { config, kind }| {
             *kind == planned.kind
                 && (config.leader, config.write_quorum) == (planned.leader, planned.write_quorum)
                 && config.members == planned.members

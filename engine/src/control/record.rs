@@ -158,6 +158,22 @@ impl Record {
         Self { active: first, pending: None, next, is_uncertain: false, learners: Vec::new(), version: 1 }
     }
 
+    /// Creates the record of a group that takes slots from `sources`, with the members of the first of them. Its epochs are
+    /// greater than theirs, so fencing tokens keep growing.
+    pub(super) fn succeeding(sources: &[&Self], group: GroupId, slots: SlotRange) -> Self {
+        let epoch = sources.iter().map(|source| source.next).max().expect("a successor has a source");
+        let (first, is_uncertain) =
+            (GroupConfig { group, slots, epoch, ..sources[0].active.clone() }, sources[0].is_uncertain);
+        let version = sources.iter().map(|source| source.version + 1).max().unwrap_or(1);
+        Self { is_uncertain, version, ..Self::new(first) }
+    }
+
+    /// Has the leader go on in another epoch with the same members, which supersedes any other change.
+    pub(super) fn renew(&mut self) -> Option<Epoch> {
+        let GroupConfig { epoch, members, write_quorum, .. } = self.active.clone();
+        self.change_live(epoch, self.active.leader_replica()?, members, write_quorum).ok()
+    }
+
     /// Returns what the nodes are told.
     #[must_use]
     pub fn news(&self) -> News {

@@ -23,6 +23,7 @@
 //! `docs/replication.md`, "Configurations".
 
 mod birth;
+mod cutover;
 mod groups;
 mod nodes;
 mod placement;
@@ -45,6 +46,7 @@ use crate::control::roster::{NODES_MAX, Roster, Unwelcome};
 use crate::control::upgrade::VERSION_KEY;
 use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::partition::Origin;
 use crate::quorum::QuorumConfig;
 use crate::replication::quorum::seal_quorum;
 
@@ -60,7 +62,7 @@ pub struct State {
     last_incarnation: Incarnation,
     /// Names below it that are not known here were given by a core that was lost; 0 if none was.
     horizon: Incarnation,
-    /// By number; empty until all first nodes have registered.
+    /// By ascending id, without those that are retired; empty until all first nodes have registered.
     groups: Vec<Group>,
     keyspace: Keyspace,
     /// What each run wanted last.
@@ -81,6 +83,12 @@ pub struct State {
     quorum_config: Option<QuorumConfig>,
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     is_balancing_paused: bool,
+    /// The splits and merges in progress, by the first group of their partition.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    cutovers: BTreeMap<GroupId, cutover::Cutover>,
+    /// Successors get ids from this one on: lower ones may have been given by a core that was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ids_from: Option<GroupId>,
 }
 
 /// How the last operation of a run ended.
@@ -122,6 +130,12 @@ struct Group {
     newest: Option<NodeId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pin: Option<placement::Pin>,
+    /// Set if a cutover has created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<Origin>,
+    /// Whether the balancer has created it, and so may merge it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    is_automatic: bool,
 }
 
 /// What can be agreed on.
@@ -267,6 +281,8 @@ impl State {
             feature_version: FeatureVersion::V1,
             quorum_config: None,
             is_balancing_paused: false,
+            cutovers: BTreeMap::new(),
+            ids_from: None,
         }
     }
 
@@ -288,7 +304,7 @@ impl State {
         if self.replaced.is_some() {
             return Applied::default();
         }
-        let before: Vec<u64> = self.groups.iter().map(|group| group.record.version()).collect();
+        let before: Vec<(GroupId, u64)> = self.versions().collect();
         let (mut registered, mut outcome) = (None, None);
         let (known_before, roster_before) = (self.last_incarnation, self.roster.version());
         match command {
@@ -309,21 +325,26 @@ impl State {
             }
             Command::Barrier { .. } => {}
             Command::Place { group, nodes } => {
-                if let Some(group) = self.groups.get_mut(group.0 as usize) {
+                if let Some(group) = self.placement_mut(*group) {
                     group.replace_nodes(nodes.clone());
                 }
             }
         }
         self.set_learners(happened);
-        let versions = self.groups.iter().map(|group| group.record.version());
-        let is_changed = |(number, version): (usize, u64)| (before.get(number) != Some(&version)).then_some(number);
-        let numbers = versions.enumerate().filter_map(is_changed);
-        let changed = numbers.map(|number| GroupId(u32::try_from(number).expect("at most 16384 groups"))).collect();
+        self.advance_cutovers(happened);
+        let is_changed = |(at, group): &(usize, (GroupId, u64))| {
+            before.get(*at) != Some(group) && before.binary_search(group).is_err()
+        };
+        let changed = self.versions().enumerate().filter(is_changed).map(|(_, (group, _))| group).collect();
         let nobodies =
             self.nodes.iter().filter(|(_, known)| known.holder == Holder::Nobody && known.incarnation > known_before);
         let buried = nobodies.map(|(node, known)| ReplicaId { node: *node, incarnation: known.incarnation }).collect();
         let has_roster_changed = self.roster.version() != roster_before;
         Applied { changed, registered, has_roster_changed, buried, outcome }
+    }
+
+    fn versions(&self) -> impl Iterator<Item = (GroupId, u64)> {
+        self.groups.iter().map(|group| (group.id(), group.record.version()))
     }
 
     // ---- queries ----
@@ -462,13 +483,13 @@ impl State {
     /// Returns the record of a group, once it is formed.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&Record> {
-        self.groups.get(group.0 as usize).map(|group| &group.record)
+        self.placement(group).map(|group| &group.record)
     }
 
     /// Returns the nodes that shall hold a group.
     #[must_use]
     pub fn nodes_of(&self, group: GroupId) -> &[NodeId] {
-        self.groups.get(group.0 as usize).map_or(&[], |group| &group.nodes)
+        self.placement(group).map_or(&[], |group| &group.nodes)
     }
 
     /// Returns what the nodes are told about a group: nothing, while that is uncertain.
@@ -590,14 +611,13 @@ impl State {
     /// Says what does not fit together.
     fn check(&self) -> Result<(), &'static str> {
         let Self { nodes, last_incarnation, horizon, groups, .. } = self;
-        let slots = self.birth.slots;
-        let is_formed = groups.len() == slots.group_count() as usize;
-        let mut records = (0..).map(GroupId).zip(groups);
         if horizon > last_incarnation || nodes.values().any(|known| known.incarnation > *last_incarnation) {
             Err("a run is later than the last one")
-        } else if !is_formed && !groups.is_empty() {
+        } else if !groups.is_empty() && !self.covers_all_slots() {
             Err("some groups are missing")
-        } else if !records.all(|(group, Group { record, .. })| record.is_sound(group, slots.slots_of(group))) {
+        } else if !groups.iter().all(|group| group.record.is_sound(group.id(), group.slots()))
+            || !self.are_cutovers_sound()
+        {
             Err("the record of a group does not fit together")
         } else if !self.journal.is_sound() {
             Err("the stream of events has gaps")

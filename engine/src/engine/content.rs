@@ -62,7 +62,7 @@ impl Engine {
 
     /// Returns the key statistics of each local replica.
     pub fn key_stats(&self) -> impl Iterator<Item = (GroupId, KeyStats)> {
-        self.groups.iter().map(|group| (group.id(), group.key_stats()))
+        self.live_groups().map(|group| (group.id(), group.key_stats()))
     }
 
     /// Makes room for [`Engine::offer`]: about `lines_len` lines of 128 bytes, shared evenly by the groups. Returns where other threads read
@@ -114,13 +114,13 @@ impl Engine {
     /// it is about something else; where that is not known here, it may have.
     #[must_use]
     pub fn may_have_changed(&self, group: GroupId, index: LogIndex) -> bool {
-        self.position(group).is_none_or(|position| self.groups[position].may_have_changed(index))
+        self.log_position(group).is_none_or(|position| self.groups[position].may_have_changed(index))
     }
 
     /// Calls `visit` for each plain write of an entry that [may have changed](Self::may_have_changed) a key, in order.
     /// Only a transaction has more than one.
     pub fn visit_writes<'a>(&self, group: GroupId, entry: &Entry<'a>, visit: impl FnMut(&Command<'a>)) {
-        if let Some(position) = self.position(group) {
+        if let Some(position) = self.log_position(group) {
             self.groups[position].visit_writes(entry, visit);
         }
     }
@@ -129,7 +129,7 @@ impl Engine {
     /// [`tells_agreed`](crate::config::Config::tells_agreed), the last one up to which all who read agree, as far as this replica has heard.
     #[must_use]
     pub fn told(&self, group: GroupId) -> Option<LogIndex> {
-        self.position(group).map(|position| self.groups[position].told())
+        self.log_position(group).map(|position| self.groups[position].told())
     }
 
     /// Whether this replica will apply what its group commits from now on as soon as it hears of it: a leader reaches a write quorum, so that
@@ -152,7 +152,7 @@ impl Engine {
         wanted: &Wanted,
         visit: impl FnMut(ChangeId, &Change<'_>),
     ) -> Result<Progress, Untold> {
-        let position = self.position(group).ok_or(Untold::NotHere { group })?;
+        let position = self.log_position(group).ok_or(Untold::NotHere { group })?;
         changes::tell(&self.groups[position], &self.shared.pool, wanted, visit)
     }
 
@@ -170,7 +170,7 @@ impl Engine {
         from: LogIndex,
         visit: impl FnMut(&Entry<'_>) -> ControlFlow<()>,
     ) -> Result<LogIndex, LogReadError> {
-        let position = self.position(group).ok_or(LogReadError::NotHere { group })?;
+        let position = self.log_position(group).ok_or(LogReadError::NotHere { group })?;
         self.groups[position].read_log(&self.shared.pool, from, visit)
     }
 

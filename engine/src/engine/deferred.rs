@@ -29,6 +29,11 @@ impl Deferred {
         self.queue.is_empty()
     }
 
+    /// Makes room for `len` groups.
+    pub(super) fn grow(&mut self, len: usize) {
+        self.is_queued.resize(len, false);
+    }
+
     #[inline]
     fn push(&mut self, now: Instant, position: usize) {
         if !core::mem::replace(&mut self.is_queued[position], true) {

@@ -3,15 +3,15 @@
 use core::hash::{Hash, Hasher};
 
 use crate::entry::Entry;
-use crate::group::Shared;
-use crate::ids::{EntryId, Epoch, GroupId, LogIndex};
+use crate::group::{Group, Shared};
+use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 
 use super::Engine;
 
 impl Engine {
     /// Calls `visit` for each group with its commit index, the last entry applied and the digest of the state there.
     pub(crate) fn visit_positions(&self, mut visit: impl FnMut(GroupId, LogIndex, EntryId, u64)) {
-        for group in &self.groups {
+        for group in self.live_groups() {
             let (commit, applied, digest) = group.positions();
             visit(group.id(), commit, applied, digest);
         }
@@ -29,6 +29,7 @@ impl Engine {
             shared,
             groups,
             positions: _,
+            retired: _,
             dirty,
             queue,
             alarms,
@@ -45,6 +46,7 @@ impl Engine {
         // What has a timer says until when it waits.
         let Shared {
             notices: _,
+            successors_from: _,
             settings: _,
             me,
             pool,
@@ -68,6 +70,11 @@ impl Engine {
             group.hash(hasher);
             group.visit_entries(pool, |entry| entry.raw().hash(hasher));
         }
+    }
+
+    /// Returns the live group that owns a slot, as far as this engine has heard.
+    pub(crate) fn group_of(&self, slot: Slot) -> Option<GroupId> {
+        self.live_groups().find(|group| group.slots().contains(slot)).map(Group::id)
     }
 
     /// Returns the highest epoch that was promised in a group.

@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Engine;
-use crate::ids::{GroupId, LogIndex};
+use crate::ids::{GroupId, LogIndex, Slot};
+use crate::slots::slot_of;
 
 /// A prime, so that it does not fall into step with a pipeline.
 const SAMPLE_EVERY: u32 = 61;
-const SAMPLES_MAX: usize = 128;
+const SAMPLES_MAX: usize = 256;
 /// Fewer samples of a key may be chance.
 const HOT_SAMPLES_MIN: usize = 8;
 const KEY_BYTES_MAX: usize = 64;
@@ -51,6 +52,9 @@ pub struct GroupLoad {
     pub requests: u64,
     /// The key that most requests name, with unprintable bytes escaped.
     pub hot_key: Option<String>,
+    /// The slots of a sample of its requests, ascending.
+    #[serde(default)]
+    pub slots: Vec<Slot>,
 }
 
 impl CpuLoad {
@@ -84,6 +88,7 @@ struct GroupCounts {
 #[derive(Clone, Copy, Debug)]
 struct SampledKey {
     position: usize,
+    slot: Slot,
     len: usize,
     bytes: [u8; KEY_BYTES_MAX],
 }
@@ -102,6 +107,7 @@ impl LoadSample {
             operations: operations(counts),
             requests: if counts.leads { rate(counts.requests) } else { 0 },
             hot_key: self.hot_key(position),
+            slots: self.sampled_slots(position),
         };
         CpuLoad {
             busy_permille: per(self.busy.as_nanos() * 1000).min(1000),
@@ -116,6 +122,13 @@ impl LoadSample {
                 .map(|counts| (counts.group, counts.bytes))
                 .collect(),
         }
+    }
+
+    fn sampled_slots(&self, position: usize) -> Vec<Slot> {
+        let mut slots: Vec<Slot> =
+            self.keys.iter().filter(|key| key.position == position).map(|key| key.slot).collect();
+        slots.sort_unstable();
+        slots
     }
 
     fn hot_key(&self, position: usize) -> Option<String> {
@@ -145,9 +158,17 @@ impl Meter {
             requests: vec![0; group_count],
             applied: vec![LogIndex(0); group_count],
             countdown: SAMPLE_EVERY,
-            keys: vec![SampledKey { position: 0, len: 0, bytes: [0; KEY_BYTES_MAX] }; SAMPLES_MAX],
+            keys: vec![SampledKey { position: 0, slot: Slot(0), len: 0, bytes: [0; KEY_BYTES_MAX] }; SAMPLES_MAX],
             key_count: 0,
         }
+    }
+
+    /// Begins to count for another group at a position, which may be a new one.
+    pub(super) fn restart(&mut self, position: usize) {
+        let len = self.requests.len().max(position + 1);
+        self.requests.resize(len, 0);
+        self.applied.resize(len, LogIndex(0));
+        (self.requests[position], self.applied[position]) = (0, LogIndex(0));
     }
 
     #[inline]
@@ -161,9 +182,9 @@ impl Meter {
 
     #[cold]
     fn sample(&mut self, position: usize, key: &[u8]) {
-        let key = if key.len() <= KEY_BYTES_MAX { key } else { &[] };
+        let (slot, key) = (slot_of(key), if key.len() <= KEY_BYTES_MAX { key } else { &[] });
         let sample = &mut self.keys[self.key_count % SAMPLES_MAX];
-        (sample.position, sample.len) = (position, key.len());
+        (sample.position, sample.slot, sample.len) = (position, slot, key.len());
         sample.bytes[..key.len()].copy_from_slice(key);
         (self.key_count, self.countdown) = (self.key_count.wrapping_add(1), SAMPLE_EVERY);
     }
@@ -184,11 +205,12 @@ impl Engine {
         sample.keys.truncate(core::mem::take(&mut meter.key_count));
         sample.groups.clear();
         sample.groups.extend(self.groups.iter().enumerate().map(|(position, group)| {
-            let (applied, bytes) = group.footprint();
+            let (applied, bytes) = if group.is_retired() { Default::default() } else { group.footprint() };
             let before = core::mem::replace(&mut meter.applied[position], applied);
             // A new replica has not applied the entries that its snapshot stands for.
             let entries = if before == LogIndex(0) { 0 } else { applied.0.saturating_sub(before.0) };
             let requests = core::mem::take(&mut meter.requests[position]).into();
+            let requests = if group.is_retired() { 0 } else { requests };
             GroupCounts { group: group.id(), leads: group.leads(), requests, entries, bytes: bytes as u64 }
         }));
     }

@@ -124,7 +124,7 @@ impl Leading<'_> {
     /// The log has no room for one of them.
     pub(super) fn end_due(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let time = self.leader.log_time(now);
-        if let Status::Adopted { .. } = self.leader.status {
+        if self.leader.is_closing || matches!(self.leader.status, Status::Adopted { .. }) {
             return Ok(());
         }
         let is_under_way = self.leader.expiring > self.replica.applied.index;

@@ -120,7 +120,10 @@ impl Leading<'_> {
         }
         let Some(change) = &mut self.leader.change else { return false };
         let members = self.leader.peers.iter().filter(|peer| peer.next_voter.is_some());
-        let held = nth_largest(members.map(|peer| peer.next_voted.0).chain([own.0]), change.config.write_quorum);
+        // Every member of a successor must be able to seed it.
+        let needs_all = self.leader.is_closing && !planted::is(planted::moves::CUTOVER_BY_QUORUM);
+        let quorum = if needs_all { change.config.members.len() } else { change.config.write_quorum };
+        let held = nth_largest(members.map(|peer| peer.next_voted.0).chain([own.0]), quorum);
         let holds_view = LogIndex(held) >= change.view || planted::is(13);
         if change.state == ChangeState::Superseded || !holds_view || !knows_renewals {
             return false;
@@ -202,7 +205,9 @@ impl Leading<'_> {
         match pending {
             Some(pending) if Some(pending.config.epoch) == under_way => {}
             Some(Change { config, kind: ChangeKind::Live })
-                if config.epoch > *promise && config.leader_replica() == Some(shared.me) =>
+                if config.epoch > *promise
+                    && config.leader_replica() == Some(shared.me)
+                    && (!self.leader.is_closing || self.is_drained()) =>
             {
                 self.begin_change(shared, now, config, news)?;
                 *promise = config.epoch;

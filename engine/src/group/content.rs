@@ -65,8 +65,8 @@ impl Group {
     pub(crate) fn continues(&self, pool: &Pool, after: ChangeId) -> bool {
         let (log, known) = (&self.replica.log, self.changes_known_from());
         if after.proof() == Proof::None {
-            let first = if after.rest == u64::MAX { after.index.next() } else { after.index.max(LogIndex(1)) };
-            return first >= known;
+            let first = if after.rest == u64::MAX { after.index.next() } else { after.index };
+            return first.max(self.seeded_at.unwrap_or_default().next()) >= known;
         }
         let is_it = match log.entry(pool, after.index) {
             Some(entry) => after.proof().fits(entry.id().epoch, Some(entry.header().crc32c)),
@@ -79,7 +79,7 @@ impl Group {
     pub(crate) fn told(&self) -> LogIndex {
         let applied = self.replica.applied.index;
         let coherent = match &self.role {
-            _ if !self.tells_agreed => applied,
+            _ if !self.tells_agreed || self.is_retired() => applied,
             // Readers may still answer under leases of whoever led before.
             Role::Leader(leader) if !leader.is_serving(self.replica.commit) => LogIndex(0),
             Role::Leader(_) if self.readers.is_empty() => applied,
@@ -137,7 +137,8 @@ impl Group {
     /// Returns the state here and the last entry applied to it, if it is whole, not known to be wrong, and not freed.
     pub(crate) fn whole_state(&self) -> Option<(&State, EntryId)> {
         let Replica { state, applied, .. } = &self.replica;
-        let is_whole = self.diverged.is_none() && state.is_whole() && self.tenure != Tenure::Released;
+        let is_whole =
+            self.diverged.is_none() && state.is_whole() && matches!(self.tenure, Tenure::Never | Tenure::Holds);
         is_whole.then_some((state, *applied))
     }
 

@@ -93,7 +93,7 @@ impl Group {
     }
 
     /// Its bytes are not what was written.
-    fn on_damaged(&mut self, shared: &mut Shared) {
+    pub(super) fn on_damaged(&mut self, shared: &mut Shared) {
         // The last pass that found nothing began there.
         let first = self.scrubbed[0];
         self.on_diverged(shared, Window { first, last: self.replica.applied.index });

@@ -62,6 +62,8 @@ pub(super) struct Leader {
     pub(super) spread: Spread,
     /// A change to another configuration that this leader leads too.
     pub(super) change: Option<Box<LiveChange>>,
+    /// Whether the core wants to retire the group: see [`cutover`](super::cutover).
+    pub(super) is_closing: bool,
     /// Replicas that are to be counted when they hold the log.
     pub(super) learners: Vec<ReplicaId>,
     /// When the core is asked again for what it has not answered.
@@ -169,6 +171,7 @@ impl Leader {
             coherence: Coherence::default(),
             spread: Spread::default(),
             change: None,
+            is_closing: false,
             learners: Vec::new(),
             ask_at: None,
             waits_since: None,
@@ -219,15 +222,20 @@ impl Leader {
             shared.waiter_count -= 1;
             shared.outputs.reply(renewal.token, Ended::Refused(refusal));
         }
+        self.refuse_ack_waits(shared, refusal);
+        self.coherence.end_all(shared, refusal);
+        self.end_quorum_requests(shared, refusal);
+        self.refuse_lines(shared, refusal);
+        shared.reserved_bytes -= self.reserved_bytes();
+    }
+
+    /// Refuses the requests that wait for a number of followers.
+    pub(super) fn refuse_ack_waits(&mut self, shared: &mut Shared, refusal: Refusal) {
         while let Some(waiter) = self.waiting.take_any_acks() {
             shared.timers.cancel(waiter.timer);
             shared.waiter_count -= 1;
             shared.outputs.reply(waiter.token, Ended::Refused(refusal));
         }
-        self.coherence.end_all(shared, refusal);
-        self.end_quorum_requests(shared, refusal);
-        self.refuse_lines(shared, refusal);
-        shared.reserved_bytes -= self.reserved_bytes();
     }
 
     /// Refuses all who stand in lines.
@@ -299,9 +307,14 @@ impl Leader {
         matches!(self.status, Status::Serving { view } if commit >= view)
     }
 
+    /// Whether it has appended the last entry of the group.
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closing && self.change.as_ref().is_some_and(|change| !change.is_superseded())
+    }
+
     /// Whether reads may be answered under a lease.
     pub(super) fn may_read(&self, commit: LogIndex) -> bool {
-        if self.stuck().is_some() || self.own_fault.is_some() {
+        if self.stuck().is_some() || self.own_fault.is_some() || self.is_closed() {
             return false;
         }
         match self.status {
@@ -381,7 +394,8 @@ impl Leader {
         if self.has_ready_reads {
             return Some(Instant(0));
         }
-        let is_expiring = self.expiring > replica.applied.index || matches!(self.status, Status::Adopted { .. });
+        let is_expiring =
+            self.expiring > replica.applied.index || self.is_closing || matches!(self.status, Status::Adopted { .. });
         // Where nothing is due, nobody wants to know the time either.
         let due = replica.state.next_deadline().filter(|_| !is_expiring);
         let expiry = due.and_then(|at| earlier(self.instant_of(at), self.next_tick(replica)));

@@ -4,10 +4,12 @@ use crate::control::record::{Change, ChangeKind, News};
 use crate::ids::{Epoch, LogIndex};
 use crate::log::LogFull;
 use crate::output::Event;
-use crate::time::{Instant, LogTime};
+use crate::time::Instant;
 
 use super::admission::RETRY_AFTER;
 use super::leader::{Leader, Status};
+use super::readers::Coherence;
+use super::renewals::Spread;
 use super::{Group, Leading, Role, Shared};
 
 impl Group {
@@ -29,6 +31,7 @@ impl Group {
         self.begin_first(shared, now, &news)?;
         match &mut self.role {
             Role::Leader(leader) => {
+                leader.is_closing = self.is_closing;
                 let mut leading = Leading {
                     config: &mut self.config,
                     replica: &mut self.replica,
@@ -46,7 +49,10 @@ impl Group {
                 self.step_down(shared, None)
             }
             Role::Candidate(_) => {}
-            Role::Follower(_) => self.config = active.clone(),
+            Role::Follower(_) => {
+                self.config = active.clone();
+                self.announce_seeded(shared);
+            }
         }
         self.give_up_left(shared);
         if self.leads() && self.config.epoch == active.epoch {
@@ -66,14 +72,18 @@ impl Group {
         Ok(())
     }
 
-    /// Leads the first configuration of a group, which is active from the beginning.
+    /// Leads the first configuration of a group, which is active from the beginning. A successor begins only where it was seeded.
     fn begin_first(&mut self, shared: &mut Shared, now: Instant, news: &News) -> Result<(), LogFull> {
         let is_mine = news.active.leader_replica() == Some(shared.me) && self.begun < news.active.epoch;
-        if self.promise > Epoch(0) || !is_mine || self.replica.log.last() > LogIndex(0) {
+        let base = if self.id() < shared.successors_from { Some(LogIndex(0)) } else { self.seeded_at };
+        if self.promise > Epoch(0) || !is_mine || base != Some(self.replica.log.last()) || self.diverged.is_some() {
             return Ok(());
         }
-        let mut leader = Leader::with_status(Status::Serving { view: LogIndex(1) });
-        leader.began = Some((now, LogTime(0)));
+        let base = self.replica.log.last();
+        let mut leader = Leader::with_status(Status::Serving { view: base.next() });
+        leader.began = Some((now, self.replica.time));
+        leader.coherence = Coherence::from(base);
+        leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
         self.config = news.active.clone();
         let mut leading = Leading {
             config: &mut self.config,

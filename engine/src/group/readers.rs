@@ -46,7 +46,7 @@ use super::{Leading, Shared};
 #[derive(Debug, Default, Hash)]
 pub(super) struct Readers(Vec<Reader>);
 
-#[derive(Debug, Hash)]
+#[derive(Clone, Debug, Hash)]
 struct Reader {
     run: ReplicaId,
     /// Those that may still run; each ends later than the one before.
@@ -78,6 +78,11 @@ impl Readers {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Adds the leases that were granted in a source of this group. Its readers may not have heard of the cutover.
+    pub(super) fn inherit(&mut self, source: &Self) {
+        self.0.extend(source.0.iter().cloned());
     }
 
     fn grant(&mut self, run: ReplicaId, lease: Granted, told: LogIndex) {

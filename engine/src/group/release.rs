@@ -26,7 +26,7 @@ impl Group {
         if !has_held || self.promise > news.active.epoch || planted::is(moves::NEVER_RELEASED) {
             return;
         }
-        self.tenure = Tenure::Released;
+        (self.tenure, self.seeded_at) = (Tenure::Released, None);
         follower.drop_install(shared);
         follower.follow(follower.leader());
         self.left.end_all(shared);
@@ -46,4 +46,8 @@ pub(super) enum Tenure {
     Never,
     Holds,
     Released,
+    /// Successors have replaced the group. The log stays for those who read changes, if it is complete.
+    Retired {
+        is_complete: bool,
+    },
 }

@@ -41,6 +41,9 @@ impl Leading<'_> {
             return Err(Refusal::NotHere { group: self.config.group });
         }
         self.check_serving(shared)?;
+        if self.leader.is_closing {
+            self.check_closing(shared, &command)?;
+        }
         if let Some(refusal) = broken_limit(&shared.settings, &command) {
             return Err(refusal);
         }
@@ -65,7 +68,26 @@ impl Leading<'_> {
         {
             return self.submit_quorum_write(shared, now, request, (command, quorum));
         }
+        if command.op == Op::SessionTime {
+            return self.submit_session(shared, now, request, command);
+        }
         self.submit_write(shared, now, request, command)
+    }
+
+    /// Opens a session. A successor puts its id into the name, as a sibling may open one at the same time and index.
+    #[cold]
+    fn submit_session(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let successor = Some(self.config.group).filter(|group| *group >= shared.successors_from);
+        let (command, mut bytes) =
+            (Command { number: successor.map_or(0, |group| group.0.into()), ..command }, Vec::new());
+        command.encode_into(&mut bytes);
+        self.submit_write(shared, now, &Request { command: &bytes, ..*request }, command)
     }
 
     /// Checks the watched keys, and submits the transaction with the verdict.

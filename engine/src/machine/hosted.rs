@@ -205,6 +205,9 @@ impl AnyTable for Hosted {
         self.set_sum(slot, None);
     }
 
+    /// Only embedded groups host a machine, and they are never merged.
+    fn delay(&mut self, _ns: u64) {}
+
     /// What memory has changed in the machine is found when its replies differ.
     fn scrub(&mut self, _budget: &mut i64) -> Result<bool, Changed> {
         Ok(true)

@@ -21,6 +21,7 @@
 
 mod fields;
 mod garbage;
+mod inherit;
 mod item;
 mod listing;
 mod prefetch;

@@ -209,6 +209,12 @@ impl Record for Lease {
         self.held.as_ref().map(|held| held.due)
     }
 
+    fn delay(&mut self, ns: u64) {
+        if let Some(held) = &mut self.held {
+            (held.until, held.due) = (held.until.after(ns), held.due.after(ns));
+        }
+    }
+
     fn postpone(&mut self, due: LogTime) {
         if let Some(held) = &mut self.held {
             held.due = due;

@@ -277,6 +277,10 @@ impl Outcome {
 impl Record for Pending {
     const KIND: u8 = 3;
 
+    fn delay(&mut self, ns: u64) {
+        self.until = self.until.map(|until| until.after(ns));
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         let until = self.until.map_or(0, |until| until.0);
         for number in [self.submitted.epoch.0, self.submitted.index.0, until] {

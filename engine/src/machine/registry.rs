@@ -120,6 +120,11 @@ impl AnyTable for Modules {
         self.totals = self.sum();
     }
 
+    fn delay(&mut self, ns: u64) {
+        self.states.iter_mut().for_each(|state| state.table_mut().delay(ns));
+        self.totals = self.sum();
+    }
+
     fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed> {
         while let Some(state) = self.states.get_mut(self.scrubbed) {
             if !state.table_mut().scrub(budget)? {

@@ -117,6 +117,18 @@ impl Renewals {
         self.last
     }
 
+    /// Adds what is known in a source of this group, whose clock is `delay_ns` behind.
+    pub(super) fn inherit(&mut self, source: &Self, delay_ns: u64) {
+        for (holder, heard) in &source.holders {
+            self.record(holder.as_bytes(), heard.at.after(delay_ns));
+        }
+    }
+
+    fn record(&mut self, holder: &[u8], at: LogTime) {
+        let at = self.heard_at(holder).map_or(at, |known| known.max(at));
+        self.holders.insert(Key::new(holder), Heard { at, number: 1, count: None });
+    }
+
     /// Writes down all renewals behind `number`.
     pub(crate) fn tell(&self, number: u64, out: &mut Vec<u8>) {
         for (holder, heard) in self.holders.iter().filter(|(_, heard)| heard.number > number) {
@@ -130,10 +142,7 @@ impl Renewals {
         if is_all {
             self.holders.clear();
         }
-        for (holder, at) in told_in(told) {
-            let at = self.heard_at(holder).map_or(at, |known| known.max(at));
-            self.holders.insert(Key::new(holder), Heard { at, number: 1, count: None });
-        }
+        told_in(told).for_each(|(holder, at)| self.record(holder, at));
     }
 }
 

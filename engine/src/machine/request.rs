@@ -68,6 +68,7 @@ enum Kept {
     Closed,
 }
 
+/// Not delayed in a merge: the end of a session is part of its name. It may come early, but a session never revives.
 impl Record for Answered {
     const KIND: u8 = 2;
 

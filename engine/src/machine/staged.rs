@@ -43,6 +43,10 @@ impl Staged {
 impl Record for Staged {
     const KIND: u8 = 5;
 
+    fn delay(&mut self, ns: u64) {
+        self.time = self.time.after(ns);
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.time.0.to_le_bytes());
         out.extend_from_slice(&self.command);

@@ -469,7 +469,11 @@ impl State {
             Op::Propose => self.propose(at, command, answer),
             Op::Settle => self.settle(at, command, answer),
             // The time says when it ends, and the index tells it from others of the same millisecond.
-            Op::SessionTime => answer.bulk(format!("{}-{}", time.0 / 1_000_000, id.index).as_bytes()),
+            // The groups of a split partition count alike, so their leaders add the id of the group.
+            Op::SessionTime => {
+                let group = if command.number == 0 { String::new() } else { format!(".{}", command.number) };
+                answer.bulk(format!("{}-{}{group}", time.0 / 1_000_000, id.index).as_bytes());
+            }
             _ => self.kv.apply_in(slot, Moment { time }, command, answer),
         }
     }
@@ -678,6 +682,31 @@ impl State {
     /// Forgets the records of a slot.
     pub(super) fn clear_records(&mut self, slot: Slot) {
         self.tables_mut().into_iter().for_each(|table| table.clear(slot));
+    }
+
+    // ---- cutovers ----
+
+    /// Takes all that a retired group has in the slots that they share. Its clock is `delay_ns` behind, and every deadline keeps the
+    /// time that it has left.
+    ///
+    /// # Errors
+    /// A record of `source` is not what was written.
+    pub(crate) fn inherit(&mut self, source: &mut Self, delay_ns: u64) -> Result<(), Damaged> {
+        self.kv.inherit(&mut source.kv, delay_ns);
+        self.renewals.inherit(&source.renewals, delay_ns);
+        let slots: Vec<Slot> = self.slots().slots().filter(|slot| source.slots().contains(*slot)).collect();
+        if delay_ns > 0 {
+            // Delaying digests each record anew, which would hide damage.
+            slots.iter().try_for_each(|slot| source.take_records(*slot, |_, _, _| {})).map_err(|Changed| Damaged)?;
+            source.tables_mut().into_iter().for_each(|table| table.delay(delay_ns));
+        }
+        let mut is_whole = true;
+        for slot in slots {
+            let taken =
+                source.take_records(slot, |kind, name, bytes| is_whole &= self.install_record(slot, kind, name, bytes));
+            is_whole &= taken.is_ok();
+        }
+        if is_whole { Ok(()) } else { Err(Damaged) }
     }
 
     // ---- damage ----

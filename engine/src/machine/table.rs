@@ -52,6 +52,9 @@ pub(super) trait Record: Sized {
     /// Has it be due at another time; that is no part of its bytes. Records that nobody postpones need not know of it.
     fn postpone(&mut self, _due: LogTime) {}
 
+    /// Moves its times `ns` later, because the clock of its group jumps ahead by that much.
+    fn delay(&mut self, _ns: u64) {}
+
     /// Whether somebody outside counts on that time, so that a successor of the leader has to know it well.
     fn is_running(&self) -> bool {
         false
@@ -90,6 +93,9 @@ pub(super) trait AnyTable {
 
     /// Forgets all records of a slot.
     fn clear(&mut self, slot: Slot);
+
+    /// See [`Record::delay`].
+    fn delay(&mut self, ns: u64);
 
     /// Goes through records until `budget`, counted in records, is spent; returns whether it has come to the end.
     ///
@@ -388,6 +394,10 @@ impl<R: Record + 'static> AnyTable for LazyBox<Table<R>> {
         self.existing_mut().into_iter().for_each(|table| table.clear(slot));
     }
 
+    fn delay(&mut self, ns: u64) {
+        self.existing_mut().into_iter().for_each(|table| table.delay(ns));
+    }
+
     fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed> {
         self.existing_mut().map_or(Ok(true), |table| table.scrub(budget))
     }
@@ -427,6 +437,12 @@ impl<R: Record> AnyTable for Table<R> {
     fn clear(&mut self, slot: Slot) {
         let names: Vec<Key> = self.slots.get(&slot).into_iter().flat_map(|rows| rows.names.keys().cloned()).collect();
         names.iter().for_each(|name| self.change(slot, name.as_bytes(), |record| *record = None));
+    }
+
+    fn delay(&mut self, ns: u64) {
+        for (slot, name) in self.iter().map(|(slot, name, _)| (slot, Key::new(name))).collect::<Vec<_>>() {
+            self.change(slot, name.as_bytes(), |record| record.iter_mut().for_each(|record| record.delay(ns)));
+        }
     }
 
     fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed> {

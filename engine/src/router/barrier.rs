@@ -61,6 +61,12 @@ impl<T> Barrier<T> {
         self.deadlines.front().map(|(deadline, _)| *deadline)
     }
 
+    /// Whether an answer for an entry of `group` is held.
+    #[must_use]
+    pub fn holds(&self, group: GroupId) -> bool {
+        self.held.range((group, LogIndex(0), Token(0))..).next().is_some_and(|((of, ..), _)| *of == group)
+    }
+
     /// Returns how many answers are held.
     #[must_use]
     pub fn held_len(&self) -> usize {

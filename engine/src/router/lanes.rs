@@ -11,11 +11,12 @@
 use std::collections::BTreeSet;
 
 use crate::ids::{GroupId, NodeId};
+use crate::partition::ByGroup;
 use crate::time::Instant;
 
 /// The lanes of one CPU, indexed by group.
-#[derive(Debug, Default)]
-pub(super) struct Lanes(Vec<Lane>);
+#[derive(Debug)]
+pub(super) struct Lanes(ByGroup<Lane>);
 
 #[derive(Clone, Debug, Default)]
 struct Lane {
@@ -44,10 +45,26 @@ pub(super) struct Ticket {
 }
 
 impl Lanes {
+    pub(super) fn new(partition_count: u32) -> Self {
+        Self(ByGroup::new(partition_count))
+    }
+
+    /// Whether no answer is awaited.
+    pub(super) fn is_idle(&self, group: GroupId) -> bool {
+        self.0.get(group).is_none_or(|lane| lane.in_flight == 0)
+    }
+
+    /// Forgets the idle lane of a retired group, unless a blocking write is still in it.
+    pub(super) fn retire(&mut self, group: GroupId) {
+        if self.0.get(group).is_some_and(|lane| lane.blocking.is_empty()) {
+            self.0.remove(group);
+        }
+    }
+
     /// Whether a request for `group` may go to `leader` now. That may be this node.
     #[inline]
     pub(super) fn is_open(&self, group: GroupId, leader: NodeId, now: Instant) -> bool {
-        self.0.get(group.0 as usize).is_none_or(|lane| {
+        self.0.get(group).is_none_or(|lane| {
             if lane.node == Some(leader) {
                 !lane.is_draining && lane.retry_at.is_none_or(|at| at <= now)
             } else {
@@ -58,7 +75,7 @@ impl Lanes {
 
     /// Returns the latest request that may have been executed. Resending an earlier write would reorder the two.
     pub(super) fn executed(&self, group: GroupId) -> u64 {
-        self.0.get(group.0 as usize).map_or(0, |lane| lane.executed.max(lane.blocking.last().copied().unwrap_or(0)))
+        self.0.get(group).map_or(0, |lane| lane.executed.max(lane.blocking.last().copied().unwrap_or(0)))
     }
 
     pub(super) fn record_sent(&mut self, group: GroupId, node: NodeId) -> Ticket {
@@ -102,11 +119,7 @@ impl Lanes {
     }
 
     fn lane(&mut self, group: GroupId) -> &mut Lane {
-        let index = group.0 as usize;
-        if index >= self.0.len() {
-            self.0.resize(index + 1, Lane::default());
-        }
-        &mut self.0[index]
+        self.0.entry(group)
     }
 }
 
@@ -134,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_blocking_write_that_is_refused_has_overtaken_nothing() {
-        let mut lanes = Lanes::default();
+        let mut lanes = Lanes::new(4);
         let (plain, blocking) = (lanes.record_sent(G, OLD), lanes.record_blocking_write(G));
         lanes.record_refused(G, plain, Instant(0));
         assert!(lanes.executed(G) > plain.sequence);
@@ -144,7 +157,7 @@ mod tests {
 
     #[test]
     fn the_new_leader_gets_nothing_until_the_old_one_has_answered_everything() {
-        let mut lanes = Lanes::default();
+        let mut lanes = Lanes::new(4);
         let [first, second, third] = [(); 3].map(|()| lanes.record_sent(G, OLD));
         assert!(lanes.is_open(G, OLD, Instant(0)) && !lanes.is_open(G, NEW, Instant(0)));
         lanes.record_refused(G, second, Instant(5));
@@ -157,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_refused_request_is_known_to_be_overtaken() {
-        let mut lanes = Lanes::default();
+        let mut lanes = Lanes::new(4);
         let [first, second] = [(); 2].map(|()| lanes.record_sent(G, OLD));
         lanes.record_refused(G, first, Instant(0));
         lanes.record_ended(G, second);
@@ -166,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_failed_leader_does_not_hold_up_its_successor() {
-        let mut lanes = Lanes::default();
+        let mut lanes = Lanes::new(4);
         let late = lanes.record_sent(G, OLD);
         lanes.abandon(G);
         assert!(lanes.is_open(G, NEW, Instant(0)));

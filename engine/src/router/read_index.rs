@@ -16,6 +16,7 @@ use crate::group::ReadIndex;
 use crate::ids::{Epoch, GroupId, LogIndex};
 use crate::machine::command::{Command, push_item};
 use crate::machine::extension::routing::Kind;
+use crate::partition::ByGroup;
 use crate::slots::SLOT_COUNT;
 use crate::time::{Instant, LogTime};
 
@@ -29,7 +30,7 @@ pub(super) struct ReadIndexes {
     /// The round that is being collected.
     round: Round,
     wanted: Vec<GroupId>,
-    rows: Vec<Row>,
+    rows: ByGroup<Row>,
     arguments: Vec<u8>,
     value: Vec<u8>,
 }
@@ -52,17 +53,22 @@ pub(super) enum Status {
 
 impl ReadIndexes {
     pub(super) fn new(group_count: u32) -> Self {
-        let rows = vec![Row::default(); group_count as usize];
+        let rows = ByGroup::new(group_count);
         Self { round: 1, wanted: Vec::new(), rows, arguments: Vec::new(), value: Vec::new() }
     }
 
     /// Adds a group to the next round, and returns that.
     #[inline]
     pub(super) fn want(&mut self, group: GroupId) -> Round {
-        if core::mem::replace(&mut self.rows[group.0 as usize].wanted, self.round) != self.round {
+        if core::mem::replace(&mut self.rows.entry(group).wanted, self.round) != self.round {
             self.wanted.push(group);
         }
         self.round
+    }
+
+    pub(super) fn retire(&mut self, group: GroupId) {
+        self.rows.remove(group);
+        self.wanted.retain(|wanted| *wanted != group);
     }
 
     pub(super) fn has_wanted(&self) -> bool {
@@ -71,7 +77,7 @@ impl ReadIndexes {
 
     #[inline]
     pub(super) fn status(&self, group: GroupId, round: Round, forwarded: Round) -> Status {
-        let row = &self.rows[group.0 as usize];
+        let Some(row) = self.rows.get(group) else { return Status::Denied };
         match row.granted {
             Some((granted, index)) if granted >= round.max(row.valid_from.min(forwarded)) => Status::Granted(index),
             _ if row.answered >= round => Status::Denied,
@@ -80,7 +86,7 @@ impl ReadIndexes {
     }
 
     pub(super) fn record_forwarded(&mut self, group: GroupId) -> Round {
-        self.rows[group.0 as usize].valid_from = self.round;
+        self.rows.entry(group).valid_from = self.round;
         self.round
     }
 
@@ -94,7 +100,7 @@ impl ReadIndexes {
         while let Some(link) = self.wanted.first().map(|group| link_of(*group)) {
             let groups = self.wanted.extract_if(.., |group| link_of(*group) == link);
             let Some(link) = link else {
-                groups.for_each(|group| self.rows[group.0 as usize].answered = self.round);
+                groups.for_each(|group| self.rows.entry(group).answered = self.round);
                 has_denied = true;
                 continue;
             };
@@ -127,7 +133,7 @@ impl ReadIndexes {
         // A round that was never sent vouches for nothing.
         let elements = if round < self.round { reply.as_chunks::<REPLY_BYTES>().0 } else { &[] };
         for [a, b, c, d, words @ ..] in elements {
-            let Some(row) = self.rows.get_mut(u32::from_le_bytes([*a, *b, *c, *d]) as usize) else { continue };
+            let Some(row) = self.rows.get_mut(GroupId(u32::from_le_bytes([*a, *b, *c, *d]))) else { continue };
             let [epoch, commit, time] = core::array::from_fn(|at| u64::from_le_bytes(words.as_chunks().0[at]));
             row.answered = row.answered.max(round);
             if epoch != 0 && row.granted.is_none_or(|(known, _)| known < round) {

@@ -128,7 +128,7 @@ impl<O: Copy> Router<O> {
     ) -> Option<Read<'a, O>> {
         let Queued { origin, group, slot, len, round, deadline } = *queue.reads.front()?;
         let index = match round.map(|round| self.read_indexes.status(group, round, queue.forwarded)) {
-            _ if self.parked.first(group).is_some() => None,
+            _ if self.parked.first(group).is_some() || self.is_between_groups(group) => None,
             None => engine.read_index(now, group),
             Some(Status::Granted(index)) => Some(index),
             Some(Status::Pending) if now < deadline => return None,
@@ -142,7 +142,7 @@ impl<O: Copy> Router<O> {
         let read = match index.and_then(|index| engine.read_at((group, index), &task.command, answer)) {
             Some(id) => Read::Answered(origin, group, id),
             None if may_route => {
-                queue.forwarded = self.read_indexes.record_forwarded(group);
+                queue.forwarded = self.read_indexes.record_forwarded(self.table.group_of(slot));
                 Read::Route(origin, task)
             }
             None => return None,

@@ -76,7 +76,7 @@ const REUSED_BYTES_MAX: usize = 4096;
 const KEPT_BYTES_MAX: usize = 16 << 20;
 
 impl<O: Copy> Requests<O> {
-    pub(super) fn new(limit: usize) -> Self {
+    pub(super) fn new(limit: usize, partition_count: u32) -> Self {
         Self {
             rows: Vec::new(),
             vacant: Vec::new(),
@@ -86,7 +86,7 @@ impl<O: Copy> Requests<O> {
             remote_len: 0,
             blocking_len: 0,
             kept_bytes: 0,
-            lanes: Lanes::default(),
+            lanes: Lanes::new(partition_count),
         }
     }
 
@@ -180,6 +180,11 @@ impl<O: Copy> Requests<O> {
 
     pub(super) fn lanes(&self) -> &Lanes {
         &self.lanes
+    }
+
+    /// See [`Lanes::retire`].
+    pub(super) fn retire(&mut self, group: GroupId) {
+        self.lanes.retire(group);
     }
 
     /// Lets new requests for a group overtake those in flight to its failed leader.
@@ -282,7 +287,7 @@ mod tests {
 
     #[test]
     fn requests_that_wait_by_themselves_are_no_work_for_others() {
-        let (mut requests, there) = (Requests::new(3), in_flight(Executor::Cpu(CpuId(1))));
+        let (mut requests, there) = (Requests::new(3, 4), in_flight(Executor::Cpu(CpuId(1))));
         requests.add(in_flight(Executor::Here), Instant(0)).expect("room");
         let blocking = requests.add_blocking(there, Instant(0)).expect("room");
         assert_eq!(requests.remote_len(), 0);
@@ -295,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_request_is_answered_once() {
-        let mut requests = Requests::new(2);
+        let mut requests = Requests::new(2, 4);
         let key = requests.add(in_flight(Executor::Here), Instant(0)).expect("room");
         assert!(requests.take(key).is_some());
         assert_eq!(requests.take(key), None);
@@ -307,14 +312,14 @@ mod tests {
 
     #[test]
     fn full_is_a_value() {
-        let mut requests = Requests::new(1);
+        let mut requests = Requests::new(1, 4);
         assert!(requests.add(in_flight(Executor::Here), Instant(0)).is_some());
         assert_eq!(requests.add(in_flight(Executor::Here), Instant(0)), None);
     }
 
     #[test]
     fn only_requests_elsewhere_are_given_up() {
-        let mut requests = Requests::new(8);
+        let mut requests = Requests::new(8, 4);
         let here = requests.add(in_flight(Executor::Here), Instant(1)).expect("room");
         let answered = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(1)).expect("room");
         let late = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(2)).expect("room");
@@ -329,7 +334,7 @@ mod tests {
 
     #[test]
     fn who_waits_longer_holds_up_nobody() {
-        let mut requests = Requests::new(8);
+        let mut requests = Requests::new(8, 4);
         let blocking = requests.add_blocking(in_flight(Executor::Node(NodeId(2))), Instant(9)).expect("room");
         let other = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(2)).expect("room");
         assert_eq!(requests.next_deadline(), Some(Instant(2)));
@@ -347,7 +352,7 @@ mod tests {
 
     #[test]
     fn what_a_lost_node_was_to_execute_is_found() {
-        let mut requests = Requests::new(8);
+        let mut requests = Requests::new(8, 4);
         requests.add(in_flight(Executor::Node(NodeId(3))), Instant(9)).expect("room");
         let lost = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(9)).expect("room");
         assert_eq!(requests.tokens_of(Executor::Node(NodeId(2))), [lost]);

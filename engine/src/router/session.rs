@@ -10,13 +10,10 @@
 use std::collections::BTreeMap;
 
 use super::table::RoutingTable;
-use super::task::Effect;
+use super::task::{EVERYTHING, Effect};
 use super::written::{Writes, Written};
 use crate::ids::{EntryId, GroupId, LogIndex};
 use crate::planted;
-
-/// Beyond every entry: such a read sees all that its leader has appended.
-const EVERYTHING: LogIndex = LogIndex(u64::MAX >> 2);
 
 const READ_BYTES_MAX: usize = 2 << 20;
 /// Writes that arrive together are applied in one turn, and this many bytes of tiny hash fields take about 10 ms.
@@ -167,9 +164,25 @@ impl Session {
         match floor {
             Floor::None => LogIndex(0),
             Floor::Written => self.written_in(table, group),
+            Floor::Seen if self.has_seen_unrelated(table, group) => EVERYTHING,
             Floor::Seen => self.written_in(table, group).max(seen()),
             Floor::InFlight => EVERYTHING,
         }
+    }
+
+    /// Whether the connection has seen an entry of the group's partition that the group may lack, and whose index says nothing
+    /// about its log: one of a successor that is not known here, or of a retired group that is later than the group's own sources.
+    fn has_seen_unrelated(&self, table: &RoutingTable, group: GroupId) -> bool {
+        let first = table.first_group(group);
+        let origin = table.successor(group).into_iter().flat_map(|successor| &successor.origin.sources);
+        let inherited = origin.map(|(_, epoch)| *epoch).max().unwrap_or_default();
+        let seen =
+            self.seen.iter().flat_map(|seen| seen.get_key_value(&first).into_iter().chain(table.successors_in(seen)));
+        let written = self.written.of(first).map(|written| (first, written.epoch));
+        seen.map(|(other, id)| (*other, id.epoch)).chain(written).any(|(other, epoch)| {
+            table.first_group(other) == first
+                && (table.is_unknown(other) || (table.is_retired(other) && epoch > inherited))
+        })
     }
 
     fn written_in(&self, table: &RoutingTable, group: GroupId) -> LogIndex {

@@ -1,9 +1,15 @@
 //! A request on its way through the router.
 
+use core::time::Duration;
+
 use crate::group::{Level, Request};
 use crate::ids::{GroupId, LogIndex, Slot};
 use crate::machine::command::Command;
 use crate::output::Token;
+use crate::versions::Versions;
+
+/// Beyond every entry: such a read sees all that its leader has appended.
+pub(super) const EVERYTHING: LogIndex = LogIndex(u64::MAX >> 2);
 
 /// Whether a request that gets no answer may have changed something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +58,18 @@ impl<'a> Task<'a> {
         if self.command.op.is_write() { Effect::Write } else { Effect::None }
     }
 
+    /// Whether it concerns every key of its group.
+    #[must_use]
+    pub fn is_group_wide(&self) -> bool {
+        self.command.op.is_keyless() || Versions::is_group_wide(&self.command)
+    }
+
+    /// Returns it for another group than the one it was made for. Positions in the log of that one mean nothing here, so a read
+    /// sees all that the leader has appended.
+    pub(super) fn readdressed(self, group: GroupId) -> Self {
+        Self { group, after: if self.effect() == Effect::None { EVERYTHING } else { self.after }, ..self }
+    }
+
     /// Returns it as an input of the engine.
     #[inline]
     #[must_use]
@@ -61,7 +79,7 @@ impl<'a> Task<'a> {
     }
 }
 
-/// A copy of a task of this node, to be sent later or again.
+/// A copy of a task, to be sent later or again.
 #[derive(Debug)]
 pub struct StoredTask {
     group: GroupId,
@@ -69,11 +87,12 @@ pub struct StoredTask {
     bytes: Vec<u8>,
     level: Level,
     after: LogIndex,
+    hops: u8,
 }
 
 impl StoredTask {
     pub(super) const EMPTY: Self =
-        Self { group: GroupId(0), slot: Slot(0), bytes: Vec::new(), level: Level::Commit, after: LogIndex(0) };
+        Self { group: GroupId(0), slot: Slot(0), bytes: Vec::new(), level: Level::Commit, after: LogIndex(0), hops: 0 };
 
     pub(super) fn of(task: &Task<'_>) -> Self {
         let mut stored = Self::EMPTY;
@@ -85,8 +104,17 @@ impl StoredTask {
     #[inline]
     pub(super) fn set(&mut self, task: &Task<'_>) {
         (self.group, self.slot, self.level, self.after) = (task.group, task.slot, task.level, task.after);
+        self.hops = task.hops;
         self.bytes.clear();
         self.bytes.extend_from_slice(task.bytes);
+    }
+
+    /// Has a blocking command wait no longer than this, and at least a moment.
+    pub(super) fn set_patience(&mut self, left: Duration) {
+        let time = i64::try_from(left.as_nanos()).unwrap_or(i64::MAX).max(1);
+        let mut bytes = Vec::with_capacity(self.bytes.len());
+        Command { time, ..self.task().command }.encode_into(&mut bytes);
+        self.bytes = bytes;
     }
 
     pub(super) fn len_bytes(&self) -> usize {
@@ -96,6 +124,6 @@ impl StoredTask {
     /// Returns the task.
     #[must_use]
     pub fn task(&self) -> Task<'_> {
-        Task { level: self.level, after: self.after, ..Task::new(self.group, self.slot, &self.bytes) }
+        Task { level: self.level, after: self.after, hops: self.hops, ..Task::new(self.group, self.slot, &self.bytes) }
     }
 }

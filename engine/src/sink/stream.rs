@@ -39,6 +39,8 @@ pub(super) struct Stream {
     written: LogIndex,
     /// For the batch in flight. Its mark is the database's, as of the last answer.
     guard: Guard,
+    /// Of a successor: the mark with which the database has all of its sources, and so everything through this entry.
+    inherited: Option<(Mark, LogIndex)>,
     pub(super) changed: Changed,
     proposals: Proposals,
     stage: Stage,
@@ -92,8 +94,14 @@ struct Round {
 }
 
 impl Stream {
-    pub(super) fn new(engine: &Engine, group: GroupId, right: Right, applied: LogIndex) -> Self {
+    pub(super) fn new(
+        engine: &Engine,
+        group: GroupId,
+        right: Right,
+        (applied, inherited): (LogIndex, Option<(Mark, LogIndex)>),
+    ) -> Self {
         Self {
+            inherited,
             group,
             right,
             seen: applied,
@@ -363,6 +371,8 @@ impl Stream {
             self.stage = Stage::Claimed { term, round: None };
             return Next::AtOnce;
         };
+        let mark =
+            self.inherited.filter(|(known, _)| *known == mark).map_or(mark, |(_, through)| Mark { through, ..mark });
         if mark.latest.max(mark.through) > self.seen {
             // This replica is to come to that yet.
             return Next::Later;

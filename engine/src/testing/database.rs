@@ -6,13 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{GroupId, LogIndex, Slot};
 use crate::machine::stored::{Stored, StoredValue};
-use crate::sink::{Answer, Ask, Batch, Guard, Kept, Question, Refused, Row};
+use crate::sink::{Answer, Ask, Batch, Guard, Kept, Overlap, Question, Refused, Row, claim_among};
+use crate::slots::SlotRange;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct Database {
     rows: BTreeMap<Vec<u8>, Held>,
     groups: BTreeMap<GroupId, Kept>,
+    slots: BTreeMap<GroupId, SlotRange>,
     /// Transactions that have written something.
     writes: u64,
     /// Keys that it does not take, as a constraint would have it.
@@ -43,8 +45,15 @@ impl Database {
     /// As [`Database::answer`], under the conditions of `guard`.
     pub fn answer_guarded(&mut self, ask: &Ask, guard: Option<&Guard>) -> Answer {
         match &ask.what {
-            Question::Claim { may_overwrite, .. } => {
-                self.groups.entry(ask.group).or_default().claim(ask, *may_overwrite, false)
+            Question::Claim { slots, may_overwrite } => {
+                self.slots.insert(ask.group, *slots);
+                let others = self.slots.iter().filter(|(group, other)| **group != ask.group && other.overlaps(*slots));
+                let overlap = |(&group, &slots)| Overlap { group, slots, kept: self.groups[&group], is_foreign: false };
+                let mut overlaps: Vec<Overlap> = others.map(overlap).filter(|other| other.kept.term > 0).collect();
+                let own = self.groups.entry(ask.group).or_default();
+                let answer = claim_among((own, &mut overlaps), (ask, *slots), *may_overwrite, false);
+                self.groups.extend(overlaps.iter().map(|other| (other.group, other.kept)));
+                answer
             }
             Question::Write(batch) => self.write(ask, batch, guard),
         }

@@ -5,6 +5,9 @@
 //! was shown to clients. It changes by one [`Action`] at a time. The checker is somebody else's; this only says what can happen
 //! next, what comes of it, and whether that must never be ([`Fault`]).
 //!
+//! With a [`Cutover`], "the group" is the one that holds the key: first a source, then its successor, whose epochs and indexes go on
+//! from the source's. Changes and faults are about that one.
+//!
 //! # What is left out, and why that is sound
 //! - *Mail* is never taken away by loss: what is lost is what never comes. Whether it can be overtaken, or come again, is one of
 //!   the bounds ([`Links`]). As nothing has to be repeated, the timers that repeat are set so that they do not run out.
@@ -50,7 +53,7 @@ mod world;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use bounds::{Bounds, Change, Links, Order};
+pub use bounds::{Bounds, Change, Cutover, Links, Order};
 pub use world::{Action, Fault, World};
 
 use interned::Interned;
@@ -58,10 +61,13 @@ use mail::{Mail, Mails};
 use process::{GROUP, Processes};
 use world::Tables;
 
+use crate::router::GroupNews;
+
 /// See the module.
 #[derive(Debug)]
 pub struct Model {
     bounds: Bounds,
+    cutover: Option<Cutover>,
     tables: Mutex<Tables>,
 }
 
@@ -82,21 +88,27 @@ impl Model {
     /// Creates a model of this size.
     #[must_use]
     pub fn new(bounds: Bounds) -> Self {
+        Self::with_cutover(bounds, None)
+    }
+
+    /// Creates a model of this size in which the group may be split or merged.
+    #[must_use]
+    pub fn with_cutover(bounds: Bounds, cutover: Option<Cutover>) -> Self {
         let tables = Tables {
             processes: Processes::new(bounds.lease_ticks, core::slots().slots_of(GROUP)),
             mails: Mails::new(),
-            cores: core::Cores::new(),
+            cores: core::Cores::new(cutover == Some(Cutover::Merge)),
             chains: Interned::new(),
             is_timed: bounds.ticks > 0,
             links: bounds.links,
         };
-        Self { bounds, tables: Mutex::new(tables) }
+        Self { bounds, cutover, tables: Mutex::new(tables) }
     }
 
     /// Returns its first state.
     #[must_use]
     pub fn start(&self) -> World {
-        self.tables().start(&self.bounds)
+        self.tables().start(&self.bounds, self.cutover)
     }
 
     /// Returns what can happen in a state and changes it; nothing once there is a fault.
@@ -111,6 +123,16 @@ impl Model {
         self.tables().next(world, action)
     }
 
+    /// Whether the last successor of the cutover has shown a client an entry of its own.
+    #[must_use]
+    pub fn has_cut_over(&self, world: &World) -> bool {
+        let tables = self.tables();
+        let core = tables.cores.get(world.core);
+        let is_last = core.news.iter().any(|news| news.map.is_some()) && core.news.len() == 1;
+        let mut views = world.processes.iter().map(|process| &tables.processes.get(*process).view);
+        is_last && views.any(|view| view.group == core.group && view.line(world.seen).is_some())
+    }
+
     /// Tells what an action is.
     #[must_use]
     pub fn describe(&self, action: &Action) -> String {
@@ -118,12 +140,14 @@ impl Model {
             return format!("{action:?}");
         };
         match self.tables().mails.get(*mail) {
-            Mail::Letter { from, to, epoch, message } => format!("{from:?} -> {to:?} at {epoch}: {}", message.brief()),
-            Mail::Ask { from, ask } => format!("{from:?} -> core: {ask:?}"),
-            Mail::News(news) => {
+            Mail::Letter { from, to, group, epoch, message } => {
+                format!("{from:?} -> {to:?} in {group} at {epoch}: {}", message.brief())
+            }
+            Mail::Ask { from, group, ask } => format!("{from:?} -> core in {group}: {ask:?}"),
+            Mail::News(GroupNews { news, .. }) => {
                 let told = if let Action::Tell { node, .. } = action { *node } else { 0 };
                 let pending = news.pending.as_ref().map(|change| (change.kind, change.config.epoch));
-                format!("core -> {told}: {} active, {pending:?} pending", news.active.epoch)
+                format!("core -> {told} in {}: {} active, {pending:?} pending", news.active.group, news.active.epoch)
             }
         }
     }

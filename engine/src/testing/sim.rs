@@ -26,6 +26,7 @@
 mod client;
 mod control;
 mod counts;
+mod cutovers;
 mod faults;
 mod guest;
 mod judge;
@@ -54,10 +55,11 @@ use fastrand::Rng;
 
 use crate::config::Placement;
 use crate::control::detector::Heartbeat;
-use crate::control::record::{Ask, News};
+use crate::control::record::Ask;
 use crate::control::state::Birth;
 use crate::ids::{EntryId, GroupId, NodeId, ReplicaId};
 use crate::output::{Event as Notice, Outcome, Refusal, Token};
+use crate::router::GroupNews;
 use crate::sink::{Answer as DatabaseAnswer, Ask as DatabaseAsk};
 use crate::slots::{SlotMap, slot_of};
 use crate::time::Instant;
@@ -73,6 +75,7 @@ use plan::{MS, Plan};
 use sink::Outlet;
 use watchers::Watcher;
 
+pub use cutovers::CUTOVER_SEEDS;
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub use moves::MOVE_SEEDS;
 pub use pipelines::ROUTER_SEEDS;
@@ -284,7 +287,7 @@ enum Event {
     News {
         node: NodeId,
         group: GroupId,
-        news: Box<News>,
+        news: GroupNews,
     },
     Beat(ReplicaId, u64),
     Heard(Box<Heartbeat>),
@@ -576,7 +579,7 @@ impl Sim {
 
     fn send_request(&mut self, client: usize, request: Request) {
         let request = self.with_quorum(client, request);
-        let group = self.placement.slots().group_of(slot_of(request.key.as_bytes()));
+        let group = self.owner_of(request.key.as_bytes());
         let is_read_anywhere = request.read_anywhere().is_some() && self.rng.bool();
         let node = match &self.core {
             _ if is_read_anywhere => NodeId(self.rng.u16(1..=self.plan.readers())),
@@ -612,7 +615,7 @@ impl Sim {
 
     /// Sends a read that a cache cannot answer to the leader, as far as that is known.
     fn pass_on(&mut self, request: Request) {
-        let group = self.placement.slots().group_of(slot_of(request.key.as_bytes()));
+        let group = self.owner_of(request.key.as_bytes());
         let leader = self.core.as_ref().and_then(|core| core.active(group)).map(|config| config.leader);
         let at = self.now + self.links.delay();
         if let Some(node) = leader {
@@ -700,6 +703,7 @@ impl Sim {
             &quorums::SOMETIMES,
             &pipelines::SOMETIMES,
             &moves::SOMETIMES,
+            &cutovers::SOMETIMES,
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

@@ -16,6 +16,7 @@ use crate::entry::BODY_BYTES_MAX;
 use crate::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Slot};
 use crate::machine::versions::clock::Actor;
 use crate::machine::versions::store::Store;
+use crate::slots::SlotRange;
 use crate::time::Instant;
 
 /// The envelope and the actor around the writes of a log entry, at most.
@@ -97,6 +98,8 @@ pub(super) struct Group {
     /// Whether this incarnation has been a member, and a member or learner ever since: it has copied the group.
     has_copied: bool,
     is_paused: bool,
+    /// Whether it may have got work from a source since the last review.
+    has_inherited: bool,
     /// The last entry that was searched for pending writes.
     searched: LogIndex,
     /// Streams with something to send.
@@ -120,6 +123,15 @@ impl Counters {
         self.slots.get(&slot).copied().filter(|_| actor.loss_gen == self.loss_gen).unwrap_or(0)
     }
 
+    fn inherit(&mut self, source: &mut Self, slots: SlotRange) {
+        for (slot, count) in source.slots.extract_if(slots.first..=slots.last, |_, _| true) {
+            if self.loss_gen < source.loss_gen {
+                *self = Self { loss_gen: source.loss_gen, slots: BTreeMap::new() };
+            }
+            self.slots.extend((self.loss_gen == source.loss_gen).then_some((slot, count)));
+        }
+    }
+
     pub(super) fn increment(&mut self, actor: Actor, slot: Slot) {
         if actor.loss_gen != self.loss_gen {
             *self = Self { loss_gen: actor.loss_gen, slots: BTreeMap::new() };
@@ -136,6 +148,7 @@ impl Group {
             counters: Counters::default(),
             has_copied: false,
             is_paused: false,
+            has_inherited: false,
             searched: LogIndex(0),
             unsent: Queue::default(),
             unlogged: Queue::default(),
@@ -151,7 +164,19 @@ impl Group {
         // A drained node must hand over its writes.
         let resumes = self.is_paused && !site.is_named(site.me);
         self.set_paused(self.is_paused && !resumes);
-        self.retirement.review(node, site, now) || resumes
+        self.retirement.review(node, site, now) || resumes || core::mem::take(&mut self.has_inherited)
+    }
+
+    /// Takes the pending writes, counters and waiting requests of its slots from a retired group.
+    pub(super) fn inherit(&mut self, source: &mut Self, slots: SlotRange) {
+        for id in self.pending.inherit(&mut source.pending, slots) {
+            self.unsent.push(id);
+            self.unlogged.push(id);
+            self.is_paused |= source.is_paused;
+        }
+        self.counters.inherit(&mut source.counters, slots);
+        self.proposals.inherit(&mut source.proposals, slots);
+        self.has_inherited = true;
     }
 
     /// Returns the logged state if this replica may serve clients from it.

@@ -14,6 +14,7 @@ use crate::machine::versions::clock::{Actor, Clock, Dot};
 use crate::machine::versions::codec::Bytes;
 use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Write;
+use crate::slots::{SlotRange, slot_of};
 use crate::time::Instant;
 
 /// The memory of a write, an overlay and a stream, beyond keys, values and clocks: queues and trees are half empty.
@@ -39,7 +40,8 @@ impl Pending {
 
     /// Adds the next write of a stream.
     pub(super) fn add(&mut self, stats: &mut Stats, store: &Store, now: Instant, id: StreamId, write: Write) {
-        self.last_arrival += 1;
+        stats.arrivals += 1;
+        self.last_arrival = stats.arrivals;
         self.arrivals.insert(self.last_arrival);
         stats.pending_writes += 1;
         stats.pending_bytes += footprint(&write);
@@ -56,6 +58,19 @@ impl Pending {
             (resend_at, Stream::new())
         });
         stream.push(self.last_arrival, write);
+    }
+
+    /// Takes the writes of some slots from a retired group; returns their streams.
+    pub(super) fn inherit(&mut self, source: &mut Self, slots: SlotRange) -> Vec<StreamId> {
+        self.last_arrival = self.last_arrival.max(source.last_arrival);
+        self.overlays.extend(source.overlays.extract_if(.., |key, _| slots.contains(slot_of(key))));
+        let take = |(id, (resend_at, stream)): (StreamId, (Instant, Stream))| {
+            self.arrivals.extend(stream.arrivals());
+            self.resends.insert((resend_at, id));
+            self.streams.insert(id, (resend_at, stream));
+            id
+        };
+        source.streams.extract_if(.., |id, _| slots.contains(id.slot)).map(take).collect()
     }
 
     /// Drops the writes of a slot that the local log covers. Views are right only after this.

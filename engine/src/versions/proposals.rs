@@ -16,7 +16,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::versions::codec::Bytes;
 use crate::machine::versions::write::Operation;
 use crate::output::{Refusal, Token};
-use crate::slots::slot_of;
+use crate::slots::{SlotRange, slot_of};
 use crate::time::Instant;
 
 /// Most proposals of one group. Each turn looks at all of them.
@@ -59,6 +59,12 @@ impl Proposals {
 
     pub(super) fn add(&mut self, token: Token, (key, operation): (Bytes, Operation), after: u64, deadline: Instant) {
         self.waiting.push(Proposal { token, key, operation, deadline, stage: Stage::Draining(after) });
+    }
+
+    /// Takes the proposals for some slots from a retired group. The answer to one that was sent goes to that group, and is lost.
+    pub(super) fn inherit(&mut self, source: &mut Self, slots: SlotRange) {
+        self.last_id = self.last_id.max(source.last_id);
+        self.waiting.extend(source.waiting.extract_if(.., |proposal| slots.contains(slot_of(&proposal.key))));
     }
 
     /// Records another node's proposal. Returns whether it is valid and has not been seen before.

@@ -58,7 +58,7 @@ pub(super) struct Stream {
 
 #[derive(Debug)]
 pub(super) struct Held {
-    /// Its position among all writes that have arrived for the group.
+    /// Its position among all writes that have arrived at this CPU.
     pub(super) arrival: u64,
     pub(super) write: Write,
     encoded_bytes: usize,
@@ -86,6 +86,10 @@ pub(super) struct Waiter {
 }
 
 impl Stream {
+    pub(super) fn arrivals(&self) -> impl Iterator<Item = u64> {
+        self.writes.iter().map(|held| held.arrival)
+    }
+
     pub(super) fn new() -> Self {
         let (writes, peers, waiters) = Default::default();
         Self { writes, last: 0, encoded_bytes: 0, peers, appended: (Epoch(0), 0), waiters }

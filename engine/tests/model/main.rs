@@ -65,19 +65,22 @@
 
 use std::time::Instant;
 
-use quorate_engine::testing::model::{Action, Bounds, Change, Fault, Model, World};
-use stateright::{Checker as _, Model as Checked, Property};
+use quorate_engine::testing::model::{Action, Bounds, Change, Cutover, Fault, Model, World};
+use stateright::{Checker as _, HasDiscoveries, Model as Checked, Property};
 
+mod cutovers;
 #[cfg(planted)]
 mod rows;
 #[cfg(not(planted))]
 mod sizes;
 
 /// What the checker explores.
-struct Explored(Model);
+struct Explored(Model, Option<Cutover>);
 
 /// The name of what always holds.
 const SOUND: &str = "nothing is what must never be";
+/// The name of what shows that a model with a cutover is not stuck before it.
+const CUT_OVER: &str = "a successor answers";
 
 impl Checked for Explored {
     type State = World;
@@ -96,16 +99,23 @@ impl Checked for Explored {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![Property::always(SOUND, |_, world: &World| world.fault().is_none())]
+        let sound = Property::always(SOUND, |_, world: &World| world.fault().is_none());
+        let cut_over = Property::sometimes(CUT_OVER, |model: &Self, world| model.0.has_cut_over(world));
+        [sound].into_iter().chain(self.1.map(|_| cut_over)).collect()
     }
+}
+
+fn checked(name: &str, bounds: Bounds) -> Option<Fault> {
+    checked_with(name, bounds, None)
 }
 
 /// Explores a model, breadth first, until there is nothing more, or something that must never be; says how large it is, and
 /// how that comes about.
 #[expect(clippy::disallowed_methods, reason = "how long it took is told, and decides nothing")]
-fn checked(name: &str, bounds: Bounds) -> Option<Fault> {
+fn checked_with(name: &str, bounds: Bounds, cutover: Option<Cutover>) -> Option<Fault> {
     let (began, told) = (Instant::now(), format!("{bounds:?}"));
-    let checker = Explored(Model::new(bounds)).checker().spawn_bfs().join();
+    let explored = Explored(Model::with_cutover(bounds, cutover), cutover);
+    let checker = explored.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     println!(
         "{name}: {} unique states, {} generated, depth {}, {:.1} s; {:?}; {told}",
         checker.unique_state_count(),
@@ -114,7 +124,10 @@ fn checked(name: &str, bounds: Bounds) -> Option<Fault> {
         began.elapsed().as_secs_f64(),
         checker.model().0.met(),
     );
-    let path = checker.discovery(SOUND)?;
+    let Some(path) = checker.discovery(SOUND) else {
+        assert!(cutover.is_none() || checker.discovery(CUT_OVER).is_some(), "{name}: no successor ever answers");
+        return None;
+    };
     let fault = path.last_state().fault().cloned();
     let actions = path.into_actions();
     println!("{fault:?} after {} steps:", actions.len());

@@ -1,7 +1,9 @@
 //! The first seeds of the simulator, with debug assertions; `.ci/run seeds` runs thousands without, and says what they
 //! never reached.
 
-use quorate_engine::testing::sim::{EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, TRANSACTION_SEEDS, run};
+use quorate_engine::testing::sim::{
+    CUTOVER_SEEDS, EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, TRANSACTION_SEEDS, run,
+};
 
 /// Seeds in each of the tests, so that they run side by side.
 const SEEDS: u64 = 100;
@@ -116,6 +118,20 @@ fn seeds_with_rebalancing_pass() {
         "a group moved because of load",
         "an operator moved a group",
         "a move was taken back",
+    ] {
+        assert!(reached.contains(&what), "never reached: {what}");
+    }
+}
+
+#[test]
+fn seeds_with_splits_and_merges_pass() {
+    let reached: Vec<_> = (CUTOVER_SEEDS.start..).take(48).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
+    for what in [
+        "a group was split",
+        "two groups were merged",
+        "a cutover was cancelled",
+        "a cutover ended without any fault",
+        "a request was held for a cutover",
     ] {
         assert!(reached.contains(&what), "never reached: {what}");
     }

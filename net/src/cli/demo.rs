@@ -9,11 +9,13 @@ pub mod insurer;
 pub mod scores;
 pub mod settlement;
 mod shop;
+mod telecom;
 pub mod trading;
 mod warehouse;
 
 use clap::{Args, Subcommand};
 
+use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure, dev};
 use crate::local_cluster::{LocalCluster, LocalError, LocalOptions};
 
@@ -42,6 +44,8 @@ enum Story {
     Settlement(settlement::Arguments),
     /// Apply promotions that arrive after their orders, through a delay buffer
     Shop(shop::Arguments),
+    /// Split an overloaded urban shard under load, and spread its parts over the nodes and a new one
+    Telecom(telecom::Arguments),
     /// Replicate market data by quorum, then verify it on every node
     Trading(trading::Arguments),
     /// Change stock at separated nodes, and merge the changes with version vectors
@@ -70,6 +74,16 @@ fn on_started(
     played
 }
 
+/// Prints the verdict of a story; `passed` says what it has checked.
+fn conclude(played: anyhow::Result<()>, passed: &str) -> Result<Exit, Failure> {
+    let (tone, verdict, exit) = match played {
+        Ok(()) => (Tone::Good, format!("PASSED: {passed}"), Exit::Done),
+        Err(error) => (Tone::Bad, format!("FAILED: {error:#}"), Exit::Failed),
+    };
+    write_output(&format!("\n{}\n", Paint::of(Stream::Output).text(tone, &verdict)))?;
+    Ok(exit)
+}
+
 /// Runs the verb.
 ///
 /// # Errors
@@ -84,6 +98,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         Story::Scores(arguments) => scores::run(arguments),
         Story::Settlement(arguments) => settlement::run(arguments),
         Story::Shop(arguments) => shop::run(arguments),
+        Story::Telecom(arguments) => telecom::run(arguments),
         Story::Trading(arguments) => trading::run(arguments),
         Story::Warehouse(arguments) => warehouse::run(arguments),
     }

@@ -6,6 +6,7 @@ use anyhow::anyhow;
 use clap::{ArgGroup, Args, Subcommand};
 use indicatif::ProgressBar;
 use quorate_engine::control::balance::{CpuReport, Move, Progress};
+use quorate_engine::ids::GroupId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -37,7 +38,7 @@ enum Command {
     },
     /// Show the busy time and memory of every CPU, with its busiest groups
     Load(Report),
-    /// Show the moves in progress and those that would even out the counts
+    /// Show the moves, splits and merges in progress, and the moves that would even out the counts
     Plan {
         /// Wait until no move is left, or none is in progress while rebalancing is paused
         #[arg(long)]
@@ -49,6 +50,28 @@ enum Command {
     Explain(Report),
     /// Move a group's leader or one replica; the group then stays there until --auto, a failover or a drain
     Move(MoveArguments),
+    /// Replace a group by several, by default by its two halves; its change stream ends and names the new ones
+    Split {
+        /// Group number
+        group: u32,
+        /// How many groups of equal size
+        #[arg(long, value_name = "COUNT")]
+        into: Option<u16>,
+        /// The slots at which the second and later groups begin
+        #[arg(long, value_name = "SLOT", num_args = 1.., value_delimiter = ',', conflicts_with = "into")]
+        at: Vec<u16>,
+        #[command(flatten)]
+        cutover: Cutover,
+    },
+    /// Replace two neighboring groups of one partition by one
+    Merge {
+        /// The group whose nodes and leader the new one gets
+        first: u32,
+        /// The group that moves there
+        second: u32,
+        #[command(flatten)]
+        cutover: Cutover,
+    },
     /// Stop automatic moves; those in progress finish
     Pause(Door),
     /// Resume automatic moves
@@ -60,6 +83,15 @@ struct Report {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    endpoint: Door,
+}
+
+#[derive(Debug, Args)]
+struct Cutover {
+    /// Wait for the new groups, and show them
+    #[arg(long)]
+    wait: bool,
     #[command(flatten)]
     endpoint: Door,
 }
@@ -93,7 +125,7 @@ struct MoveArguments {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Placement {
     pub(super) group: u32,
-    slots: [u16; 2],
+    pub(super) slots: [u16; 2],
     pub(super) leader: Option<u16>,
     pub(super) members: Vec<u16>,
     pub(super) learners: Vec<u16>,
@@ -106,7 +138,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         Command::Load(report) => report.show(&["LOAD"], |cpus: Vec<CpuReport>| load_table(&cpus))?,
         Command::Plan { wait, report } => {
             if *wait {
-                wait_until(&report.endpoint, |it| it.moving.is_empty() && (it.paused || it.planned_count == 0))?;
+                wait_until(&report.endpoint, |it| {
+                    it.moving.is_empty() && it.reshaping.is_empty() && (it.paused || it.planned_count == 0)
+                })?;
             }
             report.show(&["PLAN"], |progress| plan_text(&progress))?
         }
@@ -115,6 +149,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
             false => decisions.iter().map(events::line).collect::<Vec<_>>().join("\n"),
         })?,
         Command::Move(arguments) => move_group(arguments)?,
+        Command::Split { group, into, at, cutover } => {
+            let parts = match into {
+                Some(count) => format!(" INTO {count}"),
+                None if at.is_empty() => String::new(),
+                None => format!(" AT {}", list(at).replace(',', " ")),
+            };
+            cutover.run(*group, &format!("SPLIT {group}{parts}"))?
+        }
+        Command::Merge { first, second, cutover } => cutover.run(*first, &format!("MERGE {first} {second}"))?,
         Command::Pause(endpoint) => request(endpoint, &["PAUSE"]).map(|_| String::from("rebalancing is paused"))?,
         Command::Resume(endpoint) => request(endpoint, &["RESUME"]).map(|_| String::from("rebalancing is resumed"))?,
     };
@@ -130,6 +173,41 @@ impl Report {
             query(&self.endpoint, args).map(render)
         }
     }
+}
+
+impl Cutover {
+    /// Gives an order that replaces `source`.
+    fn run(&self, source: u32, order: &str) -> Result<String, Failure> {
+        let before: Vec<Placement> = query(&self.endpoint, &["MAP"])?;
+        request(&self.endpoint, &order.split(' ').collect::<Vec<_>>())?;
+        let Some([first, last]) =
+            before.iter().find(|group| group.group == source && self.wait).map(|group| group.slots)
+        else {
+            return Ok(format!("group {source} is being replaced; `quorate partition map` shows the new groups"));
+        };
+        wait_until(&self.endpoint, |progress| {
+            progress.reshaping.iter().all(|it| !it.sources().contains(&GroupId(source)))
+        })?;
+        let successors = find_in_map(&self.endpoint, |groups| {
+            let is_part = |group: &Placement| group.slots[0] <= last && first <= group.slots[1];
+            let parts: Vec<Placement> = groups.into_iter().filter(is_part).collect();
+            parts.iter().all(|part| part.group != source && part.leader.is_some()).then_some(parts)
+        })?;
+        let cancelled =
+            || anyhow!("the order was cancelled and group {source} goes on; see `quorate events`, and retry");
+        successors.map(|groups| map_table(&groups)).ok_or_else(|| Failure::new(Exit::Failed, cancelled()))
+    }
+}
+
+/// The plan comes from the leader of the core, and the map of this node may be a moment behind it.
+fn find_in_map<T>(endpoint: &Door, find: impl Fn(Vec<Placement>) -> Option<T>) -> Result<Option<T>, Failure> {
+    for _ in 0..10 {
+        if let Some(found) = find(query(endpoint, &["MAP"])?) {
+            return Ok(Some(found));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(None)
 }
 
 fn request(endpoint: &Door, args: &[&str]) -> Result<String, Failure> {
@@ -179,15 +257,10 @@ fn move_group(arguments: &MoveArguments) -> Result<String, Failure> {
         Some(to) => group.members.contains(to) && from.is_some_and(|from| !group.members.contains(&from)),
         None => group.leader == *leader,
     };
-    // The plan comes from the leader of the core, and this node's map may be a moment behind it.
-    for _ in 0..10 {
-        let groups: Vec<Placement> = query(endpoint, &["MAP"])?;
-        if let Some(group) = groups.into_iter().find(|group| group.group == *number).filter(has_moved) {
-            return Ok(map_table(&[group]));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Err(Failure::new(Exit::Failed, anyhow!("the move of group {number} was rolled back; see `quorate events`")))
+    let moved =
+        find_in_map(endpoint, |groups| groups.into_iter().find(|group| group.group == *number).filter(has_moved))?;
+    let rolled_back = || anyhow!("the move of group {number} was rolled back; see `quorate events`");
+    moved.map(|group| map_table(&[group])).ok_or_else(|| Failure::new(Exit::Failed, rolled_back()))
 }
 
 fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
@@ -195,7 +268,7 @@ fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     if items.is_empty() { String::from("-") } else { items.join(",") }
 }
 
-fn map_table(groups: &[Placement]) -> String {
+pub(super) fn map_table(groups: &[Placement]) -> String {
     let row = |Placement { group, slots: [first, last], leader, members, learners }: &Placement| {
         let (slots, leader, members) = (format!("{first}-{last}"), list(leader), list(members));
         format!("\n{group:<5}  {slots:<11}  {leader:<6}  {members:<10}  {}", list(learners))
@@ -216,12 +289,13 @@ fn load_table(cpus: &[CpuReport]) -> String {
 }
 
 fn plan_text(progress: &Progress) -> String {
-    let Progress { paused, moving, planned, planned_count, pinned } = progress;
+    let Progress { paused, moving, reshaping, planned, planned_count, pinned } = progress;
     let lines = |label: &str, moves: &[Move]| moves.iter().map(|step| format!("{label}  {step}\n")).collect::<String>();
     let pinned = if pinned.is_empty() { String::new() } else { format!("; pinned groups: {}", list(pinned)) };
     let state = if *paused { "paused or off" } else { "automatic" };
     format!(
-        "{}{}rebalancing is {state}: {} moving, {planned_count} planned{pinned}",
+        "{}{}{}rebalancing is {state}: {} moving, {planned_count} planned{pinned}",
+        reshaping.iter().map(|reshape| format!("begun    {reshape}\n")).collect::<String>(),
         lines("moving ", moving),
         lines("planned", planned),
         moving.len()

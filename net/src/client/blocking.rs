@@ -190,6 +190,7 @@ impl Client {
         match &executed {
             Ok(Response { token, value: Some(value) }) if is_kept => {
                 let answer = value.to_answer();
+                keeper.locate(self.inner.group_of(command.routing_key()).unwrap_or(token.group), command, token.group);
                 keeper.keep(*token, command, &answer);
             }
             _ if command.op.is_write() => {

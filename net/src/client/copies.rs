@@ -19,17 +19,19 @@
 //! See [`CopyOptions`]; one question for each group, and for no more than half of the client's window: what is read of other groups is not
 //! kept.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_engine::cache::copies::Copies;
 use quorate_engine::cache::touched;
-use quorate_engine::ids::{EntryId, GroupId};
+use quorate_engine::ids::{EntryId, GroupId, Slot};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Change, Command};
+use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 
 use super::{Completion, Outcome, Submission, Ticket, Token, polling};
+use crate::wire::RefusalCode;
 
 /// How much to keep, and for how long without news.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +66,8 @@ pub(super) struct Keeper {
     copies: Copies,
     groups: BTreeMap<GroupId, Following>,
     questions: BTreeMap<Ticket, GroupId>,
+    /// The group that last answered a read in each slot of a split partition.
+    successors: BTreeMap<Slot, GroupId>,
     pub(super) counts: CopyCounts,
 }
 
@@ -83,11 +87,30 @@ struct Following {
 impl Keeper {
     pub(super) fn new(options: CopyOptions) -> Self {
         let (groups, questions) = (BTreeMap::new(), BTreeMap::new());
-        Self { options, copies: Copies::new(options.bytes_max), groups, questions, counts: CopyCounts::default() }
+        Self {
+            options,
+            copies: Copies::new(options.bytes_max),
+            groups,
+            questions,
+            successors: BTreeMap::new(),
+            counts: CopyCounts::default(),
+        }
+    }
+
+    /// Notes which group has answered a read in a partition.
+    pub(super) fn locate(&mut self, partition: GroupId, command: &Command<'_>, group: GroupId) {
+        if group != partition {
+            self.successors.insert(slot_of(command.routing_key()), group);
+        }
+    }
+
+    fn successor_for(&self, command: &Command<'_>) -> Option<GroupId> {
+        if self.successors.is_empty() { None } else { self.successors.get(&slot_of(command.routing_key())).copied() }
     }
 
     /// Returns what a read was answered, and where, if that is known to be so still.
-    pub(super) fn find(&mut self, now: Instant, group: GroupId, command: &Command<'_>) -> Option<(Token, &[u8])> {
+    pub(super) fn find(&mut self, now: Instant, partition: GroupId, command: &Command<'_>) -> Option<(Token, &[u8])> {
+        let group = self.successor_for(command).unwrap_or(partition);
         let following = self.groups.get_mut(&group)?;
         following.is_used = true;
         let is_fresh = following.is_fresh(now, self.options.age_max);
@@ -114,7 +137,11 @@ impl Keeper {
     }
 
     /// Forgets what a write of this client may change.
-    pub(super) fn forget_written(&mut self, group: GroupId, command: &Command<'_>) {
+    pub(super) fn forget_written(&mut self, partition: GroupId, command: &Command<'_>) {
+        if command.op.is_keyless() {
+            self.successors.values().collect::<BTreeSet<_>>().into_iter().for_each(|group| self.copies.forget(*group));
+        }
+        let group = self.successor_for(command).filter(|_| !command.op.is_keyless()).unwrap_or(partition);
         let Some(through) = self.groups.get(&group).map(|following| following.through.index) else { return };
         command.changes(|change| match change {
             Change::Key(key) => self.copies.touch(group, through, touched::Scope::Key(touched::digest_of(key))),
@@ -150,19 +177,27 @@ impl Keeper {
         let Some(group) = self.questions.remove(&completion.ticket) else { return };
         let Some(following) = self.groups.get_mut(&group) else { return };
         let asked = following.asked.take();
+        // The group has been split or merged.
+        if matches!(completion.outcome, Outcome::Refused(refusal) if refusal.code == RefusalCode::NotBuilt) {
+            return self.give_up(group);
+        }
         // If nobody knows, it is asked again, from the same entry on.
         let Outcome::Done { token, answer: Answer::Bulk(told) } = completion.outcome else { return };
         let (after, through) = (following.through.index, token.index);
         if token.loss_gen != following.through.loss_gen || !touched::is_valid(after, through, told) {
-            self.counts.gaps += 1;
-            self.groups.remove(&group);
-            return self.copies.forget(group);
+            return self.give_up(group);
         }
         for (index, scope) in touched::items(through, told) {
             self.counts.gaps += u64::from(scope == touched::Scope::Group);
             self.copies.touch(group, index, scope);
         }
         (following.through, following.confirmed) = (token, asked);
+    }
+
+    fn give_up(&mut self, group: GroupId) {
+        self.counts.gaps += 1;
+        self.groups.remove(&group);
+        self.copies.forget(group);
     }
 }
 

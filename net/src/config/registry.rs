@@ -15,6 +15,7 @@ pub(super) static NAMED: &[&Key] = &[
     &BALANCE_AUTO,
     &BALANCE_CAPACITY,
     &BALANCE_COOL_DOWN,
+    &BALANCE_SPLIT,
     &CLIENTS_ORDERED,
     &NODE_ZONE,
 ];
@@ -38,6 +39,13 @@ pub(crate) static BALANCE_COOL_DOWN: Key = named(
     Kind::Span { min: Duration::from_secs(1), max: Duration::from_secs(86_400) },
     Fallback::Text("60 s"),
     "how long a group that has moved because of load stays before it may move again",
+);
+
+pub(crate) static BALANCE_SPLIT: Key = named(
+    ("balance", "split"),
+    Kind::Flag,
+    Fallback::Text("false"),
+    "whether a group that overloads a thread is split by itself, and merged again later; its change stream then ends",
 );
 
 pub(crate) static CLIENTS_ORDERED: Key = named(

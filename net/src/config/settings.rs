@@ -243,7 +243,8 @@ impl Settings {
     /// Returns `[balance]`.
     pub(crate) fn balance(&self) -> BalanceSettings {
         let is_automatic = self.named(&registry::BALANCE_AUTO) == Some(&Value::Flag(true));
-        let mut settings = BalanceSettings { is_automatic, ..BalanceSettings::default() };
+        let may_split = self.named(&registry::BALANCE_SPLIT) == Some(&Value::Flag(true));
+        let mut settings = BalanceSettings { is_automatic, may_split, ..BalanceSettings::default() };
         if let Some(Value::Count(percent)) = self.named(&registry::BALANCE_CAPACITY) {
             settings.capacity_percent = *percent;
         }

@@ -9,6 +9,7 @@ use quorate_engine::config::{Config as EngineConfig, ConfigError as EngineConfig
 use quorate_engine::config::{GroupConfig, Settings as EngineSettings};
 use quorate_engine::control::state::Birth;
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
+use quorate_engine::partition::first_group;
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
@@ -156,10 +157,16 @@ impl Facts {
     /// Returns the CPU of this node on which `group` lives, or where requests for it start their way to another node.
     #[must_use]
     pub fn home_of(&self, group: GroupId) -> CpuId {
-        Self::cpu_of(group, self.cpu_count)
+        self.cpu_among(group, self.cpu_count)
     }
 
-    /// Returns all groups of the cluster.
+    /// As [`Facts::cpu_of`], also for a successor: it stays on the CPU of its partition.
+    #[inline]
+    pub(crate) fn cpu_among(&self, group: GroupId, cpu_count: u16) -> CpuId {
+        Self::cpu_of(first_group(self.placement.slots(), group), cpu_count)
+    }
+
+    /// Returns the groups that the cluster begins with, one for each partition.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         (0..self.placement.slots().group_count()).map(GroupId)
     }

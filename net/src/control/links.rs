@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_engine::control::core::CoreInput;
 use quorate_engine::ids::NodeId;
+use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
 use super::words::{FromCore, ToCore};
@@ -151,7 +152,12 @@ impl Control {
                 }
                 self.hear_roster(version, &doors, &removed);
             }
-            FromCore::News { group, news, missing } => self.hear_news(group, *news, missing),
+            FromCore::News { group, news, missing, is_closing, map } => {
+                self.hear_news(
+                    group,
+                    &GroupNews { news: news.into(), missing: missing.into(), is_closing, map: map.map(Into::into) },
+                );
+            }
         }
     }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use quorate_engine::control::core::CoreInput;
 use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::journal::{Event, Recorded};
-use quorate_engine::control::record::News;
 use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::router::GroupNews;
@@ -100,7 +99,7 @@ impl Control {
     }
 
     /// Copies what the core has recorded, and says what concerns this run alone. Returns the index that the next event will have.
-    pub(super) fn hear_events(&self, events: &[Recorded]) -> u64 {
+    pub(super) fn hear_events(&mut self, events: &[Recorded]) -> u64 {
         let known = self.shared.exchange.journal().next();
         for recorded in events.iter().filter(|recorded| recorded.index >= known) {
             match &recorded.event {
@@ -113,6 +112,7 @@ impl Control {
                 Event::ClockRight { run } if self.run == Some(*run) => {
                     tracing::info!(node = run.node.0, "this node's clock rate is normal again; it may lead groups");
                 }
+                Event::CoreRestored { .. } => self.known.offer_all(),
                 _ => {}
             }
         }
@@ -127,12 +127,9 @@ impl Control {
         }
     }
 
-    pub(super) fn hear_news(&mut self, group: GroupId, news: News, missing: Vec<ReplicaId>) {
-        let Some(known) = self.versions.get_mut(group.0 as usize) else { return };
-        if *known < news.version {
-            *known = news.version;
-            let news = GroupNews { news: Arc::new(news), missing: missing.into() };
-            self.shared.exchange.post_news(group, &news);
+    pub(super) fn hear_news(&mut self, group: GroupId, update: &GroupNews) {
+        if self.known.record(group, update) {
+            self.shared.exchange.post_news(group, update);
         }
     }
 }

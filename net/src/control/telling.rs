@@ -6,8 +6,9 @@ use omnipaxos::messages::Message;
 use quorate_engine::control::core::{Core, CoreOutput};
 use quorate_engine::control::journal::{Journal, Recorded};
 use quorate_engine::control::roster::Unwelcome;
-use quorate_engine::control::state::{Hope, State};
-use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+use quorate_engine::control::state::State;
+use quorate_engine::ids::NodeId;
+use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
 use super::Control;
@@ -72,9 +73,11 @@ impl Control {
                     self.hear_roster(roster.version(), roster.doors(), &removed);
                 }
                 CoreOutput::News { group, news } => {
-                    let missing = self.core().and_then(Core::state).map_or(Vec::new(), |state| missing(state, group));
-                    self.say_to_all(&FromCore::News { group, news: Box::new(news.clone()), missing: missing.clone() });
-                    self.hear_news(group, news, missing);
+                    let Some(update) = self.core().and_then(Core::state).map(|state| GroupNews::of(state, news)) else {
+                        continue;
+                    };
+                    self.say_to_all(&(&update).into());
+                    self.hear_news(group, &update);
                 }
             }
         }
@@ -145,11 +148,8 @@ impl Control {
         let unwelcome = roster.removed().contains(&node).then_some(FromCore::Unwelcome(Unwelcome::Removed));
         let current = state.latest(node).map(|run| FromCore::Current { run });
         let roster = [roster_words(state)];
-        let news = self.facts.groups().filter_map(|group| state.news(group).map(|news| (group, news)));
-        let news = news.map(|(group, news)| {
-            let missing = missing(state, group);
-            FromCore::News { group, news: Box::new(news), missing }
-        });
+        let news = state.groups().filter_map(|record| state.news(record.active().group));
+        let news = news.map(|news| FromCore::from(&GroupNews::of(state, news)));
         let words: Vec<FromCore> = unwelcome.into_iter().chain(current).chain(roster).chain(news).collect();
         self.said.news += words.len() as u64;
         words.iter().for_each(|words| self.send(conn, words));
@@ -162,14 +162,6 @@ pub(super) fn roster_words(state: &State) -> FromCore {
     let removed = roster.removed().iter().copied().collect();
     let quorums = state.quorum_policy().map(|policy| (state.journal().next(), policy));
     FromCore::Roster { version: roster.version(), doors: roster.doors().clone(), removed, upgrade, quorums }
-}
-
-/// Returns the members of a group that are gone, if it cannot be led again without them.
-fn missing(state: &State, group: GroupId) -> Vec<ReplicaId> {
-    match state.hope(group) {
-        Hope::Some => Vec::new(),
-        Hope::Lost { missing } => missing,
-    }
 }
 
 /// Returns what tells of all events from this index on.

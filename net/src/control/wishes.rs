@@ -36,6 +36,7 @@ impl Control {
                 .announcement()
                 .or_else(|| self.upgrade.take_step().map(own))
                 .or_else(|| self.take_zone_step().map(own))
+                .or_else(|| self.known.take_offer().map(own))
                 .or_else(|| self.shared.exchange.take_wanted(self.now))
                 .or_else(|| self.reports())
                 .or_else(|| self.take_balance_step());

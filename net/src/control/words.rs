@@ -17,7 +17,9 @@ use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+use quorate_engine::partition::PartitionMap;
 use quorate_engine::quorum::QuorumPolicy;
+use quorate_engine::router::GroupNews;
 use serde::{Deserialize, Serialize};
 
 use crate::wire::Control;
@@ -135,7 +137,20 @@ pub(super) enum FromCore {
         news: Box<News>,
         /// Members that are gone, if the group cannot be led again without them.
         missing: Vec<ReplicaId>,
+        /// See [`GroupNews`]. This and the map need feature version 2.
+        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        is_closing: bool,
+        /// The groups of its partition, if that has been split.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        map: Option<PartitionMap>,
     },
+}
+
+impl From<&GroupNews> for FromCore {
+    fn from(GroupNews { news, missing, is_closing, map }: &GroupNews) -> Self {
+        let (group, news, map) = (news.active.group, Box::new(News::clone(news)), map.as_deref().cloned());
+        Self::News { group, news, missing: missing.to_vec(), is_closing: *is_closing, map }
+    }
 }
 
 /// A core node's store, and the newest feature version that its build supports.

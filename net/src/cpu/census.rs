@@ -11,7 +11,7 @@ impl Cpu {
         let front = &self.front;
         let mut held = self.engine.status();
         let replicas = front.shared.exchange.quorums.config(&front.facts).replicas();
-        let home = front.facts.groups().filter(|group| front.facts.home_of(*group) == front.id);
+        let home = front.home_groups().into_iter();
         let groups = home.map(|group| {
             let lead = match front.router.table().route(group) {
                 Route::Unformed => Lead::Unformed,

@@ -27,8 +27,8 @@ pub(super) struct Map {
     cpu_counts: Vec<(NodeId, u16)>,
     up: Vec<NodeId>,
     own: Place,
-    /// The nodes that hold each group, by number, its leader first; none of one that was not formed.
-    holders: Vec<Vec<NodeId>>,
+    /// The live groups in slot order, with the nodes that hold each, its leader first; none for one that was not formed.
+    groups: Vec<(GroupId, SlotRange, Vec<NodeId>)>,
 }
 
 /// One CPU of one node.
@@ -48,7 +48,7 @@ impl Map {
             cpu_counts: front.peers.cpu_counts().collect(),
             up: up.chain([front.facts.node]).collect(),
             own: Place { node: front.facts.node, cpu: Some(front.id) },
-            holders: front.facts.groups().map(|group| holders(front, group)).collect(),
+            groups: front.router.table().ranges().map(|(group, slots)| (group, slots, holders(front, group))).collect(),
         }
     }
 
@@ -75,7 +75,7 @@ impl Map {
     }
 
     fn place(&self, node: NodeId, group: GroupId) -> Place {
-        Place { node, cpu: self.cpu_count(node).map(|count| Facts::cpu_of(group, count)) }
+        Place { node, cpu: self.cpu_count(node).map(|count| self.facts.cpu_among(group, count)) }
     }
 
     fn port(&self, place: &Place) -> u16 {
@@ -88,8 +88,8 @@ impl Map {
     }
 
     /// Returns the places of a group, its leader first.
-    fn places(&self, group: GroupId) -> Vec<Place> {
-        let Some((leader, followers)) = self.holders[group.0 as usize].split_first() else { return Vec::new() };
+    fn places(&self, group: GroupId, holders: &[NodeId]) -> Vec<Place> {
+        let Some((leader, followers)) = holders.split_first() else { return Vec::new() };
         // The base port of a node whose CPUs are unknown stands in as a master.
         let replicas = followers
             .iter()
@@ -113,10 +113,9 @@ impl Map {
     }
 
     fn slots_led_by(&self, place: Place) -> impl Iterator<Item = SlotRange> {
-        let is_led = move |group: &GroupId| {
-            self.holders[group.0 as usize].first().is_some_and(|leader| self.place(*leader, *group) == place)
-        };
-        self.facts.groups().filter(is_led).map(|group| self.facts.placement.slots().slots_of(group))
+        let is_led =
+            move |group, holders: &[NodeId]| holders.first().is_some_and(|leader| self.place(*leader, group) == place);
+        self.groups.iter().filter(move |(group, _, holders)| is_led(*group, holders)).map(|(_, slots, _)| *slots)
     }
 
     pub(super) fn write_shards(&self, out: &mut Encoder<'_, Vec<u8>>) {
@@ -155,12 +154,10 @@ impl Map {
     }
 
     pub(super) fn write_slots(&self, out: &mut Encoder<'_, Vec<u8>>) {
-        let is_formed = |group: &GroupId| !self.holders[group.0 as usize].is_empty();
-        let groups: Vec<GroupId> = self.facts.groups().filter(is_formed).collect();
-        out.array(groups.len());
-        for group in groups {
-            let slots = self.facts.placement.slots().slots_of(group);
-            let places = self.places(group);
+        let formed = || self.groups.iter().filter(|(.., holders)| !holders.is_empty());
+        out.array(formed().count());
+        for (group, slots, holders) in formed() {
+            let places = self.places(*group, holders);
             out.array(2 + places.len());
             out.count(u64::from(slots.first.0));
             out.count(u64::from(slots.last.0));
@@ -206,12 +203,13 @@ impl Map {
     }
 
     pub(super) fn info(&self) -> String {
-        let leader_of = |group: GroupId| self.holders[group.0 as usize].first().copied();
-        let leaders: std::collections::BTreeSet<NodeId> = self.facts.groups().filter_map(leader_of).collect();
-        let is_up = |group: GroupId| leader_of(group).is_some_and(|leader| self.up.contains(&leader));
-        let is_ok = self.facts.groups().all(is_up);
-        let covered = self.facts.groups().filter(|group| is_up(*group));
-        let covered: usize = covered.map(|group| self.facts.placement.slots().slots_of(group).len()).sum();
+        let leaders: std::collections::BTreeSet<&NodeId> =
+            self.groups.iter().filter_map(|(.., holders)| holders.first()).collect();
+        let up = || {
+            self.groups.iter().filter(|(.., holders)| holders.first().is_some_and(|leader| self.up.contains(leader)))
+        };
+        let (is_ok, covered) =
+            (up().count() == self.groups.len(), up().map(|(_, slots, _)| slots.len()).sum::<usize>());
         format!(
             "cluster_enabled:1\r\ncluster_state:{}\r\ncluster_slots_assigned:16384\r\ncluster_slots_ok:{covered}\r\n\
              cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\n\

@@ -21,7 +21,7 @@ use super::{Cpu, Task};
 impl Cpu {
     pub(super) fn serve_coherence(&mut self, conn: ConnId, key: &[u8]) {
         let slot = slot_of(key);
-        let group = self.front.facts.placement.slots().group_of(slot);
+        let group = self.front.router.table().group_of(slot);
         let Some(config) = self.front.router.table().active(group).cloned() else {
             let failed = self.front.unreachable(group);
             return self.front.reply_now(conn, |out| out.error(&failed.text));

@@ -65,7 +65,9 @@ impl Front {
             Origin::Native { conn, .. } => (conn, 0),
             Origin::Cpu { cpu, .. } => return self.budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
             // It is looked at again for whoever asked.
-            Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => return false,
+            Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } | Origin::Gather { .. } => {
+                return false;
+            }
             // One reply at a time.
             Origin::Handle { .. } | Origin::Listing => return false,
         };
@@ -85,6 +87,7 @@ impl Front {
         match origin {
             Origin::Resp { conn, place, part } => self.finish_resp(conn, place, part, ending),
             Origin::Handle { number } => self.callers.finish(number, ending),
+            Origin::Gather { number, group } => self.record_gathered((number, group), ending),
             Origin::Listing => self.record_listing_step(ending),
             Origin::Settled { group, index } => self.answer_settled(group, index, ending),
             Origin::Loaded { group } => self.loading.note(group, ending),

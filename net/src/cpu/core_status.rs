@@ -41,7 +41,7 @@ impl Front {
             None => json!({ "node": node.0, "incarnation": null, "state": unheard }),
         };
         let nodes: Vec<Value> = self.members.nodes().map(|(id, _)| node(id)).collect();
-        let groups = || self.facts.groups().filter(|group| self.router.table().news(*group).is_some());
+        let groups = || self.router.table().groups().filter(|group| self.router.table().news(*group).is_some());
         let (first, next) = {
             let journal = exchange.journal();
             (journal.first(), journal.next())

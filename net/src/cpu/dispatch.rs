@@ -8,7 +8,7 @@ use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Op, resolve_absolute};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::output::Token;
-use quorate_engine::router::{Action, Effect, Executor, Failure, Path, Retry, Task};
+use quorate_engine::router::{Action, Admission, Effect, Executor, Failure, Path, Retry, Task};
 use quorate_engine::versions::Versions;
 use quorate_engine::{Level, Request};
 
@@ -51,7 +51,26 @@ pub(super) fn encode_message(out: &mut Vec<u8>, group: GroupId, message: &Comman
 
 impl Cpu {
     /// Has a command executed wherever its group is led; the answer comes to `origin`.
+    #[inline]
     pub(super) fn execute(&mut self, origin: Origin, task: &Task<'_>) {
+        if self.front.router.table().is_split(task.group) && self.front.facts.home_of(task.group) == self.front.id {
+            self.admit(origin, task);
+        } else {
+            self.execute_admitted(origin, task);
+        }
+    }
+
+    #[inline(never)]
+    fn admit(&mut self, origin: Origin, task: &Task<'_>) {
+        match self.front.router.admit(self.front.now, origin, task) {
+            Admission::Ready(task) => self.execute_admitted(origin, &task),
+            Admission::Held => {}
+            Admission::Gather => self.gather(origin, task),
+            Admission::Fail(failure) => self.front.fail(origin, (task.group, task.effect()), failure),
+        }
+    }
+
+    fn execute_admitted(&mut self, origin: Origin, task: &Task<'_>) {
         let is_special = matches!(task.command.op, Op::Machine | Op::MachineInfo | Op::Held);
         if is_special && QuorumCommand::of(&task.command).is_some_and(|it| self.intercept_quorum(origin, task, it)) {
             return;
@@ -94,6 +113,7 @@ impl Cpu {
         match action {
             Action::Execute => self.execute_here(origin, task),
             Action::Forward(conn, token) => self.front.forward(conn, token, task),
+            Action::Reroute => self.execute(origin, task),
             Action::Fail(failure) => self.front.fail(origin, (task.group, task.effect()), failure),
         }
     }
@@ -242,7 +262,7 @@ impl Front {
                 .conns
                 .resp_mut(conn)
                 .map_or(Retry::Never, |resp| if resp.replies.len() == 1 { Retry::Always } else { Retry::InOrder }),
-            Origin::Cpu { .. } => Retry::InOrder,
+            Origin::Cpu { .. } | Origin::Gather { .. } => Retry::InOrder,
             Origin::Listing => Retry::Always,
             Origin::Native { .. }
             | Origin::Handle { .. }

@@ -65,6 +65,14 @@ impl Front {
                 "UNAVAILABLE node {own} has not been registered: fewer than a majority of the consistent core can be reached; \
                  see `quorate status`"
             ),
+            Route::Unformed if self.router.table().is_split(group) => format!(
+                "UNAVAILABLE the partition of group {group} is being split or merged, and node {own} has not heard the outcome; \
+                 retry, or after a core restore run `quorate core accept-loss --all`; see `quorate status`"
+            ),
+            Route::Led(_) if self.router.table().get(group).is_some_and(|known| known.is_closing) => format!(
+                "UNAVAILABLE group {group} is being split or merged, and the consistent core has not finished that; retry, or \
+                 see `quorate status`"
+            ),
             Route::Unformed => format!(
                 "UNAVAILABLE group {group} has not been formed: start all initial nodes, or after a core restore \
                  run `quorate core accept-loss {group}`; see `quorate status`"

@@ -25,6 +25,7 @@ use super::budget::Budget;
 use super::calls::Callers;
 use super::conns::{Conn, Conns};
 use super::events::Watchers;
+use super::gathers::Gathers;
 use super::links::Link;
 use super::listings::Listings;
 use super::mailboxes::Mailboxes;
@@ -67,6 +68,7 @@ pub(super) struct Front {
     pub(super) polls: Polls,
     pub(super) callers: Callers,
     pub(super) listings: Listings,
+    pub(super) gathers: Gathers,
     pub(super) awaiting: Awaiting,
     pub(super) loading: Loading,
     pub(super) now: Instant,
@@ -118,6 +120,7 @@ impl Front {
             run: None,
             callers: Callers::default(),
             listings: Listings::default(),
+            gathers: Gathers::default(),
             polls: Polls::new(facts.initial_quorums()),
             facts,
             shared,
@@ -231,6 +234,11 @@ impl Front {
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         bits ^ (bits >> 31)
+    }
+
+    /// Returns the live groups whose requests begin at this CPU.
+    pub(super) fn home_groups(&self) -> Vec<GroupId> {
+        self.router.table().groups().filter(|group| self.facts.home_of(*group) == self.id).collect()
     }
 
     /// Whether this node holds a group, or may come to hold it: the core has not formed it yet.

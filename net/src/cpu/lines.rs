@@ -1,11 +1,12 @@
 //! Reads of groups that live on another CPU of this node, answered from the lines that it has offered: without a word to it.
 //!
 //! The first such read of a key goes to its CPU like any other, which offers the key then. So it is again when the key has changed, or the lease
-//! is about to end. Only `GET` is answered like this, and only where any node may answer it.
+//! is about to end. Only `GET` is answered like this, and only where any node may answer it, in partitions that were never split.
 //!
 //! # Bounds
 //! [`LINES_LEN`] lines on each CPU, or up to twice as many; none on a node that has one CPU only.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
 use quorate_engine::Level;
@@ -32,7 +33,7 @@ impl Cpu {
     /// Answers a read from a line of another CPU, if there is one for it. Returns whether it did.
     pub(super) fn read_line(&mut self, origin: Origin, task: &Task<'_>) -> bool {
         let Some(key) = key_of(task).filter(|_| self.may_read_line(origin, task)) else { return false };
-        let lines = self.front.shared.lines[task.group.0 as usize].get();
+        let lines = self.front.shared.lines.get(task.group.0 as usize).and_then(OnceLock::get);
         let Some(id) = lines.and_then(|lines| lines.read(key, &mut self.scratch, clock::now)) else { return false };
         // The answer names the loss generation of its epoch, and this CPU may have heard more of that than the other one, or less.
         let is_of_epoch = self.front.router.table().active(task.group).is_some_and(|config| config.epoch == id.epoch);
@@ -61,6 +62,7 @@ impl Cpu {
             Origin::Native { .. } | Origin::Handle { .. } => task.level == Level::Coherent,
             Origin::Cpu { .. }
             | Origin::Listing
+            | Origin::Gather { .. }
             | Origin::Settled { .. }
             | Origin::Loaded { .. }
             | Origin::Poll { .. } => false,

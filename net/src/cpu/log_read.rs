@@ -60,7 +60,7 @@ impl Cpu {
         };
         let place = self.expect_answer(conn);
         let question = page.encode();
-        let slot = self.front.facts.placement.slots().slots_of(group).first;
+        let slot = self.front.router.table().slots_around(group).first;
         let task = Task::new(group, slot, &question);
         self.read_log(Origin::Resp { conn, place, part: 0 }, &task);
     }
@@ -74,7 +74,7 @@ impl Cpu {
     }
 
     fn write_log(&self, group: GroupId, page: Page, answer: &mut Vec<u8>) {
-        if !self.front.holds(group) {
+        if !self.front.holds(group) && self.engine.successors_of(group).is_none() {
             let text = format!("ERR this node holds no replica of group {group}");
             return AnswerSink::into(answer).error(&text);
         }

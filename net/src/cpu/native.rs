@@ -314,6 +314,13 @@ impl Cpu {
             let answer = self.front.leader_map(known);
             return self.front.finish(origin, &Ending::of_node(&answer));
         }
+        if self.front.router.table().is_unknown(group) {
+            return self.refuse(
+                origin,
+                RefusalCode::NotLeader,
+                "NOTLEADER there is no such group; refresh the slot map",
+            );
+        }
         if !request.command.needs_upgrade(self.front.shared.feature_version()) {
             return self.handle_request(origin, group, request);
         }
@@ -351,7 +358,7 @@ impl Cpu {
 }
 
 impl Front {
-    /// Answers a client that asks which CPU of which node leads each group.
+    /// Answers a client that asks which CPU of which node leads each partition.
     fn leader_map(&self, known_version: u64) -> Vec<u8> {
         // A node that answers reads from its own memory is where its clients want to be.
         if !self.facts.settings.reads_any().is_empty() {
@@ -361,7 +368,9 @@ impl Front {
         let cpu_counts: BTreeMap<NodeId, u16> =
             self.peers.cpu_counts().chain([(own.0, self.facts.cpu_count)]).collect();
         let leader_of = |group| {
-            let node = table.leader(group)?;
+            // The leader of its largest group gets the commands of a split partition, and forwards the others.
+            let (largest, _) = table.groups_of(group).max_by_key(|(_, slots)| slots.len())?;
+            let node = table.leader(largest)?;
             let leader = (node, Facts::cpu_of(group, *cpu_counts.get(&node)?));
             Some(if leader == own { Leader::Here } else { Leader::At(leader.0, leader.1) })
         };
@@ -372,16 +381,14 @@ impl Front {
 /// Returns why a command of someone else cannot be executed in `group`: its keys must lie there, together.
 fn objection(front: &Front, task: &Task<'_>) -> Option<(RefusalCode, &'static str)> {
     let Task { group, slot, ref command, .. } = *task;
-    if group.0 >= front.facts.placement.slots().group_count() {
-        return Some((RefusalCode::NotLeader, "NOTLEADER there is no such group; refresh the slot map"));
-    }
     if command.is_internal() {
         return Some((RefusalCode::NotBuilt, "ERR this command is internal; only the leader may issue it"));
     }
     if command.op.is_keyless() {
         return None;
     }
-    if front.router.table().group_of(slot) != group {
+    // Within a partition, the router finds the group.
+    if front.facts.placement.slots().group_of(slot) != front.router.table().first_group(group) {
         return Some((RefusalCode::NotLeader, "NOTLEADER the key belongs to another group; refresh the slot map"));
     }
     (!command.is_together())

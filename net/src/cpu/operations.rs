@@ -5,6 +5,7 @@
 
 use quorate_engine::control::operation::{Left, Loss, Operation, Outcome, Scope};
 use quorate_engine::control::{keyspace, keyspace::KeyspaceError};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::output::Token;
@@ -24,7 +25,12 @@ use super::origin::{InFlight, Origin};
 impl Cpu {
     /// Serves `CORE` commands.
     pub(super) fn serve_core(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
-        let operation = match operation(id, args, self.front.facts.placement.slots().group_count()) {
+        let operation = match operation(
+            id,
+            args,
+            self.front.facts.placement.slots().group_count(),
+            self.front.shared.feature_version(),
+        ) {
             Ok(operation) => operation,
             Err(text) => return self.front.reply_now(conn, |out| out.error(&text)),
         };
@@ -103,13 +109,15 @@ fn write_loss(loss: &Loss, sink: &mut AnswerSink<'_>) {
 }
 
 /// Returns what a command asks for, or the error to answer with.
-fn operation(id: CommandId, args: Args<'_>, group_count: u32) -> Result<Operation, String> {
+fn operation(id: CommandId, args: Args<'_>, group_count: u32, version: FeatureVersion) -> Result<Operation, String> {
     let text = |at: usize| std::str::from_utf8(&args[at]).ok();
     if id == CommandId::CoreAcceptloss {
         if args[2].eq_ignore_ascii_case(b"all") {
             return Ok(Operation::AcceptLoss(Scope::All));
         }
-        let group = text(2).and_then(|text| text.parse().ok()).filter(|group| *group < group_count);
+        // After a restore, only the core may know which successors there are.
+        let group = text(2).and_then(|text| text.parse().ok());
+        let group = group.filter(|group| *group < group_count || version >= FeatureVersion::V2);
         let last = group_count - 1;
         let group = group.ok_or(format!("ERR invalid group; use ALL or 0 to {last}"))?;
         return Ok(Operation::AcceptLoss(Scope::Group(GroupId(group))));

@@ -18,6 +18,8 @@ pub(crate) enum Origin {
     Handle { number: u64 },
     /// This CPU, scanning for the first `KEYS` in its queue.
     Listing,
+    /// This CPU, asking one group of a split partition for its part of the command of this number.
+    Gather { number: u64, group: GroupId },
     /// Another CPU of this node, under a token of its own.
     Cpu { cpu: CpuId, key: u64 },
     /// This CPU, settling the write that this entry proposed. The write's sender gets the answer.

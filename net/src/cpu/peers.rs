@@ -16,6 +16,8 @@
 use std::time::Duration;
 
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
+use quorate_engine::partition::first_group;
+use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
 use crate::context::facts::Facts;
@@ -29,6 +31,7 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Peers {
     nodes: Vec<PeerNode>,
+    partitions: SlotMap,
 }
 
 /// One other node.
@@ -87,7 +90,7 @@ pub(crate) enum Change {
 
 impl Peers {
     pub(crate) fn new(facts: &Facts, members: &Members) -> Self {
-        let mut peers = Self { nodes: Vec::new() };
+        let mut peers = Self { nodes: Vec::new(), partitions: facts.placement.slots() };
         peers.follow(facts, members);
         peers
     }
@@ -204,7 +207,7 @@ impl Peers {
 
     /// Returns the connection over which to talk to a node about a group.
     pub(crate) fn conn_for(&self, node: NodeId, group: GroupId) -> Option<ConnId> {
-        self.nodes.iter().find(|peer| peer.node == node)?.conn_for(group)
+        self.nodes.iter().find(|peer| peer.node == node)?.conn_for(first_group(self.partitions, group))
     }
 
     /// As [`Peers::conn_for`], unless the connection is being closed.
@@ -218,7 +221,7 @@ impl Peers {
     pub(crate) fn conn_to(&self, peer: ReplicaId, group: GroupId) -> Option<ConnId> {
         let node = self.nodes.iter().find(|known| known.node == peer.node)?;
         node.known.filter(|(incarnation, _)| *incarnation == peer.incarnation)?;
-        node.conn_for(group)
+        node.conn_for(first_group(self.partitions, group))
     }
 
     /// Returns one connection to each node.

@@ -74,7 +74,7 @@ impl Front {
 
     /// Returns the configured W, or that of a group that still has a higher one.
     pub(super) fn highest_write_quorum(&self) -> usize {
-        let groups = self.facts.groups().filter_map(|group| self.router.table().active(group));
+        let groups = self.router.table().groups().filter_map(|group| self.router.table().active(group));
         groups.map(|group| group.write_quorum).fold(self.quorum_config().write_quorum(), usize::max)
     }
 
@@ -86,6 +86,6 @@ impl Front {
                     && news.learners.is_empty()
             })
         };
-        self.facts.groups().filter(|group| !is_settled(group)).count()
+        self.router.table().groups().filter(|group| !is_settled(group)).count()
     }
 }

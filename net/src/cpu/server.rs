@@ -85,10 +85,15 @@ impl Finish {
 impl Front {
     /// Returns the group that a client means, or the error to answer with.
     pub(super) fn group_named(&self, text: &[u8]) -> Result<GroupId, String> {
-        let count = self.facts.placement.slots().group_count();
-        let group = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).filter(|group| *group < count);
-        let last = count - 1;
-        group.map(GroupId).ok_or_else(|| format!("ERR there is no such group: they are numbered 0 to {last}"))
+        let group = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).map(GroupId);
+        group.filter(|group| !self.router.table().is_unknown(*group)).ok_or_else(|| {
+            let last = self.facts.placement.slots().group_count() - 1;
+            if self.router.table().groups().all(|group| group.0 <= last) {
+                format!("ERR there is no such group: they are numbered 0 to {last}")
+            } else {
+                String::from("ERR there is no such group; PARTITION MAP lists them")
+            }
+        })
     }
 }
 
@@ -223,7 +228,7 @@ impl Cpu {
         let time = i64::try_from(index.0).unwrap_or(i64::MAX);
         let mut command = Vec::new();
         Command { number: need, time, value: &timeout_ns, ..Command::new(Op::WaitAcks, b"") }.encode_into(&mut command);
-        let slot = self.front.facts.placement.slots().slots_of(group).first;
+        let slot = self.front.router.table().slots_around(group).first;
         let place = self.expect_answer(conn);
         let task = Task::new(group, slot, &command);
         self.execute(Origin::Resp { conn, place, part: 0 }, &task);
@@ -252,7 +257,7 @@ impl Cpu {
             _ => return None,
         };
         let key = &args[2];
-        let group = self.front.facts.placement.slots().group_of(slot_of(key));
+        let group = self.front.router.table().group_of(slot_of(key));
         Some(if self.engine.corrupt(group, key, damage) { "+OK\r\n" } else { "-ERR no such string on this CPU\r\n" })
     }
 

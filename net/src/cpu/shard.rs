@@ -47,9 +47,12 @@ impl Front {
 
     /// Iterates over the groups of this CPU's shard, in slot order.
     ///
-    /// A lost or unformed group belongs to every shard, so that enumeration fails instead of omitting its keys.
+    /// A lost or unformed group belongs to every shard, so that enumeration fails instead of omitting its keys. A split partition
+    /// is enumerated as a whole, by the leader of its first slot.
     pub(super) fn shard_groups(&self) -> impl Iterator<Item = GroupId> {
-        self.facts.groups().filter(|group| match self.router.table().route(*group) {
+        let table = self.router.table();
+        let owner = |first: GroupId| table.groups_of(first).next().map_or(first, |(group, _)| group);
+        self.facts.groups().filter(move |group| match table.route(owner(*group)) {
             Route::Led(leader) => leader == self.facts.node && self.facts.home_of(*group) == self.id,
             Route::Unformed | Route::Lost(_) => true,
         })

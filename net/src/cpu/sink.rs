@@ -16,7 +16,9 @@ mod loading;
 mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use quorate_engine::control::record::Ask;
 use quorate_engine::engine::Input;
 use quorate_engine::ids::{GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{Change, Command, Op};
@@ -50,6 +52,8 @@ const REFUSED_CHANNEL: &[u8] = b"sink:refused";
 const NO_DATABASE: &str = "ERR no database is configured on this node; set sink.database";
 /// Rows that are read from the state in one turn, but for one batch: who has sent a request meanwhile waits for that.
 const ROWS_PER_TURN: usize = 512;
+/// Well within the time after which the core cancels a cutover.
+const CUTOVER_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// See the module.
 #[derive(Debug)]
@@ -83,6 +87,8 @@ pub(super) struct Awaiting {
     expected: BTreeMap<Token, Expected>,
     written: Barrier<Held>,
     settled: Barrier<Held>,
+    /// Cutovers that the core is not asked for yet, and until when they wait for changes that no client waits for.
+    activations: BTreeMap<GroupId, (Ask, Instant)>,
 }
 
 #[derive(Debug)]
@@ -171,6 +177,17 @@ impl Awaiting {
 }
 
 impl Front {
+    /// Has a cutover wait until the database has all of its source; otherwise the successors would rewrite every row. Returns
+    /// whether `ask` is one.
+    pub(super) fn hold_activation(&mut self, group: GroupId, ask: Ask) -> bool {
+        let is_closing = self.router.table().get(group).is_some_and(|known| known.is_closing);
+        let is_held = is_closing && self.shared.outlet.is_some() && matches!(ask, Ask::Activate { .. });
+        if is_held {
+            self.awaiting.activations.entry(group).or_insert((ask, self.now.saturating_add(CUTOVER_WAIT_MAX))).0 = ask;
+        }
+        is_held
+    }
+
     /// Keeps an answer back; what has failed is told at once.
     #[cold]
     pub(super) fn hold_back(&mut self, key: Token, (until, keys): Expected, in_flight: InFlight, ending: &Ending<'_>) {
@@ -329,6 +346,12 @@ impl Cpu {
                 front.release_written(group, through);
             }
         }
+        let Awaiting { activations, written, .. } = &mut front.awaiting;
+        let is_due = |group: &GroupId, (_, until): &mut (Ask, Instant)| {
+            let is_written = outflow.sink.through(*group) >= engine.applied(*group).map(|applied| applied.index);
+            !written.holds(*group) && (is_written || *until <= front.now)
+        };
+        activations.extract_if(.., is_due).for_each(|(group, (ask, _))| front.shared.exchange.ask(group, ask));
         settled.into_iter().for_each(|settled| self.settle(&settled));
         self.go_on_loading();
     }
@@ -394,7 +417,11 @@ impl Cpu {
     /// Writes from here what is led here, and nothing else; gives up on the database where that is due.
     pub(super) fn follow_leaders(&mut self) {
         let Self { outflow: Some(Outflow { sink, is_own, rewritten, .. }), engine, front, .. } = self else { return };
-        let groups: Vec<_> = front.facts.groups().filter(|group| front.facts.home_of(*group) == front.id).collect();
+        for group in sink.groups().filter(|group| !engine.has_group(*group)).collect::<Vec<_>>() {
+            sink.leave_if_retired(engine, group);
+            front.give_up_writing(Some(group));
+        }
+        let groups = front.home_groups();
         for &group in &groups {
             // Only a member writes its own file. A restarted node is empty, and must not act for its last incarnation.
             let own = front.router.table().active(group);

@@ -61,7 +61,13 @@ impl Cpu {
             io_driver: io.map(|choice| choice.driver.to_string()),
             io_reason: io.map(|choice| choice.reason.clone()),
             durability: "memory".to_owned(),
-            loss_gen: facts.groups().map(|group| front.router.table().loss_gen(group)).max().unwrap_or_default(),
+            loss_gen: front
+                .router
+                .table()
+                .groups()
+                .map(|group| front.router.table().loss_gen(group))
+                .max()
+                .unwrap_or_default(),
             nodes,
             groups,
         };

@@ -18,7 +18,7 @@ mod told;
 
 use std::time::Duration;
 
-use quorate_engine::changes::{COUNT_MAX, ChangeId, Untold, Wanted};
+use quorate_engine::changes::{COUNT_MAX, ChangeId, State, Untold, Wanted};
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::command::push_item;
 use quorate_engine::time::Instant;
@@ -86,7 +86,7 @@ impl Cpu {
         let (conn, place) = name;
         for (part, Stream { group, wanted }) in (0..).zip(questions) {
             let question = encode(&wanted);
-            let slot = self.front.facts.placement.slots().slots_of(group).first;
+            let slot = self.front.router.table().slots_around(group).first;
             let task = Task::new(group, slot, &question);
             self.read_changes(Origin::Resp { conn, place, part }, &task);
         }
@@ -98,11 +98,28 @@ impl Cpu {
         let Some(key) = self.front.begin_reading(origin, RecordKind::Changes, task) else { return };
         let (mut answer, mut found) = (Vec::new(), Found::default());
         // The engine has all groups; which of them this node is to hold is decided elsewhere.
-        let is_held = self.front.holds(group);
-        let told = self.engine.changes(group, &decode(task.bytes), |id, change| found.add(id, change));
+        let (successors, wanted) = (self.engine.successors_of(group), decode(task.bytes));
+        let is_held = self.front.holds(group) || successors.is_some();
+        let told = self.engine.changes(group, &wanted, |id, change| found.add(id, change));
+        // The event that ends the stream of a retired group stands behind its last entry.
+        let end = successors
+            .zip(self.engine.told(group))
+            .map(|(successors, last)| (successors, ChangeId { index: last.next(), rest: 0 }));
         let ending = match told.and_then(|progress| if is_held { Ok(progress) } else { Err(Untold::NotHere { group }) })
         {
+            _ if let Some((successors, _)) = end.filter(|(_, id)| (*id..ChangeId::END).contains(&wanted.after)) => {
+                let text = format!(
+                    "ERR group {group} has been split or merged; read on from id 0 of {}",
+                    stream_names(successors)
+                );
+                Ending::Failed(Failed::never(RefusalCode::Unavailable, [0; 2], text))
+            }
             Ok(progress) => {
+                if let Some((successors, id)) =
+                    end.filter(|(_, id)| progress.state == State::AtEnd && *id <= wanted.through)
+                {
+                    found.add_end(id, &stream_names(successors), wanted.count);
+                }
                 found.write(progress, &mut answer);
                 Ending::of_node(&answer)
             }
@@ -116,6 +133,10 @@ impl Front {
     /// Says why this node cannot tell, and what to do.
     fn refuse_to_tell(&self, group: GroupId, untold: Untold) -> Failed {
         let text = match untold {
+            Untold::NotHere { .. } if self.router.table().is_retired(group) => format!(
+                "ERR group {group} has been split or merged, and this node does not have its log; read its keys anew and follow \
+                 the groups that PARTITION MAP lists"
+            ),
             Untold::NotHere { .. } => {
                 let members = self.router.table().active(group).into_iter().flat_map(|config| &config.members);
                 let nodes: Vec<String> = members.map(|member| member.node.to_string()).collect();
@@ -162,6 +183,10 @@ impl Front {
             self.end_following();
         }
     }
+}
+
+fn stream_names(groups: &[GroupId]) -> String {
+    groups.iter().map(|group| format!("log:{group}")).collect::<Vec<_>>().join(" ")
 }
 
 /// What a client asks for.

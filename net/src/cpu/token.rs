@@ -7,7 +7,7 @@
 //! One entry of each group.
 
 use quorate_engine::ids::GroupId;
-use quorate_engine::router::Session;
+use quorate_engine::router::{RoutingTable, Session};
 
 use crate::resp::Args;
 use crate::resp::plan::token;
@@ -16,8 +16,11 @@ use crate::transport::ConnId;
 use super::Cpu;
 use super::resp::Step;
 
+/// Every live group there can be, and as many retired ones.
+const GROUPS_MAX: usize = 32_768;
+
 /// Adds the words of a token to a session's.
-fn read(session: &mut Session, words: Args<'_>, group_count: u32) -> Result<(), String> {
+fn read(session: &mut Session, words: Args<'_>, table: &RoutingTable) -> Result<(), String> {
     let wrong = || String::from("ERR invalid token; pass the GROUP-EPOCH-INDEX values returned by CLIENT TOKEN");
     for word in
         words.iter().skip(2).flat_map(|text| text.split(u8::is_ascii_whitespace)).filter(|word| !word.is_empty())
@@ -25,8 +28,13 @@ fn read(session: &mut Session, words: Args<'_>, group_count: u32) -> Result<(), 
         let dash = word.iter().position(|byte| *byte == b'-').ok_or_else(wrong)?;
         let (group, id) = word.split_at(dash);
         let group = std::str::from_utf8(group).ok().and_then(|group| group.parse().ok());
-        let group = group.filter(|group| *group < group_count).ok_or_else(wrong)?;
-        session.record_seen(GroupId(group), token(&id[1..]).map_err(|_| wrong())?);
+        // Another node may know of a successor that this one has not heard of yet.
+        let has_room = session.token().len() < GROUPS_MAX;
+        let is_plausible = |group: &GroupId| has_room && table.may_exist(*group);
+        session.record_seen(
+            group.map(GroupId).filter(is_plausible).ok_or_else(wrong)?,
+            token(&id[1..]).map_err(|_| wrong())?,
+        );
     }
     Ok(())
 }
@@ -34,7 +42,6 @@ fn read(session: &mut Session, words: Args<'_>, group_count: u32) -> Result<(), 
 impl Cpu {
     /// `CLIENT TOKEN [GROUP-EPOCH-INDEX ...]`.
     pub(super) fn serve_token(&mut self, conn: ConnId, args: Args<'_>) -> Step {
-        let group_count = self.front.facts.placement.slots().group_count();
         let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
         if !resp.replies.is_empty() {
             // What they have seen belongs to it.
@@ -42,8 +49,11 @@ impl Cpu {
         }
         let session = resp.replies.session_mut();
         let words: Vec<String> = session.token().iter().map(|(group, id)| format!("{group}-{id}")).collect();
-        let read =
-            if args.len() > 2 { read(session, args, group_count).map(|()| None) } else { Ok(Some(words.join(" "))) };
+        let read = if args.len() > 2 {
+            read(session, args, self.front.router.table()).map(|()| None)
+        } else {
+            Ok(Some(words.join(" ")))
+        };
         self.front.reply_now(conn, |out| match read {
             Ok(Some(text)) => out.text(&text),
             Ok(None) => out.ok(),

@@ -263,7 +263,7 @@ impl Front {
     }
 
     fn note_read(&mut self, conn: ConnId, Read { keys, at }: Read) {
-        let is_kept = at.is_none_or(|(group, _)| self.shared.heard[group.0 as usize].load(Ordering::Acquire));
+        let is_kept = at.is_none_or(|(group, _)| self.shared.is_heard(group));
         let told_at = self.now.saturating_add(COPIED_WITHIN);
         for key in keys {
             let Some(reader) = self.trackers.copies.find(&key, conn) else {
@@ -374,7 +374,7 @@ impl Front {
     /// Nothing that clients keep of some groups is right any more; `event` says why to those who listen.
     fn forget_copies(&mut self, groups: impl Iterator<Item = GroupId>, event: &str) {
         for group in groups {
-            let slots = self.facts.placement.slots().slots_of(group);
+            let slots = self.router.table().slots_around(group);
             self.spread_change(&Changed { slots, key: None, at: (group, NOWHERE), event });
         }
     }
@@ -390,12 +390,12 @@ impl Front {
 
     /// Notes which of some groups that live here this CPU hears of: connections were made or are over, or the core has decided on them. Nothing that
     /// clients keep is right any more of those that it has heard of before.
-    pub(super) fn note_hearing(&mut self, engine: &Engine, groups: impl Iterator<Item = GroupId>) {
+    pub(super) fn note_hearing(&mut self, engine: &Engine, groups: &[GroupId]) {
         let mut unheard = Vec::new();
-        for group in groups.filter(|group| self.facts.home_of(*group) == self.id) {
+        for group in groups.iter().copied().filter(|group| self.facts.home_of(*group) == self.id) {
             let is_heard = self.hears_of(engine, group);
             // It is set before copies are said to be over: whoever still makes one hears that.
-            let was_heard = self.shared.heard[group.0 as usize].swap(is_heard, Ordering::AcqRel);
+            let was_heard = self.shared.set_heard(group, is_heard);
             unheard.extend((was_heard && !is_heard).then_some(group));
         }
         if self.trackers.is_following() {
@@ -496,7 +496,7 @@ impl Cpu {
         // Whoever is about to lead tells nothing yet, and answers nobody before it has applied that much.
         let applied = |group| self.engine.applied(group).map(|applied| applied.index);
         let told = |group| self.engine.told(group).filter(|told| *told > LogIndex(0)).or_else(|| applied(group));
-        let groups = || self.front.facts.groups().filter(|group| self.engine.has_group(*group));
+        let groups = || self.front.router.table().groups().filter(|group| self.engine.has_group(*group));
         let from_now_on = || groups().map(|group| (group, told(group).unwrap_or_default())).collect();
         self.front.trackers.looked_at = is_wanted.then(from_now_on);
     }
@@ -506,7 +506,10 @@ impl Cpu {
     pub(super) fn tell_changes(&mut self, followed: &[GroupId]) {
         let Some(mut looked_at) = self.front.trackers.looked_at.take() else { return };
         for &group in followed {
-            let known = looked_at.entry(group).or_default();
+            if !self.engine.has_group(group) && !looked_at.contains_key(&group) {
+                continue;
+            }
+            let known = looked_at.entry(group).or_insert_with(|| self.engine.seeded_at(group).unwrap_or_default());
             let (from, front) = (known.next(), &mut self.front);
             let told = self.engine.told(group).unwrap_or_default();
             let read = self.engine.read_log(group, from, |entry| {
@@ -521,7 +524,7 @@ impl Cpu {
                         let (slots, key) = match change {
                             Change::Key(key) => (here, Some(key)),
                             Change::Slot => (here, None),
-                            Change::Group => (front.facts.placement.slots().slots_of(group), None),
+                            Change::Group => (front.router.table().slots_around(group), None),
                         };
                         front.spread_change(&Changed { slots, key, at, event });
                     });
@@ -541,6 +544,10 @@ impl Cpu {
                     self.front.forget_copies([group].into_iter(), "reset");
                 }
             }
+        }
+        for group in followed.iter().filter(|group| !self.engine.has_group(**group)) {
+            // A retired group is told once.
+            looked_at.remove(group);
         }
         self.front.trackers.looked_at = Some(looked_at);
         self.front.push_changes();

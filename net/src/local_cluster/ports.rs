@@ -151,7 +151,7 @@ impl PortPlan {
         let founders = growth.map_or(all, |growth| growth.founders.into());
         let own = self.nodes.iter().find(|(node, _)| *node == id).expect("it is one of ours").1;
         let mut text = format!(
-            "[cluster]\nid = \"{cluster}\"\nreplicas = {founders}\n{partitions}\n\
+            "[cluster]\nid = \"{cluster}\"\nreplicas = {founders}\n{partitions}\n{balance}\
              [node]\nid = {id}\ncpus = {cpus}\nio = \"{io}\"\npoll = \"adaptive\"\n\
              data_dir = {data_dir}\n{cache}\n\
              [listen]\nresp = \"{resp}\"\nnative = \"{native}\"\npeer = \"{peer}\"\n\
@@ -160,6 +160,9 @@ impl PortPlan {
             io = options.io,
             data_dir = toml::Value::from(folder.join(format!("node-{id}")).display().to_string()),
             partitions = growth.map_or(String::new(), |growth| format!("partitions = {}\n", growth.partitions)),
+            balance = growth
+                .and_then(|growth| growth.split_at_percent)
+                .map_or(String::new(), |percent| format!("[balance]\nsplit = true\ncapacity = {percent}\n\n")),
             cache = if usize::from(id) > all {
                 format!("core = false\ncache = {}\n", toml::Value::from(options.cache.clone()))
             } else if usize::from(id) > founders {

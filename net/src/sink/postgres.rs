@@ -15,6 +15,7 @@
 mod connect;
 mod rows;
 mod schema;
+mod successors;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +23,9 @@ use std::time::Duration;
 
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::stored::{Stored, StoredValue};
-use quorate_engine::sink::{Answer, Kept, Mark, Question, Row};
-use quorate_engine::slots::SlotRange;
+use quorate_engine::partition::first_group;
+use quorate_engine::sink::{Answer, Kept, Mark, Question, Row, claim_among, covering};
+use quorate_engine::slots::{SlotMap, SlotRange};
 use tokio::runtime::Runtime;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config};
@@ -80,6 +82,7 @@ struct Session {
     client: Client,
     history: i64,
     wanted: String,
+    partitions: SlotMap,
 }
 
 /// One row of `quorate.groups`.
@@ -126,12 +129,12 @@ impl Postgres {
 }
 
 impl Database for Postgres {
-    fn open(&mut self, history: u64) -> Result<(), String> {
+    fn open(&mut self, history: u64, partitions: SlotMap) -> Result<(), String> {
         self.connection = None;
         let runtime = runtime()?;
         let session = block_on(&runtime, ANSWER_WITHIN, async {
             let client = connect(&self.address).await?;
-            let session = Session { client, history: history.cast_signed(), wanted: self.wanted.clone() };
+            let session = Session { client, history: history.cast_signed(), wanted: self.wanted.clone(), partitions };
             session.in_transaction(schema::set_up(&session.client, &self.tables)).await?;
             Ok(session)
         })?;
@@ -162,10 +165,17 @@ impl Database for Postgres {
         self.run(ANSWER_WITHIN, async |session| session.in_transaction(session.read(slots, after)).await)
     }
 
-    fn is_partial(&mut self, group: GroupId) -> Result<bool, String> {
+    fn is_partial(&mut self, group: GroupId, slots: SlotRange) -> Result<bool, String> {
         self.run(ANSWER_WITHIN, async |session| {
-            let query = "SELECT EXISTS (SELECT FROM quorate.groups WHERE grp = $1 AND term > 0 AND through IS NULL)";
-            Ok(session.client.query_typed_one(query, &[(&i64::from(group.0), Type::INT8)]).await?.get(0))
+            let ranges = session.overlapping(group, slots).await?;
+            let groups =
+                session.read_groups(READ_GROUPS, ranges.iter().map(|(other, _)| *other).chain([group])).await?;
+            let own = groups.get(&group).map(|group| group.kept).unwrap_or_default();
+            let overlaps = session.overlaps(&groups, &ranges);
+            let is_partial = |kept: Kept| kept.term > 0 && kept.mark.is_none();
+            // Several records may describe the rows of a merged group.
+            Ok(covering(own, &overlaps, slots)
+                .map_or_else(|| overlaps.iter().any(|other| is_partial(other.kept)), is_partial))
         })
     }
 
@@ -207,7 +217,29 @@ impl Session {
             let answer = match &ask.what {
                 Question::Claim { slots, may_overwrite } => {
                     let has_others = self.has_others(group, *slots).await?;
-                    group.kept.claim(ask, *may_overwrite, has_others)
+                    let ranges = self.overlapping(ask.group, *slots).await?;
+                    let unread = ranges
+                        .iter()
+                        .map(|(other, _)| *other)
+                        .filter(|other| !groups.contains_key(other))
+                        .collect::<Vec<_>>();
+                    if !unread.is_empty() {
+                        groups
+                            .extend(self.read_groups(&format!("{READ_GROUPS} FOR UPDATE"), unread.into_iter()).await?);
+                    }
+                    let mut overlaps = self.overlaps(&groups, &ranges);
+                    let own = &mut groups.get_mut(&ask.group).expect("found before").kept;
+                    let answer = claim_among((own, &mut overlaps), (ask, *slots), *may_overwrite, has_others);
+                    if let Answer::Claimed { .. } = answer {
+                        self.put_successor(ask.group, *slots).await?;
+                        groups.extend(
+                            overlaps
+                                .iter()
+                                .map(|other| (other.group, Group { history: self.history, kept: other.kept })),
+                        );
+                        changed.extend(overlaps.iter().map(|other| (other.group, other.kept)));
+                    }
+                    answer
                 }
                 Question::Write(_) if group.history != self.history => Answer::Fenced,
                 Question::Write(batch) => {
@@ -218,7 +250,7 @@ impl Session {
                     answer
                 }
             };
-            if let Answer::Claimed { .. } | Answer::Written = answer {
+            if let (Answer::Claimed { .. } | Answer::Written, Some(group)) = (answer, groups.get_mut(&ask.group)) {
                 group.history = self.history;
                 changed.insert(ask.group, group.kept);
             }
@@ -230,14 +262,20 @@ impl Session {
     }
 
     async fn lock_groups(&self, requests: &[Request]) -> Result<BTreeMap<GroupId, Group>, Error> {
-        let claims = requests.iter().filter(|request| request.batch().is_none());
-        let claimed: Vec<i64> = claims.map(|request| request.ask.group.0.into()).collect();
+        let claims = || requests.iter().filter(|request| request.batch().is_none()).map(|request| request.ask.group);
+        // The row of a partition's first group orders the claims of all its groups.
+        let firsts = || claims().map(|group| first_group(self.partitions, group));
+        let claimed: Vec<i64> = claims().chain(firsts()).map(|group| group.0.into()).collect();
         if !claimed.is_empty() {
             let values: [(&(dyn ToSql + Sync), Type); 3] =
                 [(&claimed, Type::INT8_ARRAY), (&self.history, Type::INT8), (&self.wanted, Type::TEXT)];
             self.client.execute_typed(ADD_GROUPS, &values).await?;
         }
-        self.read_groups(&format!("{READ_GROUPS} FOR UPDATE"), requests.iter().map(|request| request.ask.group)).await
+        self.read_groups(
+            &format!("{READ_GROUPS} FOR UPDATE"),
+            requests.iter().map(|request| request.ask.group).chain(firsts()),
+        )
+        .await
     }
 
     async fn read_groups(

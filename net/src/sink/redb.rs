@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `keys` | slot (2 bytes, big-endian) and name | loss generation, entry, end in nanoseconds since the Unix epoch or 0 (8 bytes each, little-endian), 0 or 1, then a string as it is, or the fields of a hash, each with its value, each behind its length (4 bytes, little-endian) |
 //! | `groups` | number | loss generation, epoch, claims, mark or 0, latest entry (8 bytes each, little-endian), then the history, a space and the patterns of the keys in UTF-8 |
+//! | `successors` | number | first and last slot of a group that a split or merge has created |
 //! | `about` | `format` | the format version; a file without it has format 1 |
 //!
 //! Keys and groups change in one transaction, which is on disk when it is answered.
@@ -17,8 +18,9 @@ use std::path::PathBuf;
 use quorate_engine::ids::{Epoch, GroupId, LogIndex, Slot};
 use quorate_engine::machine::command::{items, push_item};
 use quorate_engine::machine::stored::{Stored, StoredValue};
-use quorate_engine::sink::{Answer, Batch, Guard, Kept, Mark, Question, Row};
-use quorate_engine::slots::SlotRange;
+use quorate_engine::partition::first_group;
+use quorate_engine::sink::{Answer, Batch, Guard, Kept, Mark, Overlap, Question, Row, claim_among, covering};
+use quorate_engine::slots::{SlotMap, SlotRange};
 use redb::backends::FileBackend;
 use redb::{Database as File, ReadableDatabase as _, ReadableTable, Table, TableDefinition};
 
@@ -33,6 +35,7 @@ const CACHE_BYTES: usize = 16 << 20;
 const ABOUT: TableDefinition<'static, &'static str, u32> = TableDefinition::new("about");
 const KEYS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("keys");
 const GROUPS: TableDefinition<'static, u32, &'static [u8]> = TableDefinition::new("groups");
+const SUCCESSORS: TableDefinition<'static, u32, (u16, u16)> = TableDefinition::new("successors");
 
 type Keys<'a> = Table<'a, &'static [u8], &'static [u8]>;
 type Groups<'a> = Table<'a, u32, &'static [u8]>;
@@ -45,11 +48,13 @@ pub(super) struct Redb {
     wanted: String,
     file: Option<File>,
     history: String,
+    /// Known once it is open.
+    partitions: Option<SlotMap>,
 }
 
 impl Redb {
     pub(super) fn new(path: PathBuf, wanted: String) -> Self {
-        Self { path, wanted, file: None, history: String::new() }
+        Self { path, wanted, file: None, history: String::new(), partitions: None }
     }
 
     /// Returns the file and its format. The tables of an unknown format are not touched.
@@ -69,6 +74,7 @@ impl Redb {
             transaction.open_table(ABOUT)?.insert("format", FORMAT)?;
             transaction.open_table(KEYS)?;
             transaction.open_table(GROUPS)?;
+            transaction.open_table(SUCCESSORS)?;
             transaction.commit()?;
         }
         Ok((file, format))
@@ -94,6 +100,7 @@ impl Redb {
     fn write(&self, file: &File, requests: &[Request]) -> Result<Done, redb::Error> {
         let transaction = file.begin_write()?;
         let (mut answers, mut rows) = (Vec::with_capacity(requests.len()), 0);
+        let own_name = format!("{} {}", self.history, self.wanted);
         {
             let (mut keys, mut groups) = (transaction.open_table(KEYS)?, transaction.open_table(GROUPS)?);
             for Request { ask, guard, .. } in requests {
@@ -103,13 +110,23 @@ impl Redb {
                 kept.mark = kept.mark.filter(|_| wanted == self.wanted);
                 let answer = match &ask.what {
                     Question::Claim { slots, may_overwrite } => {
+                        let mut successors = transaction.open_table(SUCCESSORS)?;
+                        let mut overlaps = self.overlaps(&groups, &successors, (ask.group, *slots))?;
                         // A file whose groups are others has rows of this one all the same.
-                        let is_new = kept.term == 0;
-                        let has_others = if is_new { has_keys(&keys, *slots)? } else { history != self.history };
-                        let answer = kept.claim(ask, *may_overwrite, has_others);
-                        if has_others && matches!(answer, Answer::Claimed { .. }) {
-                            // They would look as new as those of this cluster.
-                            delete_old(&mut keys, *slots, |_, _| false)?;
+                        let has_others =
+                            if kept.term == 0 { has_keys(&keys, *slots)? } else { history != self.history };
+                        let answer = claim_among((&mut kept, &mut overlaps), (ask, *slots), *may_overwrite, has_others);
+                        if let Answer::Claimed { mark, .. } = answer {
+                            if has_others && mark.is_none() && *may_overwrite {
+                                // They would look as new as those of this cluster.
+                                delete_old(&mut keys, *slots, |_, _| false)?;
+                            }
+                            overlaps.iter().try_for_each(|other| {
+                                write_group(&mut groups, other.group.0, &own_name, &other.kept)
+                            })?;
+                            if self.partitions.is_some_and(|partitions| ask.group.0 >= partitions.partition_count()) {
+                                successors.insert(ask.group.0, (slots.first.0, slots.last.0))?;
+                            }
                         }
                         answer
                     }
@@ -123,7 +140,7 @@ impl Redb {
                     }
                 };
                 if let Answer::Claimed { .. } | Answer::Written = answer {
-                    write_group(&mut groups, ask.group.0, &format!("{} {}", self.history, self.wanted), &kept)?;
+                    write_group(&mut groups, ask.group.0, &own_name, &kept)?;
                 }
                 answers.push(answer);
             }
@@ -132,10 +149,47 @@ impl Redb {
         Ok(Done { answers, rows, refused: Vec::new() })
     }
 
-    fn age_in(file: &File, group: GroupId, slots: SlotRange) -> Result<Age, redb::Error> {
+    /// Returns the records of the other groups of a partition that have claimed some of these slots.
+    fn overlaps(
+        &self,
+        groups: &impl ReadableTable<u32, &'static [u8]>,
+        successors: &impl ReadableTable<u32, (u16, u16)>,
+        (group, slots): (GroupId, SlotRange),
+    ) -> Result<Vec<Overlap>, redb::StorageError> {
+        let first = self.partitions.map(|partitions| (first_group(partitions, group), partitions));
+        let mut ranges = Vec::from_iter(first.map(|(first, partitions)| (first, partitions.slots_of(first))));
+        for entry in successors.iter()? {
+            let (other, (first, last)) = entry.map(|(other, slots)| (other.value(), slots.value()))?;
+            ranges.push((GroupId(other), SlotRange { first: Slot(first), last: Slot(last) }));
+        }
+        let mut overlaps = Vec::new();
+        for (other, of_other) in
+            ranges.into_iter().filter(|(other, of_other)| *other != group && slots.overlaps(*of_other))
+        {
+            let (name, kept) = read_group(groups, other.0)?;
+            let (history, wanted) = name.split_once(' ').unwrap_or((&name, ""));
+            let kept = Kept { mark: kept.mark.filter(|_| wanted == self.wanted), ..kept };
+            overlaps.extend((kept.term > 0).then_some(Overlap {
+                group: other,
+                slots: of_other,
+                kept,
+                is_foreign: history != self.history,
+            }));
+        }
+        Ok(overlaps)
+    }
+
+    /// Returns the record that describes all rows of a group, if one does.
+    fn covering(&self, file: &File, group: GroupId, slots: SlotRange) -> Result<Option<Kept>, redb::Error> {
         let transaction = file.begin_read()?;
-        let (_, kept) = read_group(&transaction.open_table(GROUPS)?, group.0)?;
-        if let Some(mark) = kept.mark {
+        let groups = transaction.open_table(GROUPS)?;
+        let overlaps = self.overlaps(&groups, &transaction.open_table(SUCCESSORS)?, (group, slots))?;
+        Ok(covering(read_group(&groups, group.0)?.1, &overlaps, slots))
+    }
+
+    fn age_in(&self, file: &File, group: GroupId, slots: SlotRange) -> Result<Age, redb::Error> {
+        let transaction = file.begin_read()?;
+        if let Some(kept @ Kept { mark: Some(mark), .. }) = self.covering(file, group, slots)? {
             return Ok((kept.loss_gen, mark.through, mark.latest));
         }
         let [start, end] = [slots.first, Slot(slots.last.0 + 1)].map(|slot| place(slot, b""));
@@ -164,7 +218,7 @@ impl Redb {
 }
 
 impl Database for Redb {
-    fn open(&mut self, history: u64) -> Result<(), String> {
+    fn open(&mut self, history: u64, partitions: SlotMap) -> Result<(), String> {
         // Releases the file lock.
         self.file = None;
         let (file, format) = self.open_file().map_err(|error| self.describe(&error))?;
@@ -172,7 +226,7 @@ impl Database for Redb {
             let path = self.path.display();
             return Err(format!("{path} has format {format} but this release supports {FORMAT}; upgrade Quorate"));
         }
-        (self.file, self.history) = (Some(file), format!("{history:016x}"));
+        (self.file, self.history, self.partitions) = (Some(file), format!("{history:016x}"), Some(partitions));
         Ok(())
     }
 
@@ -191,12 +245,13 @@ impl Database for Redb {
         self.with_file(|file| Self::page(file, slots, after))
     }
 
-    fn is_partial(&mut self, group: GroupId) -> Result<bool, String> {
-        Ok(self.records(&BTreeSet::from([group]))?.values().any(|kept| kept.term > 0 && kept.mark.is_none()))
+    fn is_partial(&mut self, group: GroupId, slots: SlotRange) -> Result<bool, String> {
+        let kept = self.with_file(|file| self.covering(file, group, slots))?;
+        Ok(kept.is_none_or(|kept| kept.term > 0 && kept.mark.is_none()))
     }
 
     fn age(&self, group: GroupId, slots: SlotRange) -> Result<Option<Age>, String> {
-        self.with_file(|file| Self::age_in(file, group, slots)).map(Some)
+        self.with_file(|file| self.age_in(file, group, slots)).map(Some)
     }
 }
 

@@ -82,7 +82,7 @@ impl Writer<'_> {
                     if rows.is_empty() && self.checked(database.age(page.group, page.slots))?.is_some() {
                         loaded.push((*page, ()));
                     }
-                    if rows.is_empty() && self.checked(database.is_partial(page.group))? {
+                    if rows.is_empty() && self.checked(database.is_partial(page.group, page.slots))? {
                         tracing::warn!(group = page.group.0, "loaded an unfinished copy; keys may be missing");
                         *self.outlet().partial.lock() += 1;
                     }

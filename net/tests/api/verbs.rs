@@ -442,6 +442,17 @@ fn the_bank_demo_grows_to_five_nodes_without_an_error() {
 }
 
 #[test]
+fn the_telecom_demo_splits_the_urban_shard_without_an_error() {
+    let ended = quorate(&["demo", "telecom", "--port-base", "any"]);
+    assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);
+    assert!(
+        ended.output.contains("the balancer splits group 0") && ended.output.contains("PASSED"),
+        "{}",
+        ended.output
+    );
+}
+
+#[test]
 fn the_warehouse_demo_ends_with_90_everywhere() {
     let ended = quorate(&["demo", "warehouse", "--seed", "7", "--port-base", "any"]);
     assert_eq!(ended.code, Some(0), "{}{}", ended.output, ended.errors);

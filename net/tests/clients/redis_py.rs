@@ -36,5 +36,14 @@ fn every_check_passes() {
     assert!(finished.code == Some(0) && passed.is_some_and(|count| count >= CHECKS_MIN), "{finished:?}");
 }
 
+#[test]
+fn the_cluster_client_works_through_splits_moves_and_merges() {
+    let Some(python) = python() else { return };
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/clients/redis_py_rebalancing.py");
+    let cluster = cluster();
+    let finished = tools::run(&python, &[script.into_os_string(), ports(&cluster)[0].to_string().into()], "");
+    assert!(finished.code == Some(0) && finished.output.ends_with("no error\n"), "{finished:?}");
+}
+
 /// So that a script that checks nothing does not pass.
 const CHECKS_MIN: u32 = 500;

@@ -1,5 +1,7 @@
 //! Leaders and replicas move, by themselves or by `quorate partition`, and clients see no error.
 
+pub(crate) mod cutovers;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;

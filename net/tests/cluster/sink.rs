@@ -1,6 +1,7 @@
 //! A real database beside a real cluster: it gets what was acknowledged, in order and from nobody else, whatever becomes of either.
 
 mod connections;
+mod cutovers;
 mod formats;
 mod refusals;
 mod restore;

@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use flate2::read::GzDecoder;
 use nix::sys::signal::Signal;
@@ -12,6 +14,7 @@ use serde_json::{Value, json};
 use super::daemons::{Cluster, Shape, quorate, until};
 use super::leases::{field, granted, text};
 use super::load::Load;
+use super::rebalancing::cutovers::split_spread_and_merge;
 use super::resp::Reply;
 
 fn released() -> PathBuf {
@@ -153,4 +156,32 @@ fn released_cluster_is_upgraded_under_load() {
     daemon.binary = Some(released());
     daemon.start();
     assert!(!daemon.end().success() && daemon.log().contains("has format 4"));
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn the_released_native_client_works_through_splits_moves_and_merges() {
+    const ROWS: usize = 20_000;
+    let cluster = Cluster::start(&Shape::three().partitions(1).core(&[1, 2, 3]).set("balance", "auto", false));
+    let file = cluster.folder().join("rows.csv");
+    fs::write(&file, (0..ROWS).fold(String::from("id\n"), |rows, id| rows + &format!("{id}\n"))).unwrap();
+    let (is_over, mut resp, address) = (AtomicBool::new(false), cluster.connect(1), cluster.native(2));
+    let replay = |round: usize| {
+        let key = format!("{round}:{{id}}");
+        let mut command = Command::new(released());
+        command.arg("replay").arg(&file).args(["--key", &key, "--value", "{id}", "--speed", "max", "--connect"]);
+        let output = command.arg(&address).output().expect("the binary is built");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    };
+    let rounds = thread::scope(|scope| {
+        let client = scope.spawn(|| (0..100).take_while(|_| !is_over.load(Ordering::Relaxed)).map(replay).count());
+        split_spread_and_merge(&cluster, || {
+            let mut size = || if let Reply::Int(keys) = resp.ask(&["DBSIZE"]) { keys } else { 0 };
+            let before = size();
+            until("the client writes", || (client.is_finished() || size() > before + 1_000).then_some(()));
+        });
+        is_over.store(true, Ordering::Relaxed);
+        client.join().expect("no write fails")
+    });
+    assert_eq!(resp.ask(&["DBSIZE"]), Reply::Int((rounds * ROWS).try_into().unwrap()));
 }

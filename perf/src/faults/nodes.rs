@@ -206,7 +206,9 @@ impl Nodes {
                 !report.groups.is_empty()
                     && report.is_settled()
                     && groups.all(|(group, first)| {
-                        group.epoch == first.epoch && group.members == members && group.catching_up.is_empty()
+                        (group.group, group.epoch) == (first.group, first.epoch)
+                            && group.members == members
+                            && group.catching_up.is_empty()
                     })
             };
             reports.iter().all(is_whole)
@@ -250,11 +252,10 @@ impl Nodes {
             let first = &reports[0];
             reports.iter().all(|report| {
                 report.groups.len() == first.groups.len()
-                    && report
-                        .groups
-                        .iter()
-                        .zip(&first.groups)
-                        .all(|(group, first)| group.digest_index == first.digest_index && group.applied == group.commit)
+                    && report.groups.iter().zip(&first.groups).all(|(group, first)| {
+                        (group.group, group.digest_index) == (first.group, first.digest_index)
+                            && group.applied == group.commit
+                    })
             })
         })
     }

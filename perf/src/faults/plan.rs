@@ -38,7 +38,7 @@ pub struct Fault {
 pub enum Victim {
     /// This node.
     Node(u16),
-    /// Whoever leads this group then.
+    /// The leader of this group; once groups have been split, of the one at this position among them.
     Leader(u32),
 }
 

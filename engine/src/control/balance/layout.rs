@@ -38,6 +38,8 @@ pub struct Holder {
 /// Where a group is, or is on its way to.
 #[derive(Clone, Debug)]
 pub struct Placed {
+    /// Its id.
+    pub group: GroupId,
     /// Its nodes.
     pub nodes: Vec<NodeId>,
     /// Those whose replica is not copied yet, so that moving it is free.
@@ -60,8 +62,7 @@ pub fn plan(holders: &[Holder], groups: &[Placed]) -> Vec<Move> {
     }
     layout.level(Unit::Replica);
     layout.level(Unit::Leader);
-    let numbered = (0..).map(GroupId).zip(groups).zip(&layout.groups);
-    numbered.flat_map(|((id, before), after)| moves_between(id, before, after, holders)).collect()
+    groups.iter().zip(&layout.groups).flat_map(|(before, after)| moves_between(before, after, holders)).collect()
 }
 
 /// Returns how many pairs of `nodes` share a zone, and how many a host.
@@ -317,7 +318,8 @@ impl<'a> Layout<'a> {
 }
 
 /// Returns one move for each replica that differs. The first takes the leadership along, so no later one removes a leader.
-fn moves_between(group: GroupId, before: &Placed, after: &Group<'_>, holders: &[Holder]) -> Vec<Move> {
+fn moves_between(before: &Placed, after: &Group<'_>, holders: &[Holder]) -> Vec<Move> {
+    let group = before.group;
     let id = |node: &usize| holders[*node].id;
     let leader = after.leader.as_ref().map(id);
     let mut added: Vec<NodeId> = after.nodes.iter().map(id).filter(|node| !before.nodes.contains(node)).collect();

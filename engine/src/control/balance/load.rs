@@ -2,7 +2,7 @@
 //!
 //! The busy time of a CPU is shared among its groups by their operations. Moves are made only if together they lower the peak
 //! by a tenth and leave their targets below capacity, so a cluster that is evenly overloaded stays as it is. Leaders move before
-//! replicas, which have to be copied.
+//! replicas, which have to be copied. A group that no other node can take is split, if that is allowed.
 //!
 //! # Time and units
 //! Loads are in thousandths of one CPU. A report counts for [`FRESH_FOR`].
@@ -13,15 +13,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Holder, crowding};
-use super::{BalanceSettings, Cause, Decision, Move, OrderError, TRANSFERS_MAX, Transfer};
+use super::{BalanceSettings, Cause, Decision, Move, OrderError, Reshape, TRANSFERS_MAX, Transfer};
 use crate::control::state::State;
 use crate::engine::{CpuLoad, GroupLoad};
-use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::time::Instant;
 
+/// Fewer samples say too little about where the load of a part is.
+const PART_SAMPLES_MIN: usize = 8;
 const FRESH_FOR: Duration = Duration::from_secs(3);
 
-/// What a node reports: one load for each CPU. Group `g` lives on CPU `g` modulo their number.
+/// What a node reports: one load for each CPU. The groups of partition `p` live on CPU `p` modulo their number.
 pub type LoadReport = Vec<CpuLoad>;
 
 /// The load of one CPU, as operators see it.
@@ -95,7 +97,7 @@ impl Loads {
     /// Returns the CPU of `node` on which `group` lives.
     fn cpu_of(&self, state: &State, now: Instant, group: GroupId, node: NodeId) -> Option<(Cpu, &CpuLoad)> {
         let report = self.fresh(state, now, node)?;
-        let number = group.0 as usize % report.len();
+        let number = state.first_of(group).0 as usize % report.len();
         Some(((node, number), &report[number]))
     }
 
@@ -111,6 +113,28 @@ impl Loads {
     /// Whether every CPU has been far below its capacity for the cool-down.
     pub(super) fn has_calmed(&self, settings: &BalanceSettings, now: Instant) -> bool {
         now.since(self.busy_at) >= settings.cool_down
+    }
+
+    /// Returns a merge of two groups that were split for a load which is over.
+    pub(super) fn merge(&mut self, settings: &BalanceSettings, now: Instant, state: &State) -> Option<Decision> {
+        if !settings.may_split || !self.has_calmed(settings, now) {
+            return None;
+        }
+        let size = |group: &GroupId| self.sizes.get(group).copied();
+        let (first, second) = state.automatic_neighbors().find_map(|(left, right)| {
+            // The smaller one is copied.
+            let (first, second) = if size(&left) >= size(&right) { (left, right) } else { (right, left) };
+            let is_free = |group| {
+                self.cools_until.get(&group).is_none_or(|until| now >= *until)
+                    && state.pin_cause(group) != Some(Cause::Operator)
+            };
+            let is_possible =
+                is_free(first) && is_free(second) && state.check_reshape(&Reshape::Merge { first, second }).is_ok();
+            (is_possible && self.room(state, now).check_merge(first, second).is_ok()).then_some((first, second))
+        })?;
+        self.cools_until.insert(first, now.saturating_add(settings.cool_down));
+        let reason = format!("every thread has been below {}% for the cool-down", settings.capacity_percent * 4 / 9);
+        Some(Decision::reshaping(Reshape::Merge { first, second }, Cause::Load, reason))
     }
 
     pub(super) fn reports(&self, state: &State, now: Instant) -> Vec<CpuReport> {
@@ -129,7 +153,7 @@ impl Loads {
         cpus.map(report).collect()
     }
 
-    /// Returns the moves that relieve one overloaded CPU, or else the finding that one key overloads it.
+    /// Returns the moves that relieve one overloaded CPU, or the finding that one key overloads it, or a split.
     pub(super) fn relieve(
         &mut self,
         settings: &BalanceSettings,
@@ -138,13 +162,17 @@ impl Loads {
         holders: &[Holder],
     ) -> Vec<Decision> {
         self.cools_until.retain(|_, until| now < *until);
+        self.sizes.retain(|group, _| state.group(*group).is_some());
         let overloaded = self.overloaded_since.iter().filter(|(_, since)| now.since(**since) >= settings.settle);
         let relief = |cpu: Cpu| {
             let load = self.fresh(state, now, cpu.0)?.get(cpu.1)?;
             let relief =
                 Relief { loads: self, state, holders, now, capacity: capacity_of(settings), node: cpu.0, load };
             let moves = relief.moves(false).or_else(|| relief.moves(true));
-            Some((cpu, moves.or_else(|| relief.popular_key())?))
+            Some((
+                cpu,
+                moves.or_else(|| relief.popular_key()).or_else(|| relief.split().filter(|_| settings.may_split))?,
+            ))
         };
         let Some((cpu, decisions)) = overloaded.map(|(cpu, _)| *cpu).find_map(relief) else { return Vec::new() };
         self.overloaded_since.remove(&cpu);
@@ -173,6 +201,12 @@ impl Room<'_> {
         let free =
             load.memory_max.saturating_sub(load.used_bytes).saturating_sub(*self.reserved.get(&cpu).unwrap_or(&0));
         if need <= free { Ok(()) } else { Err(OrderError::Full { node, free, need }) }
+    }
+
+    /// Checks the nodes that `second` has to move to.
+    pub(super) fn check_merge(&self, first: GroupId, second: GroupId) -> Result<(), OrderError> {
+        let mut targets = self.state.nodes_of(first).iter().filter(|node| !self.state.nodes_of(second).contains(node));
+        targets.try_for_each(|node| self.check(second, *node))
     }
 
     pub(super) fn reserve(&mut self, group: GroupId, node: NodeId) {
@@ -252,7 +286,7 @@ impl Relief<'_> {
         }
         let leader = leads.then_some(transfer);
         if nodes.contains(&to.id) {
-            return leads.then(|| (Move { group, replica: None, leader }, self.load.share(of.requests)));
+            return leads.then(|| (Move { group, replica: None, leader }, self.leader_share(of, to.id)));
         }
         let crowding_with = |one: NodeId| {
             let is_holder =
@@ -262,6 +296,51 @@ impl Relief<'_> {
         let may_move =
             to.takes_replicas && room?.check(group, to.id).is_ok() && crowding_with(to.id) <= crowding_with(self.node);
         may_move.then(|| (Move { group, replica: Some(transfer), leader }, self.load.share(of.operations)))
+    }
+
+    /// Returns how much more the group costs its leader than the follower on `node`. Those two swap their loads.
+    fn leader_share(&self, of: &GroupLoad, node: NodeId) -> u64 {
+        let theirs = self.loads.cpu_of(self.state, self.now, of.group, node).and_then(|(_, load)| {
+            Some(load.share(load.groups.iter().find(|other| other.group == of.group)?.operations))
+        });
+        let difference = theirs.map_or(0, |theirs| self.load.share(of.operations).saturating_sub(theirs));
+        difference.max(self.load.share(of.requests))
+    }
+
+    /// Splits the busiest group into parts of equal load: one stays, and each of the others goes to a node that has capacity for it.
+    fn split(&self) -> Option<Vec<Decision>> {
+        let of = self.load.groups.first().filter(|of| self.is_free(of.group) && of.hot_key.is_none())?;
+        let active = self.state.group(of.group)?.active();
+        let (share, room) = (self.load.share(of.operations), self.loads.room(self.state, self.now));
+        let target = |holder: &Holder| {
+            let (_, moved) = self.option(of, holder, Some(&room)).filter(|_| active.leader == self.node)?;
+            Some((self.loads.cpu_of(self.state, self.now, of.group, holder.id)?.1.busy_permille, moved, holder.id))
+        };
+        let mut targets: Vec<(u64, u64, NodeId)> = self.holders.iter().filter_map(target).collect();
+        targets.sort_unstable();
+        let samples: Vec<Slot> = of.slots.iter().copied().filter(|slot| active.slots.contains(*slot)).collect();
+        let fits = |parts: &usize| {
+            targets[..parts - 1].iter().all(|(busy, moved, _)| busy + moved / (*parts as u64) < self.capacity)
+        };
+        let parts = (2..=self.state.parts_max(of.group).min(targets.len() + 1).min(samples.len() / PART_SAMPLES_MIN))
+            .rev()
+            .find(fits)?;
+        let mut at: Vec<Slot> =
+            (1..parts).map(|part| samples[part * samples.len() / parts]).filter(|slot| *slot > samples[0]).collect();
+        at.dedup();
+        // Like a move, it has to lower the peak by a tenth.
+        let staying = samples.partition_point(|slot| at.first().is_none_or(|next| slot < next));
+        if 10 * share * ((samples.len() - staying) as u64) < self.load.busy_permille * samples.len() as u64 {
+            return None;
+        }
+        let leaders =
+            [self.node].into_iter().chain(targets.iter().map(|(.., node)| *node)).take(at.len() + 1).collect();
+        let [busy, capacity, share] = [self.load.busy_permille, self.capacity, share].map(|load| load / 10);
+        let reason = format!(
+            "node {} is at {busy}% with a capacity of {capacity}%, and no other node can take the group's {share}%",
+            self.node
+        );
+        Some(vec![Decision::reshaping(Reshape::Split { group: of.group, at, leaders }, Cause::Load, reason)])
     }
 
     fn popular_key(&self) -> Option<Vec<Decision>> {

@@ -10,7 +10,9 @@ use serde_json::Value;
 
 use crate::control::journal::Event;
 use crate::control::operation::Operation;
-use crate::ids::{GroupId, NodeId};
+use crate::ids::{GroupId, NodeId, Slot};
+use crate::partition::{GROUPS_MAX, PartitionMap};
+use crate::slots::SlotRange;
 
 const ORDER_KEY: &str = "quorate:partition:order";
 const EVENT_PREFIX: &str = "quorate:partition:event ";
@@ -37,6 +39,40 @@ pub struct Move {
     pub leader: Option<Transfer>,
 }
 
+/// A change of the groups of one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reshape {
+    /// Replaces a group by several.
+    Split {
+        /// The group.
+        group: GroupId,
+        /// The first slot of each part but the first one, ascending.
+        at: Vec<Slot>,
+        /// The node that is to lead each part; empty to leave that to the balancer.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        leaders: Vec<NodeId>,
+    },
+    /// Replaces two neighbours by one group.
+    Merge {
+        /// The one whose nodes and leader the new group gets.
+        first: GroupId,
+        /// The one that moves there.
+        second: GroupId,
+    },
+}
+
+impl Reshape {
+    /// Returns the groups that it retires.
+    #[must_use]
+    pub fn sources(&self) -> Vec<GroupId> {
+        match *self {
+            Self::Split { group, .. } => vec![group],
+            Self::Merge { first, second } => vec![first, second],
+        }
+    }
+}
+
 /// Why something is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -54,13 +90,16 @@ pub enum Cause {
     PopularKey,
 }
 
-/// A move, or a finding, with the inputs that led to it.
+/// A move, split, merge or finding, with the inputs that led to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Decision {
     /// What moves.
     #[serde(flatten)]
     pub step: Move,
+    /// Set if the group is split or merged instead.
+    #[serde(default, flatten)]
+    pub reshape: Option<Reshape>,
     /// Why.
     pub cause: Cause,
     /// The inputs, for people.
@@ -81,6 +120,10 @@ pub enum Order {
     Unpin(Vec<GroupId>),
     /// Stops or resumes automatic moves. Those in progress finish.
     Pause(bool),
+    /// Splits or merges groups.
+    Reshape(Reshape),
+    /// Gives a restored core a map that a node knows.
+    Adopt(PartitionMap),
 }
 
 /// Why an operator's order is refused.
@@ -127,8 +170,32 @@ pub enum OrderError {
     #[error("ERR node {1} already holds a replica of group {0}; nothing was changed")]
     AlreadyHeld(GroupId, NodeId),
     /// The group is changing.
-    #[error("CONFLICT group {0} is moving or recovering; check PARTITION PLAN and retry; nothing was changed")]
+    #[error(
+        "CONFLICT group {0} is moving or recovering, or its partition is being split or merged; check PARTITION PLAN and \
+         retry; nothing was changed"
+    )]
     Busy(GroupId),
+    /// The group has a single slot.
+    #[error(
+        "ERR group {0} has one slot and cannot be split; spread its keys over several hash tags; nothing was changed"
+    )]
+    OneSlot(GroupId),
+    /// The parts would be empty or outside the group.
+    #[error("ERR group {0} can be split only at ascending slots from {first} to {last}; nothing was changed", first = .1.first.0 + 1, last = .1.last)]
+    Boundaries(GroupId, SlotRange),
+    /// The partition cannot have more groups.
+    #[error(
+        "ERR the partition of group {0} would have more than {GROUPS_MAX} groups; merge some first; nothing was changed"
+    )]
+    TooManyGroups(GroupId),
+    /// The groups do not touch, or belong to different partitions.
+    #[error("ERR groups {0} and {1} are not neighbors in one partition; see PARTITION MAP; nothing was changed")]
+    NotNeighbors(GroupId, GroupId),
+    /// A loss was accepted for one of the groups only.
+    #[error(
+        "ERR groups {0} and {1} have accepted different numbers of losses and cannot be merged; nothing was changed"
+    )]
+    LossesDiffer(GroupId, GroupId),
 }
 
 impl Order {
@@ -147,7 +214,12 @@ impl Order {
 
 impl Decision {
     pub(in crate::control) fn new(step: Move, cause: Cause, reason: String) -> Self {
-        Self { step, cause, reason }
+        Self { step, reshape: None, cause, reason }
+    }
+
+    pub(in crate::control) fn reshaping(reshape: Reshape, cause: Cause, reason: String) -> Self {
+        let step = Move { group: reshape.sources()[0], replica: None, leader: None };
+        Self { step, reshape: Some(reshape), cause, reason }
     }
 
     /// Returns the decision that an event records, if it does.
@@ -165,6 +237,8 @@ pub(in crate::control) enum Notice {
     RebalancePaused,
     RebalanceResumed,
     Unpinned { group: GroupId },
+    Cutover { sources: Vec<GroupId>, successors: Vec<GroupId> },
+    CutoverCancelled { groups: Vec<GroupId> },
 }
 
 impl Notice {
@@ -207,6 +281,18 @@ impl Cause {
             Self::Operator => "operator",
             Self::Revert => "revert",
             Self::PopularKey => "popular_key",
+        }
+    }
+}
+
+impl fmt::Display for Reshape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Split { group, at, .. } => {
+                write!(f, "group {group}, split at")?;
+                at.iter().try_for_each(|slot| write!(f, " {slot}"))
+            }
+            Self::Merge { first, second } => write!(f, "group {first}, merge with {second}"),
         }
     }
 }

@@ -7,6 +7,8 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Move;
+use crate::config::GroupConfig;
+use crate::control::record::Record;
 use crate::control::state::State;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
@@ -23,7 +25,7 @@ pub(super) struct Stability {
     nodes_settle_at: Instant,
     leaders_settle_at: Instant,
     /// By group: its leader, and the one that it is moving to.
-    leaders: Vec<(NodeId, Option<NodeId>)>,
+    leaders: BTreeMap<GroupId, (NodeId, Option<NodeId>)>,
     /// By group whose preferred leader is a member: when the transfer counts as failed.
     transfer_fails_at: BTreeMap<GroupId, Instant>,
     /// Until when an incarnation is given no leadership, and how often that has happened.
@@ -50,13 +52,13 @@ impl Stability {
         self.transfer_fails_at = waiting.map(|active| fails_at(active.group)).collect();
         let forgotten = settle * (1 << DOUBLINGS_MAX);
         self.backoff.retain(|run, (until, _)| state.is_current(*run) && now.since(*until) < forgotten);
-        let leader = |record: &crate::control::record::Record| {
-            (record.active().leader, state.preferred_leader(record.active().group))
-        };
-        let before = core::mem::replace(&mut self.leaders, state.groups().map(leader).collect());
-        for ((record, (was, was_preferred)), (is, preferred)) in state.groups().zip(before).zip(&self.leaders) {
+        let leader = |active: &GroupConfig| (active.group, (active.leader, state.preferred_leader(active.group)));
+        let before = core::mem::replace(&mut self.leaders, state.groups().map(Record::active).map(leader).collect());
+        for (group, (was, was_preferred)) in before {
+            let Some((is, preferred)) = self.leaders.get(&group) else { continue };
+            // The leadership of a group that is about to be merged follows the other one's.
             let is_unplanned =
-                *is != was && was_preferred != Some(*is) && state.pin_cause(record.active().group).is_none();
+                *is != was && was_preferred != Some(*is) && state.pin_cause(group).is_none() && !state.is_source(group);
             let refused = was_preferred.filter(|node| *is == was && *node != was && preferred.is_none());
             if is_unplanned {
                 self.leaders_settle_at = settled_at;
@@ -73,7 +75,7 @@ impl Stability {
 
     /// Records a move that may be over before the next observation.
     pub(super) fn expect(&mut self, step: &Move) {
-        if let (Some((_, preferred)), Some(moved)) = (self.leaders.get_mut(step.group.0 as usize), step.leader) {
+        if let (Some((_, preferred)), Some(moved)) = (self.leaders.get_mut(&step.group), step.leader) {
             *preferred = Some(moved.to);
         }
     }

@@ -112,8 +112,16 @@ impl Cluster {
         let led =
             self.state.groups().filter(|record| record.active().leader == node).map(|record| record.active().group);
         let load = |group: GroupId| {
-            let requests = self.demand[group.0 as usize];
-            GroupLoad { group, operations: requests, requests, hot_key: self.hot_key.clone() }
+            let (first, slots) = (self.state.first_of(group), self.state.group(group).unwrap().active().slots);
+            let requests = self.demand[first.0 as usize] * slots.len() as u64
+                / self.state.birth().slots.slots_of(first).len() as u64;
+            GroupLoad {
+                slots: slots.slots().step_by(8).collect(),
+                group,
+                operations: requests,
+                requests,
+                hot_key: self.hot_key.clone(),
+            }
         };
         let mut groups: Vec<GroupLoad> = led.map(load).collect();
         groups.sort_by_key(|load| core::cmp::Reverse(load.operations));
@@ -278,3 +286,5 @@ fn a_refused_order_names_its_reason_and_changes_nothing() {
     }
     assert_eq!(format!("{:?}", (placed(&cluster.state), cluster.state.journal().next())), before);
 }
+
+mod cutovers;

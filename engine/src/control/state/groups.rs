@@ -54,7 +54,7 @@ impl State {
     pub(super) fn change(&mut self, planned: &Planned, happened: &mut Vec<Event>) {
         let Planned { group, version, kind, leader, members, write_quorum } = planned;
         let caller = self.current(*leader);
-        let Some(Group { record, preferred, .. }) = self.groups.get_mut(group.0 as usize) else { return };
+        let Some(Group { record, preferred, .. }) = self.placement_mut(*group) else { return };
         if record.version() != *version && !planted::is(rule::LIVE_FROM_ACTIVE) {
             return;
         }
@@ -126,7 +126,11 @@ impl State {
             return;
         }
         let Activation { group, epoch, .. } = activation;
-        let Some(placement) = self.groups.get_mut(group.0 as usize) else { return };
+        if self.final_epoch(group) == Some(epoch) {
+            return self.record_closed(group, happened);
+        }
+        let Some(position) = self.position(group) else { return };
+        let placement = &mut self.groups[position];
         let before = placement.record.active().clone();
         placement.record.activate(epoch);
         if placement.record.active().leader != before.leader {

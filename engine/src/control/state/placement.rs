@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::quorums::zone_key;
 use super::{Group, Hope, State};
-use crate::control::balance::{Cause, Decision, Move, Notice, Order, OrderError, Transfer};
+use crate::control::balance::{Cause, Decision, Move, Notice, Order, OrderError, Reshape, Transfer};
 use crate::control::journal::Event;
 use crate::control::record::Record;
 use crate::feature::FeatureVersion;
 use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::slots::SlotRange;
 
 /// Where a group counts although it was moved away. A failover or a drain ends it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -23,11 +24,24 @@ pub(super) struct Pin {
 
 impl Group {
     pub(super) fn new(record: Record, nodes: Vec<NodeId>) -> Self {
-        Self { record, nodes, preferred: None, newest: None, pin: None }
+        Self { record, nodes, preferred: None, newest: None, pin: None, origin: None, is_automatic: false }
+    }
+
+    pub(super) fn id(&self) -> GroupId {
+        self.record.active().group
+    }
+
+    pub(super) fn slots(&self) -> SlotRange {
+        self.record.active().slots
+    }
+
+    /// Pins it to the placement that it has, or is moving to.
+    pub(super) fn pin_here(&mut self, cause: Cause) {
+        self.pin = Some(Pin { nodes: self.nodes.clone(), leader: self.target_leader(), cause });
     }
 
     /// Returns the leader that it has, or is moving to.
-    fn target_leader(&self) -> NodeId {
+    pub(super) fn target_leader(&self) -> NodeId {
         self.preferred.unwrap_or(self.record.active().leader)
     }
 
@@ -72,8 +86,17 @@ impl State {
         self.keyspace.get(&zone_key(node)).map(|stored| String::from_utf8_lossy(&stored.value).into_owned())
     }
 
-    fn placement(&self, group: GroupId) -> Option<&Group> {
-        self.groups.get(group.0 as usize)
+    pub(super) fn position(&self, group: GroupId) -> Option<usize> {
+        let is_in_place = self.groups.get(group.0 as usize).is_some_and(|known| known.id() == group);
+        if is_in_place { Some(group.0 as usize) } else { self.groups.binary_search_by_key(&group, Group::id).ok() }
+    }
+
+    pub(super) fn placement(&self, group: GroupId) -> Option<&Group> {
+        Some(&self.groups[self.position(group)?])
+    }
+
+    pub(super) fn placement_mut(&mut self, group: GroupId) -> Option<&mut Group> {
+        self.position(group).map(|position| &mut self.groups[position])
     }
 
     /// Returns the node that is to take over a group from its healthy leader.
@@ -102,8 +125,13 @@ impl State {
         self.hope(group) == Hope::Some
     }
 
-    /// Whether a group is where it is to be, with all its members up.
+    /// Whether a group is where it is to be, and not about to be split or merged.
     pub(crate) fn is_at_rest(&self, group: GroupId) -> bool {
+        self.is_in_place(group) && !self.is_source(group)
+    }
+
+    /// Whether a group is where it is to be, with all its members up.
+    pub(super) fn is_in_place(&self, group: GroupId) -> bool {
         self.placement(group).is_some_and(|Group { record, nodes, preferred, .. }| {
             let is_member =
                 |node: &NodeId| self.live_incarnation(*node).is_some_and(|replica| record.active().counts(replica));
@@ -152,13 +180,14 @@ impl State {
             Order::Unpin(ref groups) => {
                 return groups.iter().try_for_each(|group| known(*group).map(drop)).map(|()| None);
             }
-            Order::Decide(_) | Order::Pause(_) => return Ok(None),
+            Order::Reshape(ref reshape) => return self.check_reshape(reshape).map(|()| None),
+            Order::Decide(_) | Order::Pause(_) | Order::Adopt(_) => return Ok(None),
         };
         self.check_move(&step)?;
         if self.is_at_rest(step.group) { Ok(Some(step)) } else { Err(OrderError::Busy(step.group)) }
     }
 
-    fn check_move(&self, &Move { group, replica, leader }: &Move) -> Result<(), OrderError> {
+    pub(super) fn check_move(&self, &Move { group, replica, leader }: &Move) -> Result<(), OrderError> {
         let placement = self.placement(group).ok_or(OrderError::NoGroup(group))?;
         let holds = |node: NodeId| placement.nodes.contains(&node);
         if let Some(Transfer { from, to }) = replica {
@@ -187,10 +216,19 @@ impl State {
             Order::MoveLeader(..) | Order::MoveReplica(..) => {}
             Order::Unpin(groups) => {
                 for group in groups {
-                    happened
-                        .extend(self.groups[group.0 as usize].pin.take().map(|_| Notice::Unpinned { group }.event()));
+                    let pin = self.placement_mut(group).and_then(|group| group.pin.take());
+                    happened.extend(pin.map(|_| Notice::Unpinned { group }.event()));
                 }
             }
+            Order::Reshape(reshape) => {
+                let reason = String::from(if let Reshape::Split { .. } = reshape {
+                    "PARTITION SPLIT"
+                } else {
+                    "PARTITION MERGE"
+                });
+                self.begin_cutover(Decision::reshaping(reshape, Cause::Operator, reason), happened);
+            }
+            Order::Adopt(map) => self.adopt(&map, happened),
             Order::Pause(is_paused) => {
                 self.is_balancing_paused = is_paused;
                 happened.push(if is_paused { Notice::RebalancePaused } else { Notice::RebalanceResumed }.event());
@@ -201,13 +239,17 @@ impl State {
                     let is_current = self.group(step.group).is_some_and(|record| record.version() == version);
                     // The version does not cover the order of an operator that came first.
                     let is_allowed = !self.is_balancing_paused && self.pin_cause(step.group) != Some(Cause::Operator);
-                    let is_valid = if *cause == Cause::Revert {
+                    let is_valid = if let Some(reshape) = &decision.reshape {
+                        is_allowed && self.check_reshape(reshape).is_ok()
+                    } else if *cause == Cause::Revert {
                         self.check_move(&Move { leader: None, ..*step }).is_ok()
                     } else {
-                        is_allowed && self.check_move(step).is_ok()
+                        is_allowed && !self.is_source(step.group) && self.check_move(step).is_ok()
                     };
-                    if is_current && is_valid {
-                        self.begin_move(&decision, happened);
+                    match decision.reshape {
+                        _ if !is_current || !is_valid => {}
+                        Some(_) => self.begin_cutover(decision, happened),
+                        None => self.begin_move(&decision, happened),
                     }
                 }
             }
@@ -215,8 +257,9 @@ impl State {
         Ok(())
     }
 
-    fn begin_move(&mut self, decision: &Decision, happened: &mut Vec<Event>) {
-        let (Decision { step, cause, .. }, group) = (decision, &mut self.groups[decision.step.group.0 as usize]);
+    pub(super) fn begin_move(&mut self, decision: &Decision, happened: &mut Vec<Event>) {
+        let Decision { step, cause, .. } = decision;
+        let Some(group) = self.placement_mut(step.group) else { return };
         match cause {
             Cause::Load | Cause::Operator => {
                 let counted = Pin { nodes: group.nodes.clone(), leader: group.target_leader(), cause: *cause };

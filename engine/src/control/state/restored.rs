@@ -44,6 +44,7 @@ impl State {
             }
         }
         state.groups.iter_mut().for_each(|Group { record, .. }| record.restore());
+        state.forget_cutovers();
         state.keyspace.jump();
         state.roster.jump();
         state.journal.jump();

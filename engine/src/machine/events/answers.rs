@@ -127,7 +127,12 @@ impl<'a> View<'a> {
     fn held(stream: &Stream, time: LogTime, (position, event): (Option<u64>, &'a Event)) -> Self {
         let is_queued = event.reason() == Reason::Watermark && position.is_none();
         let gap = is_queued.then(|| stream.sources().blocking_gap()).flatten();
-        let details = Details { event, reason: gap.map_or(event.reason(), Reason::Gap), held_until: time, result: &[] };
+        let details = Details {
+            event,
+            reason: gap.map_or(event.reason(), Reason::Gap),
+            held_until: stream.own_time(time),
+            result: &[],
+        };
         Self { position, id: event.id(), state: "held", details: Some(details) }
     }
 

@@ -50,6 +50,8 @@ struct Clock {
     epoch: Epoch,
     /// Of its first entry in that epoch. `IDLE` and `GAP` restart there, as sources could not reach a leader before.
     resumed: LogTime,
+    /// By how many nanoseconds merges have put the clock of its group ahead of this one.
+    behind: u64,
 }
 
 /// The entry being applied to a stream.
@@ -112,7 +114,7 @@ impl Stream {
 
     /// Returns `Ok(None)` for an event that is rejected as late.
     pub(super) fn add(&mut self, entry: &mut Entry<'_, '_>, new: &NewEvent<'_>) -> Result<Option<Admission>, Refused> {
-        let At { id, time, .. } = entry.context.at;
+        let (id, time) = (entry.context.at.id, self.own_time(entry.context.at.time));
         let (ts, origin) = self.check_origin(&new.origin, entry.wall)?;
         let seen = origin.map_or(Seen::No, |origin| self.sources.seen(origin));
         let is_awaited = new.id.is_some_and(|id| self.buffer.is_awaited(id));
@@ -241,8 +243,19 @@ impl Stream {
     }
 
     fn begin(&mut self, At { id, time, .. }: At) {
-        let resumed = if id.epoch == self.clock.epoch { self.clock.resumed } else { time };
-        self.clock = Clock { now: time, epoch: id.epoch, resumed };
+        let now = self.own_time(time);
+        let resumed = if id.epoch == self.clock.epoch { self.clock.resumed } else { now };
+        self.clock = Clock { now, epoch: id.epoch, resumed, ..self.clock };
+    }
+
+    /// Converts logged time to the stream's own, in which all its times are kept.
+    pub(super) fn own_time(&self, time: LogTime) -> LogTime {
+        LogTime(time.0.saturating_sub(self.clock.behind))
+    }
+
+    /// Keeps its own time where it is while the clock of its group jumps `ns` ahead.
+    pub(super) fn delay(&mut self, ns: u64) {
+        self.clock.behind = self.clock.behind.saturating_add(ns);
     }
 
     /// Takes up to `steps` steps that need neither a timeout nor a release entry; returns how many are left.
@@ -326,12 +339,13 @@ impl Stream {
     /// take turns.
     pub(super) fn due(&self) -> Option<LogTime> {
         let is_busy = self.buffer.ready().next().is_some() || self.can_advance();
-        if is_busy { Some(self.clock.now) } else { self.next_timeout().map(|(due, _)| due) }
+        let due = if is_busy { Some(self.clock.now) } else { self.next_timeout().map(|(due, _)| due) };
+        due.map(|due| due.after(self.clock.behind))
     }
 
     /// Iterates over the entries that are due at `time`.
     pub(super) fn due_entries<'a>(&'a self, name: &'a [u8], time: LogTime) -> impl Iterator<Item = Encoded> {
-        let needs_tick = self.can_advance() || self.next_timeout().is_some_and(|(due, _)| due <= time);
+        let needs_tick = self.can_advance() || self.next_timeout().is_some_and(|(due, _)| due <= self.own_time(time));
         let ready = self.buffer.ready().take(STEPS_PER_ENTRY);
         let releases =
             ready.filter_map(|(position, event)| Some(command::release(name, self.created, position, &event.write()?)));
@@ -383,9 +397,10 @@ impl Stream {
 
     /// Writes everything but the ledgers.
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
-        let (Self { created, received, side, rejected, .. }, Clock { now, epoch, resumed }) = (self, self.clock);
+        let (Self { created, received, side, rejected, .. }, Clock { now, epoch, resumed, behind }) =
+            (self, self.clock);
         let source_count = self.options.sources.len() as u64;
-        push_numbers(out, &[created.0, now.0, epoch.0, resumed.0, *received, *side, *rejected, source_count]);
+        push_numbers(out, &[created.0, now.0, epoch.0, resumed.0, *received, *side, *rejected, source_count, behind]);
         self.sources.encode_head(out);
         self.buffer.encode_head(out);
         self.history.encode_head(out);
@@ -408,13 +423,13 @@ impl Stream {
         let [head, a, b, c, d, e, f, g, h] = items(bytes).take(LEDGERS + 2).collect::<Vec<_>>()[..] else {
             return None;
         };
-        let ([created, now, epoch, resumed, received, side, rejected, source_count], head) = numbers(head)?;
+        let ([created, now, epoch, resumed, received, side, rejected, source_count, behind], head) = numbers(head)?;
         let (sources, head) = Sources::decode(usize::try_from(source_count).ok()?, head, [a, b])?;
         let (mut buffer, head) = Buffer::decode(head, [c, d, e])?;
         let (history, head) = History::decode(head, [f, g, h])?;
         let options = Options::default().with(StreamOptions::decode(head)?).ok()?;
         buffer.pass(sources.watermark());
-        let clock = Clock { now: LogTime(now), epoch: Epoch(epoch), resumed: LogTime(resumed) };
+        let clock = Clock { now: LogTime(now), epoch: Epoch(epoch), resumed: LogTime(resumed), behind };
         let stream =
             Self { created: LogIndex(created), options, clock, sources, buffer, history, received, side, rejected };
         let is_valid = stream.options.sources.len() as u64 == source_count && created.max(received) < 1 << 62;

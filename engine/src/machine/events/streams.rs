@@ -321,6 +321,14 @@ impl AnyTable for Streams {
         }
     }
 
+    fn delay(&mut self, ns: u64) {
+        for (name, Row { stream, summary }) in &mut self.rows {
+            stream.delay(ns);
+            let delayed = Summary::of(name, stream, &mut self.scratch);
+            self.sums.replace(name, &core::mem::replace(summary, delayed), &delayed);
+        }
+    }
+
     fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed> {
         let (first, first_ledger, first_key) = self.scrubbed.take().unwrap_or(((Slot(0), Key::new(b"")), 0, 0));
         for (name, Row { stream, summary }) in self.rows.range(&first..) {

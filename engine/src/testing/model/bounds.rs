@@ -36,6 +36,16 @@ pub struct Bounds {
     pub leased: bool,
 }
 
+/// What an operator has ordered when the model begins. No node has heard of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cutover {
+    /// The group is split in two. The successor that does not get the key is never started.
+    Split,
+    /// The group is merged with its neighbor, which has no keys.
+    Merge,
+}
+
 /// What can become of messages between processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Links {

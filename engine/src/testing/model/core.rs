@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use super::bounds::Change;
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
-use super::process::GROUP;
+use super::process::{GROUP, key};
 use crate::config::{GroupConfig, Member};
-use crate::control::operation::Decision;
-use crate::control::record::{ChangeKind, News};
+use crate::control::balance::{Order, Reshape};
+use crate::control::operation::{Decision, Operation};
+use crate::control::record::{ChangeKind, Record};
 use crate::control::state::{Activation, Birth, Command, Hope, Planned, State};
-use crate::ids::{Epoch, NodeId, ReplicaId};
+use crate::feature::FeatureVersion;
+use crate::ids::{Epoch, GroupId, NodeId, ReplicaId, Slot};
+use crate::router::GroupNews;
 use crate::slots::SlotMap;
 
 /// So many groups make for a small one; the others live nowhere.
@@ -18,14 +21,22 @@ const PARTITIONS: u32 = 256;
 
 /// All states that the core was ever in.
 #[derive(Debug)]
-pub(super) struct Cores(Interned<Core>);
+pub(super) struct Cores {
+    states: Interned<Core>,
+    /// The slot of the key.
+    slot: Slot,
+    /// Whether the other groups of the partition are told of; they do nothing otherwise.
+    tells_siblings: bool,
+}
 
 /// One state.
 #[derive(Debug)]
 pub(super) struct Core {
     state: State,
+    /// The group that holds the key.
+    pub(super) group: GroupId,
     /// What it tells everybody.
-    pub(super) news: Option<News>,
+    pub(super) news: Vec<GroupNews>,
     steps: BTreeMap<Word, u32>,
 }
 
@@ -37,14 +48,18 @@ pub(super) enum Word {
     /// Somebody has planned this on a version of the record.
     Change { change: Change, leader: NodeId, version: u64 },
     /// A leader asks for its epoch.
-    Activate(ReplicaId, Epoch),
+    Activate(ReplicaId, GroupId, Epoch),
+    /// An operator splits the first group in the middle.
+    Split,
+    /// An operator merges its successors.
+    Merge,
     /// All these nodes shall hold the group.
     Place(Vec<NodeId>),
 }
 
 impl Cores {
-    pub(super) fn new() -> Self {
-        Self(Interned::new())
+    pub(super) fn new(tells_siblings: bool) -> Self {
+        Self { states: Interned::new(), slot: key(slots().slots_of(GROUP)).1, tells_siblings }
     }
 
     /// Returns the state of a new cluster.
@@ -54,32 +69,40 @@ impl Cores {
     }
 
     pub(super) fn get(&self, core: u32) -> &Core {
-        self.0.get(core)
+        self.states.get(core)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.states.len()
     }
 
     /// Returns the state after a word, and the news if they are new.
-    pub(super) fn step(&mut self, mails: &mut Mails, core: u32, word: &Word) -> (u32, Option<u32>) {
+    pub(super) fn step(&mut self, mails: &mut Mails, core: u32, word: &Word) -> (u32, Vec<u32>) {
         let before = self.get(core);
         let next = match before.steps.get(word) {
             Some(next) => *next,
             None => {
                 let next = before.after(word);
                 let next = self.number(next);
-                self.0.get_mut(core).steps.insert(word.clone(), next);
+                self.states.get_mut(core).steps.insert(word.clone(), next);
                 next
             }
         };
         let (before, news) = (&self.get(core).news, &self.get(next).news);
-        let news = news.as_ref().filter(|_| before != news).map(|news| mails.number(Mail::News(news.clone())));
-        (next, news)
+        let news = news.iter().filter(|news| !before.iter().any(|old| old.news == news.news));
+        (next, news.map(|news| mails.number(Mail::News(news.clone()))).collect())
     }
 
     fn number(&mut self, state: State) -> u32 {
-        self.0.number(Recorder::of(&state), || Core { news: state.news(GROUP), state, steps: BTreeMap::new() })
+        let (slot, tells_siblings) = (self.slot, self.tells_siblings);
+        self.states.number(Recorder::of(&state), || {
+            let groups = || state.groups().map(Record::active);
+            let group = groups().find(|active| active.slots.contains(slot)).map_or(GROUP, |active| active.group);
+            let is_sibling = |other: GroupId| tells_siblings && other.0.is_multiple_of(PARTITIONS);
+            let told = groups().map(|active| active.group).filter(|other| *other == group || is_sibling(*other));
+            let news = told.filter_map(|group| Some(GroupNews::of(&state, state.news(group)?))).collect();
+            Core { group, news, state, steps: BTreeMap::new() }
+        })
     }
 }
 
@@ -97,25 +120,28 @@ impl Core {
     /// # Panics
     /// If the group is not formed.
     pub(super) fn active(&self) -> &GroupConfig {
-        self.state.group(GROUP).expect("the group is formed").active()
+        self.state.group(self.group).expect("the group is formed").active()
+    }
+
+    pub(super) fn version(&self) -> FeatureVersion {
+        self.state.upgrade_status().version
     }
 
     /// Whether the group cannot be led any more, unless that is accepted.
     pub(super) fn is_lost(&self) -> bool {
-        self.state.hope(GROUP) != Hope::Some
+        self.state.hope(self.group) != Hope::Some
     }
 
     /// Whether a loss of the group was accepted, active or not.
     pub(super) fn has_lost(&self) -> bool {
-        let record = self.state.group(GROUP).expect("the group is formed");
+        let record = self.state.group(self.group).expect("the group is formed");
         let pending = record.pending().is_some_and(|change| change.kind == ChangeKind::Loss);
         pending || record.active().loss_gen > 0
     }
 
     /// Whether a change to this epoch can become active.
-    pub(super) fn is_pending(&self, epoch: Epoch) -> bool {
-        let record = self.state.group(GROUP).expect("the group is formed");
-        record.pending().is_some_and(|change| change.config.epoch == epoch)
+    pub(super) fn is_pending(&self, group: GroupId, epoch: Epoch) -> bool {
+        self.state.group(group).and_then(Record::pending).is_some_and(|change| change.config.epoch == epoch)
     }
 
     fn after(&self, word: &Word) -> State {
@@ -127,8 +153,15 @@ impl Core {
                 Command::Operate { caller: self.current(*leader), number: *version, decision }
             }
             Word::Change { change, leader, version } => Command::Change(vec![self.planned(change, *leader, *version)]),
-            Word::Activate(caller, epoch) => {
-                Command::Activate(vec![Activation { group: GROUP, epoch: *epoch, caller: *caller }])
+            Word::Activate(caller, group, epoch) => {
+                Command::Activate(vec![Activation { group: *group, epoch: *epoch, caller: *caller }])
+            }
+            Word::Split => {
+                let at = vec![Slot(slots().slots_of(GROUP).last.0 / 2)];
+                self.order(1, Reshape::Split { group: GROUP, at, leaders: Vec::new() })
+            }
+            Word::Merge => {
+                self.order(2, Reshape::Merge { first: GroupId(PARTITIONS), second: GroupId(2 * PARTITIONS) })
             }
             Word::Place(nodes) => Command::Place { group: GROUP, nodes: nodes.clone() },
         };
@@ -136,6 +169,13 @@ impl Core {
         // What has happened decides nothing: two ways to the same state are one.
         state.forget_events();
         state
+    }
+
+    fn order(&self, number: u64, reshape: Reshape) -> Command {
+        let Operation::Set { key, value, version } = Order::Reshape(reshape).operation() else {
+            unreachable!("an order is a write to a key of the core")
+        };
+        Command::Operate { caller: self.current(NodeId(1)), number, decision: Decision::Set { key, value, version } }
     }
 
     fn planned(&self, change: &Change, leader: NodeId, version: u64) -> Planned {
@@ -152,7 +192,7 @@ impl Core {
             Member { node, incarnation: kept.or(Some(self.current(node).incarnation)) }
         };
         let members = nodes.iter().map(member).collect();
-        Planned { group: GROUP, version, kind, leader, members, write_quorum: active.write_quorum }
+        Planned { group: self.group, version, kind, leader, members, write_quorum: active.write_quorum }
     }
 }
 

@@ -8,7 +8,7 @@
 //! somebody who has does, and hold what they like.
 
 use super::interned::{Interned, Recorder};
-use super::process::{Act, Done, Line, Step, View};
+use super::process::{Act, Done, GROUP, Line, Step, View};
 use super::world::{Fault, Tables, World};
 use crate::ids::LogIndex;
 
@@ -49,7 +49,7 @@ pub(super) fn look(tables: &mut Tables, world: &mut World) {
         let process = tables.processes.get(world.process(leader.node.0));
         let leads = process.me == leader && process.view.leads && process.view.epoch == active.epoch;
         let committed = tables.chains.get(world.committed);
-        if leads && !committed.iter().all(|line| process.view.line(line.id.index) == Some(line)) {
+        if leads && !committed.iter().all(|line| process.view.holds(line)) {
             world.fault = Some(Fault::Lost);
             return;
         }
@@ -90,7 +90,7 @@ fn is_forked(tables: &Tables, world: &World, node: u16) -> bool {
         let other = &tables.processes.get(world.process(other)).view;
         let mut pairs = view.log.iter().filter_map(|line| Some((line, other.line(line.id.index)?)));
         pairs.any(|(one, two)| one.id == two.id && one != two)
-            || (view.applied == other.applied
+            || ((view.group, view.applied) == (other.group, other.applied)
                 && view.digest != other.digest
                 && [view, other].iter().all(|view| is_new(world, view, view.applied)))
     })
@@ -108,13 +108,22 @@ fn commit(tables: &mut Tables, world: &mut World, state: u32) -> Result<(), Faul
     if !is_new(world, view, view.commit) {
         return Ok(());
     }
+    // A successor's log begins behind the longer log of a merge, so there may be a gap.
     let known = tables.chains.get(world.committed);
-    let mine: Vec<Line> = view.log.iter().copied().filter(|line| line.id.index <= view.commit).collect();
-    if mine.iter().zip(known).any(|(one, two)| one != two) {
+    let mut all = known.clone();
+    for line in view.log.iter().filter(|line| line.id.index <= view.commit) {
+        match all.binary_search_by_key(&line.id.index, |known| known.id.index) {
+            Ok(at) if all[at] == *line => {}
+            Ok(_) => return Err(Fault::Lost),
+            Err(at) => all.insert(at, *line),
+        }
+    }
+    let is_applied = |line: &&Line| line.id.index <= view.applied;
+    if view.group != GROUP && !all.iter().filter(is_applied).all(|line| view.holds(line)) {
         return Err(Fault::Lost);
     }
-    if mine.len() > known.len() {
-        world.committed = chain(&mut tables.chains, mine);
+    if all.len() > known.len() {
+        world.committed = chain(&mut tables.chains, all);
     }
     Ok(())
 }

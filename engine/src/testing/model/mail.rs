@@ -1,19 +1,20 @@
 //! What is on its way: between processes, from them to the core, and from the core to them.
 
 use super::interned::{Interned, Recorder};
-use crate::control::record::{Ask, News};
-use crate::ids::{Epoch, ReplicaId};
+use crate::control::record::Ask;
+use crate::ids::{Epoch, GroupId, ReplicaId};
+use crate::router::GroupNews;
 use crate::testing::parcel::OwnedMessage;
 
 /// One piece of mail.
 #[derive(Clone, Debug, Hash)]
 pub(super) enum Mail {
     /// From one process to another one.
-    Letter { from: ReplicaId, to: ReplicaId, epoch: Epoch, message: OwnedMessage },
+    Letter { from: ReplicaId, to: ReplicaId, group: GroupId, epoch: Epoch, message: OwnedMessage },
     /// From a process to the core.
-    Ask { from: ReplicaId, ask: Ask },
+    Ask { from: ReplicaId, group: GroupId, ask: Ask },
     /// From the core to everybody.
-    News(News),
+    News(GroupNews),
 }
 
 /// All mail that was ever sent.

@@ -88,9 +88,11 @@ impl Tables {
     /// Whether a piece of mail can do anything, now or later. Letters to processes that have ended cannot, nor those whose
     /// receiver has met another run of their sender, or has promised a later epoch.
     fn can_matter(&mut self, world: &World, mail: u32) -> bool {
-        let (from, to, epoch, message) = match self.mails.get(mail) {
-            Mail::Letter { from, to, epoch, message } => (*from, *to, *epoch, message),
-            Mail::Ask { ask: Ask::Activate { epoch }, .. } => return self.cores.get(world.core).is_pending(*epoch),
+        let (from, to, group, epoch, message) = match self.mails.get(mail) {
+            Mail::Letter { from, to, group, epoch, message } => (*from, *to, *group, *epoch, message),
+            Mail::Ask { group, ask: Ask::Activate { epoch }, .. } => {
+                return self.cores.get(world.core).is_pending(*group, *epoch);
+            }
             Mail::Ask { .. } | Mail::News(_) => return true,
         };
         let process =
@@ -99,6 +101,11 @@ impl Tables {
         let is_open = receiver.connected.contains(&from);
         if !is_open && process(from).is_none() {
             return false;
+        }
+        if group != receiver.view.group {
+            // The other source of a merge, a successor that it has not heard of, or a retired group.
+            let is_live = receiver.view.live.contains(&group);
+            return if is_live { self.matters(world, to.node.0, Act::Read(mail)) } else { group > receiver.view.group };
         }
         if cfg!(planted) {
             return true;

@@ -24,7 +24,7 @@ use crate::replication::comparison::Note;
 use crate::slots::SlotRange;
 use crate::time::Instant;
 
-/// The group of the model.
+/// The first group of the model.
 pub(super) const GROUP: GroupId = GroupId(0);
 /// Length of one tick of the clock.
 pub(super) const TICK: Duration = Duration::from_millis(100);
@@ -99,6 +99,11 @@ pub(super) enum Done {
 /// What is looked at from outside.
 #[derive(Clone, Debug)]
 pub(super) struct View {
+    /// The group that holds the key, as far as it has heard; the other fields are about that one.
+    pub(super) group: GroupId,
+    /// The groups that it has not retired.
+    pub(super) live: Vec<GroupId>,
+    pub(super) has_key: bool,
     pub(super) log: Vec<Line>,
     pub(super) commit: LogIndex,
     pub(super) applied: LogIndex,
@@ -116,7 +121,7 @@ pub(super) struct Line {
     pub(super) id: EntryId,
     /// The number of the write; 0 for a VIEW.
     pub(super) write: u8,
-    /// Stands for all entries through this one.
+    /// Stands for all entries through this one. Only for itself in a successor, whose logs may begin anywhere.
     pub(super) through: u64,
 }
 
@@ -142,11 +147,8 @@ impl Processes {
             timer_lists: 8,
             ..Config::default()
         };
-        let keys = (0..).map(|number| format!("k{number}").into_bytes());
-        let mut keys = keys.map(|key| (crate::slots::slot_of(&key), key));
-        let (slot, key) = keys.find(|(slot, _)| slots.contains(*slot)).expect("every slot has a key");
         let settings = config.build().expect("valid settings");
-        Self { settings, slots, key: (key, slot), states: Interned::new(), steps: 0 }
+        Self { settings, slots, key: key(slots), states: Interned::new(), steps: 0 }
     }
 
     pub(super) fn get(&self, state: u32) -> &Process {
@@ -254,17 +256,17 @@ impl Processes {
 
     fn act(&mut self, engine: &mut Engine, me: ReplicaId, mails: &mut Mails, act: Act, tick: u64, step: &mut Step) {
         self.steps += 1;
-        let now = at_tick(tick);
+        let (now, group) = (at_tick(tick), self.group_in(engine));
         match act {
             Act::Read(mail) => {
                 let mail = mails.get(mail).clone();
                 match &mail {
-                    Mail::Letter { from, epoch, message, .. } => {
-                        let envelope = Envelope { from: *from, group: GROUP, epoch: *epoch, message: message.get() };
+                    Mail::Letter { from, group, epoch, message, .. } => {
+                        let envelope = Envelope { from: *from, group: *group, epoch: *epoch, message: message.get() };
                         take(me, mails, engine.handle(now, Input::Message(envelope)), step);
                     }
-                    Mail::News(news) => {
-                        take(me, mails, engine.handle(now, Input::News { group: GROUP, news }), step);
+                    Mail::News(update) => {
+                        take(me, mails, engine.handle_group_news(now, update.news.active.group, update), step);
                     }
                     Mail::Ask { .. } => unreachable!("the core reads what it is asked"),
                 }
@@ -274,11 +276,16 @@ impl Processes {
                 let value = [number; VALUE_BYTES];
                 let command = Command { value: &value, ..Command::new(Op::Set, &self.key.0) };
                 let token = Token(u64::from(number));
-                take(me, mails, engine.handle(now, Input::Request(self.request(token, &encoded(command)))), step);
+                take(
+                    me,
+                    mails,
+                    engine.handle(now, Input::Request(self.request(group, token, &encoded(command)))),
+                    step,
+                );
             }
             Act::Get(before) => {
                 let command = encoded(Command::new(Op::Get, &self.key.0));
-                let request = self.request(Token(READS + before.0), &command);
+                let request = self.request(group, Token(READS + before.0), &command);
                 take(me, mails, engine.handle(now, Input::Request(request)), step);
             }
             Act::Connect(peer) => take(me, mails, engine.handle(now, Input::PeerConnected(peer)), step),
@@ -287,8 +294,12 @@ impl Processes {
         take(me, mails, engine.end_turn(now), step);
     }
 
-    fn request<'a>(&self, token: Token, command: &'a [u8]) -> Request<'a> {
-        Request { token, group: GROUP, slot: self.key.1, command, level: Level::Commit, after: LogIndex(0) }
+    fn group_in(&self, engine: &Engine) -> GroupId {
+        engine.group_of(self.key.1).expect("every slot has a group")
+    }
+
+    fn request<'a>(&self, group: GroupId, token: Token, command: &'a [u8]) -> Request<'a> {
+        Request { token, group, slot: self.key.1, command, level: Level::Commit, after: LogIndex(0) }
     }
 
     fn number(
@@ -300,26 +311,37 @@ impl Processes {
     ) -> u32 {
         let mut key = Recorder::default();
         engine.fingerprint(&mut key);
-        self.states.number(key, || Process { me, before, view: View::of(engine), connected, steps: BTreeMap::new() })
+        let group = self.group_in(engine);
+        self.states.number(key, || Process {
+            me,
+            before,
+            view: View::of(engine, group),
+            connected,
+            steps: BTreeMap::new(),
+        })
     }
 }
 
 impl View {
-    fn of(engine: &Engine) -> Self {
-        let status = engine.status().into_iter().next().expect("the group lives here");
+    fn of(engine: &Engine, group: GroupId) -> Self {
+        let all = engine.status();
+        let status = all.iter().find(|status| status.group == group).expect("the group lives here");
         let mut log: Vec<Line> = Vec::new();
-        engine.visit_entries(GROUP, |entry| {
-            let mut bytes = log.last().map_or(0, |line| line.through).to_le_bytes().to_vec();
+        engine.visit_entries(group, |entry| {
+            let mut bytes = log.last().filter(|_| group == GROUP).map_or(0, |line| line.through).to_le_bytes().to_vec();
             bytes.extend_from_slice(entry.raw());
             log.push(Line { id: entry.id(), write: write_of(entry), through: rapidhash_v3(&bytes) });
         });
         Self {
+            group,
+            live: all.iter().map(|status| status.group).collect(),
+            has_key: engine.key_count() > 0,
             log,
             commit: status.commit,
             applied: status.applied,
             digest: status.digest,
             epoch: status.epoch,
-            promise: engine.promise(GROUP),
+            promise: engine.promise(group),
             leads: !matches!(status.state, GroupState::Following { .. } | GroupState::Installing),
             wake_at: engine.wake_at(),
         }
@@ -335,11 +357,27 @@ impl View {
         self.leads && (self.epoch == epoch || self.promise == epoch)
     }
 
+    /// Whether a committed entry is in the log, or in the state that the log of a successor begins with.
+    pub(super) fn holds(&self, line: &Line) -> bool {
+        match self.line(line.id.index) {
+            Some(own) => own == line,
+            None => self.group != GROUP && line.id.index <= self.applied && (line.write == 0 || self.has_key),
+        }
+    }
+
     /// Returns the entry at `index`, if it is in the log.
     pub(super) fn line(&self, index: LogIndex) -> Option<&Line> {
         let first = self.log.first()?.id.index;
         self.log.get(usize::try_from(index.0.checked_sub(first.0)?).expect("a short log"))
     }
+}
+
+/// Returns the key that clients use, which is in one of these slots, and its slot.
+pub(super) fn key(slots: SlotRange) -> (Vec<u8>, Slot) {
+    let keys = (0..).map(|number| format!("k{number}").into_bytes());
+    let mut keys = keys.map(|key| (crate::slots::slot_of(&key), key));
+    let (slot, key) = keys.find(|(slot, _)| slots.contains(*slot)).expect("every slot has a key");
+    (key, slot)
 }
 
 fn at_tick(tick: u64) -> Instant {
@@ -366,14 +404,14 @@ fn write_of(entry: &Entry<'_>) -> u8 {
 fn take(me: ReplicaId, mails: &mut Mails, outputs: Outputs<'_>, step: &mut Step) {
     for output in outputs {
         match output {
-            Output::Send { to, epoch, mut message, .. } => {
+            Output::Send { to, group, epoch, mut message } => {
                 if let Message::Ack(ack) = &mut message {
                     // What it says of the state is compared by the judge: letters that differ in nothing else are one.
                     ack.state = Note::default();
                 }
-                step.sent.push(mails.number(Mail::Letter { from: me, to, epoch, message: (&message).into() }));
+                step.sent.push(mails.number(Mail::Letter { from: me, to, group, epoch, message: (&message).into() }));
             }
-            Output::Ask { ask, .. } => step.sent.push(mails.number(Mail::Ask { from: me, ask })),
+            Output::Ask { group, ask } => step.sent.push(mails.number(Mail::Ask { from: me, group, ask })),
             Output::Reply { token: Token(token), outcome: Outcome::Done { id, .. } } => {
                 step.done.push(match token.checked_sub(READS) {
                     Some(before) => Done::Get { before: LogIndex(before), seen: id.index },

@@ -1,12 +1,13 @@
 //! One state of the whole, and what can happen next.
 
-use super::bounds::{Bounds, Change, Links, Order};
+use super::bounds::{Bounds, Change, Cutover, Links, Order};
 use super::core::{Cores, Word};
 use super::interned::Interned;
 use super::judge;
 use super::mail::{Mail, Mails};
 use super::process::{Act, Line, Processes};
-use crate::control::record::{Ask, News};
+use crate::control::record::Ask;
+use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, LogIndex, NodeId, ReplicaId};
 
 /// One state of the whole. Everything large in it is a number that the model knows.
@@ -134,7 +135,7 @@ pub(super) struct Tables {
 
 impl Tables {
     /// Returns the first state: the first leader has its first entry committed, and everybody knows.
-    pub(super) fn start(&mut self, bounds: &Bounds) -> World {
+    pub(super) fn start(&mut self, bounds: &Bounds, cutover: Option<Cutover>) -> World {
         let nodes: Vec<NodeId> = (1..=bounds.nodes).map(NodeId).collect();
         let mut world = World {
             clocks: vec![0; nodes.len()],
@@ -147,8 +148,9 @@ impl Tables {
             used: Used::default(),
             fault: None,
         };
+        let nonce = cutover.map_or(u64::MAX, |_| FeatureVersion::LATEST.nonce(1));
         for node in &nodes {
-            self.say(&mut world, &Word::Register(*node, u64::MAX));
+            self.say(&mut world, &Word::Register(*node, nonce));
         }
         let holders = nodes.iter().copied().filter(|node| !bounds.idle.contains(&node.0)).collect();
         self.say(&mut world, &Word::Place(holders));
@@ -160,13 +162,25 @@ impl Tables {
             }
         }
         self.settle(&mut world, bounds);
+        if cutover == Some(Cutover::Merge) {
+            self.say(&mut world, &Word::Split);
+            self.settle(&mut world, bounds);
+        }
         world.clocks.fill(first_tick(bounds) / 2);
         // A read that is parked renews the commit index of the others as well as the lease.
         self.act(&mut world, 1, Act::Get(LogIndex(0)));
         self.settle(&mut world, bounds);
         world.clocks.fill(first_tick(bounds));
-        let is_news = |mail: &u32| matches!(self.mails.get(*mail), Mail::News(_));
-        world.mail = world.mail.iter().copied().filter(is_news).max().into_iter().collect();
+        world.mail.clear();
+        for news in self.cores.get(world.core).news.clone() {
+            let mail = self.mails.number(Mail::News(news));
+            self.send(&mut world, mail);
+        }
+        match cutover {
+            Some(Cutover::Split) => self.say(&mut world, &Word::Split),
+            Some(Cutover::Merge) => self.say(&mut world, &Word::Merge),
+            None => {}
+        }
         world
     }
 
@@ -175,7 +189,8 @@ impl Tables {
         let mut came = Vec::new();
         loop {
             let actions = self.actions(world, bounds);
-            let is_mail = |action: &&Action| matches!(action, Action::Deliver { .. } | Action::Tell { .. });
+            let is_mail =
+                |action: &&Action| matches!(action, Action::Deliver { .. } | Action::Tell { .. } | Action::Ask { .. });
             let Some(action) = actions.iter().find(|action| is_mail(action) && !came.contains(*action)) else { return };
             *world = self.next(world, action);
             came.push(action.clone());
@@ -225,8 +240,8 @@ impl Tables {
                     }
                 }
             }
-            Mail::Ask { from, ask: Ask::Activate { epoch } } => {
-                let word = Word::Activate(*from, *epoch);
+            Mail::Ask { from, group, ask: Ask::Activate { epoch } } => {
+                let word = Word::Activate(*from, *group, *epoch);
                 if self.cores.step(&mut self.mails, world.core, &word).0 != world.core {
                     actions.push(Action::Ask { mail });
                 }
@@ -273,8 +288,11 @@ impl Tables {
         let is_lost = bounds.has_liar || self.cores.get(world.core).is_lost();
         // Whoever plans may know any version that there ever was.
         for &mail in &world.mail {
-            let Mail::News(News { version, active, .. }) = self.mails.get(mail) else { continue };
-            let (version, active) = (*version, active.leader);
+            let Mail::News(update) = self.mails.get(mail) else { continue };
+            if update.news.active.group != self.cores.get(world.core).group {
+                continue;
+            }
+            let (version, active) = (update.news.version, update.news.active.leader);
             for change in changes.clone() {
                 let leader = match change {
                     Change::Takeover { leader, .. } => NodeId(*leader),
@@ -303,8 +321,8 @@ impl Tables {
             }
             Action::Tell { node, mail } => self.act(&mut next, *node, Act::Read(*mail)),
             Action::Ask { mail } => {
-                if let Mail::Ask { from, ask: Ask::Activate { epoch } } = self.mails.get(*mail) {
-                    let word = Word::Activate(*from, *epoch);
+                if let Mail::Ask { from, group, ask: Ask::Activate { epoch } } = self.mails.get(*mail) {
+                    let word = Word::Activate(*from, *group, *epoch);
                     self.say(&mut next, &word);
                 }
             }
@@ -346,7 +364,8 @@ impl Tables {
 
     fn restart(&mut self, world: &mut World, node: NodeId) {
         world.used.restarts += 1;
-        self.say(world, &Word::Register(node, u64::from(world.used.restarts)));
+        let nonce = self.cores.get(world.core).version().nonce(u64::from(world.used.restarts));
+        self.say(world, &Word::Register(node, nonce));
         let run = self.cores.get(world.core).current(node);
         world.processes[usize::from(node.0) - 1] = self.processes.start(run);
         for other in (1..=world.node_count()).map(NodeId).filter(|other| *other != node) {

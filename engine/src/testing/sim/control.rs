@@ -15,11 +15,13 @@ use crate::control::balance::Balancer;
 use crate::control::detector::{Detector, Heartbeat};
 use crate::control::operation::Decision;
 use crate::control::planner::Planner;
-use crate::control::record::{Ask, ChangeKind, News};
+use crate::control::record::{Ask, ChangeKind};
 use crate::control::state::{Activation, Applied, Birth, Command, Planned, State};
 use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::replication::quorum::seal_quorum;
+use crate::router::GroupNews;
+use crate::slots::slot_of;
 use crate::time::Instant;
 
 /// How often it looks at its groups, in nanoseconds of true time.
@@ -149,7 +151,27 @@ impl Core {
 
 impl Sim {
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
+        let formed = self.core.iter().flat_map(|core| core.state.groups()).map(|record| record.active().group);
+        let formed: Vec<GroupId> = formed.collect();
+        let first = formed.is_empty().then(|| self.partitions());
+        first.into_iter().flatten().chain(formed)
+    }
+
+    /// Iterates over the groups that the cluster begins with.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = GroupId> + use<> {
         (0..self.plan.partitions).map(GroupId)
+    }
+
+    /// Returns the group that owns a key by now.
+    pub(super) fn owner_of(&self, key: &[u8]) -> GroupId {
+        let (slot, mut records) = (slot_of(key), self.core.iter().flat_map(|core| core.state.groups()));
+        let owner = records.find(|record| record.active().slots.contains(slot));
+        owner.map_or_else(|| self.placement.slots().group_of(slot), |record| record.active().group)
+    }
+
+    pub(super) fn any_group(&mut self) -> GroupId {
+        let groups: Vec<GroupId> = self.groups().collect();
+        groups[self.rng.u32(..u32::try_from(groups.len()).expect("a few")) as usize]
     }
 
     fn has_faults(&self) -> bool {
@@ -259,10 +281,13 @@ impl Sim {
     }
 
     fn tell_group(&mut self, group: GroupId) {
-        let Some(news) = self.core.as_ref().and_then(|core| core.state.news(group)) else { return };
+        let Some(news) = self.core.as_ref().and_then(|core| Some(GroupNews::of(&core.state, core.state.news(group)?)))
+        else {
+            return;
+        };
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
             if let Some(at) = self.core_delay(node) {
-                self.schedule(at, Event::News { node, group, news: Box::new(news.clone()) });
+                self.schedule(at, Event::News { node, group, news: news.clone() });
             }
         }
     }
@@ -271,7 +296,9 @@ impl Sim {
 
     pub(super) fn decide(&mut self, command: &Command) {
         let Some(core) = &mut self.core else { return };
+        let next_event = core.state.journal().next();
         let Applied { changed, buried, .. } = core.apply(command);
+        self.note_cutovers(next_event);
         changed.iter().for_each(|group| self.tell_group(*group));
         buried.into_iter().for_each(|latest| self.tell_buried(latest));
     }
@@ -356,4 +383,4 @@ impl Sim {
 }
 
 /// What a node is told.
-pub(super) type Told = (GroupId, Box<News>);
+pub(super) type Told = (GroupId, GroupNews);

@@ -96,7 +96,7 @@ impl Sim {
             Fault::Crash => self.crash(id, length),
             Fault::Split => self.split(length),
             Fault::Depose => {
-                let group = GroupId(self.rng.u32(..self.plan.partitions));
+                let group = self.any_group();
                 self.depose(group);
             }
             Fault::Change => {

@@ -37,16 +37,22 @@ pub(super) struct Moves {
     has_faults: bool,
     /// The node that reports an overload during the chaos.
     overloaded: NodeId,
+    /// Whether groups are split and merged too.
+    pub(super) has_cutovers: bool,
 }
 
 impl Plan {
     pub(super) fn add_moves(&mut self, rng: &mut Rng) {
         self.add_pipelines(rng);
+        self.add_balancing(rng);
+    }
+
+    pub(super) fn add_balancing(&mut self, rng: &mut Rng) {
         (self.partitions, self.joiners, self.is_promoting) = (rng.u32(2..=8), rng.u16(1..=2), true);
         self.clocks.resize(usize::from(self.nodes + self.joiners), (0, 1));
         self.config.log_bytes *= 2;
         self.faults = Faults { changes: Some(rng.u64(50..300) * MS), flips: None, ..self.faults };
-        let has_faults = rng.u8(..3) > 0;
+        let has_faults = rng.u8(..3) > 0 || self.pipelines == 0;
         if !has_faults {
             self.faults = Faults { changes: self.faults.changes, ..Faults::default() };
             (self.network.delay_ns, self.network.slow_permille) = (self.network.delay_ns.min(MS / 4), 0);
@@ -54,7 +60,7 @@ impl Plan {
             (self.config.request_timeout, self.config.waiters_max) = (Duration::from_secs(1), 512);
             (self.config.log_bytes, self.is_decided) = (self.config.segment_bytes * 1024, false);
         }
-        self.moves = Some(Moves { has_faults, overloaded: NodeId(rng.u16(1..=2 * self.nodes)) });
+        self.moves = Some(Moves { has_faults, overloaded: NodeId(rng.u16(1..=2 * self.nodes)), has_cutovers: false });
     }
 
     pub(super) fn is_faultless(&self) -> bool {
@@ -94,7 +100,10 @@ impl Sim {
 
     /// An operator orders a move, which may well be invalid, or the core gets another leader.
     pub(super) fn order_move(&mut self) {
-        let group = GroupId(self.rng.u32(..self.plan.partitions));
+        if self.plan.moves.is_some_and(|moves| moves.has_cutovers) && self.rng.u8(..4) > 0 {
+            return self.order_cutover();
+        }
+        let group = self.any_group();
         let [from, to] = [(); 2].map(|()| NodeId(self.rng.u16(1..=self.plan.nodes + self.plan.joiners)));
         match self.rng.u8(..8) {
             0 => self.core.iter_mut().for_each(|core| core.balancer.restart()),
@@ -104,7 +113,7 @@ impl Sim {
         }
     }
 
-    fn order(&mut self, order: &Order) {
+    pub(super) fn order(&mut self, order: &Order) {
         let Some(core) = self.core.as_mut().filter(|core| core.state.is_formed()) else { return };
         let (Some(caller), Operation::Set { key, value, version }) = (core.state.runs().next(), order.operation())
         else {

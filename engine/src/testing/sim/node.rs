@@ -52,6 +52,8 @@ struct Deciding {
     /// By the number of the request that settles it.
     settles: BTreeMap<u64, (GroupId, EntryId)>,
     last: u64,
+    /// The group to which each client has sent its last request.
+    groups: BTreeMap<Token, GroupId>,
 }
 
 impl Node {
@@ -252,7 +254,7 @@ impl Sim {
         let me = self.register(id, number).unwrap_or(alone);
         self.trace(3, u64::from(id.0), me.incarnation.0);
         let slots = self.placement.slots();
-        let groups = self.groups().map(|group| match &self.core {
+        let groups = self.partitions().map(|group| match &self.core {
             None => self.placement.group(group),
             Some(_) => GroupConfig::undecided(group, slots.slots_of(group)),
         });
@@ -376,12 +378,13 @@ impl Performer<'_> {
                 Input::PeerBusy(*peer)
             }
             Inbound::Ready(peer) => Input::PeerReady(*peer),
-            Inbound::News((group, news)) => {
+            Inbound::News((group, update)) => {
+                let news = &update.news;
                 let active = news.active.loss_gen;
                 let pending = news.pending.as_ref().map_or(active, |change| change.config.loss_gen);
                 let heard = self.heard.entry(*group).or_default();
                 *heard = (*heard).max(Heard { version: news.version, active, pending });
-                Input::News { group: *group, news }
+                return self.perform(engine.handle_group_news(clock, *group, update), notices);
             }
             Inbound::Answered(request, end) => {
                 let Request { token, key, .. } = request;
@@ -392,7 +395,7 @@ impl Performer<'_> {
             }
             Inbound::Request(request @ Request { token, key, command, level, after, via }) => {
                 let slot = slot_of(key.as_bytes());
-                let group = placement.slots().group_of(slot);
+                let group = engine.group_of(slot).unwrap_or_else(|| placement.slots().group_of(slot));
                 let (token, level, after) = (*token, *level, *after);
                 if via.is_some() {
                     self.passed_on.insert(token, request.clone());
@@ -414,6 +417,8 @@ impl Performer<'_> {
                 let is_write = Command::decode(command).is_ok_and(|command| proposed::is_apt(&command));
                 let is_decided = self.is_decided && is_write && self.clients[client_of(token)].waits_for_database();
                 let level = if is_decided { Level::Decided } else { level };
+                self.deciding.groups.retain(|other, _| client_of(*other) != client_of(token));
+                self.deciding.groups.insert(token, group);
                 Input::Request(group::Request { token, group, slot, command, level, after })
             }
             Inbound::Settled(Settled { group, slot, id, command }) => {
@@ -477,7 +482,7 @@ impl Performer<'_> {
         }
         match outcome {
             Outcome::Done { id, answer } if self.is_decided && proposed::is_queued(answer) => {
-                let group = self.clients[client_of(token)].group_of(token)?;
+                let group = self.deciding.groups.remove(&token)?;
                 self.deciding.clients.hold((group, id.index, token), Instant(u64::MAX), (*id, token));
                 self.sent.push(Sent::Proposed(client_of(token), (group, *id)));
                 None

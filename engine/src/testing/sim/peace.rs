@@ -84,7 +84,7 @@ impl Sim {
     /// Has the next errand done; returns whether there was none left. First each group gets one more write, which tells
     /// all its replicas how far it is committed, then every key is read.
     pub(super) fn do_errand(&mut self) -> bool {
-        let last = self.groups().map(|group| (self.group_key("last", group), true)).collect::<Vec<_>>();
+        let last = self.partitions().map(|group| (self.group_key("last", group), true)).collect::<Vec<_>>();
         let is_read = |key: &&String| !key.starts_with("last") && !key.starts_with("flip");
         let read = self.histories.keys().filter(is_read).map(|key| (key.clone(), false));
         let is_served = |key: &str| !self.is_orphan(self.placement.slots().group_of(slot_of(key.as_bytes())));

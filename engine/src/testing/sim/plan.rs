@@ -177,11 +177,14 @@ impl Plan {
         if super::MOVE_SEEDS.contains(&seed) {
             plan.add_moves(&mut Rng::with_seed(seed ^ 0xba1a_2ce0));
         }
+        if super::CUTOVER_SEEDS.contains(&seed) {
+            plan.add_cutovers(seed, &mut Rng::with_seed(seed ^ 0x5b11_7000));
+        }
         plan
     }
 
     /// Adds producers, and memory for their streams. Their checks assume that nothing acknowledged is lost.
-    fn add_producers(&mut self, rng: &mut Rng) {
+    pub(super) fn add_producers(&mut self, rng: &mut Rng) {
         self.producers = rng.u32(2..=4);
         self.clients = self.clients.min(2);
         self.faults.losses = None;
@@ -189,7 +192,7 @@ impl Plan {
     }
 
     /// Adds transactors, and room for their largest transaction. Their checks assume that nothing acknowledged is lost.
-    fn add_transactors(&mut self, rng: &mut Rng) {
+    pub(super) fn add_transactors(&mut self, rng: &mut Rng) {
         self.transactors = rng.u32(2..=4);
         self.clients = self.clients.min(2);
         self.faults.losses = None;

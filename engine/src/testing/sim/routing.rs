@@ -3,7 +3,6 @@
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use super::node::{Inbound, Performer, Sent};
 use super::plan::Plan;
@@ -14,7 +13,7 @@ use crate::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId, Slot};
 use crate::machine::command::Command;
 use crate::output::{Event as Notice, Refusal, Token};
 use crate::router::{
-    Action, Effect, Executor, Failure, GroupNews, InFlight, Path, Read, ReadQueue, Retry, Router, Session, Task,
+    Action, Admission, Effect, Executor, Failure, InFlight, Path, Read, ReadQueue, Retry, Router, Session, Task,
 };
 use crate::slots::{SlotMap, slot_of};
 use crate::time::Instant;
@@ -122,9 +121,8 @@ impl Turn<'_, '_> {
                 let failed = self.host.router.handle_lost(self.now, peer.node);
                 self.fail_all(failed);
             }
-            Inbound::News((group, news)) => {
-                let update = GroupNews { news: Arc::new((**news).clone()), missing: Arc::new([]) };
-                self.host.router.update(self.now, *group, update, Some(self.performer.from));
+            Inbound::News((group, update)) => {
+                self.host.router.update(self.now, *group, update.clone(), Some(self.performer.from));
                 self.unpark();
             }
             Inbound::Operations(operations) => {
@@ -227,6 +225,14 @@ impl Turn<'_, '_> {
     }
 
     fn route(&mut self, origin: Origin, task: &Task<'_>) {
+        let is_split = self.host.router.table().is_split(task.group);
+        let task =
+            &match if is_split { self.host.router.admit(self.now, origin, task) } else { Admission::Ready(*task) } {
+                Admission::Ready(task) => task,
+                Admission::Held => return self.performer.note(super::cutovers::HELD),
+                Admission::Fail(failure) => return self.fail(origin, task.effect(), failure),
+                Admission::Gather => unreachable!("every request of a pipeline has a key"),
+            };
         let path = |leader| path_to((self.performer.from.node, self.engine), &self.host.peers, leader, task.group);
         if let Some(action) = self.host.router.route(self.now, origin, task, path) {
             self.act(origin, task, action);
@@ -255,6 +261,7 @@ impl Turn<'_, '_> {
                 let frame = Frame::Request { token, target: (group, slot), bytes: task.bytes.to_vec(), level, after };
                 self.performer.send_frame(to, frame);
             }
+            Action::Reroute => self.route(origin, task),
             Action::Fail(failure) => self.fail(origin, task.effect(), failure),
         }
     }

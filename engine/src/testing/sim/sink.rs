@@ -68,7 +68,9 @@ impl Sim {
         let again_at = self.now + outlet.rng.u64(MS..20 * MS);
         let (mut asks, mut settled, mut is_foreign) = (Vec::new(), Vec::new(), false);
         if node.paused_until <= self.now {
-            let groups = (0..self.placement.slots().group_count()).map(GroupId);
+            let mut groups = Vec::new();
+            engine.visit_positions(|group, _, _, _| groups.push(group));
+            sink.groups().collect::<Vec<_>>().into_iter().for_each(|group| sink.leave_if_retired(engine, group));
             let loss_gen_of = |group, epoch| self.core.as_ref().map_or(0, |core| core.loss_gen(group, epoch));
             for group in groups {
                 match engine.serves(group) {

@@ -12,7 +12,7 @@ use fastrand::Rng;
 
 use super::network::Parcel;
 use super::plan::MS;
-use super::{LossGen, Mode, Sim, VERSION_SEEDS};
+use super::{LossGen, Mode, Sim, VERSION_SEEDS, cutovers};
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
@@ -78,7 +78,7 @@ impl Workload {
     pub(super) fn of(seed: u64, mode: Mode) -> Option<Self> {
         let (rng, (processes, writes, deltas, reads)) = (Rng::with_seed(seed ^ 0x7e25_1025), Default::default());
         let workload = Self { rng, processes, restarts: 0, writes, deltas, reads };
-        (mode == Mode::Core && VERSION_SEEDS.contains(&seed)).then_some(workload)
+        (mode == Mode::Core && (VERSION_SEEDS.contains(&seed) || cutovers::has_versions(seed))).then_some(workload)
     }
 
     /// Returns a line for each node, for a run that does not come to rest.
@@ -205,7 +205,7 @@ impl Sim {
             let readings: Vec<_> = nodes.into_iter().map(|id| self.read_versioned(id, &key)).collect();
             assert!(readings.iter().all(|other| *other == readings[0]), "replicas differ on {key}: {readings:?}");
             let reading = readings[0].as_ref().expect("every node serves");
-            let loss_gen = self.core.as_ref().map_or(0, |core| core.latest_loss_gen(self.group_of(key.as_bytes())));
+            let loss_gen = self.core.as_ref().map_or(0, |core| core.latest_loss_gen(self.owner_of(key.as_bytes())));
             let workload = &*self.workload();
             let present: BTreeSet<usize> = match counter {
                 Some(counter) => workload.counted(counter, reading),
@@ -231,8 +231,9 @@ impl Sim {
         self.versions.as_mut().expect("only seeds with a workload schedule its events")
     }
 
-    fn group_of(&self, key: &[u8]) -> GroupId {
-        self.placement.slots().group_of(slot_of(key))
+    /// Returns the group of a key, as far as a node has heard.
+    fn group_at(&self, id: NodeId, key: &[u8]) -> GroupId {
+        self.nodes[&id].engine.as_ref().and_then(|engine| engine.group_of(slot_of(key))).unwrap_or_default()
     }
 
     /// Has a client do one thing at a random node.
@@ -250,7 +251,8 @@ impl Sim {
         let read = reads.get(register).filter(|_| rng.u8(..4) > 0).cloned();
         match (rng.u8(..16), read) {
             (0, _) => {
-                let slots = self.placement.slots().slots_of(self.group_of(register.as_bytes()));
+                let slots =
+                    self.placement.slots().slots_of(self.placement.slots().group_of(slot_of(register.as_bytes())));
                 self.submit_versioned(id, SYNC, &Request::sync(slots));
             }
             (1..=3, _) => {
@@ -290,7 +292,7 @@ impl Sim {
         acknowledge: Acknowledge,
     ) {
         let key = request.command().key;
-        let site = self.nodes[&id].engine.as_ref().and_then(|engine| engine.site(self.group_of(key)));
+        let site = self.nodes[&id].engine.as_ref().and_then(|engine| engine.site(self.group_at(id, key)));
         let loss_gen = site.map_or(0, |site| site.news.active.loss_gen);
         let is_alone = site
             .is_some_and(|site| !site.leads && site.connected.iter().all(|peer| peer.node != site.news.active.leader));
@@ -320,7 +322,7 @@ impl Sim {
     /// Returns whether the node took the request.
     fn submit_versioned(&mut self, id: NodeId, token: Token, request: &Encoded) -> bool {
         let (command, clock) = (request.command(), self.clock(id));
-        let submission = Submission::new(token, self.group_of(command.key), command, clock.0);
+        let submission = Submission::new(token, self.group_at(id, command.key), command, clock.0);
         let (Some(engine), Some(workload)) = (&self.nodes[&id].engine, &mut self.versions) else { return false };
         let (_, versions) = workload.processes.get_mut(&id).expect("it has started");
         versions.submit(engine, clock, &submission).is_ok()

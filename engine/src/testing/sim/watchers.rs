@@ -89,7 +89,7 @@ impl Sim {
     pub(super) fn watch(&mut self, id: NodeId) {
         let Some(engine) = &self.nodes[&id].engine else { return };
         let mut has_lost = false;
-        for watcher in &mut self.watchers {
+        for watcher in self.watchers.iter_mut().filter(|watcher| engine.has_group(watcher.group)) {
             if self.watchers_rng.u32(..TURNS) == 0 {
                 let count = 1 << self.watchers_rng.u8(..8);
                 has_lost |= watcher.read(engine, count) == Ok(State::Lost);
@@ -107,7 +107,7 @@ impl Sim {
     pub(super) fn check_watchers(&mut self) {
         for mut watcher in core::mem::take(&mut self.watchers) {
             let group = watcher.group;
-            if self.is_orphan(group) {
+            if self.is_orphan(group) || self.groups().all(|live| live != group) {
                 continue;
             }
             let engine = self.nodes[&self.leader_of(group)].engine.as_ref().expect("all nodes are up");

@@ -12,11 +12,11 @@ use quorate_engine::slots::{SlotMap, slot_of};
 use serde::de::DeserializeOwned;
 
 use super::desk::text;
-use super::on_started;
+use super::{conclude, on_started};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
 use crate::cli::partition::Placement;
 use crate::cli::status::ask::Asker;
-use crate::cli::terminal::{Paint, Stream, Tone, write_output};
+use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 use crate::feed::Random;
 use crate::local_cluster::{Growth, LocalCluster, LocalOptions, random_number};
@@ -32,7 +32,7 @@ pub(super) struct Arguments {
     local: LocalArguments,
 }
 
-const GROWTH: Growth = Growth { founders: 3, partitions: 8 };
+const GROWTH: Growth = Growth { founders: 3, partitions: 8, split_at_percent: None };
 const OPENING_BALANCE: u64 = 1_000;
 const PIPELINE: usize = 64;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -45,14 +45,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     }
     on_started(LocalCluster::start_with(&options, Some(GROWTH)), |cluster| {
         write_output(&format!("Quorate demo: bank\n\n{}\n", dev::node_lines(cluster)))?;
-        let (tone, verdict, exit) = match play(cluster, &options, arguments.accounts as usize) {
-            Ok(()) => {
-                (Tone::Good, "PASSED: no request failed, and every balance matches the ledger".into(), Exit::Done)
-            }
-            Err(error) => (Tone::Bad, format!("FAILED: {error:#}"), Exit::Failed),
-        };
-        write_output(&format!("\n{}\n", Paint::of(Stream::Output).text(tone, &verdict)))?;
-        Ok(exit)
+        let played = play(cluster, &options, arguments.accounts as usize);
+        conclude(played, "no request failed, and every balance matches the ledger")
     })
 }
 
@@ -102,7 +96,7 @@ fn grow(cluster: &mut LocalCluster, options: &LocalOptions, operator: &mut Asker
     bail!("the cluster was not balanced within {GROWTH_TIMEOUT:?}; the logs end with:\n{}", cluster.log_tails())
 }
 
-fn query<T: DeserializeOwned>(operator: &mut Asker, report: &str) -> anyhow::Result<T> {
+pub(super) fn query<T: DeserializeOwned>(operator: &mut Asker, report: &str) -> anyhow::Result<T> {
     let json = operator.ask_text(&[b"PARTITION", report.as_bytes(), b"JSON"])?;
     serde_json::from_str(&json).with_context(|| format!("cannot read the reply to PARTITION {report}"))
 }

@@ -1,10 +1,11 @@
-//! `PARTITION`: where groups are, how busy they are, and moving them.
+//! `PARTITION`: where groups are, how busy they are, and moving, splitting and merging them.
 
-use quorate_engine::control::balance::{Decision, Order, Query, Transfer};
+use quorate_engine::control::balance::{Decision, Order, Query, Reshape, Transfer};
 use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::Operation;
-use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::ids::{GroupId, NodeId, Slot};
 use quorate_engine::machine::answer::Answer;
+use quorate_engine::partition::GROUPS_MAX;
 use quorate_engine::slots::slot_of;
 use serde_json::{Value, json};
 
@@ -41,7 +42,11 @@ static SPECS: &[CommandSpec] = &[
         .docs("0.2.0", "O(N) in the CPUs", "Returns the busy time and memory of every CPU, with its busiest groups.")
         .args(&[JSON]),
     row("partition|plan", -2, LOCAL)
-        .docs("0.2.0", "O(N) in the groups", "Returns the moves in progress and those that would even out the counts.")
+        .docs(
+            "0.2.0",
+            "O(N) in the groups",
+            "Returns the moves, splits and merges in progress, and the moves that are left.",
+        )
         .args(&[JSON]),
     row("partition|explain", -2, LOCAL)
         .docs("0.2.0", "O(N) in the events", "Returns the last 100 rebalancing decisions with their reasons.")
@@ -49,6 +54,16 @@ static SPECS: &[CommandSpec] = &[
     row("partition|move", -4, &[Flags::ADMIN])
         .docs("0.2.0", "O(1)", "Starts moving a group's leader or one replica and pins the group; AUTO unpins it.")
         .args(&[Argument::integer("group"), Argument::one_of("target", TARGETS)]),
+    row("partition|split", -3, &[Flags::ADMIN])
+        .docs("0.2.0", "O(N) in the group's keys", "Starts replacing a group by several, by default by its two halves.")
+        .args(&[Argument::integer("group"), Argument::one_of("parts", PARTS).optional()]),
+    row("partition|merge", 4, &[Flags::ADMIN])
+        .docs(
+            "0.2.0",
+            "O(N) in the deadlines and records",
+            "Starts replacing two neighboring groups by one, on the nodes of the first.",
+        )
+        .args(&[Argument::integer("first"), Argument::integer("second")]),
     row("partition|pause", 2, &[Flags::ADMIN]).docs(
         "0.2.0",
         "O(1)",
@@ -69,6 +84,9 @@ const TARGETS: &[Argument] = &[
     Argument::block("replica", &[Argument::integer("source").token("FROM"), Argument::integer("target").token("TO")]),
     Argument::word("auto", "AUTO"),
 ];
+
+const PARTS: &[Argument] =
+    &[Argument::integer("count").token("INTO"), Argument::integer("slot").token("AT").multiple()];
 
 /// How a report is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,11 +130,14 @@ fn request(front: &Front, name: &str, args: Args<'_>) -> Result<Request, String>
     let order = |order: Order| (order.operation(), Finish::Render(Shape::Reply));
     let (operation, finish) = match name {
         "partition|map" => {
-            return Ok(Request::Local(front.facts.groups().map(|group| describe(front, group)).collect(), format(2)?));
+            return Ok(Request::Local(
+                front.router.table().groups().map(|group| describe(front, group)).collect(),
+                format(2)?,
+            ));
         }
         "partition|of" => {
             let slot = slot_of(&args[2]);
-            let mut group = describe(front, front.facts.placement.slots().group_of(slot));
+            let mut group = describe(front, front.router.table().group_of(slot));
             group["slot"] = slot.0.into();
             return Ok(Request::Local(group, format(3)?));
         }
@@ -124,6 +145,11 @@ fn request(front: &Front, name: &str, args: Args<'_>) -> Result<Request, String>
         "partition|load" => query(Query::Load)?,
         "partition|plan" => query(Query::Plan)?,
         "partition|move" => order(parse_move(front.group_named(&args[2])?, args)?),
+        "partition|split" => order(Order::Reshape(parse_split(front, args)?)),
+        "partition|merge" => order(Order::Reshape(Reshape::Merge {
+            first: front.group_named(&args[2])?,
+            second: front.group_named(&args[3])?,
+        })),
         _ => order(Order::Pause(name == "partition|pause")),
     };
     front.check_extensions().map_err(|error| error.to_string())?;
@@ -144,13 +170,36 @@ fn parse_move(group: GroupId, args: Args<'_>) -> Result<Order, String> {
     }
 }
 
+fn parse_split(front: &Front, args: Args<'_>) -> Result<Reshape, String> {
+    let group = front.group_named(&args[2])?;
+    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u16>().ok();
+    let equal_parts = |count: u16| {
+        let slots = front.router.table().slots_around(group);
+        (1..usize::from(count)).filter_map(|part| slots.slots().nth(part * slots.len() / usize::from(count))).collect()
+    };
+    let at = match (args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref(), args.len()) {
+        (None, _) => equal_parts(2),
+        (Some(b"into"), 5) => {
+            let count = number(&args[4]).filter(|count| (2..=GROUPS_MAX).contains(&usize::from(*count)));
+            equal_parts(count.ok_or_else(|| format!("ERR invalid count; use 2 to {GROUPS_MAX}"))?)
+        }
+        (Some(b"at"), 5..) => {
+            let slots = args.iter().skip(4).take(GROUPS_MAX).map(|text| number(text).map(Slot));
+            slots.collect::<Option<_>>().ok_or("ERR invalid slot; PARTITION MAP lists the slots of each group")?
+        }
+        _ => return Err(String::from("ERR syntax error; use PARTITION SPLIT group [INTO count | AT slot [slot ...]]")),
+    };
+    Ok(Reshape::Split { group, at, leaders: Vec::new() })
+}
+
 /// Describes a group as this CPU last heard of it.
 fn describe(front: &Front, group: GroupId) -> Value {
-    let (slots, news) = (front.facts.placement.slots().slots_of(group), front.router.table().news(group));
+    let (slots, news) = (front.router.table().slots_around(group), front.router.table().news(group));
     let members: Vec<NodeId> = news.iter().flat_map(|news| &news.active.members).map(|member| member.node).collect();
     let learners: Vec<NodeId> = news.iter().flat_map(|news| &news.learners).map(|learner| learner.node).collect();
     json!({
         "group": group,
+        "partition": front.router.table().first_group(group),
         "slots": [slots.first.0, slots.last.0],
         "epoch": news.map(|news| news.active.epoch),
         "leader": news.map(|news| news.active.leader),

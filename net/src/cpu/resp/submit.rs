@@ -146,7 +146,11 @@ impl Cpu {
             let Some(resp) = conns.resp_mut(conn) else { return };
             let after = resp.replies.session().read_after(floor, router.table(), group);
             let is_wrapped = parts.has_writes() && resp.brings.put_around(command, parts.fence(), id, &mut carried);
-            let task = Task { level, after, ..Task::new(group, slot, if is_wrapped { &carried } else { command }) };
+            let mut task = Task { level, after, ..Task::new(group, slot, if is_wrapped { &carried } else { command }) };
+            if router.table().is_split(group) && task.is_group_wide() {
+                // It was planned for a whole partition.
+                task.group = router.table().first_group(group);
+            }
             if wish.is_tracked && (!parts.has_writes() || parts.queued().is_some()) {
                 let keys = self.front.track(conn, &task.command.executed());
                 if let Some(waiting) = self.front.conns.resp_mut(conn).and_then(|resp| resp.replies.waiting(place)) {

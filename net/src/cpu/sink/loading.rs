@@ -220,7 +220,7 @@ impl Front {
         }
         Page {
             group,
-            slots: self.facts.placement.slots().slots_of(group),
+            slots: self.router.table().slots_around(group),
             after,
             is_old: true,
             node: self.facts.node,

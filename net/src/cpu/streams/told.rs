@@ -67,6 +67,14 @@ impl Found {
         }
     }
 
+    /// Adds the last event of a retired group, unless the reader has got `count_max` already.
+    pub(super) fn add_end(&mut self, id: ChangeId, successors: &str, count_max: u64) {
+        if (self.count as u64) < count_max {
+            let details = vec![("successors", successors.as_bytes().into())];
+            self.add(id, &Change { event: "cutover", key: None, details });
+        }
+    }
+
     /// Writes it as the answer to whoever has asked.
     pub(super) fn write(mut self, progress: Progress, answer: &mut Vec<u8>) {
         if progress.state == State::Lost {

@@ -13,7 +13,7 @@ use super::{Error, tables};
 pub(super) const FORMAT: i32 = 1;
 
 /// Serializes setup across nodes. The number is "Quorate" in ASCII.
-const LOCK: &str = "SELECT pg_advisory_xact_lock(x'51756f72617465'::bigint)";
+pub(super) const LOCK: &str = "SELECT pg_advisory_xact_lock(x'51756f72617465'::bigint)";
 /// Returns no row without the schema, and one NULL if it is empty.
 const RELATIONS: &str = "SELECT relname::text FROM pg_namespace n LEFT JOIN pg_class ON relnamespace = n.oid
     WHERE nspname = 'quorate'";

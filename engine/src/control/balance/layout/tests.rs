@@ -16,7 +16,14 @@ fn holders(count: u16, zones: u16) -> Vec<Holder> {
 fn founded(nodes: u16, groups: u16, replicas: u16) -> Vec<Placed> {
     let group = |group: u16| {
         let nodes: Vec<NodeId> = (0..replicas).map(|copy| NodeId(1 + (group + copy) % nodes)).collect();
-        Placed { leader: Some(nodes[0]), nodes, uncopied: Vec::new(), moves_replicas: true, moves_leader: true }
+        Placed {
+            group: GroupId(group.into()),
+            leader: Some(nodes[0]),
+            nodes,
+            uncopied: Vec::new(),
+            moves_replicas: true,
+            moves_leader: true,
+        }
     };
     (0..groups).map(group).collect()
 }

@@ -1,0 +1,151 @@
+//! Replaces retired groups with their successors, as a [`PartitionMap`] says.
+//!
+//! # Bounds
+//! A retired group keeps its position, and its log until that is evicted. Unless the engine was created with it, it gives up both
+//! when its successors are retired too and another group needs a position.
+
+use super::{Engine, Input};
+use crate::config::GroupConfig;
+use crate::group::{Group, Source};
+use crate::ids::{Epoch, GroupId, LogIndex};
+use crate::output::Outputs;
+use crate::partition::{Origin, PartitionMap, Successor};
+use crate::router::GroupNews;
+use crate::slots::SlotRange;
+use crate::time::Instant;
+
+/// A group that successors have replaced.
+#[derive(Debug)]
+pub(super) struct Retired {
+    position: usize,
+    /// Empty if some of them had been replaced too when this node heard of it.
+    successors: Vec<GroupId>,
+}
+
+impl Engine {
+    /// As [`Input::News`], for a cluster whose groups may be split and merged.
+    ///
+    /// Cost: a cutover looks once at each key of a group that is split, and at each record and deadline of any source.
+    #[doc(hidden)]
+    pub fn handle_group_news(&mut self, now: Instant, group: GroupId, update: &GroupNews) -> Outputs<'_> {
+        self.shared.outputs.recycle();
+        if let Some(map) = update.map.as_ref().filter(|map| self.position(map.newest()).is_none()) {
+            self.cut_over(now, map);
+        }
+        self.handle_news(now, group, &update.news, update.is_closing);
+        self.review_offers(now, &Input::News { group, news: &update.news });
+        Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
+    }
+
+    /// Returns the position of a group whose log can be read here, which may be retired.
+    pub(super) fn log_position(&self, group: GroupId) -> Option<usize> {
+        self.position(group).or_else(|| self.readable(group).map(|retired| retired.position))
+    }
+
+    /// Returns the groups that have replaced a group, if its log can be read here to the end.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn successors_of(&self, group: GroupId) -> Option<&[GroupId]> {
+        self.readable(group).map(|retired| &retired.successors[..])
+    }
+
+    /// Iterates over the groups that a seeded successor has replaced.
+    pub(crate) fn sources_of(&self, group: GroupId) -> impl Iterator<Item = GroupId> {
+        let slots = self.slots(group);
+        let is_source = move |retired: &Retired| match &retired.successors[..] {
+            [] => slots.is_some_and(|slots| slots.overlaps(self.groups[retired.position].slots())),
+            successors => successors.contains(&group),
+        };
+        self.retired.iter().filter(move |(_, retired)| is_source(retired)).map(|(source, _)| *source)
+    }
+
+    fn readable(&self, group: GroupId) -> Option<&Retired> {
+        let is_readable =
+            |retired: &&Retired| !retired.successors.is_empty() && self.groups[retired.position].has_complete_log();
+        self.retired.get(&group).filter(is_readable)
+    }
+
+    /// Iterates over the live groups that a cutover has created.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = (GroupId, SlotRange)> {
+        let successors = self.live_groups().filter(|group| group.id() >= self.shared.successors_from);
+        successors.map(|group| (group.id(), group.slots()))
+    }
+
+    /// Returns the index behind which the log of a successor begins, if the replica here was seeded from its sources.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn seeded_at(&self, group: GroupId) -> Option<LogIndex> {
+        self.groups[self.position(group)?].seeded_at()
+    }
+
+    /// Retires and seeds in one step, so that no source is freed and no seal is answered in between.
+    #[cold]
+    fn cut_over(&mut self, now: Instant, map: &PartitionMap) {
+        let partition = self.live_groups().filter(|group| map.slots().contains(group.slots().first));
+        let known: Vec<GroupId> = partition.map(Group::id).collect();
+        if known.iter().max().is_none_or(|newest| *newest > map.newest()) {
+            return;
+        }
+        let retired = known.iter().filter(|group| map.get(**group).is_none());
+        let mut sources: Vec<Source> = retired.map(|group| self.retire(now, *group, map)).collect();
+        for successor in map.groups().iter().filter(|successor| !known.contains(&successor.group)) {
+            let (position, Origin { sources: ids, loss_gen }) = (self.add(successor, map), &successor.origin);
+            let is_own = |source: &&mut Source| ids.iter().any(|(group, _)| source.is_complete(*group));
+            let mut own: Vec<&mut Source> = sources.iter_mut().filter(is_own).collect();
+            if own.len() == ids.len() {
+                self.groups[position].seed(&mut self.shared, &mut own, *loss_gen);
+            }
+        }
+        sources.into_iter().for_each(|source| self.garbage.append(&mut source.into_garbage()));
+    }
+
+    fn retire(&mut self, now: Instant, group: GroupId, map: &PartitionMap) -> Source {
+        let position = self.position(group).expect("it is live");
+        let final_epoch = sources_of(map).find(|(source, _)| *source == group).map(|(_, epoch)| epoch);
+        let source = self.groups[position].retire(&mut self.shared, final_epoch);
+        self.positions.remove(group);
+        let successors =
+            || map.groups().iter().filter(|one| one.origin.sources.iter().any(|(source, _)| *source == group));
+        let has_all = successors().map(|one| one.slots.len()).sum::<usize>() >= self.groups[position].slots().len();
+        let successors = successors().filter(|_| has_all).map(|one| one.group).collect();
+        self.retired.insert(group, Retired { position, successors });
+        self.mark_dirty(position);
+        self.cache.iter_mut().for_each(|cache| cache.forget(group));
+        if let Some(offers) = self.offers.get_mut(position) {
+            offers.review(&self.shared, now, &self.groups[position]);
+        }
+        source
+    }
+
+    /// Adds an empty successor; returns its position.
+    fn add(&mut self, successor: &Successor, map: &PartitionMap) -> usize {
+        let is_spare = |group: &GroupId, retired: &mut Retired| {
+            *group >= self.shared.successors_from
+                && map.slots().contains(self.groups[retired.position].slots().first)
+                && sources_of(map).all(|(source, _)| source != *group)
+        };
+        let position =
+            self.retired.extract_if(.., is_spare).next().map_or(self.groups.len(), |(_, spare)| spare.position);
+        let config = GroupConfig::undecided(successor.group, successor.slots);
+        let group = Group::new(config, position, self.shared.me.node, &self.shared.settings);
+        match self.groups.get_mut(position) {
+            Some(spare) => core::mem::replace(spare, group).forget_log(&mut self.shared),
+            None => self.groups.push(group),
+        }
+        let len = self.groups.len();
+        self.alarms.resize(len, None);
+        self.may_be_stuck.resize(len, true);
+        self.prefetched.resize(len, LogIndex(0));
+        self.prefetched[position] = LogIndex(0);
+        self.deferred.iter_mut().for_each(|deferred| deferred.grow(len));
+        self.meter.restart(position);
+        *self.positions.entry(successor.group) = Some(position);
+        self.dirty.retain(|dirty| *dirty != position);
+        self.mark_dirty(position);
+        position
+    }
+}
+
+fn sources_of(map: &PartitionMap) -> impl Iterator<Item = (GroupId, Epoch)> {
+    map.groups().iter().flat_map(|successor| successor.origin.sources.iter().copied())
+}

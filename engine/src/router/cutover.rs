@@ -1,0 +1,235 @@
+//! Keeps requests in order while their group is replaced by successors.
+//!
+//! A request is addressed by the map of whoever sent it. The CPU that owns its partition addresses it again, by its slot. While
+//! requests for a retired group are in flight or parked, new ones for the same partition are *held*; then all go on, oldest first.
+//!
+//! A request that another node has forwarded is never addressed again, because its order is kept there. If its group is retired it
+//! goes back. If that node has heard of a successor before this one, it is held until the news arrive: refusing it would let the
+//! next one overtake it.
+//!
+//! # Bounds
+//! Held requests have the limits of parked ones. A partition waits [`NEWS_WITHIN`] for the news of all its successors; then only
+//! the requests for those that have none fail.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use super::parked::ParkedTask;
+use super::{Action, EXECUTOR_GRACE, Executor, Failure, NEVER, Router, StoredTask, Task};
+use crate::ids::GroupId;
+use crate::partition::PartitionMap;
+use crate::planted::{self, moves};
+use crate::time::Instant;
+use crate::versions::Versions;
+
+/// The core sends the news of all successors together, unless it was restored and some are still uncertain.
+const NEWS_WITHIN: Duration = Duration::from_secs(1);
+
+/// What becomes of a request for a partition that has been split.
+#[derive(Clone, Copy, Debug)]
+pub enum Admission<'a> {
+    /// It goes on as this task.
+    Ready(Task<'a>),
+    /// It comes back from [`Router::unpark`].
+    Held,
+    /// It concerns every key of a group that is not live: see [`Gather`](super::Gather).
+    Gather,
+    /// It must be ended.
+    Fail(Failure),
+}
+
+type Unparked<O, L> = Vec<(O, StoredTask, Action<L>)>;
+
+impl<O: Copy> Router<O> {
+    /// The first step of a request whose group [is split](super::RoutingTable::is_split), on the CPU that owns its partition.
+    #[inline(never)]
+    pub fn admit<'a>(&mut self, now: Instant, origin: O, task: &Task<'a>) -> Admission<'a> {
+        let owner = self.table.group_of(task.slot);
+        // Any replica takes these, in any order.
+        let is_leaderless = Versions::takes(task.bytes) && !task.is_group_wide();
+        let queue = match task.hops {
+            0 if self.is_between_groups(owner) => self.table.first_group(owner),
+            1.. if self.table.is_awaited(task.group) => task.group,
+            _ if self.table.get(task.group).is_some() && (task.group == owner || task.is_group_wide()) => {
+                // The sender may not have known the slots of the group.
+                let slot =
+                    if task.command.op.is_keyless() { self.table.slots_around(task.group).first } else { task.slot };
+                return Admission::Ready(Task { slot, ..*task });
+            }
+            1.. if !is_leaderless => {
+                return Admission::Fail(Failure::NotLeader(self.table.leader(owner).unwrap_or(self.node)));
+            }
+            1.. if self.table.is_awaited(owner) => owner,
+            0 if task.is_group_wide() => return Admission::Gather,
+            _ => return Admission::Ready(task.readdressed(owner)),
+        };
+        let deadline = now.saturating_add(self.request_timeout);
+        let held = ParkedTask { origin, task: StoredTask::of(task), deadline, resend: None };
+        if self.held.insert(queue, held) { Admission::Held } else { Admission::Fail(Failure::Unreachable) }
+    }
+
+    /// Whether a new request for the partition of `group` has to wait for the end of a cutover, or comes too late for `group`.
+    #[inline]
+    pub(super) fn is_between_groups(&self, group: GroupId) -> bool {
+        let first = self.table.first_group(group);
+        self.table.is_split(group)
+            && (self.table.is_retired(group) || self.held.first(first).is_some() || self.is_cutting_over(first))
+    }
+
+    fn is_cutting_over(&self, first: GroupId) -> bool {
+        let is_busy = self.draining_in(first).any(|group| !self.has_drained(group));
+        (is_busy && !planted::is(moves::SOURCE_OVERTAKEN)) || self.awaits_news(first)
+    }
+
+    fn draining_in(&self, first: GroupId) -> impl Iterator<Item = GroupId> {
+        self.draining.iter().copied().filter(move |group| self.table.first_group(*group) == first)
+    }
+
+    fn awaits_news(&self, first: GroupId) -> bool {
+        self.news_due.contains_key(&first) && self.table.groups_of(first).any(|(group, _)| self.table.is_awaited(group))
+    }
+
+    fn has_drained(&self, group: GroupId) -> bool {
+        self.requests.lanes().is_idle(group) && self.parked.first(group).is_none()
+    }
+
+    #[cold]
+    pub(super) fn cut_over(&mut self, now: Instant, map: &Arc<PartitionMap>) -> Vec<GroupId> {
+        let first = self.table.first_group(map.newest());
+        let leaders: Vec<_> = self.table.groups_of(first).map(|(group, _)| (group, self.table.leader(group))).collect();
+        let retired = self.table.update_map(map);
+        if !retired.is_empty() {
+            self.news_due.insert(first, now.saturating_add(NEWS_WITHIN));
+        }
+        for (group, leader) in leaders.into_iter().filter(|(group, _)| retired.contains(group)) {
+            // Its leader has answered all that it took, and refuses the rest.
+            let late = now.saturating_add(EXECUTOR_GRACE);
+            leader.into_iter().for_each(|leader| self.requests.shorten_deadlines(Executor::Node(leader), group, late));
+            self.read_indexes.retire(group);
+            self.draining.push(group);
+        }
+        retired
+    }
+
+    /// Takes the requests for a retired group, once nothing would hold them again, behind newer ones.
+    pub(super) fn unpark_retired<L>(&mut self, now: Instant, group: GroupId, unparked: &mut Unparked<O, L>) {
+        let (first, lanes) = (self.table.first_group(group), self.requests.lanes());
+        let is_idle = self.draining_in(first).all(|source| lanes.is_idle(source)) && !self.awaits_news(first);
+        let executed = lanes.executed(group);
+        while let Some(parked) = self.parked.pop_until(group, if is_idle { NEVER } else { now }) {
+            let action = match is_idle {
+                false => Action::Fail(Failure::Unreachable),
+                true if parked.is_overtaken(executed) => Action::Fail(Failure::Overtaken),
+                true => Action::Reroute,
+            };
+            unparked.push((parked.origin, parked.task, action));
+        }
+    }
+
+    /// Takes the held requests that need wait no longer, or have waited too long.
+    pub(super) fn release_held<L>(&mut self, now: Instant, unparked: &mut Unparked<O, L>) {
+        for group in core::mem::take(&mut self.draining) {
+            if self.has_drained(group) { self.requests.retire(group) } else { self.draining.push(group) }
+        }
+        for queue in self.held.groups() {
+            let is_own = queue == self.table.first_group(queue);
+            let waits = if is_own { self.is_cutting_over(queue) } else { self.table.is_awaited(queue) };
+            while let Some(held) = self.held.pop_until(queue, if waits { now } else { NEVER }) {
+                let action = if waits { Action::Fail(Failure::Unreachable) } else { Action::Reroute };
+                unparked.push((held.origin, held.task, action));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{GroupConfig, Member};
+    use crate::control::record::News;
+    use crate::ids::{Epoch, NodeId, Slot};
+    use crate::machine::command::{Command, Op};
+    use crate::partition::{Origin, Successor};
+    use crate::router::{GroupNews, Path};
+    use crate::slots::{SlotMap, SlotRange};
+
+    const HERE: NodeId = NodeId(1);
+    const START: Instant = Instant(0);
+
+    /// A router whose only partition is being split into groups 1 and 2, and the outcome of each request, in order.
+    struct Host(Router<u8>, Vec<(u8, bool)>);
+
+    impl Host {
+        fn closing() -> Self {
+            let mut host = Self(Router::new(HERE, SlotMap::new(1).unwrap(), 5 * NEWS_WITHIN, 16), Vec::new());
+            host.hear(0);
+            host
+        }
+
+        fn hear(&mut self, group: u32) {
+            let range = |(first, last)| SlotRange { first: Slot(first), last: Slot(last) };
+            let slots = [(0, 16383), (0, 99), (100, 16383)].map(range);
+            let origin = Origin { sources: vec![(GroupId(0), Epoch(2))], loss_gen: 0 };
+            let successor =
+                |id: u32| Successor { group: GroupId(id), slots: slots[id as usize], origin: origin.clone() };
+            let map = (group > 0).then(|| Arc::new(vec![successor(1), successor(2)].try_into().unwrap()));
+            let (members, undecided) = (
+                vec![Member { node: HERE, incarnation: None }],
+                GroupConfig::undecided(GroupId(group), slots[group as usize]),
+            );
+            let active = GroupConfig { epoch: Epoch(1 + u64::from(group)), leader: HERE, members, ..undecided };
+            let news = Arc::new(News { version: 1 + u64::from(group), active, pending: None, learners: Vec::new() });
+            let update = GroupNews { news, missing: Arc::new([]), is_closing: group == 0, map };
+            self.0.update(START, GroupId(group), update, None);
+        }
+
+        fn write(&mut self, number: u8) {
+            let mut bytes = Vec::new();
+            Command::new(Op::Set, b"k").encode_into(&mut bytes);
+            self.submit(number, &Task::new(GroupId(0), Slot(7), &bytes));
+        }
+
+        fn submit(&mut self, number: u8, task: &Task<'_>) {
+            let is_split = self.0.table().is_split(task.group);
+            let admission = if is_split { self.0.admit(START, number, task) } else { Admission::Ready(*task) };
+            if let Admission::Ready(task) = admission {
+                let action = self.0.route(START, number, &task, |_| Some(Path::<()>::Local));
+                self.1.extend(action.map(|action| (number, action == Action::Execute)));
+            }
+        }
+
+        fn unpark(&mut self, now: Instant) {
+            for (number, stored, action) in self.0.unpark(now, |_, _| Some(Path::<()>::Local)) {
+                match action {
+                    Action::Reroute => self.submit(number, &stored.task()),
+                    Action::Execute | Action::Forward(..) | Action::Fail(_) => {
+                        self.1.push((number, action == Action::Execute))
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_parked_request_stays_ahead_of_one_that_is_held_for_the_news_of_a_sibling() {
+        let mut host = Host::closing();
+        host.write(1);
+        host.hear(1);
+        host.write(2);
+        host.unpark(START);
+        host.hear(2);
+        host.unpark(START);
+        assert_eq!(host.1, [(1, true), (2, true)]);
+    }
+
+    #[test]
+    fn a_sibling_without_news_holds_up_its_partition_only_for_a_while() {
+        let mut host = Host::closing();
+        host.hear(1);
+        host.write(1);
+        assert_eq!(host.1, []);
+        host.unpark(START.saturating_add(NEWS_WITHIN));
+        host.write(2);
+        assert_eq!(host.1, [(1, true), (2, true)]);
+    }
+}

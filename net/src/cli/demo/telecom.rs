@@ -1,0 +1,201 @@
+//! `quorate demo telecom`: traffic grows until the urban shard overloads its node. The balancer splits it and spreads the parts.
+//!
+//! The nodes share one machine, so each is given a fraction of a thread, and loads are shown as shares of that. The expected counts
+//! come from a ledger that the demo keeps itself. No request is retried.
+
+mod traffic;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use quorate_engine::control::balance::{CpuReport, Progress};
+use quorate_engine::slots::SlotMap;
+use serde_json::Value;
+
+use super::bank::query;
+use super::desk::text;
+use super::{conclude, on_started};
+use crate::cli::dev::{self, LocalArguments, stop_flag};
+use crate::cli::partition::{Placement, map_table};
+use crate::cli::replay_options::TextOptions;
+use crate::cli::status::ask::Asker;
+use crate::cli::terminal::{escaped, write_output};
+use crate::cli::{Exit, Failure};
+use crate::local_cluster::{Growth, LocalCluster, LocalOptions, random_number};
+
+use traffic::{Traffic, URBAN};
+
+/// Arguments of `quorate demo telecom`.
+#[derive(Debug, Args)]
+#[command(mut_arg("nodes", |nodes| nodes.default_value("4").help("Number of nodes in the end: 4 or 5")))]
+pub(super) struct Arguments {
+    /// Calls or messages as CSV with the columns `timestamp` and `from`, or the folder of the Copenhagen Networks Study
+    /// [default: generated traffic]
+    #[arg(long, value_name = "PATH")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    text: TextOptions,
+    #[command(flatten)]
+    local: LocalArguments,
+}
+
+/// The part of a thread that each node is given, in percent.
+const BUDGET_PERCENT: u64 = 20;
+const THRESHOLD_PERCENT: u64 = 90;
+const GROWTH: Growth =
+    Growth { founders: 3, partitions: 3, split_at_percent: Some(BUDGET_PERCENT * THRESHOLD_PERCENT / 100) };
+const PIPELINE: usize = 512;
+const FIRST_RATE: u64 = 4_000;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+const STORY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Nodes report their load once a second.
+const STEP: Duration = Duration::from_millis(1_100);
+
+pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    let options = LocalOptions { is_interrupted: stop_flag()?, ..arguments.local.options() };
+    if options.nodes <= GROWTH.founders {
+        return Err(Failure::new(Exit::Usage, anyhow::anyhow!("this demo grows from 3 nodes; use --nodes 4 or 5")));
+    }
+    let partitions = SlotMap::new(GROWTH.partitions).expect("a valid count");
+    let traffic = match &arguments.file {
+        Some(path) => Traffic::read(path, &arguments.text.dialect(), partitions)
+            .map_err(|error| Failure::new(Exit::Failed, error))?,
+        None => Traffic::generate(random_number(), partitions),
+    };
+    on_started(LocalCluster::start_with(&options, Some(GROWTH)), |cluster| {
+        let (events, subscribers) = (traffic.events.len(), traffic.subscribers.len());
+        write_output(&format!(
+            "Quorate demo: telecom\n\n{}\n  {events} calls and messages of {subscribers} subscribers, repeated at a growing rate\n  \
+             each node may use {BUDGET_PERCENT}% of a thread, and loads are shares of that\n",
+            dev::node_lines(cluster)
+        ))?;
+        conclude(
+            play(cluster, &options, &traffic),
+            "no request failed, and every subscriber's count matches the ledger",
+        )
+    })
+}
+
+fn play(cluster: &mut LocalCluster, options: &LocalOptions, traffic: &Traffic) -> anyhow::Result<()> {
+    let mut network = Network::connect(cluster, traffic)?;
+    network.operator.ask(&[b"PARTITION", b"PAUSE"])?;
+    while network.step(cluster, true)? < THRESHOLD_PERCENT {}
+    network.draw("before")?;
+    cluster.grow(options)?;
+    network.operator.ask(&[b"PARTITION", b"RESUME"])?;
+    let mut owner = None;
+    while let Some(urban) = network.map.iter().find(|group| group.group == URBAN.0) {
+        owner = urban.leader;
+        network.step(cluster, true)?;
+    }
+    let decisions: Vec<Value> = query(&mut network.operator, "EXPLAIN")?;
+    let split =
+        decisions.iter().find(|decision| decision["split_at"].is_array()).context("no decision explains the split")?;
+    write_output(&format!(
+        "\n  the balancer splits group {URBAN}: {}\n",
+        escaped(split["reason"].as_str().unwrap_or_default())
+    ))?;
+    while !query::<Progress>(&mut network.operator, "PLAN")?.moving.is_empty() {
+        network.step(cluster, false)?;
+    }
+    // The next reports cover nothing of the moves.
+    (0..2).try_for_each(|_| network.step(cluster, false).map(drop))?;
+    network.draw("after")?;
+    let parts = network.map.iter().filter(|group| group.group % GROWTH.partitions == URBAN.0);
+    let leaders: Vec<Option<u16>> = parts.map(|group| group.leader).collect();
+    ensure!(leaders.iter().filter(|leader| **leader == owner).count() == 1, "not exactly one part has stayed");
+    ensure!(leaders.iter().any(|leader| *leader > Some(GROWTH.founders)), "no part is led by a new node");
+    write_output(&format!("\n  {} events were counted in order, none with an error\n", network.sent))?;
+    network.send((0..traffic.subscribers.len()).map(|subscriber| (subscriber, 0)))
+}
+
+/// Counts each event at the leader of its subscriber's group, as a cluster client would.
+struct Network<'a> {
+    traffic: &'a Traffic,
+    operator: Asker,
+    /// By node, from 1.
+    nodes: Vec<Asker>,
+    map: Vec<Placement>,
+    ledger: Vec<u64>,
+    /// Events per second, and how many there were so far.
+    rate: u64,
+    sent: usize,
+    deadline: Instant,
+}
+
+impl<'a> Network<'a> {
+    fn connect(cluster: &LocalCluster, traffic: &'a Traffic) -> anyhow::Result<Self> {
+        let operator = Asker::connect(&cluster.nodes()[0].resp_address(), None, REPLY_TIMEOUT)?;
+        let (ledger, deadline) = (vec![0; traffic.subscribers.len()], Instant::now() + STORY_TIMEOUT);
+        Ok(Self { traffic, operator, nodes: Vec::new(), map: Vec::new(), ledger, rate: FIRST_RATE, sent: 0, deadline })
+    }
+
+    /// Sends events for one step, and returns the highest load. With `may_grow` the rate then rises unless a node is at its budget.
+    fn step(&mut self, cluster: &LocalCluster, may_grow: bool) -> anyhow::Result<u64> {
+        ensure!(!cluster.is_interrupted().load(Ordering::Relaxed), "interrupted");
+        if Instant::now() > self.deadline {
+            bail!(
+                "the urban shard was not spread within {STORY_TIMEOUT:?}; the logs end with:\n{}",
+                cluster.log_tails()
+            );
+        }
+        for node in &cluster.nodes()[self.nodes.len()..] {
+            self.nodes.push(Asker::connect(&node.resp_address(), None, REPLY_TIMEOUT)?);
+        }
+        let (begun, pause) = (Instant::now(), Duration::from_secs(PIPELINE as u64) / u32::try_from(self.rate)?);
+        self.map = query(&mut self.operator, "MAP")?;
+        for due in (0..).map(|batch| begun + pause * batch).take_while(|_| begun.elapsed() < STEP) {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            let events = &self.traffic.events;
+            self.send((self.sent..self.sent + PIPELINE).map(|at| (events[at % events.len()], 1)))?;
+            self.sent += PIPELINE;
+        }
+        self.map = query(&mut self.operator, "MAP")?;
+        let peak = self.loads()?.into_values().max().unwrap_or(0);
+        if may_grow && peak < 100 {
+            self.rate = (self.rate * (100 + (100 - peak)) / 100).min(u32::MAX.into());
+        }
+        Ok(peak)
+    }
+
+    /// Pipelines increments, and checks the count in each reply: it differs if one is lost, doubled or reordered.
+    fn send(&mut self, events: impl Iterator<Item = (usize, u64)>) -> anyhow::Result<()> {
+        let mut sent = Vec::new();
+        for (subscriber, amount) in events {
+            let (key, slot) = &self.traffic.subscribers[subscriber];
+            let leader = self.map.iter().find(|group| slot.0 <= group.slots[1]).and_then(|group| group.leader);
+            let node = usize::from(leader.unwrap_or(1) - 1).min(self.nodes.len() - 1);
+            self.nodes[node].push(&[b"INCRBY", key.as_bytes(), amount.to_string().as_bytes()]);
+            self.ledger[subscriber] += amount;
+            sent.push((node, key, self.ledger[subscriber]));
+        }
+        for (node, key, expected) in sent {
+            let reply = text(&self.nodes[node].receive()?);
+            ensure!(reply == expected.to_string(), "{key} replied {reply}, expected {expected}");
+        }
+        Ok(())
+    }
+
+    /// Returns the load of each node's busiest thread, in percent of its budget.
+    fn loads(&mut self) -> anyhow::Result<BTreeMap<u16, u64>> {
+        let mut loads = BTreeMap::new();
+        for cpu in query::<Vec<CpuReport>>(&mut self.operator, "LOAD")? {
+            let load = loads.entry(cpu.node.0).or_default();
+            *load = (100 * cpu.busy_percent / BUDGET_PERCENT).max(*load);
+        }
+        Ok(loads)
+    }
+
+    fn draw(&mut self, title: &str) -> anyhow::Result<()> {
+        let bar = |(node, load): (u16, u64)| {
+            format!("  node {node}  {load:>3}%  {}\n", "#".repeat(usize::try_from(load / 2).unwrap_or(0)))
+        };
+        let bars: String = self.loads()?.into_iter().map(bar).collect();
+        let map = map_table(&self.map).replace('\n', "\n  ");
+        Ok(write_output(&format!("\n  {title}, at {} events/s\n{bars}\n  {map}\n", self.rate))?)
+    }
+}

@@ -1,0 +1,60 @@
+//! What this node has heard of the groups: it passes each piece of news on once, and keeps the maps of split partitions for a
+//! core that has been restored from before a cutover.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_engine::control::balance::Order;
+use quorate_engine::control::operation::Operation;
+use quorate_engine::control::record::ChangeKind;
+use quorate_engine::ids::GroupId;
+use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
+use quorate_engine::router::GroupNews;
+use quorate_engine::slots::SlotMap;
+
+#[derive(Debug)]
+pub(super) struct Known {
+    partitions: SlotMap,
+    /// The version of the last news of each group; 0 before the first.
+    versions: ByGroup<u64>,
+    /// By first group.
+    maps: BTreeMap<GroupId, Arc<PartitionMap>>,
+    /// Those that the core may lack.
+    to_offer: BTreeSet<GroupId>,
+}
+
+impl Known {
+    pub(super) fn new(partitions: SlotMap) -> Self {
+        let versions = ByGroup::new(partitions.partition_count());
+        Self { partitions, versions, maps: BTreeMap::new(), to_offer: BTreeSet::new() }
+    }
+
+    /// Returns whether the update is new, and about a live group.
+    pub(super) fn record(&mut self, group: GroupId, update: &GroupNews) -> bool {
+        let first = first_group(self.partitions, group);
+        let is_later =
+            |map: &&Arc<PartitionMap>| self.maps.get(&first).is_none_or(|known| known.newest() < map.newest());
+        if let Some(map) = update.map.as_ref().filter(|map| map.fits(self.partitions)).filter(is_later) {
+            let before = self.maps.insert(first, Arc::clone(map));
+            let retired = before.iter().flat_map(|before| before.groups()).filter(|old| map.get(old.group).is_none());
+            retired.for_each(|old| self.versions.remove(old.group));
+        }
+        if !self.maps.get(&first).map_or(group == first, |map| map.get(group).is_some()) {
+            let is_salvaged = update.news.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
+            self.to_offer.extend(is_salvaged.then_some(first));
+            return false;
+        }
+        let known = self.versions.entry(group);
+        core::mem::replace(known, update.news.version.max(*known)) < update.news.version
+    }
+
+    pub(super) fn offer_all(&mut self) {
+        self.to_offer.extend(self.maps.keys());
+    }
+
+    /// Returns the next map to give to the core.
+    pub(super) fn take_offer(&mut self) -> Option<Operation> {
+        let map = self.maps.get(&self.to_offer.pop_first()?)?;
+        Some(Order::Adopt(PartitionMap::clone(map)).operation())
+    }
+}
