@@ -261,8 +261,6 @@ pub mod moves {
     pub const DEADLINES_NOT_DELAYED: u32 = 903;
     /// Successors know nothing of the read leases that were granted in their sources.
     pub const LEASES_NOT_INHERITED: u32 = 904;
-    /// Requests for a successor overtake those that wait for its source.
-    pub const SOURCE_OVERTAKEN: u32 = 905;
 
     /// All of them.
     pub const ALL: &[u32] = &[
@@ -272,7 +270,6 @@ pub mod moves {
         CUTOVER_BY_QUORUM,
         DEADLINES_NOT_DELAYED,
         LEASES_NOT_INHERITED,
-        SOURCE_OVERTAKEN,
     ];
 }
 

@@ -2,6 +2,8 @@
 
 #![cfg(planted)]
 
+#[path = "scenarios/cutovers/rules.rs"]
+mod cutovers;
 #[path = "scenarios/quorums/deposed.rs"]
 mod deposed;
 
@@ -99,7 +101,13 @@ const ROUTER: [(u32, u64); 3] = [
     (router::READ_INDEX_IGNORED, 6_000_000),
 ];
 
-const MOVES: [(u32, u64); 2] = [(moves::RELEASED_EARLY, 7_000_000), (moves::NEVER_RELEASED, 7_000_000)];
+const MOVES: [(u32, u64); 3] =
+    [(moves::RELEASED_EARLY, 7_000_000), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_002)];
+const CUTOVER_STORIES: [(u32, fn()); 3] = [
+    (moves::CUTOVER_BY_QUORUM, cutovers::a_cutover_waits_for_every_member),
+    (moves::DEADLINES_NOT_DELAYED, cutovers::a_merge_keeps_the_time_that_keys_have_left),
+    (moves::LEASES_NOT_INHERITED, cutovers::a_successor_waits_for_the_readers_of_its_source),
+];
 
 /// Found by a test of the transport, which is no part of the engine.
 const TRANSPORT: u32 = 45;
@@ -384,7 +392,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
             Some(_) => {}
         }
     }
-    for (bug, story) in STORIES.into_iter().chain(QUORUM_STORIES) {
+    for (bug, story) in STORIES.into_iter().chain(QUORUM_STORIES).chain(CUTOVER_STORIES) {
         choose(bug);
         let has_found = fails(&story);
         choose(0);
@@ -420,5 +428,5 @@ fn every_bug_of_the_router_is_accounted_for() {
 
 #[test]
 fn every_bug_of_moves_is_accounted_for() {
-    assert_eq!(MOVES.map(|(bug, _)| bug), moves::ALL);
+    assert_eq!([MOVES.map(|(bug, _)| bug), CUTOVER_STORIES.map(|(bug, _)| bug)].concat(), moves::ALL);
 }

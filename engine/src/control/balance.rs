@@ -175,7 +175,7 @@ impl Balancer {
     }
 
     /// Checks what the replicated state cannot: that the targets of an operator's move or merge have room.
-    pub(super) fn check(&self, state: &State, now: Instant, order: &Order) -> Result<(), OrderError> {
+    pub(crate) fn check(&self, state: &State, now: Instant, order: &Order) -> Result<(), OrderError> {
         if let Order::MoveReplica(..) | Order::Reshape(_) = order {
             state.check_order(order)?;
         }

@@ -18,7 +18,6 @@ use super::parked::ParkedTask;
 use super::{Action, EXECUTOR_GRACE, Executor, Failure, NEVER, Router, StoredTask, Task};
 use crate::ids::GroupId;
 use crate::partition::PartitionMap;
-use crate::planted::{self, moves};
 use crate::time::Instant;
 use crate::versions::Versions;
 
@@ -77,8 +76,7 @@ impl<O: Copy> Router<O> {
     }
 
     fn is_cutting_over(&self, first: GroupId) -> bool {
-        let is_busy = self.draining_in(first).any(|group| !self.has_drained(group));
-        (is_busy && !planted::is(moves::SOURCE_OVERTAKEN)) || self.awaits_news(first)
+        self.draining_in(first).any(|group| !self.has_drained(group)) || self.awaits_news(first)
     }
 
     fn draining_in(&self, first: GroupId) -> impl Iterator<Item = GroupId> {
@@ -218,6 +216,16 @@ mod tests {
         host.write(2);
         host.unpark(START);
         host.hear(2);
+        host.unpark(START);
+        assert_eq!(host.1, [(1, true), (2, true)]);
+    }
+
+    #[test]
+    fn a_request_for_a_successor_does_not_overtake_one_that_waits_for_its_source() {
+        let mut host = Host::closing();
+        host.write(1);
+        [1, 2].into_iter().for_each(|group| host.hear(group));
+        host.write(2);
         host.unpark(START);
         assert_eq!(host.1, [(1, true), (2, true)]);
     }

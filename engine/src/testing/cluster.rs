@@ -7,6 +7,7 @@
 //! in the daemon, a process has one connection to each node: when another run of a node connects, the one before is
 //! closed, which that run learns when it has read what was sent to it before.
 
+mod cutovers;
 mod quorums;
 mod words;
 
@@ -14,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::config::{Config, GroupConfig, Member, Placement};
 use crate::control::operation::Decision;
-use crate::control::record::{Ask, ChangeKind, News, Record};
+use crate::control::record::{Ask, ChangeKind, Record};
 use crate::control::state::Command::{Activate, Change, Operate, Place, Register};
 use crate::control::state::{Activation, Birth, Planned, State};
 use crate::engine::{Engine, Input};
@@ -25,6 +26,7 @@ use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
 use crate::message::{Envelope, Message};
 use crate::output::{Event, Outcome, Output, Outputs, Refusal, Token};
+use crate::router::GroupNews;
 use crate::slots::{SlotMap, slot_of};
 use crate::time::Instant;
 
@@ -334,7 +336,7 @@ impl Cluster {
 
     /// Sends a command to the leader of its key, to be answered at `level`; a read must see the entry at `after`.
     pub fn submit_at(&mut self, command: Command<'_>, level: Level, after: LogIndex) -> Token {
-        let group = self.placement.slots().group_of(slot_of(command.routing_key()));
+        let group = self.group_of(slot_of(command.routing_key()));
         let leader = match &self.core {
             Some(_) => self.record(group).active().leader,
             None => self.placement.leader_of(group),
@@ -348,7 +350,7 @@ impl Cluster {
         let mut bytes = Vec::new();
         command.encode_into(&mut bytes);
         let slot = slot_of(command.routing_key());
-        let group = self.placement.slots().group_of(slot);
+        let group = self.group_at(node, slot);
         let request = Request { token, group, slot, command: &bytes, level, after };
         self.input(node, Input::Request(request));
         token
@@ -516,7 +518,7 @@ impl Cluster {
     #[must_use]
     pub fn peek(&self, node: NodeId, key: &[u8]) -> Vec<u8> {
         let mut answer = Vec::new();
-        let group = self.placement.slots().group_of(slot_of(key));
+        let group = self.group_at(node, slot_of(key));
         self.engine(node).peek(group, &Command::new(Op::Get, key), &mut AnswerSink::into(&mut answer));
         match Answer::read(&answer) {
             Some((Answer::Bulk(text), _)) => text.to_vec(),
@@ -537,7 +539,7 @@ impl Cluster {
     pub fn read_at(&mut self, node: NodeId, key: &[u8]) -> Option<String> {
         let mut answer = Vec::new();
         let (slot, now) = (slot_of(key), self.now);
-        let (group, command) = (self.placement.slots().group_of(slot), Command::new(Op::Get, key));
+        let (group, command) = (self.group_at(node, slot), Command::new(Op::Get, key));
         let read =
             self.engine_mut(node).read(now, group, (slot, &command, LogIndex(0)), &mut AnswerSink::into(&mut answer));
         self.end_turn(node);
@@ -667,7 +669,8 @@ impl Cluster {
     fn answer_asks(&mut self) -> bool {
         let asks = core::mem::take(&mut self.stage.asks);
         for (caller, group, ask) in &asks {
-            let (group, active) = (*group, self.record(*group).active().clone());
+            let Some(record) = self.core().group(*group) else { continue };
+            let (group, active) = (*group, record.active().clone());
             match *ask {
                 Ask::Activate { epoch } => {
                     let core = self.core.as_mut().expect("somebody has asked it");
@@ -697,12 +700,14 @@ impl Cluster {
 
     /// Tells everybody what there is to know.
     fn tell(&mut self) {
-        let groups = (0..self.placement.slots().group_count()).map(GroupId);
-        let news = groups.filter_map(|group| Some((group, self.core.as_ref()?.news(group)?)));
-        let news: Vec<(GroupId, News)> = news.collect();
+        let Some(core) = &self.core else { return };
+        let news = core.groups().filter_map(|record| core.news(record.active().group));
+        let news: Vec<GroupNews> = news.map(|news| GroupNews::of(core, news)).collect();
         let told = self.node_ids().into_iter().filter(|place| !self.untold.contains(place)).collect::<Vec<_>>();
-        for (place, (group, news)) in told.into_iter().flat_map(|place| news.iter().map(move |news| (place, news))) {
-            self.input(place, Input::News { group: *group, news });
+        for (place, update) in told.into_iter().flat_map(|place| news.iter().map(move |news| (place, news))) {
+            let now = self.clock(place);
+            let (me, engine) = self.nodes.get_mut(&place).expect("the node is up");
+            self.stage.perform((place, *me), engine.handle_group_news(now, update.news.active.group, update));
         }
     }
 

@@ -123,14 +123,14 @@ impl Model {
         self.tables().next(world, action)
     }
 
-    /// Whether the last successor of the cutover has shown a client an entry of its own.
+    /// Whether the last successor of the cutover has committed an entry of its own.
     #[must_use]
     pub fn has_cut_over(&self, world: &World) -> bool {
         let tables = self.tables();
         let core = tables.cores.get(world.core);
         let is_last = core.news.iter().any(|news| news.map.is_some()) && core.news.len() == 1;
         let mut views = world.processes.iter().map(|process| &tables.processes.get(*process).view);
-        is_last && views.any(|view| view.group == core.group && view.line(world.seen).is_some())
+        is_last && views.any(|view| view.group == core.group && view.line(view.commit).is_some())
     }
 
     /// Tells what an action is.

@@ -224,6 +224,8 @@ struct Sim {
     undisturbed_until: u64,
     /// Errands done since then.
     errands_done: usize,
+    /// A key in each group, which the first errands write.
+    last_keys: Vec<(GroupId, String)>,
     /// A moment for each call and return of a client.
     moment: u64,
 }
@@ -391,6 +393,7 @@ impl Sim {
             is_healed: false,
             undisturbed_until: 0,
             errands_done: 0,
+            last_keys: Vec::new(),
             moment: 0,
             plan,
             rng,
@@ -671,9 +674,10 @@ impl Sim {
 
     /// Returns a key of a group whose name begins like this.
     fn group_key(&self, name: &str, group: GroupId) -> String {
-        let slots = self.placement.slots();
+        let formed = self.core.as_ref().and_then(|core| core.active(group));
+        let slots = formed.map_or_else(|| self.placement.slots().slots_of(group), |active| active.slots);
         let mut names = (0..).map(|number| format!("{name}{number}"));
-        names.find(|key| slots.group_of(slot_of(key.as_bytes())) == group).expect("some name lies in each group")
+        names.find(|key| slots.contains(slot_of(key.as_bytes()))).expect("some name lies in each group")
     }
 
     fn schedule(&mut self, at: u64, event: Event) {

@@ -2,75 +2,50 @@
 
 use quorate_engine::testing::model::{Bounds, Cutover};
 
-use super::{checked_with, takeover};
+use super::{checked_with, live, takeover};
 
 /// Two members, one of which must hold a write.
 fn pair() -> Bounds {
     Bounds { nodes: 2, members: 2, write_quorum: 1, writes: 1, ..Bounds::default() }
 }
 
-#[cfg(not(planted))]
-mod sizes {
-    use super::*;
-
-    #[track_caller]
-    fn explore(name: &str, cutover: Cutover, bounds: Bounds) {
-        assert_eq!(checked_with(name, bounds, Some(cutover)), None);
-    }
-
-    #[test]
-    fn a_split_loses_nothing() {
-        explore("a split", Cutover::Split, Bounds { writes: 1, ..Bounds::default() });
-        explore("a split of a pair, two writes", Cutover::Split, Bounds { writes: 2, ..pair() });
-    }
-
-    #[test]
-    fn a_split_with_a_takeover_loses_nothing() {
-        let by_b = Bounds { changes: vec![takeover(2, &[1, 2])], write_quorum: 2, ..pair() };
-        explore("a split of a pair, a takeover", Cutover::Split, by_b.clone());
-        explore("a split of a pair, a lease", Cutover::Split, Bounds { ticks: 1, leased: true, ..by_b.clone() });
-        let restart = Bounds {
-            restarts: vec![1],
-            restarts_max: 1,
-            changes: vec![takeover(2, &[2, 3])],
-            nodes: 3,
-            idle: vec![3],
-            ..by_b
-        };
-        explore("a split of a pair, a restart", Cutover::Split, restart);
-    }
-
-    #[test]
-    fn three() {
-        explore(
-            "a split, a takeover",
-            Cutover::Split,
-            Bounds { writes: 1, changes: vec![takeover(2, &[1, 2, 3])], ..Bounds::default() },
-        );
-    }
-
-    #[test]
-    fn a_merge_loses_nothing() {
-        explore("a merge of pairs", Cutover::Merge, pair());
-        let by_b = Bounds { changes: vec![takeover(2, &[1, 2])], write_quorum: 2, ..pair() };
-        explore("a merge of pairs, a takeover", Cutover::Merge, by_b);
-    }
+#[track_caller]
+fn explore(name: &str, cutover: Cutover, bounds: Bounds) {
+    assert_eq!(checked_with(name, bounds, Some(cutover)), None);
 }
 
-#[cfg(planted)]
 #[test]
-fn each_rule_of_a_cutover_that_is_taken_away_is_missed() {
-    use quorate_engine::planted::{choose, moves};
+fn a_split_loses_nothing() {
+    explore("a split", Cutover::Split, Bounds { writes: 1, ..Bounds::default() });
+    explore("a split of a pair, two writes", Cutover::Split, Bounds { writes: 2, ..pair() });
+}
 
+#[test]
+fn a_split_with_a_takeover_loses_nothing() {
     let by_b = Bounds { changes: vec![takeover(2, &[1, 2])], write_quorum: 2, ..pair() };
-    for (bug, bounds) in [
-        (moves::CLOSED_GROUP_WRITES, pair()),
-        (moves::CUTOVER_BY_QUORUM, Bounds { write_quorum: 1, ..by_b.clone() }),
-        (moves::LEASES_NOT_INHERITED, Bounds { ticks: 1, leased: true, ..by_b }),
-    ] {
-        choose(bug);
-        let found = checked_with(&format!("bug {bug}"), bounds, Some(Cutover::Split));
-        choose(0);
-        println!("{bug} {found:?}");
-    }
+    explore("a split of a pair, a takeover", Cutover::Split, by_b.clone());
+    explore("a split of a pair, a lease", Cutover::Split, Bounds { ticks: 1, leased: true, ..by_b.clone() });
+    let restart = Bounds { restarts: vec![2], restarts_max: 1, changes: vec![live(&[1, 2])], ..pair() };
+    explore("a split of a pair, a restart", Cutover::Split, restart);
+}
+
+#[test]
+fn a_split_of_three_with_a_takeover_loses_nothing() {
+    explore(
+        "a split, a takeover",
+        Cutover::Split,
+        Bounds { changes: vec![takeover(2, &[1, 2, 3])], ..Bounds::default() },
+    );
+}
+
+#[test]
+fn a_merge_loses_nothing() {
+    explore("a merge of pairs", Cutover::Merge, pair());
+}
+
+#[test]
+#[ignore = "slow; `.ci/run model` runs it"]
+fn a_merge_with_a_takeover_loses_nothing() {
+    let by_b = Bounds { changes: vec![takeover(2, &[1, 2])], write_quorum: 2, ..pair() };
+    explore("a merge of pairs, a takeover", Cutover::Merge, by_b);
 }

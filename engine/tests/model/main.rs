@@ -29,6 +29,8 @@
 //! | a lease, a renewal | B takes over; a read renews the lease; one tick |
 //! | a lease of two ticks, a renewal | the same with leases of two ticks, and two ticks |
 //!
+//! `cutovers.rs` has the sizes with a split or a merge.
+//!
 //! # Rows
 //! In builds with `--cfg planted`: what the model says when a rule of `docs/replication.md` is taken away. The switch
 //! is a rule of [`quorate_engine::planted::rule`], or a bug of [`quorate_engine::planted`] that is the same.
@@ -55,6 +57,8 @@
 //! | lease-drift | `WHOLE_GRANT` | model: Stale |
 //! | lease-sealed-leader-reads | `SEALED_IS_DEPOSED` | model: Stale |
 //! | lease-wait-after | `WAIT_BEFORE_ACTIVE` | model: Stale |
+//! | closed-writes | `CLOSED_GROUP_WRITES` | model of a split: Misattributed |
+//! | cutover-by-quorum | `CUTOVER_BY_QUORUM` | model of a split: Uncommitted |
 //!
 //! Of the other rows, *joint-all* is *early-ack-new* where both configurations have the same members, which is so in that row.
 //! *lease-sticky* cannot be taken away: that a replica leads and what it was granted are one value, which is gone when it is deposed.
@@ -68,6 +72,7 @@ use std::time::Instant;
 use quorate_engine::testing::model::{Action, Bounds, Change, Cutover, Fault, Model, World};
 use stateright::{Checker as _, HasDiscoveries, Model as Checked, Property};
 
+#[cfg(not(planted))]
 mod cutovers;
 #[cfg(planted)]
 mod rows;
@@ -80,7 +85,7 @@ struct Explored(Model, Option<Cutover>);
 /// The name of what always holds.
 const SOUND: &str = "nothing is what must never be";
 /// The name of what shows that a model with a cutover is not stuck before it.
-const CUT_OVER: &str = "a successor answers";
+const CUT_OVER: &str = "a successor commits";
 
 impl Checked for Explored {
     type State = World;
@@ -125,7 +130,7 @@ fn checked_with(name: &str, bounds: Bounds, cutover: Option<Cutover>) -> Option<
         checker.model().0.met(),
     );
     let Some(path) = checker.discovery(SOUND) else {
-        assert!(cutover.is_none() || checker.discovery(CUT_OVER).is_some(), "{name}: no successor ever answers");
+        assert!(cutover.is_none() || checker.discovery(CUT_OVER).is_some(), "{name}: no successor ever commits");
         return None;
     };
     let fault = path.last_state().fault().cloned();

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::planted::{choose, rule};
-use quorate_engine::testing::model::{Bounds, Fault};
+use quorate_engine::planted::{choose, moves, rule};
+use quorate_engine::testing::model::{Bounds, Cutover, Fault};
 
-use super::{checked, live, takeover};
+use super::{checked, checked_with, live, takeover};
 
 /// A rule of the replication protocol, by its name in `docs/replication.md`.
 struct Row {
@@ -83,6 +83,16 @@ fn each_rule_that_is_taken_away_is_missed() {
     for Row { name, switch, bounds, fault } in rows() {
         choose(switch);
         let found = checked(name, bounds);
+        choose(0);
+        assert_eq!(found, Some(fault), "{name}");
+    }
+    for (name, switch, fault) in [
+        ("closed-writes", moves::CLOSED_GROUP_WRITES, Fault::Misattributed),
+        ("cutover-by-quorum", moves::CUTOVER_BY_QUORUM, Fault::Uncommitted),
+    ] {
+        let pair = Bounds { nodes: 2, members: 2, write_quorum: 1, writes: 1, ..Bounds::default() };
+        choose(switch);
+        let found = checked_with(name, pair, Some(Cutover::Split));
         choose(0);
         assert_eq!(found, Some(fault), "{name}");
     }

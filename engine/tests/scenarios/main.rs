@@ -5,6 +5,7 @@ mod caches;
 mod changes;
 mod coherent_reads;
 mod core;
+mod cutovers;
 mod divergence;
 #[cfg(feature = "embed")]
 mod embed;

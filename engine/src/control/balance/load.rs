@@ -68,6 +68,8 @@ pub(super) struct Loads {
     overloaded_since: BTreeMap<Cpu, Instant>,
     /// When a CPU was last above 4/9 of its capacity: 40 % by default.
     busy_at: Instant,
+    /// When no two parts were calm enough to be merged, last.
+    unmergeable_at: Instant,
     /// Until when a group is neither moved nor reported for its load.
     cools_until: BTreeMap<GroupId, Instant>,
 }
@@ -117,11 +119,24 @@ impl Loads {
 
     /// Returns a merge of two groups that were split for a load which is over.
     pub(super) fn merge(&mut self, settings: &BalanceSettings, now: Instant, state: &State) -> Option<Decision> {
-        if !settings.may_split || !self.has_calmed(settings, now) {
+        // Together they must be calm too, or the load that they were split for is not over.
+        let busy = |group: GroupId| {
+            let leader = state.group(group)?.active().leader;
+            Some(self.cpu_of(state, now, group, leader)?.1.busy_permille)
+        };
+        let is_calm = |(left, right): &(GroupId, GroupId)| {
+            busy(*left).zip(busy(*right)).is_some_and(|(left, right)| 9 * (left + right) < 4 * capacity_of(settings))
+        };
+        let neighbors = state.automatic_neighbors().take_while(|_| settings.may_split);
+        let calm: Vec<(GroupId, GroupId)> = neighbors.filter(is_calm).collect();
+        if calm.is_empty() {
+            self.unmergeable_at = now;
+        }
+        if !self.has_calmed(settings, now) || now.since(self.unmergeable_at) < settings.cool_down {
             return None;
         }
         let size = |group: &GroupId| self.sizes.get(group).copied();
-        let (first, second) = state.automatic_neighbors().find_map(|(left, right)| {
+        let (first, second) = calm.into_iter().find_map(|(left, right)| {
             // The smaller one is copied.
             let (first, second) = if size(&left) >= size(&right) { (left, right) } else { (right, left) };
             let is_free = |group| {

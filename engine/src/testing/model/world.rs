@@ -148,7 +148,7 @@ impl Tables {
             used: Used::default(),
             fault: None,
         };
-        let nonce = cutover.map_or(u64::MAX, |_| FeatureVersion::LATEST.nonce(1));
+        let nonce = cutover.map_or(u64::MAX, |_| FeatureVersion::LATEST.nonce(u32::MAX.into()));
         for node in &nodes {
             self.say(&mut world, &Word::Register(*node, nonce));
         }

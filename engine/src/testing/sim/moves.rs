@@ -10,7 +10,7 @@ use fastrand::Rng;
 
 use super::Sim;
 use super::plan::{Faults, MS, Plan};
-use crate::control::balance::{BalanceSettings, Balancer, Cause, Decision, Order, Transfer};
+use crate::control::balance::{BalanceSettings, Balancer, Cause, Decision, Order, OrderError, Transfer};
 use crate::control::core::observe;
 use crate::control::operation::{self, Operation};
 use crate::control::state::Command;
@@ -142,12 +142,18 @@ impl Sim {
         core.is_none_or(|core| core.state.nodes_of(group).contains(&node))
     }
 
-    /// Whether no group moves, the counts are within one, and no node keeps a replica that has moved away.
+    /// Whether no group moves, the counts are within one as far as memory allows, and no node keeps a replica that has moved away.
     pub(super) fn is_balanced(&self) -> bool {
         let Some(core) = &self.core else { return true };
         let is_even = |is_at: &dyn Fn(NodeId, GroupId) -> bool| {
             let counts = self.nodes.keys().map(|node| self.groups().filter(|group| is_at(*node, *group)).count());
             counts.clone().max() <= counts.min().map(|least| least + 1)
+        };
+        let lacks_memory = || {
+            let (balancer, now) = (&core.balancer, Instant(self.now));
+            let is_full = |order| matches!(balancer.check(&core.state, now, &order), Err(OrderError::Full { .. }));
+            let planned = balancer.progress(&core.state, now).planned.into_iter();
+            planned.filter_map(|step| Some(Order::MoveReplica(step.group, step.replica?))).any(is_full)
         };
         let has_released = |(id, node): (&NodeId, &super::Node)| {
             let mut held = node.engine.iter().flat_map(crate::engine::Engine::status);
@@ -155,8 +161,9 @@ impl Sim {
         };
         self.groups()
             .all(|group| core.state.is_at_rest(group) && core.state.nodes_of(group).len() == self.plan.replicas)
-            && is_even(&|node, group| self.is_holder(node, group))
-            && is_even(&|node, group| self.leader_of(group) == node)
+            && ((is_even(&|node, group| self.is_holder(node, group))
+                && is_even(&|node, group| self.leader_of(group) == node))
+                || lacks_memory())
             && self.nodes.iter().all(has_released)
     }
 }

@@ -84,11 +84,16 @@ impl Sim {
     /// Has the next errand done; returns whether there was none left. First each group gets one more write, which tells
     /// all its replicas how far it is committed, then every key is read.
     pub(super) fn do_errand(&mut self) -> bool {
-        let last = self.partitions().map(|group| (self.group_key("last", group), true)).collect::<Vec<_>>();
+        // After a cutover they begin again.
+        if self.last_keys.iter().map(|(group, _)| *group).ne(self.groups()) {
+            self.last_keys = self.groups().map(|group| (group, self.group_key("last", group))).collect();
+            self.errands_done = 0;
+        }
+        let last = self.last_keys.iter().map(|(_, key)| (key.clone(), true));
         let is_read = |key: &&String| !key.starts_with("last") && !key.starts_with("flip");
         let read = self.histories.keys().filter(is_read).map(|key| (key.clone(), false));
         let is_served = |key: &str| !self.is_orphan(self.placement.slots().group_of(slot_of(key.as_bytes())));
-        let mut errands = last.into_iter().chain(read).filter(|(key, _)| is_served(key));
+        let mut errands = last.chain(read).filter(|(key, _)| is_served(key));
         let Some((key, is_write)) = errands.nth(self.errands_done) else { return true };
         self.moment += 1;
         let reader = self.clients.len() - 1;

@@ -48,8 +48,8 @@ const BUDGET_PERCENT: u64 = 20;
 const THRESHOLD_PERCENT: u64 = 90;
 const GROWTH: Growth =
     Growth { founders: 3, partitions: 3, split_at_percent: Some(BUDGET_PERCENT * THRESHOLD_PERCENT / 100) };
-const PIPELINE: usize = 512;
-const FIRST_RATE: u64 = 4_000;
+const PIPELINE: usize = 2048;
+const FIRST_RATE: u64 = 8_000;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 const STORY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Nodes report their load once a second.
@@ -83,15 +83,22 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 fn play(cluster: &mut LocalCluster, options: &LocalOptions, traffic: &Traffic) -> anyhow::Result<()> {
     let mut network = Network::connect(cluster, traffic)?;
     network.operator.ask(&[b"PARTITION", b"PAUSE"])?;
+    network.connect_new(cluster)?;
     while network.step(cluster, true)? < THRESHOLD_PERCENT {}
     network.draw("before")?;
     cluster.grow(options)?;
+    while network.loads()?.len() < cluster.nodes().len() {
+        network.step(cluster, false)?;
+    }
+    network.connect_new(cluster)?;
     network.operator.ask(&[b"PARTITION", b"RESUME"])?;
     let mut owner = None;
     while let Some(urban) = network.map.iter().find(|group| group.group == URBAN.0) {
         owner = urban.leader;
         network.step(cluster, true)?;
     }
+    // The demo shows one split; the moves of its parts go on.
+    network.operator.ask(&[b"PARTITION", b"PAUSE"])?;
     let decisions: Vec<Value> = query(&mut network.operator, "EXPLAIN")?;
     let split =
         decisions.iter().find(|decision| decision["split_at"].is_array()).context("no decision explains the split")?;
@@ -134,6 +141,13 @@ impl<'a> Network<'a> {
         Ok(Self { traffic, operator, nodes: Vec::new(), map: Vec::new(), ledger, rate: FIRST_RATE, sent: 0, deadline })
     }
 
+    fn connect_new(&mut self, cluster: &LocalCluster) -> anyhow::Result<()> {
+        for node in &cluster.nodes()[self.nodes.len()..] {
+            self.nodes.push(Asker::connect(&node.resp_address(), None, REPLY_TIMEOUT)?);
+        }
+        Ok(())
+    }
+
     /// Sends events for one step, and returns the highest load. With `may_grow` the rate then rises unless a node is at its budget.
     fn step(&mut self, cluster: &LocalCluster, may_grow: bool) -> anyhow::Result<u64> {
         ensure!(!cluster.is_interrupted().load(Ordering::Relaxed), "interrupted");
@@ -142,9 +156,6 @@ impl<'a> Network<'a> {
                 "the urban shard was not spread within {STORY_TIMEOUT:?}; the logs end with:\n{}",
                 cluster.log_tails()
             );
-        }
-        for node in &cluster.nodes()[self.nodes.len()..] {
-            self.nodes.push(Asker::connect(&node.resp_address(), None, REPLY_TIMEOUT)?);
         }
         let (begun, pause) = (Instant::now(), Duration::from_secs(PIPELINE as u64) / u32::try_from(self.rate)?);
         self.map = query(&mut self.operator, "MAP")?;

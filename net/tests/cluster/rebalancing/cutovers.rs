@@ -69,8 +69,10 @@ fn leases_sessions_requests_events_and_version_vectors_go_with_their_slots() {
     let (mut resp, mut waiter) = (cluster.connect(1), cluster.connect(2));
     // One in each third of the slots.
     let tags = ["{b}", "{c}", "{a}"];
-    let prepared = tags.map(|tag| {
-        let token = flat(&list(ask(&mut resp, &format!("LEASE.GRANT {tag}lock first EX 600")))[1]);
+    let locks = ["f", "g", "e"];
+    let prepared = [0, 1, 2].map(|third| {
+        let (tag, lock) = (tags[third], locks[third]);
+        let token = flat(&list(ask(&mut resp, &format!("LEASE.GRANT {lock} first EX 600")))[1]);
         let id = format!("{}-pay", flat(&ask(&mut resp, &format!("REQUEST.SESSION {tag}"))));
         for command in [
             format!("REQUEST.ID {id}"),
@@ -85,7 +87,7 @@ fn leases_sessions_requests_events_and_version_vectors_go_with_their_slots() {
         }
         (token, id)
     });
-    waiter.send(&["LEASE.GRANT", "{a}lock", "second", "EX", "600", "WAIT", "600000"]);
+    waiter.send(&["LEASE.GRANT", locks[2], "second", "EX", "600", "WAIT", "600000"]);
     let mut deltas = 5;
     split_spread_and_merge(&cluster, || {
         deltas += 1;
@@ -94,18 +96,18 @@ fn leases_sessions_requests_events_and_version_vectors_go_with_their_slots() {
         assert_eq!(list(ask(&mut resp, "WAITLIST LIST")).len(), 3);
         ask(&mut resp, "VV SYNC");
     });
-    for (tag, (token, id)) in tags.iter().zip(&prepared) {
+    for ((tag, lock), (token, id)) in tags.iter().zip(locks).zip(&prepared) {
         ask(&mut resp, &format!("REQUEST.ID {id}"));
         assert_eq!(ask(&mut resp, &format!("INCR {tag}paid")), Reply::Int(1), "a repeat has no effect");
         assert!(matches!(ask(&mut resp, &format!("TTL {tag}short")), Reply::Int(1..=600)));
-        assert_eq!(flat(&ask(&mut resp, &format!("WAITLIST.CONFIRM {tag}trade t1 desk"))), "APPROVED");
+        assert!(flat(&ask(&mut resp, &format!("WAITLIST.CONFIRM {tag}trade t1 desk"))).starts_with("state APPROVED"));
         assert_eq!(ask(&mut resp, &format!("GET {tag}released")), Reply::Nil);
         ask(&mut resp, &format!("EVENT.WATERMARK {tag}feed 2000 SOURCE web"));
         until("the event is released", || {
             (ask(&mut resp, &format!("GET {tag}released")) == Reply::bulk("1")).then_some(())
         });
         assert!(flat(&ask(&mut resp, &format!("VV.GET {tag}stock"))).starts_with(&format!("value {deltas} ")));
-        assert_eq!(ask(&mut resp, &format!("LEASE.RELEASE {tag}lock FENCE {token}")), Reply::Int(1));
+        assert_eq!(ask(&mut resp, &format!("LEASE.RELEASE {lock} FENCE {token}")), Reply::Int(1));
     }
     let epoch = |token: &str| token.split('-').next().and_then(|epoch| epoch.parse::<u64>().ok());
     assert!(epoch(&flat(&list(waiter.receive())[1])) > epoch(&prepared[2].0), "the waiter gets a greater token");

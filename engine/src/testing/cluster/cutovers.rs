@@ -1,0 +1,52 @@
+//! Verbs for scenarios about splits and merges.
+
+use super::Cluster;
+use crate::control::balance::{Order, Reshape};
+use crate::control::operation::{Decision, Operation, Outcome};
+use crate::control::state::Command;
+use crate::ids::{GroupId, NodeId, Slot};
+
+impl Cluster {
+    /// Has the core begin to split a group in two; the second part begins with the slot `at`.
+    ///
+    /// # Panics
+    /// If there is no core, or it refuses.
+    pub fn split(&mut self, group: GroupId, at: Slot) {
+        self.reshape(Reshape::Split { group, at: vec![at], leaders: Vec::new() });
+    }
+
+    /// Has the core begin to merge two groups that have the same members and leader.
+    ///
+    /// # Panics
+    /// If there is no core, or it refuses.
+    pub fn merge(&mut self, first: GroupId, second: GroupId) {
+        self.reshape(Reshape::Merge { first, second });
+    }
+
+    /// Returns the group that owns a slot, as the core knows.
+    #[must_use]
+    pub fn group_of(&self, slot: Slot) -> GroupId {
+        let mut groups = self.core.iter().flat_map(|core| core.groups()).map(|record| record.active());
+        let formed = groups.find(|active| active.slots.contains(slot));
+        formed.map_or_else(|| self.placement.slots().group_of(slot), |active| active.group)
+    }
+
+    /// Returns the group that owns a slot, as the process at a place has heard.
+    pub(super) fn group_at(&self, place: NodeId, slot: Slot) -> GroupId {
+        let heard = self.nodes.get(&place).and_then(|(_, engine)| engine.group_of(slot));
+        heard.unwrap_or_else(|| self.group_of(slot))
+    }
+
+    fn reshape(&mut self, reshape: Reshape) {
+        self.next_token += 1;
+        let core = self.core.as_mut().expect("there is a core");
+        let Operation::Set { key, value, version } = Order::Reshape(reshape).operation() else {
+            unreachable!("an order is a write to a key of the core")
+        };
+        let (caller, decision) =
+            (core.runs().next().expect("a node has registered"), Decision::Set { key, value, version });
+        let outcome = core.apply(&Command::Operate { caller, number: self.next_token, decision }).outcome;
+        assert_eq!(outcome, Some(Outcome::Reported));
+        self.tell();
+    }
+}
