@@ -28,6 +28,7 @@ mod load;
 mod prefetch;
 mod quorums;
 mod read_index;
+mod saving;
 mod versions;
 
 use core::cmp::Reverse;

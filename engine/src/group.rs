@@ -29,6 +29,7 @@ mod reading;
 mod release;
 mod renewals;
 mod requests;
+mod saving;
 mod sending;
 mod status;
 mod versions;
@@ -62,6 +63,7 @@ pub(crate) use offers::Offers;
 pub(crate) use quorums::SharedQuorums;
 pub(crate) use read_index::ReadIndex;
 pub(crate) use reading::Reading;
+pub(crate) use saving::SavedGroup;
 
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
 

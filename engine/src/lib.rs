@@ -17,6 +17,8 @@ pub mod entry;
 pub mod feature;
 mod group;
 pub mod ids;
+#[doc(hidden)]
+pub mod image;
 mod lazy_box;
 mod links;
 pub mod log;

@@ -202,7 +202,7 @@ pub enum Stuck {
     NobodyElse,
     /// Members differ, and too few agree on what is right.
     #[error(
-        "its replicas differ and no majority agrees; compare them, then restart the corrupt node to copy the group \
+        "its replicas differ and no majority agrees; compare them, then kill -9 and restart the corrupt node to copy the group \
          from the others"
     )]
     Undecided,

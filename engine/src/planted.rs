@@ -273,6 +273,19 @@ pub mod moves {
     ];
 }
 
+/// Bugs of a clean stop. The simulator or a scenario detects each (`tests/planted.rs`).
+pub mod resuming {
+    /// The entries that are not known to be committed are not saved.
+    pub const TAIL_NOT_SAVED: u32 = 1001;
+    /// A process that resumes has forgotten its promise.
+    pub const PROMISE_NOT_SAVED: u32 = 1002;
+    /// It has forgotten the read leases that it granted.
+    pub const GRANTS_NOT_SAVED: u32 = 1003;
+
+    /// All of them.
+    pub const ALL: [u32; 3] = [TAIL_NOT_SAVED, PROMISE_NOT_SAVED, GRANTS_NOT_SAVED];
+}
+
 /// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
 pub mod quorum {
     /// A read lease does not replace the confirmation.

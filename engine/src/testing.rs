@@ -3,6 +3,7 @@
 pub mod cluster;
 pub mod database;
 pub mod history;
+pub mod image_input;
 pub mod log_model;
 pub mod model;
 mod parcel;

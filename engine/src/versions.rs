@@ -34,6 +34,7 @@ mod proposals;
 mod reading;
 mod request;
 mod retirement;
+mod saving;
 mod serving;
 mod stream;
 
@@ -60,6 +61,7 @@ use group::Group;
 pub(crate) use group::Site;
 use message::Message;
 use pacing::Pacing;
+pub(crate) use saving::SavedVersions;
 
 /// How often peers are asked again about unacknowledged writes and unanswered questions.
 const RESEND_EVERY: Duration = Duration::from_millis(100);

@@ -6,6 +6,8 @@
 mod cutovers;
 #[path = "scenarios/quorums/deposed.rs"]
 mod deposed;
+#[path = "scenarios/stops/rules.rs"]
+mod stops;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +19,7 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
-use quorate_engine::planted::{ADDED, ALL, choose, coherence, moves, quorum, router};
+use quorate_engine::planted::{ADDED, ALL, choose, coherence, moves, quorum, resuming, router};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
@@ -107,6 +109,12 @@ const CUTOVER_STORIES: [(u32, fn()); 3] = [
     (moves::CUTOVER_BY_QUORUM, cutovers::a_cutover_waits_for_every_member),
     (moves::DEADLINES_NOT_DELAYED, cutovers::a_merge_keeps_the_time_that_keys_have_left),
     (moves::LEASES_NOT_INHERITED, cutovers::a_successor_waits_for_the_readers_of_its_source),
+];
+
+const STOP_STORIES: [(u32, fn()); 3] = [
+    (resuming::TAIL_NOT_SAVED, stops::an_entry_that_was_acknowledged_is_kept_before_it_is_known_to_be_committed),
+    (resuming::PROMISE_NOT_SAVED, stops::a_promise_is_kept),
+    (resuming::GRANTS_NOT_SAVED, stops::a_read_lease_that_was_granted_is_waited_for),
 ];
 
 /// Found by a test of the transport, which is no part of the engine.
@@ -392,7 +400,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
             Some(_) => {}
         }
     }
-    for (bug, story) in STORIES.into_iter().chain(QUORUM_STORIES).chain(CUTOVER_STORIES) {
+    for (bug, story) in STORIES.into_iter().chain(QUORUM_STORIES).chain(CUTOVER_STORIES).chain(STOP_STORIES) {
         choose(bug);
         let has_found = fails(&story);
         choose(0);
@@ -429,4 +437,9 @@ fn every_bug_of_the_router_is_accounted_for() {
 #[test]
 fn every_bug_of_moves_is_accounted_for() {
     assert_eq!([MOVES.map(|(bug, _)| bug), CUTOVER_STORIES.map(|(bug, _)| bug)].concat(), moves::ALL);
+}
+
+#[test]
+fn every_bug_of_a_clean_stop_is_accounted_for() {
+    assert_eq!(STOP_STORIES.map(|(bug, _)| bug), resuming::ALL);
 }

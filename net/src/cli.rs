@@ -24,6 +24,7 @@ mod sink;
 pub mod start;
 pub mod start_flags;
 pub mod status;
+mod stop;
 pub mod terminal;
 mod upgrade;
 pub mod version;
@@ -49,8 +50,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run a node until SIGTERM or SIGINT
+    /// Run a node until SIGTERM or SIGINT; without a configuration, a single one
     Start(start::Arguments),
+    /// Stop a node or the whole cluster, and keep the data for the next start
+    Stop(stop::Arguments),
     /// Run a temporary three-node cluster on this machine
     Dev(dev::Arguments),
     /// Run a self-checking demo on a temporary local cluster
@@ -208,6 +211,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
             crate::local_cluster::follow_parent();
             start::run(&arguments)
         }
+        Verb::Stop(arguments) => stop::run(&arguments),
         Verb::Dev(arguments) => dev::run(&arguments),
         Verb::Demo(arguments) => demo::run(&arguments),
         Verb::Status(arguments) => status::run(&arguments),

@@ -170,6 +170,16 @@ impl Config {
         self.entries.get(&Key::of(id).path()).map_or(Origin::Default, |entry| entry.origin.clone())
     }
 
+    /// Makes this the configuration of a single node, if it says nothing of a cluster.
+    pub(crate) fn default_to_single_node(&mut self) {
+        let keys = [KeyId::NodeId, KeyId::Replicas].map(|id| Key::of(id).path());
+        let is_single =
+            self.peers.is_empty() && self.errors.is_empty() && keys.iter().all(|key| !self.entries.contains_key(key));
+        if is_single {
+            self.entries.extend(keys.map(|key| (key, Entry { value: Some(Value::Count(1)), origin: Origin::Default })));
+        }
+    }
+
     fn from_layer(layer: FileLayer) -> Self {
         let FileLayer { entries, peers, errors, omitted, source } = layer;
         Self { entries, peers: peers.unwrap_or_default(), errors, omitted, source }

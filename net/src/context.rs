@@ -74,6 +74,9 @@ pub(crate) struct Shared {
     pub is_stopping: AtomicBool,
     /// Set while leadership moves to other nodes. The CPUs keep running until it is cleared.
     pub is_handing_over: AtomicBool,
+    /// Whether `NODE.STOP` may end the process, and whether it has been used.
+    pub accepts_stop: AtomicBool,
+    pub is_stop_requested: AtomicBool,
     /// The file descriptors that clients may use.
     pub client_slots: ClientSlots,
     /// What moves data, and why; known once the first CPU runs.
@@ -108,6 +111,8 @@ impl Shared {
             is_pause_for_writes: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
+            accepts_stop: AtomicBool::new(false),
+            is_stop_requested: AtomicBool::new(false),
             client_slots: ClientSlots::new(facts),
             io: std::sync::OnceLock::new(),
             upgrade: UpgradeView::new(),

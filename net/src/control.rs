@@ -50,6 +50,7 @@ mod words;
 use std::sync::Arc;
 
 use quorate_engine::control::core::{Core, CoreInput};
+use quorate_engine::control::state::Resumption;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
@@ -60,6 +61,7 @@ use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::context::greeting;
 use crate::context::members::Members;
+use crate::image_dir::{Identity, Saved};
 use crate::transport::{
     AnyTransport, Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings, Wait,
 };
@@ -85,6 +87,8 @@ pub(crate) struct Control {
     now: Instant,
     /// Drawn at the start of this process.
     nonce: u64,
+    /// What was saved at the last stop, until this process is registered.
+    resuming: Option<(Resumption, Saved)>,
     run: Option<ReplicaId>,
     known: Known,
     links: Vec<Link>,
@@ -124,7 +128,7 @@ impl Control {
         facts: Arc<Facts>,
         shared: Arc<Shared>,
         part: Part,
-        nonce: u64,
+        (nonce, resuming): (u64, Option<(Resumption, Saved)>),
         transport: &TransportSettings,
     ) -> Self {
         let others = facts.settings.core_nodes().iter().filter(|node| **node != facts.node);
@@ -146,7 +150,8 @@ impl Control {
             part,
             outbox: Outbox::new(transport),
             now: clock::now(),
-            nonce: FeatureVersion::LATEST.nonce(nonce),
+            nonce: resuming.as_ref().map_or(FeatureVersion::LATEST.nonce(nonce), |(resumption, _)| resumption.new),
+            resuming,
             run: None,
             visitors: Vec::new(),
             probes: Vec::new(),
@@ -169,14 +174,15 @@ impl Control {
         control
     }
 
-    /// Runs until the node has ended.
-    pub(crate) fn run(mut self, mut transport: AnyTransport) {
+    /// Runs until the node has ended. Returns who it was, if it was registered.
+    pub(crate) fn run(mut self, mut transport: AnyTransport) -> Option<Identity> {
         while !self.shared.exchange.is_over() {
             self.now = clock::now();
             self.do_what_is_due();
             let wait = Wait::Until(Some(self.wake_at()));
             transport.turn(&mut self, wait);
         }
+        Some(Identity { run: self.run?, nonce: self.nonce, operations: self.wish_count, maps: self.known.maps() })
     }
 
     fn wake_at(&self) -> Instant {
@@ -215,9 +221,10 @@ impl Control {
         }
         if self.is_registering() && self.register_at <= now {
             self.register_at = now.saturating_add(REGISTER_EVERY);
-            let (node, nonce, is_cache) = (self.facts.node, self.nonce, !self.facts.settings.node().cache.is_empty());
-            self.say_to_core(&ToCore::Register { nonce, is_cache });
-            self.input(CoreInput::Register { node, nonce, is_cache });
+            let (nonce, is_cache) = (self.nonce, !self.facts.settings.node().cache.is_empty());
+            let resumption = self.resuming.as_ref().map(|(resumption, _)| *resumption);
+            self.say_to_core(&ToCore::Register { nonce, is_cache, resumption });
+            self.register(self.facts.node, (nonce, is_cache), resumption);
         }
         // Others wait for this word: a node is suspected when enough say that it is silent.
         let has_news = self.core().is_some_and(|core| core.silent(now) != self.said_silent);
@@ -369,6 +376,9 @@ const STORE_FILE: &str = "core.redb";
 
 /// Returns where a node of the core has its store, and whose it must be.
 pub(crate) fn store_of(facts: &Facts) -> (std::path::PathBuf, store::Identity) {
-    let path = facts.settings.node().data_dir.join(STORE_FILE);
-    (path, store::Identity { cluster: facts.settings.cluster().id.clone(), node: facts.node })
+    (store_path(&facts.settings), store::Identity { cluster: facts.settings.cluster().id.clone(), node: facts.node })
+}
+
+pub(crate) fn store_path(settings: &crate::config::Settings) -> std::path::PathBuf {
+    settings.node().data_dir.join(STORE_FILE)
 }

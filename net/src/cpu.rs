@@ -57,6 +57,7 @@ mod questions;
 mod quorums;
 mod replies;
 mod resp;
+mod saving;
 mod server;
 mod shard;
 mod sink;
@@ -124,6 +125,8 @@ pub(crate) struct Cpu {
     /// When to look again at what can wait a little.
     chores_at: Instant,
     busy_time: BusyTime,
+    /// What was saved at the last stop, until the core has said whether this is the same incarnation.
+    image: Option<Box<(ReplicaId, quorate_engine::image::Image)>>,
 }
 
 impl Cpu {
@@ -157,6 +160,7 @@ impl Cpu {
             spare: Vec::new(),
             chores_at: Instant(0),
             busy_time: BusyTime::default(),
+            image: None,
         }
     }
 
@@ -360,6 +364,7 @@ impl Cpu {
         if let Some(run) = mail.run {
             self.front.run = Some(run);
             self.engine.register(run);
+            self.resume(run);
             // What came before was kept for this.
             groups = self.front.home_groups();
         }

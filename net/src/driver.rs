@@ -54,8 +54,12 @@ impl Driver {
         Self { cpu, transport, bell, shared, poll, idle: None }
     }
 
-    /// Runs until the node is stopped and nothing is under way any more.
-    pub(crate) fn run(mut self) {
+    pub(crate) fn cpu_mut(&mut self) -> &mut Cpu {
+        &mut self.cpu
+    }
+
+    /// Runs until the node is stopped and nothing is under way any more, and closes all connections.
+    pub(crate) fn run(mut self) -> Cpu {
         let mut stop_at = None;
         loop {
             let has_worked = self.turn(stop_at.is_some());
@@ -68,11 +72,11 @@ impl Driver {
                 let deadline = *stop_at.get_or_insert_with(|| clock::now().saturating_add(limit));
                 let is_finished = !has_worked && self.cpu.is_finished();
                 if is_finished {
-                    return;
+                    return self.cpu;
                 }
                 if clock::now() >= deadline {
                     if clock::now() >= deadline.saturating_add(SINK_GRACE) || !self.cpu.has_sink_backlog() {
-                        return;
+                        return self.cpu;
                     }
                     // The sink thread has the lowest priority, and needs the processor now.
                     std::thread::sleep(Duration::from_millis(1));

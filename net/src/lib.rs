@@ -10,6 +10,7 @@ pub mod control;
 mod cpu;
 mod driver;
 pub mod feed;
+mod image_dir;
 pub mod ingest;
 pub mod local_cluster;
 #[cfg(test)]

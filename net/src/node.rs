@@ -1,8 +1,10 @@
 //! Starts and stops a node: its CPUs, control thread and listeners.
 
+mod cpu_thread;
 mod handle;
 mod handover;
 mod names;
+pub(crate) mod saving;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -26,15 +28,19 @@ use crate::control::store::{Store, StoreError, Use, draw};
 use crate::control::{Control, Part, store_of};
 use crate::cpu::{Cpu, Link};
 use crate::driver::Driver;
+use crate::image_dir::{Identity, ImageDir, Saved};
 use crate::scheduler;
 use crate::sink::{self, Outlet, Wish};
 use crate::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, PortSharing, Remote, TransportSettings,
 };
 
+use cpu_thread::CpuThread;
 use facts::{Facts, FactsError};
+use saving::OnFailure;
 
 pub use crate::context::{STOP_GRACE, facts};
+pub use crate::image_dir::LoadError;
 pub use handle::Handle;
 
 /// Why a node did not start.
@@ -113,6 +119,9 @@ pub enum StartError {
         /// Why.
         source: std::io::Error,
     },
+    /// The data that was saved at the last stop cannot be used.
+    #[error(transparent)]
+    Load(#[from] LoadError),
 }
 
 /// A node that runs.
@@ -121,8 +130,9 @@ pub struct Node {
     facts: Arc<Facts>,
     shared: Arc<Shared>,
     bells: Vec<Arc<Bell>>,
-    threads: Vec<JoinHandle<()>>,
-    control: Option<JoinHandle<()>>,
+    images: ImageDir,
+    threads: Vec<CpuThread>,
+    control: Option<JoinHandle<Option<Identity>>>,
     sink: Option<JoinHandle<()>>,
     admin: Option<Admin>,
 }
@@ -145,6 +155,7 @@ impl Node {
     /// What is in the way, with what to do about it; nothing is left running.
     pub fn start(settings: Settings, birth: Birth) -> Result<Self, StartError> {
         let facts = Arc::new(Facts::new(settings, clock::now())?);
+        let images = ImageDir::new(&facts);
         let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
         let bells: Vec<Arc<Bell>> = cpus.iter().map(|_| Bell::new()).collect();
         let (outlet, wished) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
@@ -165,15 +176,16 @@ impl Node {
             let source = std::fs::create_dir_all(path);
             source.map_err(|source| StartError::Unix { path: path.clone(), source })?;
         }
-        let mut node = Self { facts, shared, bells, threads: Vec::new(), control: None, sink: None, admin: None };
+        let mut node =
+            Self { facts, shared, bells, images, threads: Vec::new(), control: None, sink: None, admin: None };
         for (cpu, links) in cpus.into_iter().zip(links) {
             if let Err(error) = node.start_cpu(cpu, links) {
-                node.shut_down();
+                node.shut_down(OnFailure::GiveUp);
                 return Err(error);
             }
         }
         if let Err(error) = node.start_others(birth).and_then(|()| node.start_sink(wished)) {
-            node.shut_down();
+            node.shut_down(OnFailure::GiveUp);
             return Err(error);
         }
         Ok(node)
@@ -187,10 +199,26 @@ impl Node {
             StartError::Listen { address: address.to_string(), key: "listen.admin", source }
         })?;
         names::follow(&self.facts, &self.shared).map_err(StartError::Thread)?;
-        self.start_control(birth)?;
+        let saved = self.load(birth)?;
+        self.start_control(birth, saved)?;
         let admin = Admin::start(listener, Arc::clone(&self.facts), Arc::clone(&self.shared));
         self.admin = Some(admin.map_err(StartError::Thread)?);
         Ok(())
+    }
+
+    /// Has the CPUs load what was saved at the last stop, and then serve. The ports are bound, so the previous process is not
+    /// about to save.
+    fn load(&mut self, birth: Birth) -> Result<Option<Saved>, LoadError> {
+        let saved = self.images.find(&self.facts)?;
+        if let Some(saved) = &saved {
+            if birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists() {
+                return Err(saved.without_core_store());
+            }
+            tracing::info!(path = %saved.path().display(), "loading the data saved at the last stop");
+        }
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(saved.as_ref()));
+        let keys = self.threads.iter().map(CpuThread::wait_until_loaded).sum::<Result<usize, _>>()?;
+        Ok(saved.inspect(|_| tracing::info!(keys, "loaded the saved data")))
     }
 
     fn start_sink(&mut self, wished: Option<mpsc::Receiver<Wish>>) -> Result<(), StartError> {
@@ -201,18 +229,19 @@ impl Node {
         Ok(())
     }
 
-    fn start_control(&mut self, birth: Birth) -> Result<(), StartError> {
+    fn start_control(&mut self, birth: Birth, saved: Option<Saved>) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let nonce = draw().map_err(StartError::Random)?;
         let (started, has_started) = mpsc::channel();
         let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
-            match open_control(facts, shared, birth, nonce) {
+            match open_control(facts, shared, (birth, saved), nonce) {
                 Ok((control, transport)) => {
                     let _ = started.send(Ok(()));
-                    control.run(transport);
+                    control.run(transport)
                 }
                 Err(error) => {
                     let _ = started.send(Err(error));
+                    None
                 }
             }
         });
@@ -223,21 +252,13 @@ impl Node {
     fn start_cpu(&mut self, cpu: CpuId, links: Vec<Link>) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let bell = Arc::clone(&self.bells[usize::from(cpu.0)]);
-        let (started, has_started) = mpsc::channel();
-        let thread = std::thread::Builder::new().name(format!("cpu-{cpu}")).spawn(move || {
-            match open_cpu(cpu, facts, shared, links, bell) {
-                Ok(driver) => {
-                    let _ = started.send(Ok(()));
-                    driver.run();
-                }
-                Err(error) => {
-                    let _ = started.send(Err(error));
-                }
-            }
-        });
-        self.threads.push(thread.map_err(StartError::Thread)?);
-        // A thread that ends without a word has panicked, and the process with it.
-        has_started.recv().unwrap_or(Ok(()))
+        self.threads.push(CpuThread::start(cpu, move || open_cpu(cpu, facts, shared, links, bell))?);
+        Ok(())
+    }
+
+    /// Lets clients stop this process with `NODE.STOP`, which raises SIGTERM.
+    pub(crate) fn accept_stop_requests(&self) {
+        self.shared.accepts_stop.store(true, Ordering::Relaxed);
     }
 
     /// Returns what the node knows of itself.
@@ -259,24 +280,30 @@ impl Node {
     }
 
     /// Stops the node. It hands the groups it leads to other nodes (for up to 5 s), refuses new connections and requests, finishes
-    /// those in flight (for up to the request timeout), and ends all threads.
-    pub fn stop(self) {
+    /// those in flight (for up to the request timeout), saves its data in `node.data_dir`, and ends all threads. A failure to
+    /// save is logged.
+    pub fn stop(mut self) {
         // Release, here and below: pairs with the loads of the drivers.
         self.shared.is_handing_over.store(true, Ordering::Release);
-        handover::run(&self.facts, &self.shared);
-        self.shut_down();
+        let is_handed_over = handover::run(&self.facts, &self.shared);
+        if saving::is_due(&self.facts, &self.shared) {
+            // Before the ports are free for the next process. A failure is reported when it saves.
+            let _ = self.images.lock();
+        }
+        // Only the daemon waits for its disk: a host process has other things to do.
+        let is_needed = !is_handed_over || self.shared.is_stop_requested.load(Ordering::Relaxed);
+        let retries = is_needed && self.shared.accepts_stop.load(Ordering::Relaxed);
+        self.shut_down(if retries { OnFailure::Retry } else { OnFailure::GiveUp });
     }
 
-    fn shut_down(self) {
+    fn shut_down(mut self, on_failure: OnFailure) {
         self.shared.is_stopping.store(true, Ordering::Release);
         self.shared.is_handing_over.store(false, Ordering::Release);
         for bell in &self.bells {
             bell.wake();
         }
-        for thread in self.threads {
-            // It panicked: the panic has been reported, and there is nothing left to stop.
-            let _ = thread.join();
-        }
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(None));
+        self.threads.iter().for_each(CpuThread::wait_until_stopped);
         if let Some(outlet) = &self.shared.outlet {
             outlet.end();
         }
@@ -286,9 +313,12 @@ impl Node {
         }
         // Behind the CPUs: they may need a leader to finish what is under way.
         self.shared.exchange.end();
-        if let Some(thread) = self.control {
-            let _ = thread.join();
+        let identity = self.control.and_then(|thread| thread.join().ok()?);
+        if let Some(identity) = identity.filter(|_| saving::is_due(&self.facts, &self.shared)) {
+            saving::save(&mut self.images, &self.threads, &self.facts, &identity, on_failure);
         }
+        self.threads.into_iter().for_each(CpuThread::join);
+        // Last: `quorate stop` takes the end of this listener for the end of the save.
         if let Some(admin) = self.admin {
             admin.stop();
         }
@@ -375,7 +405,7 @@ fn open_store(facts: &Facts, usage: Use) -> Result<Store, StartError> {
 fn open_control(
     facts: Arc<Facts>,
     shared: Arc<Shared>,
-    birth: Birth,
+    (birth, saved): (Birth, Option<Saved>),
     nonce: u64,
 ) -> Result<(Control, transport::AnyTransport), StartError> {
     // It sleeps most of the time, and moves little.
@@ -389,8 +419,9 @@ fn open_control(
     }
     // Behind all doors: a start that fails because a port is taken creates nothing.
     let part = open_part(&facts, birth)?;
+    let resuming = saved.map(|mut saved| saved.claim(nonce).map(|resumption| (resumption, saved))).transpose()?;
     let _ = shared.exchange.waker.set(transport.waker());
-    Ok((Control::new(facts, shared, part, nonce, &settings), transport))
+    Ok((Control::new(facts, shared, part, (nonce, resuming), &settings), transport))
 }
 
 /// Opens everything that belongs to one CPU, on its own thread.

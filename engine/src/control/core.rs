@@ -223,7 +223,9 @@ impl<S: EraStore> Core<S> {
                     (self.next_round, self.short_rounds) = (now, ELECTION_ROUNDS);
                 }
             }
-            CoreInput::Register { node, nonce, is_cache } => self.handle_registration(now, (node, nonce), is_cache),
+            CoreInput::Register { node, nonce, is_cache } => {
+                self.handle_registration(now, (node, nonce), is_cache, None)
+            }
             CoreInput::Ask { from, group, ask } => self.handle_ask(now, from, group, ask),
             CoreInput::Operate { from, number, operation } => self.handle_operation(now, from, number, operation),
             // A run that is not known here yet says it again.

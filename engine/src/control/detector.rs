@@ -85,6 +85,14 @@ impl Detector {
         }
     }
 
+    /// As [`Detector::expect`], and forgets what was heard: another process has the incarnation now, maybe with another clock.
+    pub(crate) fn expect_anew(&mut self, run: ReplicaId, now: Instant) {
+        if self.nodes.get(&run.node).is_some_and(|heard| heard.incarnation == run.incarnation) {
+            self.nodes.remove(&run.node);
+        }
+        self.expect(run, now);
+    }
+
     /// Hears that the process of a run is over: its machine has ended a connection of it, and says that nobody listens there any more.
     pub fn gone(&mut self, run: ReplicaId, now: Instant) {
         if let Some(heard) = self.nodes.get_mut(&run.node).filter(|heard| heard.incarnation == run.incarnation) {

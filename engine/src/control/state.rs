@@ -29,6 +29,7 @@ mod nodes;
 mod placement;
 mod quorums;
 mod restored;
+mod resuming;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +53,8 @@ use crate::replication::quorum::seal_quorum;
 
 pub use self::birth::Birth;
 pub use self::restored::JUMP;
+#[doc(hidden)]
+pub use self::resuming::Resumption;
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -319,6 +322,9 @@ impl State {
             Command::Observe { down, back, off, right } => {
                 self.observe(down, back, happened);
                 self.observe_clocks(off, right, happened);
+            }
+            Command::Operate { .. } if let Some(resumption) = Resumption::of(command) => {
+                registered = self.resume(resumption, happened);
             }
             Command::Operate { caller, number, decision } => {
                 outcome = self.operate(*caller, *number, decision, happened);

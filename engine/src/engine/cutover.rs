@@ -9,7 +9,7 @@ use crate::config::GroupConfig;
 use crate::group::{Group, Source};
 use crate::ids::{Epoch, GroupId, LogIndex};
 use crate::output::Outputs;
-use crate::partition::{Origin, PartitionMap, Successor};
+use crate::partition::{Origin, PartitionMap};
 use crate::router::GroupNews;
 use crate::slots::SlotRange;
 use crate::time::Instant;
@@ -87,9 +87,10 @@ impl Engine {
             return;
         }
         let retired = known.iter().filter(|group| map.get(**group).is_none());
-        let mut sources: Vec<Source> = retired.map(|group| self.retire(now, *group, map)).collect();
+        let mut sources: Vec<Source> = retired.map(|group| self.retire(now, *group, Some(map))).collect();
         for successor in map.groups().iter().filter(|successor| !known.contains(&successor.group)) {
-            let (position, Origin { sources: ids, loss_gen }) = (self.add(successor, map), &successor.origin);
+            let (position, Origin { sources: ids, loss_gen }) =
+                (self.add(successor.group, successor.slots, Some(map)), &successor.origin);
             let is_own = |source: &&mut Source| ids.iter().any(|(group, _)| source.is_complete(*group));
             let mut own: Vec<&mut Source> = sources.iter_mut().filter(is_own).collect();
             if own.len() == ids.len() {
@@ -99,13 +100,18 @@ impl Engine {
         sources.into_iter().for_each(|source| self.garbage.append(&mut source.into_garbage()));
     }
 
-    fn retire(&mut self, now: Instant, group: GroupId, map: &PartitionMap) -> Source {
+    /// Without a map, the group has no log and no known successors.
+    pub(super) fn retire(&mut self, now: Instant, group: GroupId, map: Option<&PartitionMap>) -> Source {
         let position = self.position(group).expect("it is live");
-        let final_epoch = sources_of(map).find(|(source, _)| *source == group).map(|(_, epoch)| epoch);
+        let final_epoch =
+            map.into_iter().flat_map(sources_of).find(|(source, _)| *source == group).map(|(_, epoch)| epoch);
         let source = self.groups[position].retire(&mut self.shared, final_epoch);
         self.positions.remove(group);
-        let successors =
-            || map.groups().iter().filter(|one| one.origin.sources.iter().any(|(source, _)| *source == group));
+        let successors = || {
+            map.into_iter()
+                .flat_map(PartitionMap::groups)
+                .filter(|one| one.origin.sources.iter().any(|(source, _)| *source == group))
+        };
         let has_all = successors().map(|one| one.slots.len()).sum::<usize>() >= self.groups[position].slots().len();
         let successors = successors().filter(|_| has_all).map(|one| one.group).collect();
         self.retired.insert(group, Retired { position, successors });
@@ -118,15 +124,17 @@ impl Engine {
     }
 
     /// Adds an empty successor; returns its position.
-    fn add(&mut self, successor: &Successor, map: &PartitionMap) -> usize {
+    pub(super) fn add(&mut self, id: GroupId, slots: SlotRange, map: Option<&PartitionMap>) -> usize {
         let is_spare = |group: &GroupId, retired: &mut Retired| {
             *group >= self.shared.successors_from
-                && map.slots().contains(self.groups[retired.position].slots().first)
-                && sources_of(map).all(|(source, _)| source != *group)
+                && map.is_some_and(|map| {
+                    map.slots().contains(self.groups[retired.position].slots().first)
+                        && sources_of(map).all(|(source, _)| source != *group)
+                })
         };
         let position =
             self.retired.extract_if(.., is_spare).next().map_or(self.groups.len(), |(_, spare)| spare.position);
-        let config = GroupConfig::undecided(successor.group, successor.slots);
+        let config = GroupConfig::undecided(id, slots);
         let group = Group::new(config, position, self.shared.me.node, &self.shared.settings);
         match self.groups.get_mut(position) {
             Some(spare) => core::mem::replace(spare, group).forget_log(&mut self.shared),
@@ -139,7 +147,7 @@ impl Engine {
         self.prefetched[position] = LogIndex(0);
         self.deferred.iter_mut().for_each(|deferred| deferred.grow(len));
         self.meter.restart(position);
-        *self.positions.entry(successor.group) = Some(position);
+        *self.positions.entry(id) = Some(position);
         self.dirty.retain(|dirty| *dirty != position);
         self.mark_dirty(position);
         position

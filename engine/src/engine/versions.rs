@@ -4,6 +4,7 @@ use super::{Engine, Input};
 use crate::group::{Level, Request};
 use crate::ids::{EntryId, GroupId, LogIndex};
 use crate::machine::versions::Kind;
+use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Operation;
 use crate::output::{Ended, Refusal, Token};
 use crate::slots::slot_of;
@@ -13,6 +14,11 @@ use crate::versions::Site;
 impl Engine {
     pub(crate) fn site(&self, group: GroupId) -> Option<Site<'_>> {
         self.groups[self.position(group)?].site(&self.shared)
+    }
+
+    /// Returns the logged state, even while the replica is corrupt.
+    pub(crate) fn versions_store(&self, group: GroupId) -> Option<&Store> {
+        Some(self.groups[self.position(group)?].versions_store())
     }
 
     pub(crate) fn sites(&self) -> impl Iterator<Item = Site<'_>> {

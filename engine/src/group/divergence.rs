@@ -29,8 +29,8 @@
 //!
 //! # When nobody can repair it
 //! Repair may be switched off; there may be nobody to lead instead (a group without a core); or too few members agree on what
-//! is right ([`Stuck`]). Then the replica refuses what it is asked with words for the user until an operator acts: he restarts
-//! the node that he takes to be wrong, which comes back as a new run, without memory, and copies the group from the other.
+//! is right ([`Stuck`]). Then the replica refuses what it is asked with words for the user until an operator restarts
+//! its node. If nobody knows which replica is wrong, the operator must kill that node: a clean stop would save its state.
 //!
 //! # Time and units
 //! The replica's monotonic clock. It tells its leader again after [`Config::ask_again`](crate::config::Config::ask_again).
@@ -97,6 +97,11 @@ impl Group {
         // The last pass that found nothing began there.
         let first = self.scrubbed[0];
         self.on_diverged(shared, Window { first, last: self.replica.applied.index });
+    }
+
+    /// Its state was wrong at a clean stop, and was not saved. The restart is an operator's consent to a repair.
+    pub(super) fn await_repair(&mut self) {
+        self.diverged = Some(Diverged { stuck: None, tell_at: Instant(0) });
     }
 
     /// This replica is wrong.

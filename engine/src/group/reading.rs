@@ -48,7 +48,8 @@ impl Reading {
     /// Hears what is coherent, and of a lease; `matched`: through which entry it holds what it must.
     pub(crate) fn hear(&mut self, settings: &Settings, now: Instant, told: Coherent, matched: LogIndex) {
         self.coherent = self.coherent.max(told.through);
-        self.granted = told.lease.or(self.granted);
+        // The process before a clean stop may have asked for it, by a clock that a reboot has reset since.
+        self.granted = told.lease.filter(|lease| lease.asked <= now).or(self.granted);
         self.use_lease(settings, now, matched);
     }
 

@@ -1,9 +1,14 @@
 //! What a group shows to [version vectors](crate::versions).
 
 use super::{Group, Shared};
+use crate::machine::versions::store::Store;
 use crate::versions::Site;
 
 impl Group {
+    pub(crate) fn versions_store(&self) -> &Store {
+        self.replica.state.module()
+    }
+
     /// Returns `None` until the consistent core has formed the group.
     pub(crate) fn site<'a>(&'a self, shared: &'a Shared) -> Option<Site<'a>> {
         Some(Site {

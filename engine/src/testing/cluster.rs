@@ -9,6 +9,7 @@
 
 mod cutovers;
 mod quorums;
+mod stops;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,6 +33,7 @@ use crate::time::Instant;
 
 use super::parcel::OwnedMessage;
 pub(super) use quorums::configuring;
+pub use stops::Stopped;
 use words::in_words;
 
 /// How a request ended.
@@ -236,6 +238,10 @@ impl Cluster {
     pub fn restart(&mut self, node: NodeId) {
         self.crash(node);
         self.run(node);
+        self.connect_to_all(node);
+    }
+
+    fn connect_to_all(&mut self, node: NodeId) {
         for other in self.node_ids() {
             if self.node_of(other) != self.node_of(node) && !self.cut.contains(&(node, other)) {
                 self.connect(node, other);

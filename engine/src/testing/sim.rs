@@ -43,6 +43,7 @@ mod producer;
 mod quorums;
 mod routing;
 mod sink;
+mod stops;
 mod transactor;
 mod versions;
 mod watchers;
@@ -80,6 +81,7 @@ pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub use moves::MOVE_SEEDS;
 pub use pipelines::ROUTER_SEEDS;
 pub use quorums::QUORUM_SEEDS;
+pub use stops::STOP_SEEDS;
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
@@ -215,6 +217,8 @@ struct Sim {
     judge: Judge,
     report: Report,
     next_incarnation: u64,
+    /// The images of the nodes that have stopped cleanly.
+    disks: BTreeMap<NodeId, stops::Saved>,
     /// Nodes that lost their memory: at most as many as every group can bear.
     amnesiacs: BTreeSet<NodeId>,
     /// Where a byte has flipped last.
@@ -388,6 +392,7 @@ impl Sim {
             judge: Judge::default(),
             report: Report { trace: seed, ..Report::default() },
             next_incarnation: 1,
+            disks: BTreeMap::new(),
             amnesiacs: BTreeSet::new(),
             damaged: None,
             is_healed: false,
@@ -429,8 +434,16 @@ impl Sim {
         }
         if self.core.is_some() {
             self.schedule(0, Event::CoreLooks);
-            let faults =
-                [Fault::Split, Fault::Depose, Fault::Change, Fault::Outage, Fault::Flip, Fault::Lose, Fault::Drain];
+            let faults = [
+                Fault::Split,
+                Fault::Depose,
+                Fault::Change,
+                Fault::Outage,
+                Fault::Flip,
+                Fault::Lose,
+                Fault::Drain,
+                Fault::Stop,
+            ];
             for fault in faults {
                 self.schedule_fault(fault);
             }
@@ -708,6 +721,7 @@ impl Sim {
             &pipelines::SOMETIMES,
             &moves::SOMETIMES,
             &cutovers::SOMETIMES,
+            &stops::SOMETIMES,
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

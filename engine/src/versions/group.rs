@@ -3,10 +3,12 @@
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::message::Message;
 use super::pacing::TURN_BYTES;
 use super::pending::{Pending, Queue};
-use super::proposals::Proposals;
+use super::proposals::{Numbering, Proposals};
 use super::retirement::Retirement;
 use super::{Node, Versions};
 use crate::config::Settings;
@@ -112,10 +114,18 @@ pub(super) struct Group {
 }
 
 /// How often this node's current actor has written each slot. Unlike the replica's state, they are never reset.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Counters {
     loss_gen: u64,
     slots: BTreeMap<Slot, u64>,
+}
+
+/// What a group must still know after a clean stop, beside its pending writes.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Durable {
+    counters: Counters,
+    has_copied: bool,
+    proposals: Numbering,
 }
 
 impl Counters {
@@ -156,6 +166,14 @@ impl Group {
             proposals: Proposals::default(),
             retirement: Retirement::default(),
         }
+    }
+
+    pub(super) fn durable(&self) -> Durable {
+        Durable { counters: self.counters.clone(), has_copied: self.has_copied, proposals: self.proposals.numbering() }
+    }
+
+    pub(super) fn restored(id: GroupId, Durable { counters, has_copied, proposals }: Durable) -> Self {
+        Self { counters, has_copied, proposals: Proposals::from(proposals), ..Self::new(id) }
     }
 
     /// Follows a change of members or leaders. Returns whether that gives it work.

@@ -65,7 +65,7 @@ impl Pending {
         self.last_arrival = self.last_arrival.max(source.last_arrival);
         self.overlays.extend(source.overlays.extract_if(.., |key, _| slots.contains(slot_of(key))));
         let take = |(id, (resend_at, stream)): (StreamId, (Instant, Stream))| {
-            self.arrivals.extend(stream.arrivals());
+            self.arrivals.extend(stream.held().map(|held| held.arrival));
             self.resends.insert((resend_at, id));
             self.streams.insert(id, (resend_at, stream));
             id
@@ -124,6 +124,14 @@ impl Pending {
 
     pub(super) fn stream_mut(&mut self, id: StreamId) -> Option<&mut Stream> {
         self.streams.get_mut(&id).map(|(_, stream)| stream)
+    }
+
+    pub(super) fn by_arrival(&self) -> Vec<(StreamId, &Write)> {
+        let held = self
+            .streams
+            .iter()
+            .flat_map(|(id, (_, stream))| stream.held().map(|held| (held.arrival, (*id, &held.write))));
+        held.collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = StreamId> {

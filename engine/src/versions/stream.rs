@@ -86,8 +86,8 @@ pub(super) struct Waiter {
 }
 
 impl Stream {
-    pub(super) fn arrivals(&self) -> impl Iterator<Item = u64> {
-        self.writes.iter().map(|held| held.arrival)
+    pub(super) fn held(&self) -> impl Iterator<Item = &Held> {
+        self.writes.iter()
     }
 
     pub(super) fn new() -> Self {

@@ -1,8 +1,10 @@
 //! Splits and merges. A takeover before the cutover cancels it; one after it is a failover of the successor.
+//!
+//! A restart during a cutover is left to the simulator: the copy of a successor's state makes the model too large.
 
 use quorate_engine::testing::model::{Bounds, Cutover};
 
-use super::{checked_with, live, takeover};
+use super::{checked_with, takeover};
 
 /// Two members, one of which must hold a write.
 fn pair() -> Bounds {
@@ -24,9 +26,7 @@ fn a_split_loses_nothing() {
 fn a_split_with_a_takeover_loses_nothing() {
     let by_b = Bounds { changes: vec![takeover(2, &[1, 2])], write_quorum: 2, ..pair() };
     explore("a split of a pair, a takeover", Cutover::Split, by_b.clone());
-    explore("a split of a pair, a lease", Cutover::Split, Bounds { ticks: 1, leased: true, ..by_b.clone() });
-    let restart = Bounds { restarts: vec![2], restarts_max: 1, changes: vec![live(&[1, 2])], ..pair() };
-    explore("a split of a pair, a restart", Cutover::Split, restart);
+    explore("a split of a pair, a lease", Cutover::Split, Bounds { ticks: 1, leased: true, ..by_b });
 }
 
 #[test]

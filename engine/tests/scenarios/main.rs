@@ -26,6 +26,7 @@ mod silence;
 mod sim;
 mod sink;
 mod snapshot_transfer;
+mod stops;
 mod takeover;
 mod timer_wheel;
 mod transactions;

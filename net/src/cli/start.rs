@@ -11,13 +11,14 @@ use super::config::render_notes;
 use super::start_flags::StartFlags;
 use super::terminal::{Paint, Stream, escaped};
 use super::{Exit, Failure};
-use crate::config::Settings;
+use crate::config::{KeyId, Origin, Settings};
+use crate::control::store_path;
 use crate::node::{Birth, Node};
 
 /// What `start` takes.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Create the cluster. Pass it to every core node on its first start only
+    /// Create the cluster. Pass it to every core node on its first start only. A node without node.id and peers needs none
     #[arg(long)]
     create: bool,
     /// Restore the consistent core from this node's store after a majority of core nodes lost their disks. All other core nodes must
@@ -34,7 +35,9 @@ pub struct Arguments {
 /// # Errors
 /// What is wrong with the configuration, or what is in the way of the node.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let settings = arguments.flags.load().build()?;
+    let config = arguments.flags.load();
+    let is_single = config.origin(KeyId::NodeId) == Origin::Default;
+    let settings = config.build()?;
     start_logging();
     let notes = render_notes(settings.notes(), Paint::of(Stream::Error));
     if !notes.is_empty() {
@@ -48,9 +51,11 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let birth = match (arguments.create, arguments.restore) {
         (true, _) => Birth::Create,
         (false, true) => Birth::Restore,
+        (false, false) if is_single && !store_path(&settings).exists() => Birth::Create,
         (false, false) => Birth::Join,
     };
     let node = Node::start(settings.clone(), birth).map_err(|error| Failure::new(Exit::Failed, error))?;
+    node.accept_stop_requests();
     announce(&node, &settings);
     if let Err(error) = std::thread::Builder::new().name("purge".to_owned()).spawn(purge_memory) {
         tracing::warn!(%error, "cannot start the thread that returns freed memory to the system");

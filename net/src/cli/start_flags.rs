@@ -26,11 +26,13 @@ impl StartFlags {
     /// Reads the file and the environment of this process and lays the flags over them.
     #[must_use]
     pub fn load(&self) -> Config {
-        Config::load(&Sources {
+        let mut config = Config::load(&Sources {
             file: self.file.as_deref(),
             environment: env::vars_os().collect(),
             flags: self.flags.clone(),
-        })
+        });
+        config.default_to_single_node();
+        config
     }
 
     fn read(matches: &ArgMatches) -> Self {

@@ -315,7 +315,7 @@ pub const KEYS: &[Key] = &[
         ("node", "id"),
         Kind::Count { min: 1, max: 65_535 },
         Fallback::Required("set a number that is unique in the cluster, like id = 1 under [node]"),
-        "this node's id, unique in the cluster",
+        "this node's id, unique in the cluster; without it, peers and cluster.replicas, the node runs alone",
     ),
     key(
         KeyId::Core,
@@ -367,7 +367,7 @@ pub const KEYS: &[Key] = &[
         ("node", "data_dir"),
         Kind::Path { bytes_max: PATH_BYTES_MAX },
         Fallback::Derived("quorate-ID in the working directory, where ID is node.id"),
-        "directory for the core store of a core node, and the default location of a redb sink",
+        "directory for the data saved at a clean stop, the core store of a core node, and by default a redb sink",
     ),
     key(
         KeyId::Cache,

@@ -17,6 +17,7 @@ pub(super) static NAMED: &[&Key] = &[
     &BALANCE_COOL_DOWN,
     &BALANCE_SPLIT,
     &CLIENTS_ORDERED,
+    &NODE_SAVE_ON_STOP,
     &NODE_ZONE,
 ];
 
@@ -53,6 +54,13 @@ pub(crate) static CLIENTS_ORDERED: Key = named(
     Kind::Flag,
     Fallback::Text("false"),
     "whether RESP connections start with CLIENT ORDERED ON, which runs pipelined commands one at a time",
+);
+
+pub(crate) static NODE_SAVE_ON_STOP: Key = named(
+    ("node", "save_on_stop"),
+    Kind::Flag,
+    Fallback::Text("true"),
+    "whether a node that stops cleanly writes its data to node.data_dir, and loads it at the next start",
 );
 
 pub(crate) static NODE_ZONE: Key = named(

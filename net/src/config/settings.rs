@@ -240,6 +240,10 @@ impl Settings {
         self.named(&registry::CLIENTS_ORDERED) == Some(&Value::Flag(true))
     }
 
+    pub(crate) fn saves_on_stop(&self) -> bool {
+        self.named(&registry::NODE_SAVE_ON_STOP) == Some(&Value::Flag(true))
+    }
+
     /// Returns `[balance]`.
     pub(crate) fn balance(&self) -> BalanceSettings {
         let is_automatic = self.named(&registry::BALANCE_AUTO) == Some(&Value::Flag(true));

@@ -21,13 +21,17 @@ impl UpgradeView {
     }
 
     pub(crate) fn record(&self, index: u64, status: UpgradeStatus) {
-        let version = status.version.number();
-        if self.version.fetch_max(version, Ordering::Relaxed) < version {
-            tracing::info!(version, "cluster feature version is active");
-        }
+        self.raise(status.version);
         let mut known = self.status.lock();
         if known.as_ref().is_none_or(|(known_index, _)| *known_index < index) {
             *known = Some((index, status));
+        }
+    }
+
+    pub(crate) fn raise(&self, version: FeatureVersion) {
+        let version = version.number();
+        if self.version.fetch_max(version, Ordering::Relaxed) < version {
+            tracing::info!(version, "cluster feature version is active");
         }
     }
 

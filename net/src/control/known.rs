@@ -21,24 +21,19 @@ pub(super) struct Known {
     maps: BTreeMap<GroupId, Arc<PartitionMap>>,
     /// Those that the core may lack.
     to_offer: BTreeSet<GroupId>,
+    is_core_restored: bool,
 }
 
 impl Known {
     pub(super) fn new(partitions: SlotMap) -> Self {
         let versions = ByGroup::new(partitions.partition_count());
-        Self { partitions, versions, maps: BTreeMap::new(), to_offer: BTreeSet::new() }
+        Self { partitions, versions, maps: BTreeMap::new(), to_offer: BTreeSet::new(), is_core_restored: false }
     }
 
     /// Returns whether the update is new, and about a live group.
     pub(super) fn record(&mut self, group: GroupId, update: &GroupNews) -> bool {
         let first = first_group(self.partitions, group);
-        let is_later =
-            |map: &&Arc<PartitionMap>| self.maps.get(&first).is_none_or(|known| known.newest() < map.newest());
-        if let Some(map) = update.map.as_ref().filter(|map| map.fits(self.partitions)).filter(is_later) {
-            let before = self.maps.insert(first, Arc::clone(map));
-            let retired = before.iter().flat_map(|before| before.groups()).filter(|old| map.get(old.group).is_none());
-            retired.for_each(|old| self.versions.remove(old.group));
-        }
+        update.map.iter().for_each(|map| self.record_map(map));
         if !self.maps.get(&first).map_or(group == first, |map| map.get(group).is_some()) {
             let is_salvaged = update.news.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
             self.to_offer.extend(is_salvaged.then_some(first));
@@ -48,7 +43,30 @@ impl Known {
         core::mem::replace(known, update.news.version.max(*known)) < update.news.version
     }
 
+    fn record_map(&mut self, map: &Arc<PartitionMap>) {
+        let first = first_group(self.partitions, map.newest());
+        if map.fits(self.partitions) && self.maps.get(&first).is_none_or(|known| known.newest() < map.newest()) {
+            let before = self.maps.insert(first, Arc::clone(map));
+            let retired = before.iter().flat_map(|before| before.groups()).filter(|old| map.get(old.group).is_none());
+            retired.for_each(|old| self.versions.remove(old.group));
+        }
+    }
+
+    pub(super) fn maps(&self) -> Vec<PartitionMap> {
+        self.maps.values().map(|map| PartitionMap::clone(map)).collect()
+    }
+
+    /// Adds the maps that were known before a clean stop.
+    pub(super) fn restore(&mut self, maps: &[PartitionMap]) {
+        maps.iter().for_each(|map| self.record_map(&Arc::new(map.clone())));
+        if self.is_core_restored {
+            self.offer_all();
+        }
+    }
+
+    /// To be called when the core has been restored.
     pub(super) fn offer_all(&mut self) {
+        self.is_core_restored = true;
         self.to_offer.extend(self.maps.keys());
     }
 

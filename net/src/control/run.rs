@@ -2,6 +2,7 @@
 //! engines ask, what there is to know about groups.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,6 +11,8 @@ use quorate_engine::control::core::CoreInput;
 use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::journal::{Event, Recorded};
 use quorate_engine::control::roster::{Doors, Unwelcome};
+use quorate_engine::control::state::Resumption;
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::router::GroupNews;
 
@@ -26,6 +29,45 @@ impl Control {
     /// Whether this run is to be registered. One that may have lost its disk first finds out whether it is who it says.
     pub(super) fn is_registering(&self) -> bool {
         self.run.is_none() && !matches!(self.part, Part::Meeting(..))
+    }
+
+    /// Passes the registration of a process to the core, if this node is part of it.
+    pub(super) fn register(&mut self, node: NodeId, (nonce, is_cache): (u64, bool), resumption: Option<Resumption>) {
+        match (resumption.filter(|resumption| (resumption.run.node, resumption.new) == (node, nonce)), &mut self.part) {
+            (Some(resumption), Part::Core(core, _)) => {
+                core.handle_resumption(self.now, resumption);
+                self.suspend_if_store_failed();
+            }
+            _ => self.input(CoreInput::Register { node, nonce, is_cache }),
+        }
+    }
+
+    /// Uses up what was saved, before the CPUs hear of the incarnation and talk to peers.
+    fn end_resuming(&mut self, run: ReplicaId, operations: u64) {
+        let Some((resumption, saved)) = self.resuming.take() else { return };
+        let (is_accepted, path) = (resumption.run == run, saved.path().display());
+        // A copy that was made after the nonce had been stored looks like a repeat, but the original has used the core since.
+        if is_accepted && operations > saved.identity().operations {
+            tracing::error!(%path, "the saved data is a copy of data that has been used since; exiting; delete it to start empty");
+            std::process::exit(1);
+        }
+        if let Err(error) = saved.invalidate(is_accepted) {
+            tracing::error!(%path, %error, "cannot mark the saved data as used; exiting; make it writable and start again");
+            std::process::exit(1);
+        }
+        if is_accepted {
+            // A stop before the next news of the core must save again.
+            self.shared.upgrade.raise(FeatureVersion::V2);
+            self.wish_count = saved.identity().operations;
+            self.report_nothing();
+            self.known.restore(&saved.identity().maps);
+        } else {
+            tracing::warn!(
+                %path,
+                "the saved data is out of date, and this node starts empty: since that stop it has run elsewhere or from a \
+                 copy, or was declared dead, or the cluster was created anew"
+            );
+        }
     }
 
     /// Says that the node lives.
@@ -52,9 +94,10 @@ impl Control {
         }
     }
 
-    pub(super) fn hear_registered(&mut self, run: ReplicaId, nonce: u64) {
+    pub(super) fn hear_registered(&mut self, run: ReplicaId, nonce: u64, operations: Option<NonZeroU64>) {
         if run.node == self.facts.node && nonce == self.nonce && self.run.is_none() {
             tracing::info!(node = run.node.0, incarnation = run.incarnation.0, "registered with the consistent core");
+            self.end_resuming(run, operations.map_or(0, NonZeroU64::get));
             self.run = Some(run);
             self.shared.exchange.post_run(run);
             self.beat_at = self.now;

@@ -48,8 +48,10 @@ impl Control {
                 CoreOutput::Replaced => self.end_replaced(),
                 CoreOutput::Registered { run, nonce } => {
                     self.know_visitor(run);
-                    self.say_to_node(run.node, &FromCore::Registered { run, nonce });
-                    self.hear_registered(run, nonce);
+                    let state = self.core().and_then(Core::state);
+                    let operations = state.and_then(|state| state.last_operation(run).try_into().ok());
+                    self.say_to_node(run.node, &FromCore::Registered { run, nonce, operations });
+                    self.hear_registered(run, nonce, operations);
                 }
                 CoreOutput::Buried { latest } => {
                     self.say_to_node(latest.node, &FromCore::Current { run: latest });

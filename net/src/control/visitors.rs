@@ -140,7 +140,7 @@ impl Control {
     fn handle_to_core(&mut self, index: usize, from: NodeId, words: ToCore) {
         match words {
             ToCore::Register { .. } if self.is_rival(index) => {}
-            ToCore::Register { nonce, is_cache } => self.input(CoreInput::Register { node: from, nonce, is_cache }),
+            ToCore::Register { nonce, is_cache, resumption } => self.register(from, (nonce, is_cache), resumption),
             ToCore::Heartbeat(heartbeat) if heartbeat.from.node == from => {
                 // It may have come without a name after the core had given it one.
                 self.visitors[index].run = Some(heartbeat.from);

@@ -51,6 +51,13 @@ impl Control {
         self.input(CoreInput::Operate { from, number, operation });
     }
 
+    /// Has the core record an operation of this process, which proves that its image has been used.
+    pub(super) fn report_nothing(&mut self) {
+        self.wish_count += 1;
+        self.wish =
+            Some(Wish { wanted: own(Operation::Report(Vec::new())), number: self.wish_count, say_at: self.now });
+    }
+
     /// Returns what is to be said once: where this node is reached, if it knows that itself.
     fn announcement(&mut self) -> Option<Wanted> {
         if core::mem::replace(&mut self.is_announced, true) {

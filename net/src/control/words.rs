@@ -5,6 +5,7 @@
 //! a connection: registrations, asks and heartbeats are repeated, and whoever connects is told all there is to know.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use omnipaxos::messages::Message;
 use quorate_engine::control::balance::LoadReport;
@@ -14,6 +15,7 @@ use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::roster::{Doors, Unwelcome};
+use quorate_engine::control::state::Resumption;
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
@@ -34,6 +36,9 @@ pub(super) enum ToCore {
         /// Whether it holds no group, and keeps copies of keys.
         #[serde(default)]
         is_cache: bool,
+        /// The incarnation whose image it has loaded. Only clusters of feature version 2 have images.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        resumption: Option<Resumption>,
     },
     /// It lives.
     Heartbeat(Heartbeat),
@@ -95,6 +100,9 @@ pub(super) enum FromCore {
         run: ReplicaId,
         /// What that process has drawn at its start.
         nonce: u64,
+        /// The number of the incarnation's last operation; absent before the first.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        operations: Option<NonZeroU64>,
     },
     /// Which run of the node that greeted counts.
     Current {

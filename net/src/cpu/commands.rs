@@ -8,6 +8,7 @@ mod ordering;
 mod partitions;
 mod quorums;
 mod shards;
+mod stopping;
 mod transactions;
 mod upgrade;
 pub(super) mod versions;
@@ -36,6 +37,7 @@ static FAMILIES: &[&dyn Family] = &[
     &quorums::Quorums,
     &upgrade::Upgrade,
     &shards::Shards,
+    &stopping::Stopping,
     &transactions::Transactions,
     &super::sink::SinkProgress,
     &versions::VersionVectors,

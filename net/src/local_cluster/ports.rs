@@ -152,7 +152,7 @@ impl PortPlan {
         let own = self.nodes.iter().find(|(node, _)| *node == id).expect("it is one of ours").1;
         let mut text = format!(
             "[cluster]\nid = \"{cluster}\"\nreplicas = {founders}\n{partitions}\n{balance}\
-             [node]\nid = {id}\ncpus = {cpus}\nio = \"{io}\"\npoll = \"adaptive\"\n\
+             [node]\nid = {id}\ncpus = {cpus}\nio = \"{io}\"\npoll = \"adaptive\"\nsave_on_stop = false\n\
              data_dir = {data_dir}\n{cache}\n\
              [listen]\nresp = \"{resp}\"\nnative = \"{native}\"\npeer = \"{peer}\"\n\
              admin = \"{admin}\"\n",

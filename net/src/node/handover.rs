@@ -28,18 +28,24 @@ const QUIESCE_MAX: Duration = Duration::from_millis(250);
 const PROPAGATION: Duration = Duration::from_millis(100);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
-/// Returns when no more groups can be handed over, or after [`HANDOVER_MAX`].
-pub(super) fn run(facts: &Facts, shared: &Shared) {
-    let handover = Handover { facts, shared, deadline: Instant::now() + HANDOVER_MAX };
-    match handover.run() {
-        Some(0) => tracing::info!("handover complete: this node leads no group"),
-        Some(groups) => tracing::warn!(
+/// Returns when no more groups can be handed over, or after [`HANDOVER_MAX`]; `true` if the cluster goes on without this node.
+pub(super) fn run(facts: &Facts, shared: &Shared) -> bool {
+    let left = Handover { facts, shared, deadline: Instant::now() + HANDOVER_MAX }.run();
+    match (left, super::saving::obstacle(facts, shared)) {
+        (Some(0), _) => tracing::info!("handover complete: this node leads no group"),
+        (Some(groups), None) => {
+            tracing::info!(groups, "no node can take over these groups; they wait for this node's next start")
+        }
+        (Some(groups), Some(why)) => tracing::warn!(
             groups,
-            "no node can take over these groups; data that only this node holds in memory is lost when it exits; use \
+            "no node can take over these groups; data that only this node holds in memory is lost when it exits ({why}); use \
              `quorate safe-to-stop` before stopping a node"
         ),
-        None => tracing::warn!("handover timed out after {HANDOVER_MAX:?}; the remaining groups fail over after exit"),
+        (None, _) => {
+            tracing::warn!("handover timed out after {HANDOVER_MAX:?}; the remaining groups fail over after exit")
+        }
     }
+    left == Some(0)
 }
 
 struct Handover<'a> {

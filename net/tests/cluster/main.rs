@@ -47,6 +47,7 @@ mod restored_core;
 mod rolling_restart;
 mod sink;
 mod starting;
+mod stopping;
 mod streams;
 mod takeover;
 mod tracking;

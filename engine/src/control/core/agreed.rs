@@ -5,7 +5,7 @@ use super::leading::Proposal;
 use super::{Core, CoreOutput, Entry, EraStore, Image, Role};
 use crate::control::operation::Outcome;
 use crate::control::roster::Unwelcome;
-use crate::control::state::{Command, State};
+use crate::control::state::{Command, Resumption, State};
 use crate::ids::{GroupId, NodeId};
 use crate::time::Instant;
 
@@ -64,6 +64,15 @@ impl<S: EraStore> Core<S> {
                     self.outputs.push_back(CoreOutput::Registered { run, nonce: *nonce });
                 }
                 vec![Proposal::Registration(*node, *nonce)]
+            }
+            Entry::Command { command, .. }
+                if let Some(Resumption { run, new: nonce, .. }) = Resumption::of(command) =>
+            {
+                if let Some(run) = applied.registered {
+                    self.detector.expect_anew(run, now);
+                    self.outputs.push_back(CoreOutput::Registered { run, nonce });
+                }
+                vec![Proposal::Registration(run.node, nonce)]
             }
             Entry::Command { command: Command::Activate(activations), .. } => {
                 // What has not changed may not have been heard.

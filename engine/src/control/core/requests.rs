@@ -13,7 +13,7 @@ use crate::control::operation::{Decision, Operation, Outcome, Refusal, Scope};
 use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
 use crate::control::roster::RosterError;
-use crate::control::state::{Activation, Command, Planned, State};
+use crate::control::state::{Activation, Command, Planned, Resumption, State};
 use crate::feature::FeatureVersion;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
@@ -26,9 +26,24 @@ pub(super) struct Read {
 }
 
 impl<S: EraStore> Core<S> {
-    pub(super) fn handle_registration(&mut self, now: Instant, (node, nonce): (NodeId, u64), is_cache: bool) {
+    /// As [`CoreInput::Register`](super::CoreInput::Register), for a process that has loaded an image.
+    #[doc(hidden)]
+    pub fn handle_resumption(&mut self, now: Instant, resumption: Resumption) {
+        self.handle_registration(now, (resumption.run.node, resumption.new), false, Some(resumption));
+        self.advance(now);
+    }
+
+    pub(super) fn handle_registration(
+        &mut self,
+        now: Instant,
+        (node, nonce): (NodeId, u64),
+        is_cache: bool,
+        resumption: Option<Resumption>,
+    ) {
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
-        if FeatureVersion::of_nonce(nonce) < state.required_version() {
+        // No image is of a version 1 cluster, whose old builds would apply the command otherwise.
+        let is_foreign = resumption.is_some() && state.is_formed() && state.required_version() < FeatureVersion::V2;
+        if is_foreign || FeatureVersion::of_nonce(nonce) < state.required_version() {
             return;
         }
         if let Some(run) = state.registered(node, nonce) {
@@ -36,7 +51,9 @@ impl<S: EraStore> Core<S> {
         } else if let Some(why) = state.unwelcome(node, is_cache) {
             self.outputs.push_back(CoreOutput::Unwelcome { node, why });
         } else if leadership.proposed.insert(Proposal::Registration(node, nonce)) {
-            self.consensus.propose(self.wall.stamp(now, Command::Register { node, nonce, is_cache }));
+            // Whether it resumes is decided when the command is applied: this state may be behind.
+            let command = resumption.map_or(Command::Register { node, nonce, is_cache }, Resumption::command);
+            self.consensus.propose(self.wall.stamp(now, command));
         }
     }
 

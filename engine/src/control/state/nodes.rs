@@ -33,13 +33,9 @@ impl State {
         };
         self.last_incarnation = self.last_incarnation.max(incarnation);
         let before = self.lost();
-        self.forget_condition(node);
-        self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce) });
-        happened.push(Event::NodeUp { run: ReplicaId { node, incarnation } });
+        self.welcome(ReplicaId { node, incarnation }, nonce, happened);
         self.note_lost(&before, happened);
-        if self.roster.set_draining(node, false) {
-            happened.push(Event::DrainEnded { node });
-        }
+        self.end_drain(node, happened);
         self.roster.set_cache(node, is_cache);
         if self.groups.is_empty() && self.birth.nodes.iter().all(|node| self.nodes.contains_key(node)) {
             self.form_groups();
@@ -47,6 +43,20 @@ impl State {
         }
         self.place();
         Ok(ReplicaId { node, incarnation })
+    }
+
+    /// Gives an incarnation to the process that drew `nonce`.
+    pub(super) fn welcome(&mut self, run: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
+        let ReplicaId { node, incarnation } = run;
+        self.forget_condition(node);
+        self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce) });
+        happened.push(Event::NodeUp { run });
+    }
+
+    pub(super) fn end_drain(&mut self, node: NodeId, happened: &mut Vec<Event>) {
+        if self.roster.set_draining(node, false) {
+            happened.push(Event::DrainEnded { node });
+        }
     }
 
     /// Has each group held by as many nodes as there are replicas, if there are so many, and by none that is to hold nothing.

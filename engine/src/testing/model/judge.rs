@@ -22,11 +22,8 @@ pub(super) fn judge(tables: &mut Tables, world: &mut World, node: u16, before: u
     let after = world.process(node);
     if after != before {
         let (core, process) = (tables.cores.get(world.core), tables.processes.get(after));
-        // A replica that does not count may free the group, and by late news one that has acknowledged nothing since it counts.
-        let was = &tables.processes.get(before).view;
-        let is_uncounted =
-            !core.active().counts(process.me) || (was.group == process.view.group && was.promise < core.active().epoch);
-        let has_released = process.view.log.is_empty() && is_uncounted;
+        // A replica that does not count may free the group.
+        let has_released = process.view.log.is_empty() && !core.active().counts(process.me);
         let may_fall = has_released || (step.has_forgotten && core.has_lost());
         let fell = !may_fall && commit_fell(tables, before, after);
         let forked = is_forked(tables, world, node);

@@ -26,8 +26,12 @@ pub(super) const SOMETIMES: [&str; 5] = [
 
 const WORKLOADS: u64 = 8;
 
+pub(super) fn has_cutovers(seed: u64) -> bool {
+    CUTOVER_SEEDS.contains(&seed) || super::STOP_SEEDS.contains(&seed)
+}
+
 pub(super) fn has_versions(seed: u64) -> bool {
-    CUTOVER_SEEDS.contains(&seed) && seed % WORKLOADS == 7
+    has_cutovers(seed) && seed % WORKLOADS == 7
 }
 
 impl Plan {
@@ -42,6 +46,10 @@ impl Plan {
         (self.partitions, self.faults.losses) = (rng.u32(1..=2), None);
         self.faults.changes = Some(rng.u64(10..100) * MS);
         self.moves.iter_mut().for_each(|moves| moves.has_cutovers = true);
+        if super::STOP_SEEDS.contains(&seed) {
+            self.faults.stops = Some(rng.u64(100..600) * MS);
+            self.moves.iter_mut().for_each(|moves| moves.has_faults = true);
+        }
         // Each group takes a segment of the log.
         self.config.log_bytes *= 4;
         if has_versions(seed) {

@@ -29,6 +29,8 @@ pub(super) enum Fault {
     Flip,
     /// So many nodes lose their memory at once that groups cannot go on.
     Lose,
+    /// One node stops cleanly, or all do.
+    Stop,
 }
 
 impl Sim {
@@ -47,6 +49,7 @@ impl Sim {
             Fault::Outage => faults.outages,
             Fault::Flip => faults.flips,
             Fault::Lose => faults.losses,
+            Fault::Stop => faults.stops,
         };
         if let Some(mean) = mean {
             let at = self.now + self.rng.u64(..2 * mean);
@@ -113,6 +116,7 @@ impl Sim {
                 }
             }
             Fault::Flip => self.flip(id),
+            Fault::Stop => self.stop_cleanly(id, length),
             Fault::Lose => self.lose_memory(length),
             Fault::Clog => {
                 if let Some(replica) = self.links.peer(id, other) {

@@ -34,7 +34,7 @@ pub(super) const FORMED_NS: u64 = 400 * MS;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Moves {
-    has_faults: bool,
+    pub(super) has_faults: bool,
     /// The node that reports an overload during the chaos.
     overloaded: NodeId,
     /// Whether groups are split and merged too.

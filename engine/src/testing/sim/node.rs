@@ -13,6 +13,7 @@ use super::{End, Event, LossGen, Sim};
 use crate::config::{GroupConfig, Placement};
 use crate::control::record::Ask;
 use crate::engine::{Engine, Input};
+use crate::feature::FeatureVersion;
 use crate::group::{self, Level};
 use crate::ids::{EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::machine::answer::AnswerSink;
@@ -29,6 +30,8 @@ use crate::waiting::earlier;
 
 pub(super) struct Node {
     pub(super) incarnation: Incarnation,
+    /// What its process has registered with, at feature version 2.
+    pub(super) nonce: u64,
     /// `None`: it is down.
     pub(super) engine: Option<Engine>,
     pub(super) inbox: VecDeque<Inbound>,
@@ -60,6 +63,7 @@ impl Node {
     pub(super) fn down() -> Self {
         Self {
             incarnation: Incarnation(0),
+            nonce: 0,
             engine: None,
             inbox: VecDeque::new(),
             turn_at: None,
@@ -251,7 +255,8 @@ impl Sim {
         let number = self.next_incarnation;
         self.next_incarnation += 1;
         let alone = ReplicaId { node: id, incarnation: Incarnation(number) };
-        let me = self.register(id, number).unwrap_or(alone);
+        let resumed = self.register_saved(id, number);
+        let me = resumed.or_else(|| self.register(id, number)).unwrap_or(alone);
         self.trace(3, u64::from(id.0), me.incarnation.0);
         let slots = self.placement.slots();
         let groups = self.partitions().map(|group| match &self.core {
@@ -265,15 +270,20 @@ impl Sim {
             engine.defer_applying();
         }
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
+        self.resume(id, &mut engine);
+        let nonce = FeatureVersion::LATEST.nonce(number);
         let host = (self.plan.pipelines > 0).then(|| Host::new(id, slots, &self.plan));
-        self.nodes.insert(id, Node { incarnation: me.incarnation, engine: Some(engine), lines, host, ..Node::down() });
+        self.nodes
+            .insert(id, Node { incarnation: me.incarnation, nonce, engine: Some(engine), lines, host, ..Node::down() });
         self.spread_quorum_policy();
         for other in self.other_nodes(id) {
             self.schedule_connect(id, other);
         }
         self.want_turn(id, self.now);
         self.begin_sink(me);
-        self.start_versions(me);
+        if resumed.is_none() {
+            self.start_versions(me);
+        }
     }
 
     pub(super) fn other_nodes(&self, id: NodeId) -> Vec<NodeId> {

@@ -106,6 +106,7 @@ pub(super) struct Faults {
     pub(super) flips: Option<u64>,
     /// So many nodes lose their memory at once that groups cannot go on.
     pub(super) losses: Option<u64>,
+    pub(super) stops: Option<u64>,
 }
 
 impl Plan {
@@ -177,7 +178,7 @@ impl Plan {
         if super::MOVE_SEEDS.contains(&seed) {
             plan.add_moves(&mut Rng::with_seed(seed ^ 0xba1a_2ce0));
         }
-        if super::CUTOVER_SEEDS.contains(&seed) {
+        if super::cutovers::has_cutovers(seed) {
             plan.add_cutovers(seed, &mut Rng::with_seed(seed ^ 0x5b11_7000));
         }
         plan
@@ -333,6 +334,7 @@ impl Faults {
             outages: None,
             flips: None,
             losses: None,
+            stops: None,
         }
     }
 

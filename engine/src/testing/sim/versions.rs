@@ -81,6 +81,16 @@ impl Workload {
         (mode == Mode::Core && (VERSION_SEEDS.contains(&seed) || cutovers::has_versions(seed))).then_some(workload)
     }
 
+    pub(super) fn of_node(&mut self, id: NodeId) -> &mut Versions {
+        &mut self.processes.get_mut(&id).expect("it has started").1
+    }
+
+    /// Gives a node a new process of the same incarnation.
+    pub(super) fn renew(&mut self, id: NodeId) -> &mut Versions {
+        *self.of_node(id) = Versions::new("simulated");
+        self.of_node(id)
+    }
+
     /// Returns a line for each node, for a run that does not come to rest.
     pub(super) fn describe(&self) -> impl Iterator<Item = String> {
         self.processes.values().map(|(run, versions)| format!("{run:?}: {versions:?}"))

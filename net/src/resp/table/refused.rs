@@ -243,7 +243,7 @@ pub const REFUSED: &[RefusedFamily] = &[
     RefusedFamily { names: &["memory"], instead: "use INFO memory" },
     RefusedFamily { names: &["object"], instead: "use TYPE, STRLEN, HLEN and PTTL" },
     RefusedFamily { names: &["module"], instead: "there are no modules" },
-    RefusedFamily { names: &["shutdown"], instead: "send SIGTERM to the process" },
+    RefusedFamily { names: &["shutdown"], instead: "use `quorate stop`, or send SIGTERM to the process" },
     RefusedFamily { names: &["lolwut"], instead: "use INFO server for the version" },
 ];
 

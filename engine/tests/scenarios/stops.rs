@@ -1,0 +1,94 @@
+//! Clean stops. `tests/planted.rs` runs the stories of `rules` without each rule.
+
+mod rules;
+
+use quorate_engine::config::Config;
+use quorate_engine::ids::Slot;
+use quorate_engine::image::ImageError;
+use quorate_engine::machine::kv::Damage;
+use quorate_engine::testing::cluster::Cluster;
+use rules::{G, NODES, read, three};
+
+#[test]
+fn an_entry_that_was_acknowledged_is_kept_before_it_is_known_to_be_committed() {
+    rules::an_entry_that_was_acknowledged_is_kept_before_it_is_known_to_be_committed();
+}
+
+#[test]
+fn a_promise_is_kept() {
+    rules::a_promise_is_kept();
+}
+
+#[test]
+fn a_read_lease_that_was_granted_is_waited_for() {
+    rules::a_read_lease_that_was_granted_is_waited_for();
+}
+
+#[test]
+fn all_nodes_stop_at_any_step_of_a_split_and_lose_nothing() {
+    for steps in 0..12 {
+        let mut cluster = three();
+        cluster.split(G, Slot(8192));
+        (0..steps).for_each(|_| _ = cluster.step());
+        for stopped in NODES.map(|node| cluster.stop(node)) {
+            cluster.start_from(&stopped).unwrap();
+        }
+        cluster.run_for(300);
+        assert_eq!(read(&mut cluster), "old", "after {steps} steps");
+        cluster.check();
+    }
+}
+
+#[test]
+fn an_image_that_is_cut_off_or_changed_at_any_byte_is_refused() {
+    let mut cluster = three();
+    let whole = cluster.stop(NODES[0]);
+    for at in 0..whole.bytes.len() {
+        let [mut cut, mut flipped, mut longer] = [(); 3].map(|()| whole.clone());
+        cut.bytes.truncate(at);
+        flipped.bytes[at] ^= 1 << (at % 8);
+        longer.bytes.insert(at + 1, 0);
+        for bad in [cut, flipped, longer] {
+            let refusal = cluster.start_from(&bad);
+            assert!(matches!(refusal, Err(ImageError::Damaged(_) | ImageError::Newer(_))), "{at}: {refusal:?}");
+        }
+    }
+    cluster.start_from(&whole).unwrap();
+}
+
+#[test]
+fn a_state_that_was_damaged_in_memory_is_not_saved_but_copied_from_a_peer() {
+    let (mut cluster, node) = (three(), NODES[2]);
+    assert!(cluster.engine_mut(node).corrupt(G, b"k", Damage::Byte));
+    let stopped = cluster.stop(node);
+    cluster.start_from(&stopped).unwrap();
+    assert_eq!(cluster.peek(node, b"k"), b"");
+    cluster.run_for(300);
+    assert_eq!(cluster.peek(node, b"k"), b"old");
+}
+
+#[test]
+fn a_smaller_log_drops_applied_entries_and_refuses_to_drop_others() {
+    let (mut cluster, [leader, one, two]) = (three(), NODES);
+    let fill = |cluster: &mut Cluster| {
+        (0..40).for_each(|_| _ = cluster.set(b"filler", &[0; 1000]));
+        cluster.run_for(10);
+    };
+    fill(&mut cluster);
+    [one, two].into_iter().for_each(|node| cluster.pause(node));
+    fill(&mut cluster);
+    let (unapplied, applied) = (cluster.stop(leader), [one, two].map(|node| cluster.stop(node)));
+    let small = Config {
+        log_bytes: 16 << 10,
+        segment_bytes: 1 << 10,
+        key_bytes_max: 16,
+        value_bytes_max: 1000,
+        ..Config::default()
+    };
+    cluster.set_config(small);
+    assert!(matches!(cluster.start_from(&unapplied), Err(ImageError::LogTooSmall)));
+    applied.iter().for_each(|stopped| cluster.start_from(stopped).unwrap());
+    cluster.take_over(G, one);
+    cluster.run_for(300);
+    assert_eq!(read(&mut cluster), "old");
+}

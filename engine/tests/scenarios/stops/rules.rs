@@ -1,0 +1,80 @@
+//! One story for each thing that an image must hold beside the state.
+
+use quorate_engine::config::Config;
+use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::testing::cluster::Cluster;
+
+pub(crate) const G: GroupId = GroupId(0);
+pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+/// Node 1 leads, and `k` is `old`.
+pub(crate) fn three() -> Cluster {
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+    cluster.settle();
+    let write = cluster.set(b"k", b"old");
+    cluster.run_for(10);
+    cluster.assert_done(write);
+    cluster
+}
+
+pub(crate) fn read(cluster: &mut Cluster) -> String {
+    let read = cluster.get(b"k");
+    cluster.settle();
+    cluster.told(read)
+}
+
+fn stop_and_start(cluster: &mut Cluster, node: NodeId) {
+    let stopped = cluster.stop(node);
+    cluster.start_from(&stopped).expect("it is whole");
+}
+
+pub(crate) fn an_entry_that_was_acknowledged_is_kept_before_it_is_known_to_be_committed() {
+    let (mut cluster, [leader, holder, other]) = (three(), NODES);
+    let write = cluster.set(b"k", b"new");
+    cluster.end_turn(leader);
+    cluster.deliver_at_once(leader, holder);
+    cluster.deliver_at_once(holder, leader);
+    cluster.assert_done(write);
+    [holder, other].into_iter().for_each(|node| cluster.drop_messages(leader, node));
+    cluster.crash(leader);
+    stop_and_start(&mut cluster, holder);
+    cluster.take_over(G, other);
+    cluster.run_for(300);
+    assert_eq!(read(&mut cluster), "new");
+}
+
+pub(crate) fn a_promise_is_kept() {
+    let (mut cluster, [old, sealed, next]) = (three(), NODES);
+    [old, sealed].into_iter().for_each(|node| cluster.keep_news_from(node));
+    cluster.pause(old);
+    cluster.take_over(G, next);
+    cluster.run_for(300);
+    let write = cluster.set(b"k", b"new");
+    cluster.settle();
+    cluster.assert_done(write);
+    cluster.pause(next);
+    cluster.drop_messages(next, old);
+    stop_and_start(&mut cluster, sealed);
+    cluster.resume(old);
+    cluster.run_for(10);
+    assert_eq!(
+        cluster.status(sealed, G).state,
+        quorate_engine::GroupState::Following { leader: cluster.core().current(next) }
+    );
+}
+
+pub(crate) fn a_read_lease_that_was_granted_is_waited_for() {
+    let (mut cluster, [old, granter, next]) = (three(), NODES);
+    cluster.isolate(next);
+    cluster.run_for(200);
+    assert_eq!(read(&mut cluster), "old", "only one member has granted the lease");
+    cluster.heal();
+    cluster.isolate(old);
+    cluster.keep_news_from(old);
+    stop_and_start(&mut cluster, granter);
+    cluster.take_over(G, next);
+    cluster.run_for(10);
+    assert_eq!(cluster.record(G).active().leader, old, "it may still answer reads");
+    cluster.run_for(200);
+    assert_eq!(cluster.record(G).active().leader, next);
+}

@@ -1,0 +1,271 @@
+//! A clean stop keeps everything, and the next start needs no operator.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use flate2::read::GzDecoder;
+use nix::sys::signal::Signal;
+
+use crate::daemons::{Cluster, Shape, until};
+use crate::leases::{field, granted, text};
+use crate::load::Load;
+use crate::membership::verb;
+use crate::resp::Reply;
+
+fn ask(cluster: &Cluster, node: u16, line: &str) -> Reply {
+    until(line, || {
+        cluster.try_status(node)?;
+        let reply = cluster.connect(node).ask(&line.split(' ').collect::<Vec<_>>());
+        (!["UNAVAILABLE", "NOQUORUM", "NOTLEADER"].iter().any(|code| reply.is_error(code))).then_some(reply)
+    })
+}
+
+fn saved(cluster: &Cluster, node: u16) -> PathBuf {
+    cluster.folder().join(format!("data-{node}/saved-{node}"))
+}
+
+fn terminate(cluster: &mut Cluster, nodes: &[u16]) {
+    nodes.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGTERM));
+    nodes.iter().for_each(|node| assert!(cluster.node_mut(*node).end().success()));
+}
+
+fn start(cluster: &mut Cluster, nodes: &[u16]) {
+    nodes.iter().for_each(|node| cluster.node_mut(*node).start());
+}
+
+fn incarnation(cluster: &Cluster, node: u16) -> u64 {
+    until("it is registered", || cluster.try_status(node)?.nodes.iter().find(|entry| entry.id == node)?.incarnation)
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a folder of our own");
+    for entry in fs::read_dir(from).expect("a folder of our own").flatten() {
+        fs::copy(entry.path(), to.join(entry.file_name())).expect("a folder of our own");
+    }
+}
+
+/// Writes one of each kind of state. Returns the fencing token and the request id.
+fn write_everything(cluster: &Cluster) -> (String, String) {
+    let id = format!("{}-pay", text(&ask(cluster, 1, "REQUEST.SESSION paid")));
+    let replies = cluster.connect(1).pipeline([vec!["REQUEST.ID", &id], vec!["INCR", "paid"]].into_iter());
+    assert_eq!(replies[1], Reply::Int(1));
+    for line in [
+        "SET short Köln EX 600",
+        "HSET hash f v",
+        "WAITLIST.SUBMIT trade t1 terms NEED 1",
+        "EVENT.CONFIG {e}feed SOURCES web IDLE 600000 HOLD 600000",
+        "EVENT.ADD {e}feed 1000 p SOURCE web DO INCR {e}released",
+        "VV.DELTA stock 5",
+    ] {
+        assert!(!matches!(ask(cluster, 1, line), Reply::Error(_)), "{line}");
+    }
+    (granted(&ask(cluster, 1, "LEASE.GRANT line worker EX 600")), id)
+}
+
+fn assert_everything(cluster: &Cluster, (token, id): &(String, String)) {
+    assert_eq!(ask(cluster, 1, "GET short"), Reply::bulk("Köln"));
+    assert!(matches!(ask(cluster, 1, "TTL short"), Reply::Int(1..=600)));
+    assert_eq!((ask(cluster, 1, "HGET hash f"), ask(cluster, 1, "GET paid")), (Reply::bulk("v"), Reply::bulk("1")));
+    let replies = cluster.connect(1).pipeline([vec!["REQUEST.ID", id], vec!["INCR", "paid"]].into_iter());
+    assert_eq!(replies[1], Reply::Int(1), "a repeat has no effect");
+    assert!(ask(cluster, 1, "SET line 1").is_error("LEASEREQUIRED"));
+    assert_eq!(ask(cluster, 1, &format!("SET line 1 FENCE {token}")), Reply::ok());
+    assert_eq!(text(&field(&ask(cluster, 1, "WAITLIST.CONFIRM trade t1 desk"), "state")), "APPROVED");
+    ask(cluster, 1, "EVENT.WATERMARK {e}feed 2000 SOURCE web");
+    until("the event is released", || (ask(cluster, 1, "GET {e}released") == Reply::bulk("1")).then_some(()));
+    ask(cluster, 1, "VV.DELTA stock 2");
+    assert_eq!(ask(cluster, 1, "VV SYNC"), Reply::ok());
+    assert_eq!(field(&ask(cluster, 1, "VV.GET stock"), "value"), Reply::bulk("7"));
+    assert!(matches!(ask(cluster, 1, "CORE.SET after stop"), Reply::Int(_)), "the core takes its operations");
+}
+
+#[test]
+fn every_kind_of_state_survives_however_the_nodes_are_stopped() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).partitions(4).cpus(&[1, 2, 2]));
+    let (written, before) = (write_everything(&cluster), incarnation(&cluster, 1));
+    until("it is split", || (verb(&cluster, &["partition", "split", "1", "--wait"], 1).0 == 0).then_some(()));
+    for order in [&[&[1, 2, 3][..]][..], &[&[1], &[2], &[3]], &[]] {
+        ask(&cluster, 2, "DBSIZE");
+        order.iter().for_each(|nodes| terminate(&mut cluster, nodes));
+        if order.is_empty() {
+            let (code, output) = verb(&cluster, &["stop", "--cluster"], 2);
+            assert_eq!((code, output.lines().count()), (0, 3), "{output}");
+            (1..=3).for_each(|node| assert!(saved(&cluster, node).join("manifest").exists()));
+            terminate(&mut cluster, &[1, 2, 3]);
+        }
+        start(&mut cluster, &[3, 1, 2]);
+        (1..=3).for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
+    }
+    assert_everything(&cluster, &written);
+    assert_eq!((incarnation(&cluster, 1), cluster.loss_gen_of_a_reply(1)), (before, 0));
+    cluster.assert_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn no_acknowledged_write_is_lost_when_all_nodes_stop_under_load() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(8));
+    for _ in 0..3 {
+        let load = Load::start(cluster.client(2), 100);
+        load.advance(500);
+        terminate(&mut cluster, &[1, 2, 3]);
+        start(&mut cluster, &[1, 2, 3]);
+        (1..=3).for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
+        load.stop().assert_held(&cluster, 3);
+    }
+}
+
+#[test]
+fn the_number_of_cpus_may_change_and_a_crash_after_the_start_is_a_loss() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(5).cpus(&[2]));
+    let written = write_everything(&cluster);
+    terminate(&mut cluster, &[1]);
+    cluster.node_mut(1).start_with(&["--set", "node.cpus=1"]);
+    assert_everything(&cluster, &written);
+    cluster.node_mut(1).kill();
+    start(&mut cluster, &[1]);
+    until("the image is not used twice", || {
+        cluster.try_status(1)?;
+        matches!(cluster.connect(1).ask(&["GET", "short"]), Reply::Error(text) if text.starts_with("UNAVAILABLE missing")).then_some(())
+    });
+}
+
+#[test]
+fn a_node_without_a_cluster_configuration_runs_alone_with_the_same_line_on_every_boot() {
+    let mut cluster = Cluster::launch(&Shape::one(), &[false]);
+    let mut files = fs::read_dir(cluster.folder()).unwrap().flatten().map(|entry| entry.path());
+    let config = files.find(|path| path.extension().is_some_and(|extension| extension == "toml")).unwrap();
+    let is_kept =
+        |line: &&str| ["[", "data_dir", "resp", "native", "peer", "admin"].iter().any(|key| line.starts_with(key));
+    fs::write(&config, fs::read_to_string(&config).unwrap().lines().filter(is_kept).collect::<Vec<_>>().join("\n"))
+        .unwrap();
+    for boot in 1..=3 {
+        cluster.node_mut(1).start_with(&[]);
+        assert_eq!(ask(&cluster, 1, "INCR boots"), Reply::Int(boot));
+        terminate(&mut cluster, &[1]);
+    }
+    fs::remove_file(saved(&cluster, 1).with_file_name("core.redb")).unwrap();
+    cluster.node_mut(1).start_with(&[]);
+    assert_eq!(cluster.node_mut(1).end().code(), Some(1));
+    assert!(cluster.node(1).log().contains("put core.redb back"));
+}
+
+#[test]
+fn an_older_image_is_rejected_and_the_node_copies_from_its_peers() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    let (before, copy) = (incarnation(&cluster, 3), cluster.folder().join("copy"));
+    ask(&cluster, 1, "SET k old");
+    terminate(&mut cluster, &[3]);
+    copy_dir(&saved(&cluster, 3), &copy);
+    start(&mut cluster, &[3]);
+    assert_eq!(incarnation(&cluster, 3), before);
+    ask(&cluster, 1, "SET k new");
+    cluster.node_mut(3).kill();
+    copy_dir(&copy, &saved(&cluster, 3));
+    start(&mut cluster, &[3]);
+    assert!(incarnation(&cluster, 3) > before);
+    assert!(cluster.node(3).log().contains("the saved data is out of date"));
+    cluster.wait_for_member(1, 3);
+    cluster.assert_equal(&[1, 2, 3]);
+}
+
+#[test]
+fn a_copy_that_was_made_while_the_node_waited_for_the_core_is_refused_later() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    let copy = cluster.folder().join("copy");
+    ask(&cluster, 3, "SET k old");
+    terminate(&mut cluster, &[1, 2, 3]);
+    start(&mut cluster, &[3]);
+    until("it listens", || cluster.try_status(3));
+    terminate(&mut cluster, &[3]);
+    copy_dir(&saved(&cluster, 3), &copy);
+    start(&mut cluster, &[1, 2, 3]);
+    assert_eq!(ask(&cluster, 3, "GET k"), Reply::bulk("old"));
+    ask(&cluster, 3, "CORE.SET k new");
+    cluster.node_mut(3).kill();
+    copy_dir(&copy, &saved(&cluster, 3));
+    start(&mut cluster, &[3]);
+    assert_eq!(cluster.node_mut(3).end().code(), Some(1));
+    assert!(cluster.node(3).log().contains("a copy of data that has been used since"));
+}
+
+#[test]
+fn damaged_files_stop_the_start_with_the_file_and_the_remedy() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(2));
+    ask(&cluster, 1, "SET k v");
+    terminate(&mut cluster, &[1]);
+    let (dir, whole) = (saved(&cluster, 1), cluster.folder().join("whole"));
+    copy_dir(&dir, &whole);
+    let mut paths = fs::read_dir(&dir).unwrap().flatten().map(|entry| entry.path());
+    let (image, manifest) = (paths.find(|path| path.extension().is_some()).unwrap(), dir.join("manifest"));
+    type Damage = fn(&Path);
+    fn change(path: &Path, change: impl Fn(&mut Vec<u8>)) {
+        let mut bytes = fs::read(path).unwrap();
+        change(&mut bytes);
+        fs::write(path, bytes).unwrap();
+    }
+    let cases: [(&Path, Damage, &str); 5] = [
+        (&image, |path| change(path, |bytes| bytes[200] ^= 1), "a checksum is wrong; put back the file"),
+        (&image, |path| change(path, |bytes| bytes.truncate(300)), "it ends early"),
+        (&image, |path| fs::remove_file(path).unwrap(), "to start empty"),
+        (
+            &image,
+            |path| change(path, |bytes| bytes[8] = 2),
+            "has format 2, and this release reads format 1; start the release",
+        ),
+        (&manifest, |path| change(path, |bytes| bytes[30] ^= 1), "its checksum is wrong"),
+    ];
+    for (path, damage, message) in cases {
+        damage(path);
+        start(&mut cluster, &[1]);
+        assert_eq!(cluster.node_mut(1).end().code(), Some(1));
+        let log = cluster.node(1).log();
+        let error = log.lines().last().unwrap();
+        assert!(error.contains(message) && error.contains(&*path.to_string_lossy()), "{error}");
+        copy_dir(&whole, &dir);
+    }
+    cluster.node_mut(1).start_with(&["--set", "cluster.id=other"]);
+    assert_eq!(cluster.node_mut(1).end().code(), Some(1));
+    assert!(cluster.node(1).log().contains("it belongs to node 1 of cluster"));
+    start(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, "GET k"), Reply::bulk("v"));
+}
+
+#[test]
+fn a_node_that_cannot_save_the_only_copy_retries_until_it_can() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(2));
+    ask(&cluster, 1, "SET k v");
+    fs::write(saved(&cluster, 1), "in the way").unwrap();
+    cluster.node(1).signal(Signal::SIGTERM);
+    until("it retries", || {
+        cluster.node(1).log().contains("cannot save the data, and no other node may have it").then_some(())
+    });
+    fs::remove_file(saved(&cluster, 1)).unwrap();
+    assert!(cluster.node_mut(1).end().success());
+    start(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, "GET k"), Reply::bulk("v"));
+}
+
+#[test]
+fn no_node_is_stopped_if_one_would_not_save() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    terminate(&mut cluster, &[3]);
+    cluster.node_mut(3).start_with(&["--set", "node.save_on_stop=false"]);
+    ask(&cluster, 3, "DBSIZE");
+    let (code, error) = verb(&cluster, &["stop", "--cluster"], 1);
+    assert!(code == 1 && error.contains("node 3") && error.contains("node.save_on_stop is false"), "{error}");
+    assert_eq!(verb(&cluster, &["stop"], 2).1.trim(), "node 2 has stopped");
+    assert_eq!(ask(&cluster, 1, "SET k v"), Reply::ok());
+}
+
+#[test]
+fn data_saved_in_format_1_is_loaded_whole() {
+    let mut cluster = Cluster::launch(&Shape::one().partitions(1).set_text("cluster", "id", "fixture"), &[false]);
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v2");
+    copy_dir(&fixtures.join("saved"), &saved(&cluster, 1));
+    let mut store = File::create(saved(&cluster, 1).with_file_name("core.redb")).unwrap();
+    std::io::copy(&mut GzDecoder::new(File::open(fixtures.join("core.redb.gz")).unwrap()), &mut store).unwrap();
+    start(&mut cluster, &[1]);
+    let written = fs::read_to_string(fixtures.join("token-and-request-id")).unwrap();
+    let fixture = written.trim().split_once(' ').unwrap();
+    assert_everything(&cluster, &(fixture.0.into(), fixture.1.into()));
+}
