@@ -290,6 +290,18 @@ mod tests {
     }
 
     #[test]
+    fn fxp_4_regular_keys_spread_evenly_over_the_partitions() {
+        let (map, padding) = (SlotMap::new(8).expect("in range"), "x".repeat(64));
+        for (prefix, suffix) in [("", ""), ("acct:eu:west:", ""), ("", &*padding)] {
+            let mut counts = [0; 8];
+            for number in 0..200_000 {
+                counts[map.group_of(slot_of(format!("{prefix}{number}{suffix}").as_bytes())).0 as usize] += 1;
+            }
+            assert!(counts.iter().all(|count| *count <= 25_500), "{prefix}N{suffix}: {counts:?}");
+        }
+    }
+
+    #[test]
     fn groups_partition_all_slots_evenly() {
         for count in [1, 2, 3, 7, 8, 64, 100, 1000, 16383, 16384] {
             let map = SlotMap::new(count).expect("in range");

@@ -1,6 +1,9 @@
 //! The stream of events, and the keys that the consistent core keeps.
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
 use super::daemons::{Cluster, Shape, until};
+use super::membership::verb;
 use super::resp::{Reply, Resp};
 
 /// Three nodes that notice soon when one of them is gone.
@@ -68,6 +71,32 @@ fn smr_8_what_happens_to_a_leader_is_told_in_order_by_every_node_and_pushed_to_w
     for event in &all {
         let Reply::Push(items) = watching.receive() else { panic!("no push") };
         assert_eq!((&items[0], named(&items[1])), (&Reply::bulk("core-event"), event.clone()));
+    }
+}
+
+#[test]
+fn cor_6_a_thousand_watchers_get_every_change_of_the_map_in_order() {
+    // The soft limit is often 1,024.
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
+    let cluster = Cluster::start(&Shape::three().core(&[1]).partitions(1));
+    let from = events(&mut cluster.connect(2), 1).len() as i64 + 1;
+    let watch = |_| {
+        let mut watcher = cluster.connect(2);
+        watcher.ask(&["HELLO", "3"]);
+        assert_eq!(watcher.ask(&["CORE", "EVENTS", "FROM", &from.to_string(), "PUSH"]), Reply::ok());
+        watcher
+    };
+    let watchers: Vec<Resp> = (0..1000).map(watch).collect();
+    until("it is split", || (verb(&cluster, &["partition", "split", "0", "--wait"], 2).0 == 0).then_some(()));
+    let changes = until("the cutover is an event", || {
+        Some(events(&mut cluster.connect(2), from)).filter(|all| all.iter().any(|(_, name)| name == "cutover"))
+    });
+    for mut watcher in watchers {
+        for change in &changes {
+            let Reply::Push(items) = watcher.receive() else { panic!("no push") };
+            assert_eq!(&named(&items[1]), change);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::consistent_core::{core_info, core_verb};
 use super::daemons::{Cluster, Shape, until};
+use super::membership::verb;
 use super::resp::Reply;
 
 /// Five nodes that all hold the one group, three of them the core.
@@ -121,4 +122,27 @@ fn cor_5_a_process_that_a_restored_core_knows_nothing_of_ends() {
     assert!(cluster.node(5).log().contains("this incarnation has been superseded"), "{}", cluster.node(5).log());
     cluster.node_mut(5).start();
     wait_for_registration(&cluster, 5, 3);
+}
+
+#[test]
+fn a_core_that_is_restored_from_before_a_split_learns_of_it_from_the_nodes() {
+    let mut cluster = Cluster::start(&five().set("balance", "auto", false));
+    assert_eq!(cluster.connect(4).ask(&["SET", "a", "1"]), Reply::ok());
+    cluster.node_mut(1).kill();
+    until("node 1 is no member", || (!cluster.try_status(4)?.groups[0].members.contains(&1)).then_some(()));
+    until("it is drained", || (verb(&cluster, &["drain", "1"], 4).0 == 0).then_some(()));
+    until("it is split", || (verb(&cluster, &["partition", "split", "0", "--wait"], 4).0 == 0).then_some(()));
+    assert_eq!(cluster.connect(4).ask(&["SET", "b", "2"]), Reply::ok());
+    until("node 4 holds it", || (cluster.connect(4).ask(&["CACHE.PEEK", "b"]) == Reply::bulk("2")).then_some(()));
+    lose(&mut cluster, &[2, 3]);
+    cluster.node_mut(1).start_with(&["--restore"]);
+    wait_for_restoration(&cluster);
+    until("the core has adopted the map", || {
+        verb(&cluster, &["events", "--json"], 1).1.contains("cutover").then_some(())
+    });
+    until("the loss is accepted", || (core_verb(&cluster, &["accept-loss", "--all"], 4).0 == 0).then_some(()));
+    for (key, value) in [("a", "1"), ("b", "2")] {
+        until("it is served", || (cluster.connect(1).ask(&["GET", key]) == Reply::bulk(value)).then_some(()));
+    }
+    assert_eq!(cluster.status(1).groups.len(), 2);
 }

@@ -92,7 +92,7 @@ fn cli(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn a_restarted_node_is_not_ready_while_only_its_earlier_incarnation_is_a_member() {
-    let mut cluster = Cluster::start(&Shape::three());
+    let mut cluster = Cluster::start(&Shape::three().set("node", "save_on_stop", false));
     stop(&mut cluster, 3);
     // The leader cannot send it anything.
     cluster.node(1).pause();

@@ -4,6 +4,10 @@ use nix::sys::signal::Signal;
 
 use super::*;
 
+fn without_saving() -> Shape {
+    Shape::three().set("node", "save_on_stop", false)
+}
+
 fn stop_all(cluster: &mut Cluster) {
     (1..=3).for_each(|node| cluster.node(node).signal(Signal::SIGTERM));
     (1..=3).for_each(|node| assert!(cluster.node_mut(node).end().success()));
@@ -22,10 +26,32 @@ fn accept_loss(cluster: &Cluster) {
 }
 
 #[test]
+fn the_database_follows_a_cluster_that_resumes_after_a_clean_stop() {
+    let database = Database::start();
+    for address in database.iter().map(Database::address).chain([String::from("redb")]) {
+        let mut cluster = Cluster::start(&Shape::three().partitions(4).set_text("sink", "database", &address));
+        fill(&mut cluster.connect(1), 100);
+        stop_all(&mut cluster);
+        (1..=3).for_each(|node| cluster.node_mut(node).start());
+        until("it serves", || (Resp::try_connect(&cluster.resp(1))?.ask(&["DBSIZE"]) == Reply::Int(100)).then_some(()));
+        assert_loads(&cluster, 100);
+        fill(&mut cluster.connect(1), 300);
+        cluster.assert_equal(&[1, 2, 3]);
+        stop_all(&mut cluster);
+        (1..=3).for_each(|node| {
+            std::fs::remove_dir_all(cluster.folder().join(format!("data-{node}/saved-{node}"))).unwrap()
+        });
+        start_all(&mut cluster);
+        accept_loss(&cluster);
+        assert_loads(&cluster, 300);
+    }
+}
+
+#[test]
 fn one_command_restores_a_cluster_that_was_stopped_all_at_once() {
     let database = Database::start();
     for address in database.iter().map(Database::address).chain([String::from("redb")]) {
-        let shape = Shape::three().cpus(&[2, 1, 1]).partitions(20).set_text("sink", "database", &address);
+        let shape = without_saving().cpus(&[2, 1, 1]).partitions(20).set_text("sink", "database", &address);
         let mut cluster = Cluster::start(&shape);
         // More than one page in one slot.
         let keys: Vec<String> = (0..600).map(|number| format!("{{tag}}{number}")).collect();
@@ -44,7 +70,7 @@ fn one_command_restores_a_cluster_that_was_stopped_all_at_once() {
 
 #[test]
 fn a_load_is_not_finished_while_the_only_file_is_unavailable() {
-    let mut cluster = Cluster::start(&Shape::three().set_text("sink", "database", "redb"));
+    let mut cluster = Cluster::start(&without_saving().set_text("sink", "database", "redb"));
     fill(&mut cluster.connect(1), 10);
     cluster.assert_equal(&[1, 2, 3]);
     stop_all(&mut cluster);
