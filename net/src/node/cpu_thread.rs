@@ -2,9 +2,9 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 
+use crossbeam::channel::{Receiver, Sender, bounded};
 use quorate_engine::ids::CpuId;
 
 use super::StartError;
@@ -30,9 +30,9 @@ impl CpuThread {
         cpu: CpuId,
         open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
     ) -> Result<Self, StartError> {
-        let ((tell_opened, opened), (tell_loaded, loaded)) = (mpsc::channel(), mpsc::channel());
-        let ((tell_stopped, stopped), (tell_saved, saved)) = (mpsc::channel(), mpsc::channel());
-        let ((load, to_load), (save, to_save)) = (mpsc::channel(), mpsc::channel::<(PathBuf, u64)>());
+        let ((tell_opened, opened), (tell_loaded, loaded)) = (bounded(1), bounded(1));
+        let ((tell_stopped, stopped), (tell_saved, saved)) = (bounded(1), bounded(1));
+        let ((load, to_load), (save, to_save)) = (bounded(1), bounded::<(PathBuf, u64)>(1));
         let thread = std::thread::Builder::new().name(format!("cpu-{cpu}")).spawn(move || {
             let mut driver = match open() {
                 Ok(driver) => driver,
