@@ -153,6 +153,10 @@ impl Awaiting {
         self.expected.len() + self.written.held_len() + self.settled.held_len()
     }
 
+    fn holds(&self, group: GroupId) -> bool {
+        self.written.holds(group) || self.settled.holds(group)
+    }
+
     /// Returns when the next answer is given up.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         [&self.written, &self.settled].into_iter().filter_map(Barrier::next_deadline).min()
@@ -433,7 +437,8 @@ impl Cpu {
                         Right { epoch, loss_gen: front.router.table().loss_gen(group), is_leader: served.is_some() };
                     sink.take(front.now, engine, group, right);
                 }
-                None if sink.through(group).is_some() => {
+                // A write that was appended here may be committed after the leadership has moved.
+                None if sink.through(group).is_some() || front.awaiting.holds(group) => {
                     sink.leave(group);
                     front.give_up_writing(Some(group));
                 }
