@@ -330,9 +330,19 @@ pub fn choose(bug: u32) {
 #[must_use]
 pub fn is(bug: u32) -> bool {
     debug_assert!(
-        [&ALL[..], ADDED, &rule::ALL, &coherence::ALL, &ordering::ALL, quorum::ALL, router::ALL, moves::ALL]
-            .iter()
-            .any(|all| all.contains(&bug)),
+        [
+            &ALL[..],
+            ADDED,
+            &rule::ALL,
+            &coherence::ALL,
+            &ordering::ALL,
+            quorum::ALL,
+            router::ALL,
+            moves::ALL,
+            &resuming::ALL
+        ]
+        .iter()
+        .any(|all| all.contains(&bug)),
         "{bug} is not listed"
     );
     CHOSEN.load(Ordering::Relaxed) == bug

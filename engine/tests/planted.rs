@@ -33,8 +33,8 @@ const SEEDS: u64 = 20_000;
 /// Bugs, and the seed that each of them was found with last. The search begins there: whatever changes in the engine has seeds tell other
 /// stories, and where to begin next time is printed.
 const FOUND: [(u32, u64); 27] = [
-    (1, 17),
-    (3, 17),
+    (1, 37),
+    (3, 22),
     (4, 58),
     (5, 104),
     (6, 5),
@@ -51,7 +51,7 @@ const FOUND: [(u32, u64); 27] = [
     (24, 851),
     (26, 14),
     (28, 5),
-    (30, 3_000_000),
+    (30, 3_000_002),
     (31, 681),
     (32, 3),
     (36, 53),
@@ -91,20 +91,20 @@ const STORIES: [(u32, fn()); 17] = [
 ];
 
 /// Rules of quorum reads: those that the simulator detects, and the others.
-const QUORUM_FOUND: [(u32, u64); 1] = [(quorum::NO_LEASE, 5_000_596)];
+const QUORUM_FOUND: [(u32, u64); 1] = [(quorum::NO_LEASE, 5_000_798)];
 const QUORUM_STORIES: [(u32, fn()); 2] = [
     (quorum::LATER_ECHO, deposed::a_slow_clock_and_replayed_acks_confirm_nothing),
     (quorum::NEXT_MEMBERS, deposed::old_members_confirm_nothing_while_an_activation_is_unanswered),
 ];
 
 const ROUTER: [(u32, u64); 3] = [
-    (router::WRITE_RESENT, 6_000_000),
+    (router::WRITE_RESENT, 6_000_001),
     (router::READ_IGNORES_WRITES, 6_000_000),
     (router::READ_INDEX_IGNORED, 6_000_000),
 ];
 
 const MOVES: [(u32, u64); 3] =
-    [(moves::RELEASED_EARLY, 7_000_000), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_002)];
+    [(moves::RELEASED_EARLY, 7_000_002), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_002)];
 const CUTOVER_STORIES: [(u32, fn()); 3] = [
     (moves::CUTOVER_BY_QUORUM, cutovers::a_cutover_waits_for_every_member),
     (moves::DEADLINES_NOT_DELAYED, cutovers::a_merge_keeps_the_time_that_keys_have_left),
