@@ -96,6 +96,8 @@ struct Layout<'a> {
     leaders: Counts,
     /// By node: how many groups it leads in an even layout that is nearest to the first one.
     leader_quotas: Vec<usize>,
+    /// The same for replicas.
+    replica_quotas: Vec<usize>,
 }
 
 struct Group<'a> {
@@ -127,6 +129,16 @@ impl Counts {
     fn descending(&self) -> impl Iterator<Item = usize> {
         self.ascending.iter().rev().map(|(_, node)| *node)
     }
+
+    /// Returns the nearest counts that are even among the nodes that take more.
+    fn quotas(&self, takes: impl Fn(usize) -> bool) -> Vec<usize> {
+        let able: Vec<usize> = self.descending().filter(|node| takes(*node)).collect();
+        let (total, mut quotas) = (able.iter().map(|node| self.of[*node]).sum::<usize>(), self.of.clone());
+        for (rank, node) in able.iter().enumerate() {
+            quotas[*node] = total / able.len() + usize::from(rank < total % able.len());
+        }
+        quotas
+    }
 }
 
 impl<'a> Layout<'a> {
@@ -151,12 +163,9 @@ impl<'a> Layout<'a> {
         let domains = (0..holders.len()).map(|node| [domain(node, 0), domain(node, 1)]).collect();
         let replicas = Counts::new(holders.len(), groups.iter().flat_map(|group| group.nodes.iter().copied()));
         let leaders = Counts::new(holders.len(), groups.iter().filter_map(|group| group.leader));
-        let able: Vec<usize> = leaders.descending().filter(|node| holders[*node].takes_leaders).collect();
-        let (led, mut leader_quotas) = (able.iter().map(|node| leaders.of[*node]).sum::<usize>(), leaders.of.clone());
-        for (rank, node) in able.iter().enumerate() {
-            leader_quotas[*node] = led / able.len() + usize::from(rank < led % able.len());
-        }
-        Self { holders, domains, groups, held, replicas, leaders, leader_quotas }
+        let leader_quotas = leaders.quotas(|node| holders[node].takes_leaders);
+        let replica_quotas = replicas.quotas(|node| holders[node].takes_replicas);
+        Self { holders, domains, groups, held, replicas, leaders, leader_quotas, replica_quotas }
     }
 
     /// Returns with how many of `nodes`, apart from `except`, `node` shares its zone and its host.
@@ -223,7 +232,11 @@ impl<'a> Layout<'a> {
                 }
                 let Some(group) = known.or_else(|| self.best_replica(unit, from, to)) else { continue };
                 hops.insert(from, [group, from, to]);
-                if counts[from] >= counts[sink] + 2 {
+                // A node that will not end up with too many keeps the copy that it has begun.
+                let must_give = unit != Unit::UncopiedReplica
+                    || !self.takes(unit, from)
+                    || counts[from] > self.replica_quotas[from];
+                if counts[from] >= counts[sink] + 2 && must_give {
                     return Ok(core::iter::successors(hops.get(&from), |[.., to]| hops.get(to)).copied().collect());
                 }
                 queue.extend(self.takes(unit, from).then_some(from));

@@ -71,6 +71,18 @@ fn growing_from_three_nodes_to_five_moves_two_leaders_and_nine_replicas() {
 }
 
 #[test]
+fn a_copy_in_progress_is_not_redirected_while_its_target_needs_replicas() {
+    let mut groups = founded(3, 8, 3);
+    for (group, from, to) in [(2, 2, 4), (3, 2, 5), (4, 1, 4), (5, 2, 4), (6, 1, 5), (7, 1, 4)] {
+        groups[group].nodes.iter_mut().filter(|node| node.0 == from).for_each(|node| *node = NodeId(to));
+        groups[group].leader = Some(NodeId(3));
+    }
+    groups[2].uncopied = vec![NodeId(4)];
+    let moves = plan(&holders(5, 0), &groups);
+    assert_eq!(moves.iter().filter_map(|step| Some(step.replica?.from.0)).collect::<Vec<_>>(), [3; 3]);
+}
+
+#[test]
 fn a_restarted_node_gets_leaders_and_nothing_is_copied() {
     let (holders, mut groups) = (holders(3, 0), founded(3, 64, 3));
     groups.iter_mut().zip([1, 2].into_iter().cycle()).for_each(|(group, node)| group.leader = Some(NodeId(node)));
