@@ -28,6 +28,7 @@ mod load;
 mod prefetch;
 mod quorums;
 mod read_index;
+pub(crate) mod recorder;
 mod saving;
 mod versions;
 
@@ -136,6 +137,8 @@ pub struct Engine {
     cache: Option<Cache>,
     /// Groups that have ended a turn since they were asked for, if anybody asks.
     followed: Option<Vec<usize>>,
+    /// The same for the write-ahead log.
+    turned: Option<Vec<usize>>,
     /// What other threads may answer, by position; empty if there are none.
     offers: Vec<Offers>,
 }
@@ -189,6 +192,8 @@ impl Engine {
             busy: Vec::new(),
             timers,
             quorums: SharedQuorums::default(),
+            is_sync: false,
+            is_disk_stalled: false,
         };
         let mut positions: ByGroup<Option<usize>> = ByGroup::new(successors_from.0);
         for (position, group) in groups.iter().enumerate() {
@@ -216,6 +221,7 @@ impl Engine {
             scrub: Scrub::default(),
             garbage: Garbage::default(),
             followed: None,
+            turned: None,
             offers: Vec::new(),
         };
         for position in 0..engine.groups.len() {
@@ -301,9 +307,7 @@ impl Engine {
                 offers.review(&self.shared, now, &self.groups[position]);
             }
             self.set_alarm(position);
-            if let Some(followed) = &mut self.followed {
-                followed.push(position);
-            }
+            self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
@@ -330,7 +334,10 @@ impl Engine {
     /// Whether a turn has something to end.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.dirty.is_empty() || !self.garbage.is_empty() || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
+        !self.dirty.is_empty()
+            || !self.garbage.is_empty()
+            || !self.shared.outputs.is_empty()
+            || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
 
     /// Refuses all who wait for something else than the log: a host that ends would have to wait as long as they do.
@@ -353,7 +360,7 @@ impl Engine {
 
     /// Returns the groups that the core believes to be led from here, and that are not: their leader was deposed, or has had
     /// no quorum for the length of a read lease though something waits for it: requests, or members it cannot reach. And those
-    /// that cannot be led from here, whoever does, as the state of their replica is wrong.
+    /// that cannot be led from here, whoever does, as the state of their replica is wrong or the disk has stalled.
     pub fn unled(&self, now: Instant) -> impl Iterator<Item = GroupId> {
         self.groups.iter().filter(move |group| group.is_unled(&self.shared, now)).map(Group::id)
     }

@@ -6,6 +6,7 @@
 
 mod admission;
 mod applying;
+mod backup;
 mod caches;
 mod candidate;
 mod change;
@@ -63,7 +64,7 @@ pub(crate) use offers::Offers;
 pub(crate) use quorums::SharedQuorums;
 pub(crate) use read_index::ReadIndex;
 pub(crate) use reading::Reading;
-pub(crate) use saving::SavedGroup;
+pub(crate) use saving::{Description, Marks, SavedGroup};
 
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
 
@@ -97,6 +98,10 @@ pub(crate) struct Shared {
     pub(crate) notices: crate::replication::notices::Notices,
     /// Every group that the engine was created with has a lower id, and no successor has.
     pub(crate) successors_from: GroupId,
+    /// Whether a leader counts its own copy only when the write-ahead log has it.
+    pub(crate) is_sync: bool,
+    /// Whether the write-ahead log has taken nothing for as long as a request may wait.
+    pub(crate) is_disk_stalled: bool,
 }
 
 /// What a timer is about.
@@ -189,7 +194,7 @@ pub(crate) struct Group {
     news: Option<News>,
     /// Whether its pending change is the group's last one.
     is_closing: bool,
-    /// The index behind which the group's log begins, if this replica was seeded from the group's sources.
+    /// The index behind which the group's log begins, if this replica was seeded from the group's sources or a backup.
     seeded_at: Option<LogIndex>,
     /// Whether the news ask for something that was not done yet.
     has_news: bool,
@@ -597,13 +602,13 @@ impl Group {
 
     /// Whether its oldest segment can go.
     pub(crate) fn can_release(&self) -> bool {
-        self.replica.log.can_release_oldest(self.replica.applied.index)
+        self.replica.log.can_release_oldest(self.replica.releasable())
             || self.installing().is_some_and(|copy| copy.log.can_release_oldest(copy.applied.index))
     }
 
     /// Gives up its oldest segment.
     pub(crate) fn release_oldest(&mut self, pool: &mut Pool) {
-        if self.replica.log.release_oldest(pool, self.replica.applied.index) > 0 {
+        if self.replica.log.release_oldest(pool, self.replica.releasable()) > 0 {
             return;
         }
         if let Role::Follower(follower) = &mut self.role {
@@ -613,7 +618,7 @@ impl Group {
 
     /// Whether its log is there, and could go as a whole.
     pub(crate) fn is_all_applied(&self) -> bool {
-        self.replica.log.len_bytes() > 0 && self.replica.log.last() == self.replica.applied.index
+        self.replica.log.len_bytes() > 0 && self.replica.log.last() == self.replica.releasable()
     }
 
     /// Gives up its log, all of which is applied.
@@ -631,7 +636,7 @@ impl Group {
     /// See [`Engine::unled`](crate::engine::Engine::unled).
     pub(crate) fn is_unled(&self, shared: &Shared, now: Instant) -> bool {
         let Some(news) = &self.news else { return false };
-        if self.diverged.is_some() {
+        if self.diverged.is_some() || shared.is_disk_stalled {
             return true;
         }
         if news.active.leader_replica() != Some(shared.me) || planted::is(8) {
@@ -648,6 +653,10 @@ impl Group {
     /// Whether `me` is an active member whose state is not known to be wrong.
     pub(crate) fn is_sound_member(&self, me: ReplicaId) -> bool {
         self.diverged.is_none() && self.news.as_ref().is_none_or(|news| news.active.counts(me))
+    }
+
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.diverged.is_some()
     }
 
     pub(crate) fn leads(&self) -> bool {

@@ -17,8 +17,6 @@ pub mod entry;
 pub mod feature;
 mod group;
 pub mod ids;
-#[doc(hidden)]
-pub mod image;
 mod lazy_box;
 mod links;
 pub mod log;
@@ -42,6 +40,8 @@ pub mod testing;
 pub mod time;
 pub mod versions;
 pub mod waiting;
+#[doc(hidden)]
+pub mod wal;
 pub mod wheel;
 
 pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing};

@@ -1,5 +1,7 @@
 //! What the engine asks its host to do. Plain data: nothing here performs anything.
 
+mod withheld;
+
 use core::time::Duration;
 use std::collections::VecDeque;
 
@@ -13,6 +15,8 @@ use crate::message::{
 use crate::replication::comparison::Window;
 use crate::sync::pool::Pool;
 use crate::time::{Instant, LogTime};
+
+pub(crate) use withheld::Withheld;
 
 /// Names a request of the host; comes back with its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -340,6 +344,8 @@ pub(crate) struct OutputQueue {
     queue: VecDeque<Queued>,
     /// Answers and chunks; cleared when the queue is empty.
     arena: Vec<u8>,
+    /// Set if some messages wait for the write-ahead log.
+    withheld: Option<VecDeque<Withheld>>,
 }
 
 /// A range of the arena.
@@ -432,7 +438,6 @@ pub(crate) enum Ended {
 
 impl OutputQueue {
     /// Whether all outputs were taken.
-    #[cfg(feature = "testing")]
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
@@ -468,7 +473,12 @@ impl OutputQueue {
     }
 
     pub(crate) fn small(&mut self, to: ReplicaId, group: GroupId, epoch: Epoch, message: SmallMessage) {
-        self.queue.push_back(Queued::Small { to, group, epoch, message });
+        match &mut self.withheld {
+            Some(withheld) if Withheld::is_needed(&message) => {
+                withheld.push_back(Withheld::small(to, group, epoch, message))
+            }
+            Some(_) | None => self.queue.push_back(Queued::Small { to, group, epoch, message }),
+        }
     }
 
     /// Sends a candidate the entries behind `prev` through `last`.
@@ -519,6 +529,9 @@ impl OutputQueue {
         sealed: Sealed<'static>,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
+        if let Some(withheld) = &mut self.withheld {
+            return withheld.push_back(Withheld::sealed(to, group, epoch, sealed, write));
+        }
         let renewals = self.write(write);
         self.queue.push_back(Queued::Sealed { to, group, epoch, sealed, renewals });
     }

@@ -286,6 +286,23 @@ pub mod resuming {
     pub const ALL: [u32; 3] = [TAIL_NOT_SAVED, PROMISE_NOT_SAVED, GRANTS_NOT_SAVED];
 }
 
+/// Bugs of the write-ahead log. The simulator or a scenario detects each (`tests/planted.rs`).
+pub mod durability {
+    /// A follower acknowledges what it has not synced.
+    pub const ACK_BEFORE_SYNC: u32 = 33;
+    /// A failed fsync is repeated, and believed when it succeeds.
+    pub const FSYNC_RETRIED: u32 = 34;
+    /// A leader commits what only its followers have synced.
+    pub const LEADER_NOT_SYNCED: u32 = 1101;
+    /// A process relies on the last batch that it has read, which a failed fsync may have left in the page cache only.
+    pub const PAGE_CACHE_TRUSTED: u32 = 1102;
+    /// Damage inside the log is taken for a torn tail.
+    pub const DAMAGE_IS_A_TAIL: u32 = 35;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[ACK_BEFORE_SYNC, FSYNC_RETRIED, LEADER_NOT_SYNCED, PAGE_CACHE_TRUSTED, DAMAGE_IS_A_TAIL];
+}
+
 /// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
 pub mod quorum {
     /// A read lease does not replace the confirmation.
@@ -339,7 +356,8 @@ pub fn is(bug: u32) -> bool {
             quorum::ALL,
             router::ALL,
             moves::ALL,
-            &resuming::ALL
+            &resuming::ALL,
+            durability::ALL
         ]
         .iter()
         .any(|all| all.contains(&bug)),

@@ -48,6 +48,8 @@ pub(crate) struct Replica {
     pub(crate) notes: Notes,
     /// What became of the entries that are in its log.
     pub(crate) effects: Effects,
+    /// How far the write-ahead log has the same entries; `None` if it does not have this replica.
+    pub(crate) recorded: Option<LogIndex>,
 }
 
 /// What became of an append.
@@ -71,6 +73,7 @@ impl Replica {
             time: LogTime(0),
             notes: Notes::default(),
             effects: Effects::default(),
+            recorded: None,
         }
     }
 
@@ -84,6 +87,7 @@ impl Replica {
             time,
             notes: Notes::default(),
             effects: Effects::behind(base.index),
+            recorded: None,
         }
     }
 
@@ -92,7 +96,7 @@ impl Replica {
         let mut notes = Notes::default();
         notes.note(base.index, state.digest());
         let (log, effects) = (Log::starting_after(owner, base), Effects::behind(base.index));
-        Self { log, state, commit: base.index, applied: base, time, notes, effects }
+        Self { log, state, commit: base.index, applied: base, time, notes, effects, recorded: None }
     }
 
     /// Whether the log is equal, through `prev`, to that of whoever holds `prev` and may lead.
@@ -126,6 +130,7 @@ impl Replica {
             if id.index > base.index && self.log.epoch_at(pool, id.index) != Some(id.epoch) {
                 assert!(id.index > self.commit, "I2: {id} conflicts below commit {}", self.commit);
                 self.log.cut(pool, id.index);
+                self.recorded = self.recorded.map(|recorded| recorded.min(id.index.previous()));
                 break;
             }
             (last, fresh) = (id.index, entries.rest());
@@ -160,6 +165,11 @@ impl Replica {
     /// Whether another entry is committed at the index of this one.
     pub(crate) fn contradicts(&self, pool: &Pool, id: EntryId) -> bool {
         id.index <= self.commit && self.log.epoch_at(pool, id.index).is_some_and(|epoch| epoch != id.epoch)
+    }
+
+    /// Returns the last entry that may leave the log.
+    pub(crate) fn releasable(&self) -> LogIndex {
+        self.recorded.map_or(self.applied.index, |recorded| recorded.min(self.applied.index))
     }
 
     /// Raises the commit index to `through`, as far as the log goes.
@@ -225,7 +235,7 @@ impl Replica {
         core::mem::swap(&mut self.notes, &mut copy.notes);
         core::mem::swap(&mut self.effects, &mut copy.effects);
         self.keep_renewals(&mut copy);
-        (self.applied, self.time) = (copy.applied, copy.time);
+        (self.applied, self.time, self.recorded) = (copy.applied, copy.time, None);
         self.advance_commit(copy.commit);
         copy
     }

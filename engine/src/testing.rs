@@ -2,12 +2,13 @@
 
 pub mod cluster;
 pub mod database;
+pub mod disk;
 pub mod history;
-pub mod image_input;
 pub mod log_model;
 pub mod model;
 mod parcel;
 pub mod sim;
 pub mod store;
 pub mod versions;
+pub mod wal_input;
 pub mod wheel_model;

@@ -85,7 +85,11 @@ struct Node {
     roster: BTreeSet<NodeId>,
     /// The latest known incarnation of each node. Earlier ones are replaced, and their messages ignored.
     latest: BTreeMap<NodeId, Incarnation>,
-    outputs: VecDeque<Output>,
+    /// Each with the last arrival before it.
+    outputs: VecDeque<(u64, Output)>,
+    journal: Option<saving::Journal>,
+    /// The number of the last proposal that was sent.
+    last_proposal: u64,
     pacing: Pacing,
     stats: Stats,
     /// Requests that have not been answered.
@@ -249,7 +253,8 @@ impl Versions {
     /// Takes the next thing to do.
     #[inline]
     pub fn next_output(&mut self) -> Option<Output> {
-        self.node.outputs.pop_front()
+        let visible = self.node.visible_through();
+        self.node.outputs.pop_front_if(|(arrival, _)| *arrival <= visible).map(|(_, output)| output)
     }
 
     /// Returns when [`Versions::end_turn`] must be called if nothing else happens.
@@ -261,7 +266,7 @@ impl Versions {
     /// Whether no write is pending and no request waits, so that stopping loses nothing.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.node.stats.pending_writes == 0 && self.node.waiting == 0
+        self.node.stats.pending_writes == 0 && self.node.waiting == 0 && self.is_synced()
     }
 
     /// Returns the counters.
@@ -314,7 +319,10 @@ impl Versions {
 impl Node {
     fn note_incarnation(&mut self, replica: ReplicaId) {
         let latest = self.latest.entry(replica.node).or_default();
-        *latest = replica.incarnation.max(*latest);
+        if *latest < replica.incarnation {
+            *latest = replica.incarnation;
+            self.record_incarnation(replica);
+        }
     }
 
     fn is_replaced(&self, replica: ReplicaId) -> bool {
@@ -324,11 +332,11 @@ impl Node {
     fn send(&mut self, to: ReplicaId, group: GroupId, message: &Message) {
         let message = Kind::Message.encode(b"", message);
         self.stats.sent_bytes += message.command().encoded_len() as u64;
-        self.outputs.push_back(Output::Send { to, group, message });
+        self.outputs.push_back((self.stats.arrivals, Output::Send { to, group, message }));
     }
 
     fn reply(&mut self, token: Token, applied: EntryId, result: Result<Vec<u8>, Error>) {
         self.waiting -= 1;
-        self.outputs.push_back(Output::Reply { token, applied, result });
+        self.outputs.push_back((self.stats.arrivals, Output::Reply { token, applied, result }));
     }
 }

@@ -19,7 +19,7 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
-use quorate_engine::planted::{ADDED, ALL, choose, coherence, moves, quorum, resuming, router};
+use quorate_engine::planted::{ADDED, ALL, choose, coherence, durability, moves, quorum, resuming, router};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
@@ -116,6 +116,16 @@ const STOP_STORIES: [(u32, fn()); 3] = [
     (resuming::PROMISE_NOT_SAVED, stops::a_promise_is_kept),
     (resuming::GRANTS_NOT_SAVED, stops::a_read_lease_that_was_granted_is_waited_for),
 ];
+
+/// Bugs of the write-ahead log, with their seeds or stories.
+const WAL_FOUND: [(u32, u64); 4] = [
+    (durability::ACK_BEFORE_SYNC, 10_000_000),
+    (durability::FSYNC_RETRIED, 10_000_000),
+    (durability::LEADER_NOT_SYNCED, 10_000_000),
+    (durability::PAGE_CACHE_TRUSTED, 10_000_000),
+];
+const WAL_STORIES: [(u32, fn()); 1] =
+    [(durability::DAMAGE_IS_A_TAIL, stops::damage_inside_a_log_is_not_taken_for_a_torn_tail)];
 
 /// Found by a test of the transport, which is no part of the engine.
 const TRANSPORT: u32 = 45;
@@ -387,8 +397,14 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
     let mut wrong = Vec::new();
     // What fails says so at length, and is meant to.
     std::panic::set_hook(Box::new(|_| ()));
-    for (bug, first) in
-        FOUND.into_iter().chain(COHERENCE).chain(VERSIONS).chain(QUORUM_FOUND).chain(ROUTER).chain(MOVES)
+    for (bug, first) in FOUND
+        .into_iter()
+        .chain(COHERENCE)
+        .chain(VERSIONS)
+        .chain(QUORUM_FOUND)
+        .chain(ROUTER)
+        .chain(MOVES)
+        .chain(WAL_FOUND)
     {
         choose(bug);
         let found = (first..first + SEEDS).find(|seed| fails_with(*seed));
@@ -400,7 +416,9 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
             Some(_) => {}
         }
     }
-    for (bug, story) in STORIES.into_iter().chain(QUORUM_STORIES).chain(CUTOVER_STORIES).chain(STOP_STORIES) {
+    for (bug, story) in
+        STORIES.into_iter().chain(QUORUM_STORIES).chain(CUTOVER_STORIES).chain(STOP_STORIES).chain(WAL_STORIES)
+    {
         choose(bug);
         let has_found = fails(&story);
         choose(0);
@@ -442,4 +460,9 @@ fn every_bug_of_moves_is_accounted_for() {
 #[test]
 fn every_bug_of_a_clean_stop_is_accounted_for() {
     assert_eq!(STOP_STORIES.map(|(bug, _)| bug), resuming::ALL);
+}
+
+#[test]
+fn every_bug_of_the_write_ahead_log_is_accounted_for() {
+    assert_eq!([&WAL_FOUND.map(|(bug, _)| bug)[..], &WAL_STORIES.map(|(bug, _)| bug)].concat(), durability::ALL);
 }

@@ -6,6 +6,7 @@
 //!
 //! A verb that is not built is not here, and so not in `--help`.
 
+mod backup;
 pub mod config;
 pub mod core;
 pub mod demo;
@@ -18,6 +19,7 @@ pub mod ingest;
 mod partition;
 pub mod replay;
 pub mod replay_options;
+mod restore;
 mod safe_to_stop;
 mod secrets;
 mod sink;
@@ -54,6 +56,10 @@ enum Verb {
     Start(start::Arguments),
     /// Stop a node or the whole cluster, and keep the data for the next start
     Stop(stop::Arguments),
+    /// Copy a running cluster into a directory, or verify such a backup
+    Backup(backup::Arguments),
+    /// Prepare a node of a new cluster from a backup; takes the configuration of `start`
+    Restore(restore::Arguments),
     /// Run a temporary three-node cluster on this machine
     Dev(dev::Arguments),
     /// Run a self-checking demo on a temporary local cluster
@@ -212,6 +218,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
             start::run(&arguments)
         }
         Verb::Stop(arguments) => stop::run(&arguments),
+        Verb::Backup(arguments) => backup::run(&arguments),
+        Verb::Restore(arguments) => restore::run(&arguments),
         Verb::Dev(arguments) => dev::run(&arguments),
         Verb::Demo(arguments) => demo::run(&arguments),
         Verb::Status(arguments) => status::run(&arguments),

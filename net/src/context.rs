@@ -85,6 +85,8 @@ pub(crate) struct Shared {
     pub exchange: Exchange,
     /// The cluster's feature version and upgrade progress.
     pub upgrade: UpgradeView,
+    /// Set when the process is registered, before the CPUs hear of that.
+    pub wal: std::sync::OnceLock<crate::wal::Verdict>,
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
     /// Where what the database is to get is left, if there is one.
@@ -116,6 +118,7 @@ impl Shared {
             client_slots: ClientSlots::new(facts),
             io: std::sync::OnceLock::new(),
             upgrade: UpgradeView::new(),
+            wal: std::sync::OnceLock::new(),
             exchange: Exchange::new(bells),
             huge_pages: HugePages::default(),
             outlet,

@@ -37,6 +37,7 @@ pub mod meeting;
 mod probes;
 mod quorums;
 mod restoring;
+mod resuming;
 mod run;
 mod standing;
 pub mod store;
@@ -61,10 +62,11 @@ use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::context::greeting;
 use crate::context::members::Members;
-use crate::image_dir::{Identity, Saved};
 use crate::transport::{
     AnyTransport, Close, CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr, TransportSettings, Wait,
 };
+use crate::wal::dir::Found;
+use crate::wal::manifest::Manifest;
 use crate::wire::{BodyLimits, FrameReader, Role, Stage};
 
 use self::known::Known;
@@ -87,8 +89,12 @@ pub(crate) struct Control {
     now: Instant,
     /// Drawn at the start of this process.
     nonce: u64,
-    /// What was saved at the last stop, until this process is registered.
-    resuming: Option<(Resumption, Saved)>,
+    /// What the previous process has left, until this one is registered.
+    resuming: Option<(Resumption, Found)>,
+    /// What this one leaves, from then on.
+    manifest: Option<Manifest>,
+    /// Whether the current operation sets the last of the manifest's core keys.
+    is_restoring_key: bool,
     run: Option<ReplicaId>,
     known: Known,
     links: Vec<Link>,
@@ -128,7 +134,7 @@ impl Control {
         facts: Arc<Facts>,
         shared: Arc<Shared>,
         part: Part,
-        (nonce, resuming): (u64, Option<(Resumption, Saved)>),
+        (nonce, resuming): (u64, Option<(Resumption, Found)>),
         transport: &TransportSettings,
     ) -> Self {
         let others = facts.settings.core_nodes().iter().filter(|node| **node != facts.node);
@@ -152,6 +158,8 @@ impl Control {
             now: clock::now(),
             nonce: resuming.as_ref().map_or(FeatureVersion::LATEST.nonce(nonce), |(resumption, _)| resumption.new),
             resuming,
+            manifest: None,
+            is_restoring_key: false,
             run: None,
             visitors: Vec::new(),
             probes: Vec::new(),
@@ -174,15 +182,15 @@ impl Control {
         control
     }
 
-    /// Runs until the node has ended. Returns who it was, if it was registered.
-    pub(crate) fn run(mut self, mut transport: AnyTransport) -> Option<Identity> {
+    /// Runs until the node has ended. Returns the manifest of its data, if it was registered.
+    pub(crate) fn run(mut self, mut transport: AnyTransport) -> Option<Manifest> {
         while !self.shared.exchange.is_over() {
             self.now = clock::now();
             self.do_what_is_due();
             let wait = Wait::Until(Some(self.wake_at()));
             transport.turn(&mut self, wait);
         }
-        Some(Identity { run: self.run?, nonce: self.nonce, operations: self.wish_count, maps: self.known.maps() })
+        self.manifest
     }
 
     fn wake_at(&self) -> Instant {

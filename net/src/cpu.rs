@@ -125,8 +125,7 @@ pub(crate) struct Cpu {
     /// When to look again at what can wait a little.
     chores_at: Instant,
     busy_time: BusyTime,
-    /// What was saved at the last stop, until the core has said whether this is the same incarnation.
-    image: Option<Box<(ReplicaId, quorate_engine::image::Image)>>,
+    wal: saving::Wal,
 }
 
 impl Cpu {
@@ -160,7 +159,7 @@ impl Cpu {
             spare: Vec::new(),
             chores_at: Instant(0),
             busy_time: BusyTime::default(),
-            image: None,
+            wal: saving::Wal::None,
         }
     }
 
@@ -189,6 +188,7 @@ impl Cpu {
             self.receive_mail();
         }
         let now = self.front.now;
+        has_worked |= self.receive_synced();
         has_worked |= self.front.listings.is_due() && self.continue_listing();
         has_worked |= self.front.backlog.has_due_reads() && self.answer_queued_reads();
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
@@ -221,6 +221,7 @@ impl Cpu {
             self.chores_at = now.saturating_add(CHORES_EVERY);
             self.do_chores(now);
         }
+        self.end_wal_turn();
         self.front.send_read_index_queries();
         self.front.end_turn();
         has_worked
@@ -259,6 +260,7 @@ impl Cpu {
         let next = [
             self.engine.wake_at(),
             self.versions.wake_at(),
+            self.wal.wake_at(&self.versions),
             self.front.router.next_deadline(),
             (self.front.router.has_parked() || self.front.backlog.has_reads() || self.front.admission.has_refused())
                 .then_some(self.chores_at),
@@ -364,7 +366,7 @@ impl Cpu {
         if let Some(run) = mail.run {
             self.front.run = Some(run);
             self.engine.register(run);
-            self.resume(run);
+            self.resume();
             // What came before was kept for this.
             groups = self.front.home_groups();
         }

@@ -10,7 +10,6 @@ pub mod control;
 mod cpu;
 mod driver;
 pub mod feed;
-mod image_dir;
 pub mod ingest;
 pub mod local_cluster;
 #[cfg(test)]
@@ -22,6 +21,7 @@ pub mod resp;
 mod scheduler;
 mod sink;
 pub mod transport;
+mod wal;
 pub mod wire;
 
 /// The command families, for the fuzz targets. Not a stable API.

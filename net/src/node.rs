@@ -28,19 +28,20 @@ use crate::control::store::{Store, StoreError, Use, draw};
 use crate::control::{Control, Part, store_of};
 use crate::cpu::{Cpu, Link};
 use crate::driver::Driver;
-use crate::image_dir::{Identity, ImageDir, Saved};
 use crate::scheduler;
 use crate::sink::{self, Outlet, Wish};
 use crate::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, PortSharing, Remote, TransportSettings,
 };
+use crate::wal::dir::{Found, WalDir};
+use crate::wal::manifest::Manifest;
 
 use cpu_thread::CpuThread;
 use facts::{Facts, FactsError};
 use saving::OnFailure;
 
 pub use crate::context::{STOP_GRACE, facts};
-pub use crate::image_dir::LoadError;
+pub use crate::wal::dir::LoadError;
 pub use handle::Handle;
 
 /// Why a node did not start.
@@ -119,7 +120,7 @@ pub enum StartError {
         /// Why.
         source: std::io::Error,
     },
-    /// The data that was saved at the last stop cannot be used.
+    /// The data in `node.data_dir` cannot be used.
     #[error(transparent)]
     Load(#[from] LoadError),
 }
@@ -130,9 +131,9 @@ pub struct Node {
     facts: Arc<Facts>,
     shared: Arc<Shared>,
     bells: Vec<Arc<Bell>>,
-    images: ImageDir,
+    dir: WalDir,
     threads: Vec<CpuThread>,
-    control: Option<JoinHandle<Option<Identity>>>,
+    control: Option<JoinHandle<Option<Manifest>>>,
     sink: Option<JoinHandle<()>>,
     admin: Option<Admin>,
 }
@@ -155,7 +156,7 @@ impl Node {
     /// What is in the way, with what to do about it; nothing is left running.
     pub fn start(settings: Settings, birth: Birth) -> Result<Self, StartError> {
         let facts = Arc::new(Facts::new(settings, clock::now())?);
-        let images = ImageDir::new(&facts);
+        let dir = WalDir::new(&facts);
         let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
         let bells: Vec<Arc<Bell>> = cpus.iter().map(|_| Bell::new()).collect();
         let (outlet, wished) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
@@ -176,8 +177,7 @@ impl Node {
             let source = std::fs::create_dir_all(path);
             source.map_err(|source| StartError::Unix { path: path.clone(), source })?;
         }
-        let mut node =
-            Self { facts, shared, bells, images, threads: Vec::new(), control: None, sink: None, admin: None };
+        let mut node = Self { facts, shared, bells, dir, threads: Vec::new(), control: None, sink: None, admin: None };
         for (cpu, links) in cpus.into_iter().zip(links) {
             if let Err(error) = node.start_cpu(cpu, links) {
                 node.shut_down(OnFailure::GiveUp);
@@ -206,19 +206,22 @@ impl Node {
         Ok(())
     }
 
-    /// Has the CPUs load what was saved at the last stop, and then serve. The ports are bound, so the previous process is not
-    /// about to save.
-    fn load(&mut self, birth: Birth) -> Result<Option<Saved>, LoadError> {
-        let saved = self.images.find(&self.facts)?;
-        if let Some(saved) = &saved {
-            if birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists() {
-                return Err(saved.without_core_store());
+    /// Has the CPUs load what the previous process has left, and then serve. The ports are bound, so that one is not about to save.
+    fn load(&mut self, birth: Birth) -> Result<Option<Found>, StartError> {
+        let mut found = self.dir.find(&self.facts)?;
+        if let Some(found) = &mut found {
+            let creates = birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists();
+            if creates && !found.is_backup() {
+                return Err(found.without_core_store().into());
             }
-            tracing::info!(path = %saved.path().display(), "loading the data saved at the last stop");
+            tracing::info!(path = %found.path().display(), "loading the saved data");
+            if found.manifest().cpus != self.facts.cpu_count {
+                self.dir.regroup(found, &self.facts, draw().map_err(StartError::Random)?)?;
+            }
         }
-        self.threads.iter_mut().for_each(|thread| thread.begin_serving(saved.as_ref()));
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(found.as_ref()));
         let keys = self.threads.iter().map(CpuThread::wait_until_loaded).sum::<Result<usize, _>>()?;
-        Ok(saved.inspect(|_| tracing::info!(keys, "loaded the saved data")))
+        Ok(found.inspect(|_| tracing::info!(keys, "loaded the saved data")))
     }
 
     fn start_sink(&mut self, wished: Option<mpsc::Receiver<Wish>>) -> Result<(), StartError> {
@@ -229,7 +232,7 @@ impl Node {
         Ok(())
     }
 
-    fn start_control(&mut self, birth: Birth, saved: Option<Saved>) -> Result<(), StartError> {
+    fn start_control(&mut self, birth: Birth, saved: Option<Found>) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
         let nonce = draw().map_err(StartError::Random)?;
         let (started, has_started) = mpsc::channel();
@@ -288,7 +291,7 @@ impl Node {
         let is_handed_over = handover::run(&self.facts, &self.shared);
         if saving::is_due(&self.facts, &self.shared) {
             // Before the ports are free for the next process. A failure is reported when it saves.
-            let _ = self.images.lock();
+            let _ = self.dir.lock();
         }
         // Only the daemon waits for its disk: a host process has other things to do.
         let is_needed = !is_handed_over || self.shared.is_stop_requested.load(Ordering::Relaxed);
@@ -313,9 +316,9 @@ impl Node {
         }
         // Behind the CPUs: they may need a leader to finish what is under way.
         self.shared.exchange.end();
-        let identity = self.control.and_then(|thread| thread.join().ok()?);
-        if let Some(identity) = identity.filter(|_| saving::is_due(&self.facts, &self.shared)) {
-            saving::save(&mut self.images, &self.threads, &self.facts, &identity, on_failure);
+        let manifest = self.control.and_then(|thread| thread.join().ok()?);
+        if let Some(manifest) = manifest.filter(|_| saving::is_due(&self.facts, &self.shared)) {
+            saving::save(&mut self.dir, &self.threads, &self.facts, &manifest, on_failure);
         }
         self.threads.into_iter().for_each(CpuThread::join);
         // Last: `quorate stop` takes the end of this listener for the end of the save.
@@ -405,7 +408,7 @@ fn open_store(facts: &Facts, usage: Use) -> Result<Store, StartError> {
 fn open_control(
     facts: Arc<Facts>,
     shared: Arc<Shared>,
-    (birth, saved): (Birth, Option<Saved>),
+    (birth, saved): (Birth, Option<Found>),
     nonce: u64,
 ) -> Result<(Control, transport::AnyTransport), StartError> {
     // It sleeps most of the time, and moves little.

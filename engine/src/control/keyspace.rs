@@ -4,10 +4,12 @@
 //! [`KEYS_MAX`] keys of [`KEY_BYTES_MAX`] bytes, with values of [`VALUE_BYTES_MAX`]: at most some 4 MiB, which travel as a whole
 //! to a core node that is far behind.
 
+use core::ops::Bound;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::control::operation::Operation;
 use crate::control::state::JUMP;
 
 /// Most keys.
@@ -33,6 +35,27 @@ pub struct Stored {
     pub value: Vec<u8>,
     /// Greater than that of any value that was stored in the core before.
     pub version: u64,
+}
+
+const PAGE_KEY: &str = "quorate:keys-after:";
+const PAGE_LEN: usize = 8;
+
+/// Some of the clients' keys with their values, for a backup.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Page {
+    /// The last version that was given.
+    pub version: u64,
+    /// In order; empty behind the last key.
+    pub keys: Vec<(String, Vec<u8>)>,
+}
+
+impl Page {
+    /// Returns the operation that reads the page behind a key, as JSON. The value that comes back has the version 0.
+    #[must_use]
+    pub fn operation(after: &str) -> Operation {
+        Operation::Get { key: format!("{PAGE_KEY}{after}") }
+    }
 }
 
 /// Why a value was not stored.
@@ -111,6 +134,21 @@ impl Keyspace {
             Some(expected) => Err(KeyspaceError::Version { expected, found }),
             None => Ok(found),
         }
+    }
+
+    /// Gives only greater versions from now on.
+    pub(super) fn raise_version(&mut self, version: u64) {
+        self.version = self.version.max(version);
+    }
+
+    /// Answers a read of [`Page::operation`].
+    pub(super) fn answer(&self, key: &str) -> Option<Vec<u8>> {
+        let later = self.keys.range::<str, _>((Bound::Excluded(key.strip_prefix(PAGE_KEY)?), Bound::Unbounded));
+        let keys = later.filter(|(key, _)| !is_own(key)).map(|(key, stored)| (key.clone(), stored.value.clone()));
+        Some(
+            serde_json::to_vec(&Page { version: self.version, keys: keys.take(PAGE_LEN).collect() })
+                .expect("plain data"),
+        )
     }
 
     /// Goes on far ahead: versions behind the last that is known may have been given.

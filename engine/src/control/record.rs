@@ -150,6 +150,15 @@ pub enum ChangeError {
     },
 }
 
+impl News {
+    /// Whether any incarnation of a node holds the group, or is to.
+    pub(crate) fn names_node(&self, node: NodeId) -> bool {
+        self.active.has_node(node)
+            || self.pending.as_ref().is_some_and(|change| change.config.has_node(node))
+            || self.learners.iter().any(|learner| learner.node == node)
+    }
+}
+
 impl Record {
     /// Creates the record of a group whose first configuration is active from the beginning: nothing was written before.
     #[must_use]

@@ -54,7 +54,7 @@ use crate::replication::quorum::seal_quorum;
 pub use self::birth::Birth;
 pub use self::restored::JUMP;
 #[doc(hidden)]
-pub use self::resuming::Resumption;
+pub use self::resuming::{Resumption, Saved};
 
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -92,6 +92,8 @@ pub struct State {
     /// Successors get ids from this one on: lower ones may have been given by a core that was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ids_from: Option<GroupId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    founding: Option<resuming::Founding>,
 }
 
 /// How the last operation of a run ended.
@@ -107,6 +109,9 @@ struct Answered {
 struct Registered {
     incarnation: Incarnation,
     holder: Holder,
+    /// Whether the process has shown the latest write-ahead log of its node. Needs feature version 2.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    has_log: bool,
 }
 
 /// Who bears the latest name of a node.
@@ -286,6 +291,7 @@ impl State {
             is_balancing_paused: false,
             cutovers: BTreeMap::new(),
             ids_from: None,
+            founding: None,
         }
     }
 

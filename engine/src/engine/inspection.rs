@@ -41,6 +41,7 @@ impl Engine {
             may_be_stuck: _,
             cache: _,
             followed: _,
+            turned: _,
             offers: _,
         } = self;
         // What has a timer says until when it waits.
@@ -61,6 +62,8 @@ impl Engine {
             pace,
             timers: _,
             quorums: _,
+            is_sync: _,
+            is_disk_stalled: _,
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");
         (me, waiter_count, parked_count, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms)

@@ -1,63 +1,90 @@
-//! Saves the groups of a CPU to an [image](crate::image), and resumes them.
-
-use std::io::{self, Write};
+//! Resumes the groups of a CPU from a [write-ahead log](crate::wal), and gives out and restores [backups](crate::wal::backup).
 
 use super::Engine;
 use crate::group::{Group, SavedGroup};
-use crate::ids::GroupId;
-use crate::image::ImageError;
-use crate::image::frames::FrameWriter;
+use crate::ids::{GroupId, ReplicaId};
+use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
 use crate::time::Instant;
+use crate::wal::backup::{GroupBackup, PageError};
+use crate::wal::{Batch, Heir, WalError};
 
 impl Engine {
-    /// Retired groups are left out: their logs serve only the readers of changes.
-    pub(crate) fn save_groups<W: Write>(
-        &self,
+    /// Adds the next page of a group's backup to `page`. Returns the cursor of the one after it, if there is one.
+    ///
+    /// # Errors
+    /// See [`PageError`].
+    #[doc(hidden)]
+    pub fn read_backup(
+        &mut self,
         now: Instant,
-        frames: &mut FrameWriter<W>,
-        mut save_versions: impl FnMut(GroupId, &mut FrameWriter<W>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut groups = self.live_groups();
-        groups.try_for_each(|group| group.save(&self.shared, now, frames, |frames| save_versions(group.id(), frames)))
+        (group, cursor): (GroupId, Option<&[u8]>),
+        page: &mut Batch,
+    ) -> Result<Option<Vec<u8>>, PageError> {
+        let position = self.position(group).ok_or(PageError::NotLeader)?;
+        self.mark_dirty(position);
+        self.groups[position].read_backup(&mut self.shared, now, cursor, page)
     }
 
-    /// See [`Image::fit`](crate::image::Image::fit).
-    pub(crate) fn fit_saved(&self, saved: &mut [SavedGroup]) -> Result<(), ImageError> {
-        saved.sort_by_key(|group| group.slots().first);
+    /// Seeds a group of a new engine from backups that have each of its slots once.
+    ///
+    /// # Panics
+    /// If the group does not live here.
+    #[doc(hidden)]
+    pub fn restore(&mut self, group: GroupId, parts: Vec<GroupBackup>) {
+        let position = self.position(group).expect("a group of this engine");
+        self.groups[position].restore(&mut self.shared, parts.into_iter().map(|part| part.0).collect());
+    }
+
+    pub(crate) fn me(&self) -> ReplicaId {
+        self.shared.me
+    }
+
+    pub(crate) fn group_slots(&self) -> impl Iterator<Item = (GroupId, SlotRange)> {
+        self.live_groups().map(|group| (group.id(), group.slots()))
+    }
+
+    /// See [`Recovery::fit`](crate::wal::Recovery::fit).
+    pub(crate) fn fit_saved(&self, saved: &mut [SavedGroup]) -> Result<(), WalError> {
+        saved.sort_by_key(|group| group.replica.slots().first);
         let mut own: Vec<&Group> = self.groups.iter().collect();
         own.sort_by_key(|group| group.slots().first);
-        let slots = saved.iter().flat_map(|group| group.slots().slots());
-        let mut ids: Vec<GroupId> = saved.iter().map(SavedGroup::id).collect();
+        let slots = saved.iter().flat_map(|group| group.replica.slots().slots());
+        let mut ids: Vec<GroupId> = saved.iter().map(|group| group.id).collect();
         ids.sort_unstable();
-        let is_placed = |group: &SavedGroup| match self.position(group.id()) {
-            Some(position) => self.groups[position].slots() == group.slots(),
-            None => group.id() >= self.shared.successors_from,
+        let is_placed = |group: &SavedGroup| match self.position(group.id) {
+            Some(position) => self.groups[position].slots() == group.replica.slots(),
+            None => group.id >= self.shared.successors_from,
         };
         let is_whole = slots.eq(own.iter().flat_map(|group| group.slots().slots()));
         if !(is_whole && ids.is_sorted_by(|one, other| one < other) && saved.iter().all(is_placed)) {
-            return Err(ImageError::Damaged("its groups are not those of this node"));
+            return Err(WalError::Damaged("its groups are not those of this node"));
         }
         let fits = |saved: &[SavedGroup]| {
             let mut pool = Pool::new(self.shared.settings.pool_size(self.groups.len()));
-            saved.iter().all(|group| group.build_log(0, &mut pool).is_ok())
+            saved.iter().all(|group| group.replica.build_log(0, &mut pool).is_ok())
         };
-        if fits(saved) {
-            return Ok(());
+        while !fits(saved) {
+            if saved.iter().all(|group| group.replica.applied_bytes() == 0) {
+                return Err(WalError::LogTooSmall);
+            }
+            saved.iter_mut().for_each(|group| group.replica.trim());
         }
-        saved.iter_mut().for_each(SavedGroup::drop_applied);
-        if fits(saved) { Ok(()) } else { Err(ImageError::LogTooSmall) }
+        Ok(())
     }
 
-    /// See [`Image::resume`](crate::image::Image::resume).
-    pub(crate) fn resume_groups(&mut self, now: Instant, saved: Vec<SavedGroup>) {
-        let mut ids: Vec<GroupId> = saved.iter().map(SavedGroup::id).collect();
+    /// See [`Recovery::resume`](crate::wal::Recovery::resume).
+    pub(crate) fn resume_groups(&mut self, now: Instant, saved: Vec<SavedGroup>, heir: Heir) {
+        if saved.is_empty() {
+            return;
+        }
+        let mut ids: Vec<GroupId> = saved.iter().map(|group| group.id).collect();
         ids.sort_unstable();
         let split = self.live_groups().map(Group::id).filter(|group| ids.binary_search(group).is_err());
         split.collect::<Vec<_>>().into_iter().for_each(|group| drop(self.retire(now, group, None)));
         for group in saved {
-            let position = self.position(group.id()).unwrap_or_else(|| self.add(group.id(), group.slots(), None));
-            self.groups[position].resume(&mut self.shared, now, group);
+            let position = self.position(group.id).unwrap_or_else(|| self.add(group.id, group.replica.slots(), None));
+            self.groups[position].resume(&mut self.shared, now, group, heir);
             self.may_be_stuck[position] = true;
             self.mark_dirty(position);
         }

@@ -118,13 +118,14 @@ impl Leading<'_> {
             self.leader.ask_at = Some(now.saturating_add(RETRY_AFTER));
             return false;
         }
+        let synced = self.leader.synced.unwrap_or_default();
         let Some(change) = &mut self.leader.change else { return false };
         let members = self.leader.peers.iter().filter(|peer| peer.next_voter.is_some());
         // Every member of a successor must be able to seed it.
         let needs_all = self.leader.is_closing && !planted::is(planted::moves::CUTOVER_BY_QUORUM);
         let quorum = if needs_all { change.config.members.len() } else { change.config.write_quorum };
         let held = nth_largest(members.map(|peer| peer.next_voted.0).chain([own.0]), quorum);
-        let holds_view = LogIndex(held) >= change.view || planted::is(13);
+        let holds_view = LogIndex(held).min(synced.last) >= change.view || planted::is(13);
         if change.state == ChangeState::Superseded || !holds_view || !knows_renewals {
             return false;
         }

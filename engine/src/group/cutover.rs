@@ -44,6 +44,11 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    pub(super) fn of_backup(group: GroupId, state: State, end: EntryId, time: LogTime) -> Self {
+        let (granted_until, readers) = Default::default();
+        Self { group, end: Some(end), state, is_sound: true, time, granted_until, readers }
+    }
+
     /// Whether it is all of this group.
     pub(crate) fn is_complete(&self, group: GroupId) -> bool {
         self.group == group && self.end.is_some()
@@ -118,7 +123,7 @@ impl Group {
         }
         (self.tenure, self.news, self.has_news, self.is_closing) =
             (Tenure::Retired { is_complete }, None, false, false);
-        self.news_retry_at = None;
+        (self.news_retry_at, self.replica.recorded) = (None, None);
         let (granted_until, readers) = (self.granted_until, core::mem::take(&mut self.readers));
         Source { group: self.id(), end, state, is_sound, time, granted_until, readers }
     }

@@ -114,6 +114,10 @@ impl Follower {
         self.matched
     }
 
+    pub(super) fn renewals(&self) -> u64 {
+        self.renewals
+    }
+
     pub(super) fn reading(&self) -> &Reading {
         &self.reading
     }

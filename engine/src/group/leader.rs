@@ -95,6 +95,23 @@ pub(super) struct Leader {
     pub(super) own_fault: Option<OwnFault>,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
+    /// What its own copy counts for. Until its epoch is on disk that is `None`, and it sends nothing.
+    pub(super) synced: Option<Synced>,
+}
+
+/// The last entry and the last renewal that a leader would still have after a power cut.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(super) struct Synced {
+    pub(super) last: LogIndex,
+    pub(super) renewals: u64,
+}
+
+impl Synced {
+    /// Unless the node waits for its disk, memory is enough.
+    pub(super) fn initial(is_sync: bool) -> Option<Self> {
+        let all = Self { last: LogIndex(u64::MAX), renewals: u64::MAX };
+        (!is_sync || planted::is(planted::durability::LEADER_NOT_SYNCED)).then_some(all)
+    }
 }
 
 /// What was appended and is not committed.
@@ -153,14 +170,14 @@ pub(super) enum Status {
 impl Leader {
     /// Creates the leader of a group whose members find out by themselves which runs count.
     pub(super) fn new(config: &GroupConfig, me: NodeId) -> Self {
-        let mut leader = Self::with_status(Status::Founding(Founding::default()));
+        let mut leader = Self::with_status(Status::Founding(Founding::default()), false);
         let others = config.members.iter().map(|member| member.node).filter(|node| *node != me);
         leader.peers = others.map(Peer::new).collect();
         leader
     }
 
     /// Creates the leader of a configuration that the core has decided.
-    pub(super) fn with_status(status: Status) -> Self {
+    pub(super) fn with_status(status: Status, is_sync: bool) -> Self {
         Self {
             peers: Vec::new(),
             status,
@@ -188,6 +205,7 @@ impl Leader {
             dispute: Dispute::None,
             own_fault: None,
             has_ready_reads: false,
+            synced: Synced::initial(is_sync),
         }
     }
 
@@ -702,7 +720,19 @@ impl Leading<'_> {
         // What follows the first entry of a change belongs to that epoch.
         let own = self.leader.change.as_ref().map_or(self.replica.log.last(), |change| change.first_view.previous());
         let members = self.leader.peers.iter().filter(|peer| peer.is_member || planted::is(rule::MEMBERS_COUNT));
-        LogIndex(nth_largest(members.map(|peer| peer.voted.0).chain([own.0]), quorum))
+        let held = LogIndex(nth_largest(members.map(|peer| peer.voted.0).chain([own.0]), quorum));
+        // A takeover trusts the log of the leader alone, so its disk must be among them.
+        held.min(self.leader.synced.unwrap_or_default().last)
+    }
+
+    pub(super) fn on_synced(&mut self, shared: &mut Shared, now: Instant, synced: Synced) {
+        if !planted::is(planted::durability::LEADER_NOT_SYNCED) {
+            self.leader.synced = Some(synced);
+        }
+        self.advance_commit(shared, now);
+        if !matches!(self.leader.status, Status::Serving { .. }) || self.leader.change.is_some() {
+            self.ask_core(shared, now);
+        }
     }
 
     /// Commits what W replicas hold, applies it and answers who waited for it.

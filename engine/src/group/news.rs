@@ -75,12 +75,12 @@ impl Group {
     /// Leads the first configuration of a group, which is active from the beginning. A successor begins only where it was seeded.
     fn begin_first(&mut self, shared: &mut Shared, now: Instant, news: &News) -> Result<(), LogFull> {
         let is_mine = news.active.leader_replica() == Some(shared.me) && self.begun < news.active.epoch;
-        let base = if self.id() < shared.successors_from { Some(LogIndex(0)) } else { self.seeded_at };
+        let base = self.seeded_at.or((self.id() < shared.successors_from).then_some(LogIndex(0)));
         if self.promise > Epoch(0) || !is_mine || base != Some(self.replica.log.last()) || self.diverged.is_some() {
             return Ok(());
         }
         let base = self.replica.log.last();
-        let mut leader = Leader::with_status(Status::Serving { view: base.next() });
+        let mut leader = Leader::with_status(Status::Serving { view: base.next() }, shared.is_sync);
         leader.began = Some((now, self.replica.time));
         leader.coherence = Coherence::from(base);
         leader.spread = Spread::through(self.replica.state.renewals_mut().lead());

@@ -19,6 +19,9 @@ impl Group {
             self.tenure = Tenure::Holds;
             return;
         }
+        if self.tenure == Tenure::Inherited && news.names_node(shared.me.node) {
+            return;
+        }
         let Role::Follower(follower) = &mut self.role else { return };
         // The news that named it may have been lost, and then only its log tells.
         let has_held =
@@ -44,6 +47,8 @@ impl Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Tenure {
     Never,
+    /// It has the replica of an earlier incarnation, which news from before its registration still name.
+    Inherited,
     Holds,
     Released,
     /// Successors have replaced the group. The log stays for those who read changes, if it is complete.

@@ -58,7 +58,8 @@ impl Leader {
     /// counts there.
     fn renewals_known(&self, config: &GroupConfig, last: u64, voter_of: fn(&Peer) -> Option<Incarnation>) -> u64 {
         let voters = self.peers.iter().filter(|peer| voter_of(peer).is_some());
-        nth_largest(voters.map(|peer| peer.renewals_of(voter_of(peer))).chain([last]), config.write_quorum)
+        let known = nth_largest(voters.map(|peer| peer.renewals_of(voter_of(peer))).chain([last]), config.write_quorum);
+        known.min(self.synced.unwrap_or_default().renewals)
     }
 }
 

@@ -1,229 +1,252 @@
-//! A group's part of an [image](crate::image).
+//! What a group writes to the [write-ahead log](crate::wal), and how it resumes from there.
 //!
 //! The role is not saved. A leader or candidate resumes as the follower of nobody, and never begins its epoch again.
 
 use core::time::Duration;
-use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
 use super::follower::Follower;
+use super::leader::Synced;
 use super::{Group, Role, Shared, Tenure};
-use crate::config::{GroupConfig, Settings};
+use crate::config::GroupConfig;
 use crate::control::record::News;
-use crate::entry::{Entries, EntryKind, StoredEntries};
-use crate::ids::{EntryId, Epoch, GroupId, LogIndex, ReplicaId};
-use crate::image::frames::{FrameReader, FrameWriter, Kind};
-use crate::image::{ImageError, parse};
-use crate::log::{Log, LogFull};
-use crate::machine::command::Command;
-use crate::machine::renewals;
-use crate::machine::snapshot::SnapshotCursor;
-use crate::machine::state::State;
+use crate::ids::{Epoch, GroupId, LogIndex, ReplicaId};
+use crate::machine::snapshot::{Damaged, SnapshotCursor};
 use crate::planted::{self, resuming};
-use crate::replica::Replica;
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
-use crate::time::{Instant, LogTime};
+use crate::time::Instant;
+use crate::wal::backup::Floors;
+use crate::wal::record::{Beginning, Head};
+use crate::wal::replay::Replayed;
+use crate::wal::{Batch, Heir, WalError};
 
-const CHUNK_BYTES: usize = 1 << 20;
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Description {
-    group: GroupId,
-    slots: SlotRange,
-    news: Option<News>,
+/// What a group must remember beside its replica and the core's news.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Terms {
     is_closing: bool,
     is_released: bool,
+    /// Not set for the only member: it has nobody to copy from, and its checkpoint may be sound.
+    is_corrupt: bool,
     promise: Epoch,
     /// To whom the epoch was promised, unless that was this replica.
     leader: Option<ReplicaId>,
     begun: Epoch,
-    /// How long the read leases that it has granted may still run.
-    granted: Duration,
     loss_gen: u64,
-    snapshot_count: u64,
     seeded_at: Option<LogIndex>,
-    /// The entry before the saved log, and the last one that the saved state has applied.
-    base: (Epoch, LogIndex),
-    applied: (Epoch, LogIndex),
-    time: u64,
-    commit: LogIndex,
-    renewals: Vec<u8>,
 }
 
-/// A group that was read from an image.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Description {
+    terms: Terms,
+    news: Option<News>,
+    /// How long the read leases that it grants may run.
+    granted: Duration,
+}
+
+/// Tells whether a group has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Marks {
+    /// With the version of the news, and whether it leads.
+    terms: (Terms, Option<u64>, bool),
+    /// The last renewal of leases that it knows of its leader.
+    renewals: u64,
+    last: LogIndex,
+    commit: LogIndex,
+}
+
+/// A group that was read from a log.
 #[derive(Debug)]
 pub(crate) struct SavedGroup {
-    description: Description,
-    state: State,
-    is_sound: bool,
-    entries: Vec<u8>,
+    pub(crate) id: GroupId,
+    pub(crate) description: Description,
+    pub(crate) replica: Replayed,
+    pub(crate) is_sound: bool,
+}
+
+impl Description {
+    pub(crate) fn parse(json: &[u8], (group, slots): (GroupId, SlotRange)) -> Result<Self, WalError> {
+        let is_own = |config: &GroupConfig| (config.group, config.slots) == (group, slots);
+        let is_valid = |description: &Self| {
+            let mut news = description.news.iter();
+            news.all(|news| is_own(&news.active) && news.pending.iter().all(|change| is_own(&change.config)))
+        };
+        serde_json::from_slice(json).ok().filter(is_valid).ok_or(WalError::Damaged("a description is malformed"))
+    }
+
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.terms.is_corrupt
+    }
+
+    pub(crate) fn floors(&self) -> Floors {
+        let members = self.news.iter().flat_map(|news| &news.active.members);
+        let incarnation = members.filter_map(|member| member.incarnation).max().unwrap_or_default().0;
+        Floors { epoch: self.terms.promise.0, loss_gen: self.terms.loss_gen, incarnation, key_version: 0 }
+    }
+}
+
+impl Marks {
+    /// Whether anything but the commit index differs. Nobody relies on that one being saved.
+    pub(crate) fn is_ahead_of(self, saved: Self) -> bool {
+        Self { commit: saved.commit, ..self } != saved
+    }
+
+    pub(crate) fn has_other_terms_than(self, saved: Self) -> bool {
+        self.terms != saved.terms
+    }
+
+    pub(crate) fn has_other_renewals_than(self, saved: Self) -> bool {
+        self.renewals != saved.renewals
+    }
+
+    pub(crate) fn has_other_log_than(self, saved: Self) -> bool {
+        (self.last, self.commit) != (saved.last, saved.commit)
+    }
 }
 
 impl Group {
-    /// `save_versions` writes the frames between the log and the digest. A state that is damaged has no digest.
-    pub(crate) fn save<W: Write>(
-        &self,
-        shared: &Shared,
-        now: Instant,
-        frames: &mut FrameWriter<W>,
-        save_versions: impl FnOnce(&mut FrameWriter<W>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let Replica { log, state, .. } = &self.replica;
-        frames.write_json(Kind::Group, &self.describe(shared, now))?;
-        let (mut cursor, mut chunk) = (SnapshotCursor::start(), Vec::new());
-        let mut taken = self.diverged.is_none().then_some(false);
-        while taken == Some(false) {
-            chunk.clear();
-            taken = cursor.take(state, CHUNK_BYTES, &mut chunk).ok();
-            frames.write(Kind::Chunk, if taken.is_some() { &chunk } else { &[] })?;
-        }
-        let last = if planted::is(resuming::TAIL_NOT_SAVED) { self.replica.commit } else { log.last() };
-        if log.first() <= last {
-            let mut slices = log.slices(&shared.pool, log.first()..=last, usize::MAX);
-            slices.try_for_each(|entries| frames.write(Kind::Entries, entries))?;
-        }
-        save_versions(frames)?;
-        frames.write_json(Kind::Digest, &taken.map(|_| state.digest()))
+    pub(crate) fn marks(&self) -> Marks {
+        let renewals = match &self.role {
+            Role::Leader(_) => self.replica.state.renewals().last(),
+            Role::Candidate(_) => 0,
+            Role::Follower(follower) => follower.renewals(),
+        };
+        let terms = (self.terms(), self.news.as_ref().map(|news| news.version), self.leads());
+        Marks { terms, renewals, last: self.replica.log.last(), commit: self.replica.commit }
     }
 
-    fn describe(&self, shared: &Shared, now: Instant) -> Description {
-        let Replica { log, state, commit, applied, time, .. } = &self.replica;
+    /// Whether the write-ahead log has this replica, or a checkpoint of it has begun.
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.replica.recorded.is_some()
+    }
+
+    pub(crate) fn has_unrecorded_entries(&self) -> bool {
+        self.replica.recorded.is_some_and(|recorded| recorded < self.replica.log.last())
+    }
+
+    /// Says whether the write-ahead log has the replica as it is now.
+    pub(crate) fn set_recorded(&mut self, is_recorded: bool) {
+        self.replica.recorded = is_recorded.then_some(self.replica.log.last());
+    }
+
+    /// Whether its state is corrupt, and no other member has one.
+    pub(crate) fn is_beyond_repair(&self) -> bool {
+        self.diverged.is_some() && self.config.members.len() == 1
+    }
+
+    pub(crate) fn record_entries(&mut self, pool: &Pool, batch: &mut Batch) {
+        let after = self.replica.recorded.expect("a checkpoint has begun");
+        let head = Head::Entries { group: self.id(), after, commit: self.replica.commit };
+        batch.push(&head, |out| self.copy_entries(pool, after, out));
+        self.set_recorded(true);
+    }
+
+    pub(crate) fn record_description(&self, shared: &Shared, now: Instant, batch: &mut Batch) {
+        let granted = self.granted_until().since(now).max(shared.settings.read_lease);
+        let description = Description { terms: self.terms(), news: self.news.clone(), granted };
+        batch.push(&Head::Description(self.id()), |out| serde_json::to_writer(out, &description).expect("plain data"));
+    }
+
+    pub(crate) fn encode_renewals(&self) -> Vec<u8> {
         let mut renewals = Vec::new();
-        state.renewals().tell(0, &mut renewals);
-        Description {
-            group: self.id(),
-            slots: self.slots(),
-            news: self.news.clone(),
-            is_closing: self.is_closing,
-            is_released: self.tenure == Tenure::Released,
-            promise: self.promise,
-            leader: if let Role::Follower(follower) = &self.role { follower.leader() } else { None },
-            begun: self.begun,
-            granted: self.granted_until().since(now).max(shared.settings.read_lease),
-            loss_gen: self.loss_gen,
-            snapshot_count: self.snapshot_count,
-            seeded_at: self.seeded_at,
-            base: (log.base().epoch, log.base().index),
-            applied: (applied.epoch, applied.index),
-            time: time.0,
-            commit: *commit,
-            renewals,
+        self.replica.state.renewals().tell(0, &mut renewals);
+        renewals
+    }
+
+    /// Only a replica that is new to the write-ahead log brings the entries that it has applied.
+    pub(crate) fn begin_checkpoint(&mut self, pool: &Pool, is_continuation: bool, batch: &mut Batch) {
+        let (applied, commit, time) = (self.replica.applied, self.replica.commit, self.replica.time.0);
+        let base = if is_continuation { applied } else { self.replica.log.base() };
+        let [base, applied] = [base, applied].map(|id| (id.epoch, id.index));
+        let beginning = Beginning { slots: self.slots(), base, applied, time, commit, is_continuation };
+        batch.push(&Head::Begin(self.id(), beginning), |out| self.copy_entries(pool, base.1, out));
+        self.set_recorded(true);
+    }
+
+    /// Records the next chunk of the state, behind the entries that it has applied. Returns whether that ends the checkpoint.
+    ///
+    /// # Errors
+    /// The state has turned out to be corrupt; nothing was recorded.
+    pub(crate) fn record_chunk(
+        &mut self,
+        shared: &mut Shared,
+        (cursor, bytes): (&mut SnapshotCursor, usize),
+        batch: &mut Batch,
+    ) -> Result<bool, Damaged> {
+        let (group, mut chunk) = (self.id(), Vec::with_capacity(bytes + 1024));
+        let is_last = self.diverged.is_some()
+            || cursor.take(&self.replica.state, bytes, &mut chunk).inspect_err(|Damaged| self.on_damaged(shared))?;
+        batch.push(&Head::Chunk { group, at: self.replica.applied.index }, |out| out.extend_from_slice(&chunk));
+        if is_last {
+            let digest = self.diverged.is_none().then(|| self.replica.state.digest());
+            batch.push(&Head::End { group, digest }, |_| ());
+        }
+        Ok(is_last)
+    }
+
+    /// The disk holds the group as it was at `marks`. A leader counts its own copy from now on.
+    pub(crate) fn on_synced(&mut self, shared: &mut Shared, now: Instant, marks: Marks) {
+        let (terms, _, has_led) = marks.terms;
+        let is_same_leader = has_led && terms.begun == self.begun;
+        if let Some(mut leading) = self.leading().filter(|_| is_same_leader) {
+            leading.on_synced(shared, now, Synced { last: marks.last, renewals: marks.renewals });
         }
     }
 
     /// Makes a new group the saved one.
     ///
     /// # Panics
-    /// If the log has no room: see [`SavedGroup::build_log`].
-    pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup) {
-        let mut log = saved.build_log(self.replica.log.owner(), &mut shared.pool).expect("the image was fitted");
-        let SavedGroup { description: saved, mut state, is_sound, .. } = saved;
-        state.renewals_mut().hear(&saved.renewals, true);
-        shared.used_bytes += state.used_bytes();
-        log.publish(saved.commit);
-        let seeded = Replica::seeded(log.owner(), state, entry_id(saved.applied), LogTime(saved.time));
-        self.replica = Replica { log, commit: saved.commit, ..seeded };
-        if let Some(news) = &saved.news {
-            self.config = news.active.clone();
+    /// If the log has no room: see [`Replayed::build_log`].
+    pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup, heir: Heir) {
+        let SavedGroup { description: Description { terms, news, granted }, replica, is_sound, .. } = saved;
+        self.replica = replica.into_replica(self.replica.log.owner(), &mut shared.pool).expect("it was fitted");
+        self.set_recorded(true);
+        shared.used_bytes += self.replica.state.used_bytes();
+        if heir.is_same_incarnation {
+            if let Some(news) = &news {
+                self.config = news.active.clone();
+            }
+            (self.news, self.is_closing, self.has_news) = (news, terms.is_closing, true);
+            self.tenure = if terms.is_released { Tenure::Released } else { Tenure::Never };
+        } else {
+            self.tenure = Tenure::Inherited;
         }
-        (self.news, self.is_closing, self.has_news) = (saved.news, saved.is_closing, true);
-        self.tenure = if saved.is_released { Tenure::Released } else { Tenure::Never };
         if !planted::is(resuming::PROMISE_NOT_SAVED) {
-            self.promise = saved.promise;
+            self.promise = terms.promise;
         }
-        (self.begun, self.loss_gen) = (saved.begun, saved.loss_gen);
-        (self.snapshot_count, self.seeded_at) = (saved.snapshot_count, saved.seeded_at);
-        self.role = Role::Follower(Box::new(Follower::of(saved.leader)));
+        (self.begun, self.loss_gen, self.seeded_at) = (terms.begun, terms.loss_gen, terms.seeded_at);
+        self.snapshot_count = u64::from(heir.start) << 32;
+        self.role = Role::Follower(Box::new(Follower::of(terms.leader)));
         if !planted::is(resuming::GRANTS_NOT_SAVED) {
-            self.granted_until = now.saturating_add(saved.granted);
+            self.granted_until = now.saturating_add(granted);
         }
         self.scrubbed = [self.replica.applied.index; 2];
         if !is_sound {
             self.await_repair();
         }
     }
-}
 
-impl SavedGroup {
-    pub(crate) fn new(description: &[u8], settings: &Settings) -> Result<Self, ImageError> {
-        let description: Description = parse(description)?;
-        let Description { group, slots, news, base, applied, commit, .. } = &description;
-        let is_own = |config: &GroupConfig| (config.group, config.slots) == (*group, *slots);
-        let is_valid =
-            news.iter().all(|news| is_own(&news.active) && news.pending.iter().all(|change| is_own(&change.config)))
-                && [base.1, applied.1, *commit, LogIndex(u64::MAX / 2)].is_sorted()
-                && renewals::is_valid(&description.renewals);
-        if !is_valid {
-            return Err(ImageError::Damaged("a description contradicts itself"));
+    fn terms(&self) -> Terms {
+        Terms {
+            is_closing: self.is_closing,
+            is_released: self.tenure == Tenure::Released,
+            is_corrupt: self.diverged.is_some() && !self.is_beyond_repair(),
+            promise: self.promise,
+            leader: if let Role::Follower(follower) = &self.role { follower.leader() } else { None },
+            begun: self.begun,
+            loss_gen: self.loss_gen,
+            seeded_at: self.seeded_at,
         }
-        let state = State::uncovered(*slots).hosting(settings.machine.as_ref());
-        Ok(Self { description, state, is_sound: true, entries: Vec::new() })
     }
 
-    pub(crate) fn id(&self) -> GroupId {
-        self.description.group
-    }
-
-    pub(crate) fn slots(&self) -> SlotRange {
-        self.description.slots
-    }
-
-    pub(crate) fn key_count(&self) -> usize {
-        self.state.key_count()
-    }
-
-    /// Reads the state and the log.
-    pub(crate) fn read_replica(&mut self, frames: &mut FrameReader<impl Read>) -> Result<(), ImageError> {
-        let malformed = |_| ImageError::Damaged("a part of the state is malformed");
-        while let Some(chunk) = frames.take(Kind::Chunk)? {
-            self.state.install(chunk, false).map_err(malformed)?;
+    fn copy_entries(&self, pool: &Pool, after: LogIndex, out: &mut Vec<u8>) {
+        let last = if planted::is(resuming::TAIL_NOT_SAVED) { self.replica.commit } else { self.replica.log.last() };
+        if after < last {
+            self.replica
+                .log
+                .slices(pool, after.next()..=last, usize::MAX)
+                .for_each(|slice| out.extend_from_slice(slice));
         }
-        self.state.install(&[], true).map_err(malformed)?;
-        while let Some(entries) = frames.take(Kind::Entries)? {
-            self.entries.extend_from_slice(entries);
-        }
-        let Description { slots, base, applied, commit, .. } = self.description;
-        let last = Entries::new(&self.entries).try_fold(entry_id(base), |last, entry| {
-            let entry = entry.ok()?;
-            let (id, is_command) = (entry.id(), entry.kind() == EntryKind::Command);
-            let is_valid = (id.index == last.index.next() && id.epoch >= last.epoch)
-                && (id.index != applied.1 || id.epoch == applied.0)
-                && slots.contains(entry.slot())
-                && (!is_command || Command::check(entry.body()).is_ok());
-            is_valid.then_some(id)
-        });
-        last.filter(|last| last.index >= commit).map(drop).ok_or(ImageError::Damaged("a log is malformed"))
     }
-
-    /// Compares the state with the digest that it had. Without one it is dropped, to be copied from a peer.
-    pub(crate) fn verify(&mut self, digest: &[u8], settings: &Settings) -> Result<(), ImageError> {
-        match parse::<Option<u64>>(digest)? {
-            Some(digest) if digest == self.state.digest() => {}
-            Some(_) => return Err(ImageError::Damaged("the digest of a state is wrong")),
-            None => (self.state, self.is_sound) = (State::new(self.slots()).hosting(settings.machine.as_ref()), false),
-        }
-        Ok(())
-    }
-
-    /// Drops the entries that only spare a peer the copy of the state.
-    pub(crate) fn drop_applied(&mut self) {
-        let applied =
-            StoredEntries::new(&self.entries).take_while(|entry| entry.id().index <= self.description.applied.1);
-        let len: usize = applied.map(|entry| entry.raw().len()).sum();
-        self.entries.drain(..len);
-        self.description.base = self.description.applied;
-    }
-
-    /// The same calls have the same results on two new pools of one size.
-    pub(crate) fn build_log(&self, owner: u32, pool: &mut Pool) -> Result<Log, LogFull> {
-        let mut log = Log::starting_after(owner, entry_id(self.description.base));
-        StoredEntries::new(&self.entries).try_for_each(|entry| log.append_entry(pool, &entry))?;
-        Ok(log)
-    }
-}
-
-fn entry_id((epoch, index): (Epoch, LogIndex)) -> EntryId {
-    EntryId { epoch, index }
 }

@@ -27,7 +27,7 @@ impl Leading<'_> {
         wants_lease: bool,
     ) {
         let Some(to) = self.leader.peers[peer].replica() else { return };
-        if shared.busy.contains(&to.node) {
+        if shared.busy.contains(&to.node) || self.leader.synced.is_none() {
             return;
         }
         match &self.leader.peers[peer].progress {

@@ -154,6 +154,19 @@ pub fn is_valid(told: &[u8]) -> bool {
     pairs.map(|(holder, _)| 4 + holder.len() + 4 + size_of::<LogTime>()).sum::<usize>() == told.len()
 }
 
+/// Returns the renewals that make `known` into `all` when they are heard beside it; `None` if a holder has been forgotten.
+pub(crate) fn added(known: &[u8], all: &[u8]) -> Option<Vec<u8>> {
+    let (mut known, mut added) = (told_in(known).peekable(), Vec::new());
+    for (holder, at) in told_in(all) {
+        match known.next_if(|(other, _)| *other == holder) {
+            Some((_, before)) if before > at => return None,
+            Some((_, before)) if before == at => {}
+            Some(_) | None => [holder, &at.0.to_le_bytes()].into_iter().for_each(|item| push_item(&mut added, item)),
+        }
+    }
+    known.peek().is_none().then_some(added)
+}
+
 fn told_in(told: &[u8]) -> impl Iterator<Item = (&[u8], LogTime)> {
     let mut items = items(told);
     core::iter::from_fn(move || {
@@ -192,6 +205,19 @@ mod tests {
         assert_eq!(member.lead(), 1);
         assert_eq!((member.heard_at(b"A"), member.heard_at(b"B")), (Some(LogTime(9)), Some(LogTime(7))));
         assert_eq!(member.last(), 1);
+    }
+
+    #[test]
+    fn only_new_renewals_are_added_unless_a_holder_is_gone() {
+        let mut renewals = Renewals::default();
+        renewals.note(b"A", LogTime(5), 1);
+        renewals.note(b"C", LogTime(5), 1);
+        let known = told(&renewals, 0);
+        renewals.note(b"B", LogTime(6), 1);
+        renewals.note(b"C", LogTime(7), 1);
+        assert_eq!(added(&known, &told(&renewals, 0)), Some(told(&renewals, 2)));
+        renewals.forget(b"A", LogTime(9));
+        assert_eq!(added(&known, &told(&renewals, 0)), None);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::kv::{Item, Kv, OwnedFields, OwnedValue, Value};
 use super::state::State;
 use super::table::Changed;
 use crate::ids::Slot;
-use crate::slots::slot_of;
+use crate::slots::{SlotRange, slot_of};
 use crate::time::LogTime;
 
 /// Which keys of a group are installed.
@@ -94,6 +94,18 @@ impl SnapshotCursor {
     #[must_use]
     pub fn start() -> Self {
         Self { after: None }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let after = self.after.as_ref().map(|(slot, key)| (*slot, key.as_ref().map(Key::as_bytes)));
+        postcard::to_allocvec(&after).expect("plain data")
+    }
+
+    /// Returns `None` unless the bytes are a cursor within these slots.
+    pub(crate) fn decode(bytes: &[u8], slots: SlotRange) -> Option<Self> {
+        let after: Option<(Slot, Option<&[u8]>)> = postcard::from_bytes(bytes).ok()?;
+        let is_inside = after.is_none_or(|(slot, _)| slots.contains(slot));
+        is_inside.then(|| Self { after: after.map(|(slot, key)| (slot, key.map(Key::new))) })
     }
 
     /// Appends the keys behind the cursor to `out` until it has grown by `wanted_bytes`; returns whether these were the

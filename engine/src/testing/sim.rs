@@ -46,6 +46,7 @@ mod sink;
 mod stops;
 mod transactor;
 mod versions;
+mod wal;
 mod watchers;
 
 use core::cmp::Reverse;
@@ -82,6 +83,7 @@ pub use moves::MOVE_SEEDS;
 pub use pipelines::ROUTER_SEEDS;
 pub use quorums::QUORUM_SEEDS;
 pub use stops::STOP_SEEDS;
+pub use wal::WAL_SEEDS;
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
@@ -217,8 +219,8 @@ struct Sim {
     judge: Judge,
     report: Report,
     next_incarnation: u64,
-    /// The images of the nodes that have stopped cleanly.
-    disks: BTreeMap<NodeId, stops::Saved>,
+    /// The logs of the nodes that are down.
+    disks: BTreeMap<NodeId, stops::DataDir>,
     /// Nodes that lost their memory: at most as many as every group can bear.
     amnesiacs: BTreeSet<NodeId>,
     /// Where a byte has flipped last.
@@ -317,6 +319,8 @@ enum Event {
         answer: DatabaseAnswer,
     },
     Versions(versions::Event),
+    /// The disk has the batch of the process with this nonce.
+    Synced(NodeId, u64),
     Fault(Fault),
     Heal,
 }
@@ -349,7 +353,7 @@ impl Sim {
         let mut rng = Rng::with_seed(seed ^ 0x51b0_1e5e_ed00_0001);
         let slots = SlotMap::new(plan.partitions).expect("1 to 16384 partitions");
         if mode == Mode::Static {
-            (plan.joiners, plan.pipelines, plan.moves) = (0, 0, None);
+            (plan.joiners, plan.pipelines, plan.moves, plan.wal) = (0, 0, None, None);
         }
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         let placement =
@@ -519,6 +523,7 @@ impl Sim {
             Event::SinkAsk { run, ask, back } => self.ask_database(run, &ask, back),
             Event::SinkAnswer { run, group, number, answer } => self.hear_database(run, (group, number), answer),
             Event::Versions(event) => self.handle_versions(event),
+            Event::Synced(node, nonce) => self.sync_wal(node, nonce),
             Event::Fault(fault) => self.fail(fault),
             Event::Heal => self.heal(),
         }
@@ -722,6 +727,7 @@ impl Sim {
             &moves::SOMETIMES,
             &cutovers::SOMETIMES,
             &stops::SOMETIMES,
+            &wal::SOMETIMES,
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

@@ -127,8 +127,7 @@ impl Group {
                 break;
             }
             held = write.n;
-            self.pending.add(&mut node.stats, store, now, id, write);
-            self.unlogged.push(id);
+            self.hold(node, store, now, id, write);
         }
     }
 }

@@ -3,12 +3,10 @@
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use super::message::Message;
 use super::pacing::TURN_BYTES;
 use super::pending::{Pending, Queue};
-use super::proposals::{Numbering, Proposals};
+use super::proposals::Proposals;
 use super::retirement::Retirement;
 use super::{Node, Versions};
 use crate::config::Settings;
@@ -114,18 +112,10 @@ pub(super) struct Group {
 }
 
 /// How often this node's current actor has written each slot. Unlike the replica's state, they are never reset.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub(super) struct Counters {
     loss_gen: u64,
     slots: BTreeMap<Slot, u64>,
-}
-
-/// What a group must still know after a clean stop, beside its pending writes.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Durable {
-    counters: Counters,
-    has_copied: bool,
-    proposals: Numbering,
 }
 
 impl Counters {
@@ -133,12 +123,22 @@ impl Counters {
         self.slots.get(&slot).copied().filter(|_| actor.loss_gen == self.loss_gen).unwrap_or(0)
     }
 
+    /// Iterates over slot, loss generation and count.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Slot, u64, u64)> {
+        self.slots.iter().map(|(slot, count)| (*slot, self.loss_gen, *count))
+    }
+
+    /// Sets a count, unless it is of an earlier loss generation than the others.
+    pub(super) fn raise(&mut self, slot: Slot, loss_gen: u64, count: u64) {
+        if self.loss_gen < loss_gen {
+            *self = Self { loss_gen, slots: BTreeMap::new() };
+        }
+        self.slots.extend((self.loss_gen == loss_gen).then_some((slot, count)));
+    }
+
     fn inherit(&mut self, source: &mut Self, slots: SlotRange) {
         for (slot, count) in source.slots.extract_if(slots.first..=slots.last, |_, _| true) {
-            if self.loss_gen < source.loss_gen {
-                *self = Self { loss_gen: source.loss_gen, slots: BTreeMap::new() };
-            }
-            self.slots.extend((self.loss_gen == source.loss_gen).then_some((slot, count)));
+            self.raise(slot, source.loss_gen, count);
         }
     }
 
@@ -166,14 +166,6 @@ impl Group {
             proposals: Proposals::default(),
             retirement: Retirement::default(),
         }
-    }
-
-    pub(super) fn durable(&self) -> Durable {
-        Durable { counters: self.counters.clone(), has_copied: self.has_copied, proposals: self.proposals.numbering() }
-    }
-
-    pub(super) fn restored(id: GroupId, Durable { counters, has_copied, proposals }: Durable) -> Self {
-        Self { counters, has_copied, proposals: Proposals::from(proposals), ..Self::new(id) }
     }
 
     /// Follows a change of members or leaders. Returns whether that gives it work.
@@ -256,7 +248,7 @@ impl Group {
         self.follow_log(node, engine, &site, now);
         self.resend_due(node, &site, now);
         let send_at = self.send_writes(node, &site, now);
-        self.append_writes(&node.pacing, engine, now);
+        self.append_writes(node, engine, now);
         let times = [
             self.proposals.advance(node, engine, (self.id, &self.pending), &mut self.retirement, now),
             self.retirement.advance(node, engine, (self.id, &self.pending), now),

@@ -5,8 +5,8 @@
 
 use core::time::Duration;
 
+use super::Node;
 use super::group::Group;
-use super::pacing::Pacing;
 use crate::engine::Engine;
 use crate::machine::versions::codec;
 use crate::machine::versions::write::Operation;
@@ -17,7 +17,8 @@ use crate::time::Instant;
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 impl Group {
-    pub(super) fn append_writes(&mut self, pacing: &Pacing, engine: &mut Engine, now: Instant) {
+    pub(super) fn append_writes(&mut self, node: &Node, engine: &mut Engine, now: Instant) {
+        let pacing = &node.pacing;
         let Some(site) = engine.site(self.id) else { return };
         let Some(epoch) = site.serving else { return self.unlogged.clear() };
         let (own, bytes_max) = (site.actor(), site.entry_bytes_max().min(pacing.bytes()));
@@ -30,7 +31,7 @@ impl Group {
             // A later loss generation means that this log is being replaced.
             let is_withheld = id.actor.loss_gen > own.loss_gen || (self.is_paused() && id.actor == own);
             let Some(stream) = self.pending.stream_mut(id).filter(|_| !is_withheld) else { continue };
-            let writes = stream.unappended(epoch, bytes_max);
+            let writes = stream.unappended(epoch, bytes_max, node.visible_through());
             let Some(last) = writes.last().map(|write| write.n) else { continue };
             let operation = Operation::Writes { actor: id.actor, writes };
             let has_more = match self.retirement.append(engine, now, (self.id, codec::key_in(id.slot)), &operation) {

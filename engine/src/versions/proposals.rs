@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use super::logging::RETRY_AFTER;
 use super::message::Message;
 use super::pending::Pending;
@@ -27,20 +25,8 @@ const PROPOSALS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     waiting: Vec<Proposal>,
-    numbering: Numbering,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Numbering {
-    last_id: u64,
     /// The latest proposal that each node has sent here, so that a duplicated message is not appended twice.
     received: BTreeMap<NodeId, (Incarnation, u64)>,
-}
-
-impl From<Numbering> for Proposals {
-    fn from(numbering: Numbering) -> Self {
-        Self { waiting: Vec::new(), numbering }
-    }
 }
 
 #[derive(Debug)]
@@ -66,10 +52,6 @@ enum Stage {
 }
 
 impl Proposals {
-    pub(super) fn numbering(&self) -> Numbering {
-        self.numbering.clone()
-    }
-
     pub(super) fn is_full(&self) -> bool {
         self.waiting.len() >= PROPOSALS_MAX
     }
@@ -80,13 +62,12 @@ impl Proposals {
 
     /// Takes the proposals for some slots from a retired group. The answer to one that was sent goes to that group, and is lost.
     pub(super) fn inherit(&mut self, source: &mut Self, slots: SlotRange) {
-        self.numbering.last_id = self.numbering.last_id.max(source.numbering.last_id);
         self.waiting.extend(source.waiting.extract_if(.., |proposal| slots.contains(slot_of(&proposal.key))));
     }
 
     /// Records another node's proposal. Returns whether it is valid and has not been seen before.
     pub(super) fn is_new(&mut self, from: ReplicaId, id: u64, key: &[u8], operation: &Operation) -> bool {
-        let latest = self.numbering.received.entry(from.node).or_default();
+        let latest = self.received.entry(from.node).or_default();
         let is_new = (from.incarnation, id) > *latest;
         *latest = (from.incarnation, id).max(*latest);
         let is_allowed = matches!(operation, Operation::SetRule(_) | Operation::Reset(_) | Operation::Barrier);
@@ -113,11 +94,9 @@ impl Proposals {
         self.waiting.retain_mut(|proposal| {
             let outcome = proposal.observe(pending, applied, now).or_else(|| {
                 let is_due = matches!(proposal.stage, Stage::Ready(at) if at <= now);
-                self.numbering.last_id += u64::from(is_due);
-                is_due
-                    .then(|| proposal.propose(node, engine, (group, self.numbering.last_id), retirement, now).err())
-                    .flatten()
-                    .map(Err)
+                node.last_proposal += u64::from(is_due);
+                let id = node.last_proposal;
+                is_due.then(|| proposal.propose(node, engine, (group, id), retirement, now).err()).flatten().map(Err)
             });
             let Some(outcome) = outcome else { return true };
             let mut answer = Vec::new();

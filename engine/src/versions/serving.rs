@@ -164,9 +164,8 @@ impl Group {
         let answer = answer(call.site, |out| if is_delete { out.ok() } else { write_vector(&write.counts, out) })?;
         self.counters.increment(id.actor, id.slot);
         call.node.stats.accepted += 1;
-        self.pending.add(&mut call.node.stats, call.store, call.now, id, write);
+        self.hold(call.node, call.store, call.now, id, write);
         self.unsent.push(id);
-        self.unlogged.push(id);
         if acknowledge == Acknowledge::Copies(1) {
             return Ok(answer);
         }

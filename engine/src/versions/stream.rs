@@ -213,13 +213,14 @@ impl Stream {
         }
     }
 
-    /// Returns the oldest writes that the leader of `epoch` has not appended: one, or as many as fit `bytes_max`.
-    pub(super) fn unappended(&self, epoch: Epoch, bytes_max: usize) -> Vec<Write> {
+    /// Returns the oldest writes that the leader of `epoch` has not appended: one, or as many as fit `bytes_max`, up to an
+    /// arrival.
+    pub(super) fn unappended(&self, epoch: Epoch, bytes_max: usize, through: u64) -> Vec<Write> {
         let start = self.position(if self.appended.0 == epoch { self.appended.1 } else { 0 });
         let mut bytes = 0;
         let fits = |held: &&Held| {
             bytes += held.encoded_bytes;
-            bytes <= bytes_max || bytes == held.encoded_bytes
+            held.arrival <= through && (bytes <= bytes_max || bytes == held.encoded_bytes)
         };
         self.writes.range(start..).take_while(fits).map(|held| held.write.clone()).collect()
     }

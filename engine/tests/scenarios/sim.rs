@@ -2,7 +2,7 @@
 //! never reached.
 
 use quorate_engine::testing::sim::{
-    CUTOVER_SEEDS, EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, STOP_SEEDS, TRANSACTION_SEEDS, run,
+    CUTOVER_SEEDS, EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, STOP_SEEDS, TRANSACTION_SEEDS, WAL_SEEDS, run,
 };
 
 /// Seeds in each of the tests, so that they run side by side.
@@ -127,6 +127,21 @@ fn seeds_with_rebalancing_pass() {
 fn seeds_with_clean_stops_pass() {
     let reached: Vec<_> = (STOP_SEEDS.start..).take(24).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
     for what in ["a node resumed", "all nodes stopped", "a node resumed with its clock reset"] {
+        assert!(reached.contains(&what), "never reached: {what}");
+    }
+}
+
+#[test]
+fn seeds_with_write_ahead_logs_and_power_cuts_pass() {
+    let reached: Vec<_> = (WAL_SEEDS.start..).take(24).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
+    for what in [
+        "all nodes stopped",
+        "a new incarnation took over a log",
+        "the power was cut during a batch",
+        "a sync failed",
+        "a file of a log was replaced",
+        "a node started during a checkpoint",
+    ] {
         assert!(reached.contains(&what), "never reached: {what}");
     }
 }

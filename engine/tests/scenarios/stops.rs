@@ -4,9 +4,9 @@ mod rules;
 
 use quorate_engine::config::Config;
 use quorate_engine::ids::Slot;
-use quorate_engine::image::ImageError;
 use quorate_engine::machine::kv::Damage;
 use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::wal::WalError;
 use rules::{G, NODES, read, three};
 
 #[test]
@@ -40,20 +40,8 @@ fn all_nodes_stop_at_any_step_of_a_split_and_lose_nothing() {
 }
 
 #[test]
-fn an_image_that_is_cut_off_or_changed_at_any_byte_is_refused() {
-    let mut cluster = three();
-    let whole = cluster.stop(NODES[0]);
-    for at in 0..whole.bytes.len() {
-        let [mut cut, mut flipped, mut longer] = [(); 3].map(|()| whole.clone());
-        cut.bytes.truncate(at);
-        flipped.bytes[at] ^= 1 << (at % 8);
-        longer.bytes.insert(at + 1, 0);
-        for bad in [cut, flipped, longer] {
-            let refusal = cluster.start_from(&bad);
-            assert!(matches!(refusal, Err(ImageError::Damaged(_) | ImageError::Newer(_))), "{at}: {refusal:?}");
-        }
-    }
-    cluster.start_from(&whole).unwrap();
+fn damage_inside_a_log_is_not_taken_for_a_torn_tail() {
+    rules::damage_inside_a_log_is_not_taken_for_a_torn_tail();
 }
 
 #[test]
@@ -86,7 +74,7 @@ fn a_smaller_log_drops_applied_entries_and_refuses_to_drop_others() {
         ..Config::default()
     };
     cluster.set_config(small);
-    assert!(matches!(cluster.start_from(&unapplied), Err(ImageError::LogTooSmall)));
+    assert!(matches!(cluster.start_from(&unapplied), Err(WalError::LogTooSmall)));
     applied.iter().for_each(|stopped| cluster.start_from(stopped).unwrap());
     cluster.take_over(G, one);
     cluster.run_for(300);

@@ -380,9 +380,10 @@ pub const KEYS: &[Key] = &[
     key(
         KeyId::Durability,
         ("node", "durability"),
-        Kind::Choice { words: &["memory"], later: &[("async", "memory"), ("sync", "memory")] },
+        Kind::Choice { words: &["memory", "async", "sync"], later: &[] },
         Fallback::Text("memory"),
-        "memory: an acknowledged write is held by a quorum of running processes",
+        "where a write is when it is acknowledged: in the memory of a quorum; there, and on its disks soon after (async); \
+         or on its disks (sync)",
     ),
     key(
         KeyId::ListenResp,

@@ -60,7 +60,7 @@ pub(crate) static NODE_SAVE_ON_STOP: Key = named(
     ("node", "save_on_stop"),
     Kind::Flag,
     Fallback::Text("true"),
-    "whether a node that stops cleanly writes its data to node.data_dir, and loads it at the next start",
+    "whether a node in memory mode that stops cleanly writes its data to node.data_dir, and loads it at the next start",
 );
 
 pub(crate) static NODE_ZONE: Key = named(

@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_engine::control::balance::BalanceSettings;
 use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::{CpuId, NodeId};
+use quorate_engine::wal;
 
 use super::check::{core_nodes, door_key, port_beside, write_quorum};
 use super::error::Origin;
@@ -36,6 +37,7 @@ pub struct Settings {
     core: Vec<NodeId>,
     notes: Vec<Note>,
     named: BTreeMap<KeyPath, Value>,
+    durability: &'static str,
 }
 
 /// What is the same on every node.
@@ -70,7 +72,7 @@ pub struct NodeSettings {
     pub data_dir: PathBuf,
     /// Patterns of the keys that it keeps copies of, if it is a cache and holds no group; else none.
     pub cache: Vec<String>,
-    /// What an acknowledged write survives.
+    /// See [`Settings::durability`].
     pub durability: Durability,
 }
 
@@ -221,6 +223,7 @@ impl Settings {
             peers,
             core: core_nodes(config).into_iter().map(|id| NodeId(narrow(id))).collect(),
             notes: Vec::new(),
+            durability: word(config, KeyId::Durability),
             named: registry::NAMED
                 .iter()
                 .filter_map(|key| Some((key.path(), lookup(&config.entries, key)?.0)))
@@ -238,6 +241,18 @@ impl Settings {
     /// Whether RESP connections start with `CLIENT ORDERED ON`.
     pub(crate) fn are_clients_ordered(&self) -> bool {
         self.named(&registry::CLIENTS_ORDERED) == Some(&Value::Flag(true))
+    }
+
+    /// Returns `node.durability`: "memory", "async" or "sync".
+    #[must_use]
+    pub fn durability(&self) -> &'static str {
+        self.durability
+    }
+
+    /// Returns when the write-ahead log is written, if there is one. A cache holds no groups, and has none.
+    pub(crate) fn wal_mode(&self) -> Option<wal::Mode> {
+        let mode = if self.durability == "sync" { wal::Mode::Sync } else { wal::Mode::Async };
+        (self.durability != "memory" && self.node().cache.is_empty()).then_some(mode)
     }
 
     pub(crate) fn saves_on_stop(&self) -> bool {
@@ -472,10 +487,6 @@ fn node(config: &Config) -> NodeSettings {
         "mio" => Io::Mio,
         other => unreachable!("the table has no such word for node.io: {other}"),
     };
-    let durability = match word(config, KeyId::Durability) {
-        "memory" => Durability::Memory,
-        other => unreachable!("the table has no such word for node.durability: {other}"),
-    };
     let id = NodeId(narrow(count(config, KeyId::NodeId)));
     NodeSettings {
         id,
@@ -486,7 +497,7 @@ fn node(config: &Config) -> NodeSettings {
         io,
         data_dir: path(config.value(KeyId::DataDir)).unwrap_or_else(|| format!("quorate-{id}").into()),
         cache: patterns(config, KeyId::Cache).unwrap_or_default(),
-        durability,
+        durability: Durability::Memory,
     }
 }
 

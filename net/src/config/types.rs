@@ -217,7 +217,7 @@ pub enum Io {
     Mio,
 }
 
-/// What an acknowledged write survives. The other modes are refused by name until they are built.
+/// What holds an acknowledged write in every mode. [`Settings::durability`](super::Settings::durability) names the mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// A quorum of running processes holds it.

@@ -292,6 +292,10 @@ impl Exchange {
         }
     }
 
+    pub(crate) fn wake_cpu(&self, cpu: CpuId) {
+        self.cpus[usize::from(cpu.0)].ring();
+    }
+
     /// Returns the last load of each CPU.
     pub(crate) fn load_report(&self) -> LoadReport {
         self.cpus.iter().map(|desk| desk.load.lock().summarize()).collect()

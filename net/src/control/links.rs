@@ -136,7 +136,7 @@ impl Control {
             }
             FromCore::Era(era) => self.hear_era(from, era),
             FromCore::Occupied => self.hear_occupied(from),
-            FromCore::Registered { run, nonce, operations } => self.hear_registered(run, nonce, operations),
+            FromCore::Registered { run, nonce, log } => self.hear_registered(run, nonce, log),
             FromCore::Current { run } => self.hear_current(run),
             FromCore::Events(events) => {
                 self.hear_events(&events);

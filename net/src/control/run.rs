@@ -2,7 +2,6 @@
 //! engines ask, what there is to know about groups.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,13 +11,12 @@ use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::journal::{Event, Recorded};
 use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::control::state::Resumption;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::router::GroupNews;
 
 use super::Control;
 use super::standing::Part;
-use super::words::ToCore;
+use super::words::{LogStanding, ToCore};
 use crate::clock;
 use crate::context::members::Members;
 
@@ -39,34 +37,6 @@ impl Control {
                 self.suspend_if_store_failed();
             }
             _ => self.input(CoreInput::Register { node, nonce, is_cache }),
-        }
-    }
-
-    /// Uses up what was saved, before the CPUs hear of the incarnation and talk to peers.
-    fn end_resuming(&mut self, run: ReplicaId, operations: u64) {
-        let Some((resumption, saved)) = self.resuming.take() else { return };
-        let (is_accepted, path) = (resumption.run == run, saved.path().display());
-        // A copy that was made after the nonce had been stored looks like a repeat, but the original has used the core since.
-        if is_accepted && operations > saved.identity().operations {
-            tracing::error!(%path, "the saved data is a copy of data that has been used since; exiting; delete it to start empty");
-            std::process::exit(1);
-        }
-        if let Err(error) = saved.invalidate(is_accepted) {
-            tracing::error!(%path, %error, "cannot mark the saved data as used; exiting; make it writable and start again");
-            std::process::exit(1);
-        }
-        if is_accepted {
-            // A stop before the next news of the core must save again.
-            self.shared.upgrade.raise(FeatureVersion::V2);
-            self.wish_count = saved.identity().operations;
-            self.report_nothing();
-            self.known.restore(&saved.identity().maps);
-        } else {
-            tracing::warn!(
-                %path,
-                "the saved data is out of date, and this node starts empty: since that stop it has run elsewhere or from a \
-                 copy, or was declared dead, or the cluster was created anew"
-            );
         }
     }
 
@@ -94,10 +64,10 @@ impl Control {
         }
     }
 
-    pub(super) fn hear_registered(&mut self, run: ReplicaId, nonce: u64, operations: Option<NonZeroU64>) {
+    pub(super) fn hear_registered(&mut self, run: ReplicaId, nonce: u64, log: Option<LogStanding>) {
         if run.node == self.facts.node && nonce == self.nonce && self.run.is_none() {
             tracing::info!(node = run.node.0, incarnation = run.incarnation.0, "registered with the consistent core");
-            self.end_resuming(run, operations.map_or(0, NonZeroU64::get));
+            self.end_resuming(run, log);
             self.run = Some(run);
             self.shared.exchange.post_run(run);
             self.beat_at = self.now;
@@ -171,7 +141,11 @@ impl Control {
     }
 
     pub(super) fn hear_news(&mut self, group: GroupId, update: &GroupNews) {
+        self.check_feature_version();
         if self.known.record(group, update) {
+            if update.map.is_some() {
+                self.record_maps();
+            }
             self.shared.exchange.post_news(group, update);
         }
     }

@@ -14,7 +14,7 @@ use quorate_engine::time::Instant;
 use super::Control;
 use super::standing::Part;
 use super::visitors::Visitor;
-use super::words::{FromCore, ToCore, encode};
+use super::words::{FromCore, LogStanding, ToCore, encode};
 use crate::transport::ConnId;
 
 /// Events in one frame.
@@ -46,12 +46,18 @@ impl Control {
                 }
                 CoreOutput::ShowEra { to, era } => self.say_to(to, &ToCore::Era(era)),
                 CoreOutput::Replaced => self.end_replaced(),
+                // Another process of the node has registered since, so the state says nothing of this one.
+                CoreOutput::Registered { run, nonce }
+                    if self
+                        .core()
+                        .and_then(Core::state)
+                        .is_some_and(|state| state.registered(run.node, nonce).is_none()) => {}
                 CoreOutput::Registered { run, nonce } => {
                     self.know_visitor(run);
-                    let state = self.core().and_then(Core::state);
-                    let operations = state.and_then(|state| state.last_operation(run).try_into().ok());
-                    self.say_to_node(run.node, &FromCore::Registered { run, nonce, operations });
-                    self.hear_registered(run, nonce, operations);
+                    let state = self.core().and_then(Core::state).filter(|state| state.has_accepted_log(run));
+                    let log = state.map(|state| LogStanding { last_operation: state.last_operation(run) });
+                    self.say_to_node(run.node, &FromCore::Registered { run, nonce, log });
+                    self.hear_registered(run, nonce, log);
                 }
                 CoreOutput::Buried { latest } => {
                     self.say_to_node(latest.node, &FromCore::Current { run: latest });

@@ -34,6 +34,7 @@ impl Control {
         if self.wish.is_none() {
             let wanted = self
                 .announcement()
+                .or_else(|| self.take_restored_key().map(own))
                 .or_else(|| self.upgrade.take_step().map(own))
                 .or_else(|| self.take_zone_step().map(own))
                 .or_else(|| self.known.take_offer().map(own))
@@ -51,7 +52,7 @@ impl Control {
         self.input(CoreInput::Operate { from, number, operation });
     }
 
-    /// Has the core record an operation of this process, which proves that its image has been used.
+    /// Has the core record an operation of this process, which proves that its log has been used.
     pub(super) fn report_nothing(&mut self) {
         self.wish_count += 1;
         self.wish =

@@ -5,7 +5,6 @@
 //! a connection: registrations, asks and heartbeats are repeated, and whoever connects is told all there is to know.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 
 use omnipaxos::messages::Message;
 use quorate_engine::control::balance::LoadReport;
@@ -36,7 +35,7 @@ pub(super) enum ToCore {
         /// Whether it holds no group, and keeps copies of keys.
         #[serde(default)]
         is_cache: bool,
-        /// The incarnation whose image it has loaded. Only clusters of feature version 2 have images.
+        /// The incarnation whose log it has loaded. Only clusters of feature version 2 have logs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         resumption: Option<Resumption>,
     },
@@ -85,6 +84,12 @@ pub(super) enum ToCore {
     },
 }
 
+/// What the core knows of the incarnation of a log that it has accepted.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct LogStanding {
+    pub(super) last_operation: u64,
+}
+
 /// From a node of the core to any node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromCore {
@@ -100,9 +105,9 @@ pub(super) enum FromCore {
         run: ReplicaId,
         /// What that process has drawn at its start.
         nonce: u64,
-        /// The number of the incarnation's last operation; absent before the first.
+        /// Present if the process may use the log that it has shown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        operations: Option<NonZeroU64>,
+        log: Option<LogStanding>,
     },
     /// Which run of the node that greeted counts.
     Current {

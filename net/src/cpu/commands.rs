@@ -3,6 +3,7 @@
 //! To add a command family, implement [`Family`] in one file and list it in [`FAMILIES`]. Arity and authentication checks,
 //! `COMMAND`, `COMMAND DOCS`, `ACL CAT` and `HELP` then follow from its specs.
 
+mod backup;
 mod events;
 mod ordering;
 mod partitions;
@@ -31,6 +32,7 @@ pub(super) use partitions::Format;
 
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
+    &backup::Backup,
     &events::Events,
     &ordering::Ordering,
     &partitions::Partitions,

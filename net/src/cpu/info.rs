@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use quorate_engine::GroupState;
 use quorate_engine::engine::Engine;
 use quorate_engine::machine::stats::KeyStats;
+use quorate_engine::wal::Mode;
 
 use crate::cli::version::VERSION;
 use crate::clock;
@@ -72,12 +73,12 @@ fn server(text: &mut String, front: &Front, _: &Engine) {
     line(text, format_args!("uptime_in_days:{}", uptime / 86_400));
     line(text, format_args!("quorate_cluster:{}", facts.settings.cluster().id));
     line(text, format_args!("quorate_node:{}", facts.node));
-    line(
-        text,
-        format_args!(
-            "quorate_durability:memory: an acknowledged write is in the memory of a write quorum of processes"
-        ),
-    );
+    let promise = match facts.settings.wal_mode() {
+        None => "in the memory of a write quorum of processes",
+        Some(Mode::Async) => "in the memory of a write quorum of processes, and soon on the disk of this node",
+        Some(Mode::Sync) => "on the disks of a write quorum, if every node has this mode",
+    };
+    line(text, format_args!("quorate_durability:{}: an acknowledged write is {promise}", facts.settings.durability()));
 }
 
 fn clients(text: &mut String, front: &Front, _: &Engine) {

@@ -1,56 +1,102 @@
-//! Loads this CPU's [image](quorate_engine::image) before it serves, and saves it when it has stopped.
+//! This CPU's [write-ahead log](crate::wal): it is read before the CPU serves, written while it does, and finished when it has stopped.
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter};
-use std::path::Path;
+use std::io;
 
-use quorate_engine::ids::ReplicaId;
-use quorate_engine::image::{self, Image, ImageError};
+use quorate_engine::time::Instant;
+use quorate_engine::versions::Versions;
+use quorate_engine::wal::{End, Limits, Recorder, Recovery};
 
 use super::Cpu;
-use crate::image_dir::{LoadError, Saved};
-use crate::{clock, private_file};
+use crate::clock;
+use crate::wal::Verdict;
+use crate::wal::dir::{Found, LoadError, path_of};
+use crate::wal::disk::FileDisk;
+use crate::wal::thread::WriterThread;
 
-const BUFFER_BYTES: usize = 256 << 10;
+/// How far the log is.
+#[derive(Default)]
+pub(super) enum Wal {
+    #[default]
+    None,
+    /// It has been read, and the core has not said yet whether it may be used.
+    Loaded(Box<(Recovery, End)>),
+    Recording(Box<(Recorder, WriterThread)>),
+}
+
+impl Wal {
+    /// Returns when the next turn must come.
+    pub(super) fn wake_at(&self, versions: &Versions) -> Option<Instant> {
+        let Self::Recording(recording) = self else { return None };
+        if recording.1.has_synced() { Some(Instant(0)) } else { recording.0.wake_at(versions) }
+    }
+}
 
 impl Cpu {
     /// Reads and verifies its groups. Returns how many keys they have.
-    pub(crate) fn load_image(&mut self, saved: &Saved) -> Result<usize, LoadError> {
-        let (facts, id, mut image) = (&self.front.facts, self.front.id, Image::default());
-        for path in saved.files_for(id, facts.cpu_count) {
-            let read = File::open(&path).map_err(ImageError::from).and_then(|file| {
-                let input = BufReader::with_capacity(BUFFER_BYTES, file);
-                image.read(input, saved.identity().nonce, &facts.engine, |group| facts.home_of(group) == id)
-            });
-            read.map_err(|error| saved.error(Some(&path), &error))?;
-        }
-        image.fit(&self.engine).map_err(|error| saved.error(None, &error))?;
-        let keys = image.key_count();
-        self.image = Some(Box::new((saved.identity().run, image)));
+    pub(crate) fn load_saved(&mut self, found: &Found) -> Result<usize, LoadError> {
+        let (recovery, end) = found.read(&self.front.facts, self.front.id, &self.engine)?;
+        let keys = recovery.key_count();
+        self.wal = Wal::Loaded(Box::new((recovery, end)));
         Ok(keys)
     }
 
-    /// Uses the image if it is of this incarnation, and drops it otherwise.
-    pub(super) fn resume(&mut self, run: ReplicaId) {
-        if let Some(loaded) = self.image.take().filter(|loaded| loaded.0 == run) {
-            loaded.1.resume(&mut self.engine, &mut self.versions, self.front.now);
+    /// Uses or drops what it has read, as the core has decided, and begins to record.
+    pub(super) fn resume(&mut self) {
+        let Verdict { heir, stamp } =
+            *self.front.shared.wal.get().expect("it is set before the CPUs hear of the incarnation");
+        let (mut end, mut is_checkpointing) = (End::EMPTY, false);
+        if let (Wal::Loaded(loaded), Some(heir)) = (core::mem::take(&mut self.wal), heir) {
+            (end, is_checkpointing) = (loaded.1, loaded.0.is_checkpointing());
+            loaded.0.resume(&mut self.engine, &mut self.versions, self.front.now, heir);
+        }
+        let Some(mode) = self.front.facts.settings.wal_mode() else { return };
+        let thread = WriterThread::start(self.front.id, &self.front.shared, self.disk(stamp), end);
+        let thread = thread.unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot start the thread of the write-ahead log; exiting");
+            std::process::exit(1);
+        });
+        let parts = (&mut self.engine, &mut self.versions);
+        let recorder = Recorder::start(parts, (mode, Limits::default()), end, is_checkpointing);
+        self.wal = Wal::Recording(Box::new((recorder, thread)));
+    }
+
+    /// Tells the engine if its batch is synced. Returns whether it is.
+    #[inline]
+    pub(super) fn receive_synced(&mut self) -> bool {
+        let Wal::Recording(recording) = &mut self.wal else { return false };
+        let Some(batch) = recording.1.take_synced() else { return false };
+        recording.0.on_synced(&mut self.engine, &mut self.versions, self.front.now, batch);
+        true
+    }
+
+    #[inline]
+    pub(super) fn end_wal_turn(&mut self) {
+        if let Wal::Recording(recording) = &mut self.wal
+            && let Some(batch) = recording.0.end_turn(&mut self.engine, &mut self.versions, self.front.now)
+        {
+            recording.1.send(batch);
         }
     }
 
-    /// Writes and syncs its image. Its transport must be closed, and the node registered.
-    pub(crate) fn save_image(&mut self, path: &Path, stamp: u64) -> io::Result<()> {
+    /// Finishes its log, or writes one with this stamp. Its transport must be closed, and the node registered.
+    pub(crate) fn save(&mut self, stamp: u64) -> io::Result<End> {
         if self.front.run.is_none() {
             // The registration has come after its last turn.
             self.receive_mail();
         }
-        let file = private_file::open(path)?;
-        image::write(
-            &self.engine,
-            &mut self.versions,
-            clock::now(),
-            stamp,
-            BufWriter::with_capacity(BUFFER_BYTES, &file),
-        )?;
-        file.sync_all()
+        let Wal::Recording(recording) = core::mem::take(&mut self.wal) else {
+            let mut disk = self.disk(stamp);
+            return Recorder::save(&mut self.engine, &mut self.versions, clock::now(), &mut disk);
+        };
+        let (mut recorder, thread) = *recording;
+        let (mut writer, mut disk, synced) = thread.finish()?;
+        if let Some(batch) = synced {
+            recorder.on_synced(&mut self.engine, &mut self.versions, clock::now(), batch);
+        }
+        recorder.close(&mut self.engine, &mut self.versions, clock::now(), (&mut writer, &mut disk))
+    }
+
+    fn disk(&self, stamp: u64) -> FileDisk {
+        FileDisk::new(&path_of(&self.front.facts), stamp, self.front.id.0.into())
     }
 }

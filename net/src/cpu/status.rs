@@ -60,7 +60,7 @@ impl Cpu {
             node: facts.node.0,
             io_driver: io.map(|choice| choice.driver.to_string()),
             io_reason: io.map(|choice| choice.reason.clone()),
-            durability: "memory".to_owned(),
+            durability: facts.settings.durability().to_owned(),
             loss_gen: front
                 .router
                 .table()

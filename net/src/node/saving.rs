@@ -1,16 +1,18 @@
-//! Saves a node that has stopped: every CPU writes its image, and then the manifest makes them count.
+//! Saves a node that has stopped: every CPU writes or finishes its log, and then the manifest makes them count.
 
 use std::io;
 use std::time::Duration;
 
+use quorate_engine::control::state::Saved;
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::CpuId;
+use quorate_engine::wal::End;
 
 use super::cpu_thread::CpuThread;
 use super::facts::Facts;
 use crate::clock;
 use crate::context::Shared;
-use crate::image_dir::{Identity, ImageDir};
+use crate::wal::dir::WalDir;
+use crate::wal::manifest::Manifest;
 
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
@@ -23,7 +25,9 @@ pub(super) enum OnFailure {
 
 /// Returns why a node that holds groups would not save them.
 pub(crate) fn obstacle(facts: &Facts, shared: &Shared) -> Option<&'static str> {
-    if !facts.settings.saves_on_stop() {
+    if facts.settings.wal_mode().is_some() {
+        None
+    } else if !facts.settings.saves_on_stop() {
         Some("node.save_on_stop is false")
     } else if shared.feature_version() < FeatureVersion::V2 {
         Some("saving needs feature version 2; see `quorate upgrade status`")
@@ -37,9 +41,9 @@ pub(super) fn is_due(facts: &Facts, shared: &Shared) -> bool {
     obstacle(facts, shared).is_none() && facts.settings.node().cache.is_empty()
 }
 
-pub(super) fn save(dir: &mut ImageDir, cpus: &[CpuThread], facts: &Facts, identity: &Identity, on_failure: OnFailure) {
+pub(super) fn save(dir: &mut WalDir, cpus: &[CpuThread], facts: &Facts, manifest: &Manifest, on_failure: OnFailure) {
     let (began, path) = (clock::now(), dir.path().display().to_string());
-    while let Some(saved) = try_save(dir, cpus, facts, identity) {
+    while let Some(saved) = try_save(dir, cpus, facts, manifest) {
         let Err(error) = saved else {
             return tracing::info!(
                 path,
@@ -47,6 +51,9 @@ pub(super) fn save(dir: &mut ImageDir, cpus: &[CpuThread], facts: &Facts, identi
                 "saved the data for the next start"
             );
         };
+        if facts.settings.wal_mode().is_some() {
+            return tracing::warn!(path, %error, "cannot finish the write-ahead log; the next start is like one after a crash");
+        }
         let _ = dir.clear();
         if on_failure == OnFailure::GiveUp {
             return tracing::warn!(path, %error, "cannot save the data; the next start is empty, and copies what the other nodes have");
@@ -62,14 +69,14 @@ pub(super) fn save(dir: &mut ImageDir, cpus: &[CpuThread], facts: &Facts, identi
 }
 
 /// `None` if a CPU has panicked.
-fn try_save(dir: &mut ImageDir, cpus: &[CpuThread], facts: &Facts, identity: &Identity) -> Option<io::Result<()>> {
-    if let Err(error) = dir.clear() {
+fn try_save(dir: &mut WalDir, cpus: &[CpuThread], facts: &Facts, manifest: &Manifest) -> Option<io::Result<()>> {
+    if facts.settings.wal_mode().is_none()
+        && let Err(error) = dir.clear()
+    {
         return Some(Err(error));
     }
-    (0..)
-        .map(CpuId)
-        .zip(cpus)
-        .for_each(|(cpu, thread)| thread.begin_saving(dir.file_of(identity, cpu), identity.nonce));
-    let results: Vec<io::Result<()>> = cpus.iter().map(CpuThread::wait_until_saved).collect::<Option<_>>()?;
-    Some(results.into_iter().collect::<io::Result<()>>().and_then(|()| dir.commit(facts, identity)))
+    cpus.iter().for_each(|thread| thread.begin_saving(manifest.stamp));
+    let ends: Vec<io::Result<End>> = cpus.iter().map(CpuThread::wait_until_saved).collect::<Option<_>>()?;
+    let ends = ends.into_iter().collect::<io::Result<_>>();
+    Some(ends.and_then(|ends| dir.commit(&Manifest { saved: Saved::All, ends, ..manifest.clone() })))
 }

@@ -217,13 +217,11 @@ fn a_wrong_word_says_the_words() {
 }
 
 #[test]
-fn what_is_not_built_yet_is_refused_by_name() {
-    for mode in ["async", "sync"] {
-        assert_eq!(
-            refused_with("durability = \"memory\"", &format!("durability = \"{mode}\"")),
-            format!("node.toml:17:14: `node.durability` is {mode:?}, which is not built yet; use \"memory\"")
-        );
-    }
+fn a_misspelled_durability_is_refused_with_the_modes() {
+    assert_eq!(
+        refused_with("durability = \"memory\"", "durability = \"snyc\""),
+        "node.toml:17:14: `node.durability` is \"snyc\"; allowed is \"memory\", \"async\" or \"sync\"; did you mean `sync`?"
+    );
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::daemons::{Cluster, Shape, until};
 use super::resp::Reply;
 
 /// A file size limit fails writes as a full disk does, those to the log included, and needs no privileges.
-fn limit_file_size(cluster: &Cluster, id: u16, bytes: Option<u64>) {
+pub(crate) fn limit_file_size(cluster: &Cluster, id: u16, bytes: Option<u64>) {
     let maximum = getrlimit(Resource::Fsize).maximum;
     let limit = Rlimit { current: bytes.or(maximum), maximum };
     prlimit(Pid::from_raw(cluster.node(id).pid()), Resource::Fsize, limit).expect("it is our child");

@@ -8,6 +8,7 @@
 //! Loads are bounded: by a number of writes, and by the deadline of whoever waits for them.
 
 mod admin;
+mod backup;
 mod caches;
 mod channels;
 mod clocks;
@@ -18,6 +19,7 @@ mod database;
 mod delay_buffer;
 mod direct_routing;
 mod divergence;
+mod durability;
 mod embedded_member;
 mod endings;
 mod events;

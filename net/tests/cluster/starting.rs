@@ -122,12 +122,7 @@ fn a_door_for_http_open_to_the_network_is_not_guarded_by_a_password() {
 }
 
 #[test]
-fn settings_that_are_not_built_or_cannot_hold_together_are_named() {
-    let said = refused(&format!("{ALONE}durability = \"sync\"\n"));
-    assert!(
-        said.contains("node.toml:5:14: `node.durability` is \"sync\", which is not built yet; use \"memory\""),
-        "{said}"
-    );
+fn settings_that_cannot_hold_together_are_named() {
     let said = refused(&format!("{ALONE}log_memory = \"1 GiB\"\n[limits]\nvalue_max = \"32 MiB\"\n"));
     assert!(said.contains("node.toml:7:13: `limits.value_max` is 32 MiB; allowed is 1 KiB to 14 MiB"), "{said}");
     let said = refused("[cluster]\nreplicas = 3\n[node]\nid = 1\n");

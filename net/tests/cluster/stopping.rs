@@ -12,7 +12,7 @@ use crate::load::Load;
 use crate::membership::verb;
 use crate::resp::Reply;
 
-fn ask(cluster: &Cluster, node: u16, line: &str) -> Reply {
+pub(crate) fn ask(cluster: &Cluster, node: u16, line: &str) -> Reply {
     until(line, || {
         cluster.try_status(node)?;
         let reply = cluster.connect(node).ask(&line.split(' ').collect::<Vec<_>>());
@@ -20,24 +20,24 @@ fn ask(cluster: &Cluster, node: u16, line: &str) -> Reply {
     })
 }
 
-fn saved(cluster: &Cluster, node: u16) -> PathBuf {
+pub(crate) fn saved(cluster: &Cluster, node: u16) -> PathBuf {
     cluster.folder().join(format!("data-{node}/saved-{node}"))
 }
 
-fn terminate(cluster: &mut Cluster, nodes: &[u16]) {
+pub(crate) fn terminate(cluster: &mut Cluster, nodes: &[u16]) {
     nodes.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGTERM));
     nodes.iter().for_each(|node| assert!(cluster.node_mut(*node).end().success()));
 }
 
-fn start(cluster: &mut Cluster, nodes: &[u16]) {
+pub(crate) fn start(cluster: &mut Cluster, nodes: &[u16]) {
     nodes.iter().for_each(|node| cluster.node_mut(*node).start());
 }
 
-fn incarnation(cluster: &Cluster, node: u16) -> u64 {
+pub(crate) fn incarnation(cluster: &Cluster, node: u16) -> u64 {
     until("it is registered", || cluster.try_status(node)?.nodes.iter().find(|entry| entry.id == node)?.incarnation)
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a folder of our own");
     for entry in fs::read_dir(from).expect("a folder of our own").flatten() {
         fs::copy(entry.path(), to.join(entry.file_name())).expect("a folder of our own");
@@ -45,7 +45,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 /// Writes one of each kind of state. Returns the fencing token and the request id.
-fn write_everything(cluster: &Cluster) -> (String, String) {
+pub(crate) fn write_everything(cluster: &Cluster) -> (String, String) {
     let id = format!("{}-pay", text(&ask(cluster, 1, "REQUEST.SESSION paid")));
     let replies = cluster.connect(1).pipeline([vec!["REQUEST.ID", &id], vec!["INCR", "paid"]].into_iter());
     assert_eq!(replies[1], Reply::Int(1));
@@ -62,14 +62,18 @@ fn write_everything(cluster: &Cluster) -> (String, String) {
     (granted(&ask(cluster, 1, "LEASE.GRANT line worker EX 600")), id)
 }
 
-fn assert_everything(cluster: &Cluster, (token, id): &(String, String)) {
+pub(crate) fn assert_everything(cluster: &Cluster, (token, id): &(String, String)) {
+    assert!(ask(cluster, 1, "SET line 1").is_error("LEASEREQUIRED"));
+    assert_eq!(ask(cluster, 1, &format!("SET line 1 FENCE {token}")), Reply::ok());
+    assert_all_but_the_lease(cluster, id);
+}
+
+pub(crate) fn assert_all_but_the_lease(cluster: &Cluster, id: &str) {
     assert_eq!(ask(cluster, 1, "GET short"), Reply::bulk("Köln"));
     assert!(matches!(ask(cluster, 1, "TTL short"), Reply::Int(1..=600)));
     assert_eq!((ask(cluster, 1, "HGET hash f"), ask(cluster, 1, "GET paid")), (Reply::bulk("v"), Reply::bulk("1")));
     let replies = cluster.connect(1).pipeline([vec!["REQUEST.ID", id], vec!["INCR", "paid"]].into_iter());
     assert_eq!(replies[1], Reply::Int(1), "a repeat has no effect");
-    assert!(ask(cluster, 1, "SET line 1").is_error("LEASEREQUIRED"));
-    assert_eq!(ask(cluster, 1, &format!("SET line 1 FENCE {token}")), Reply::ok());
     assert_eq!(text(&field(&ask(cluster, 1, "WAITLIST.CONFIRM trade t1 desk"), "state")), "APPROVED");
     ask(cluster, 1, "EVENT.WATERMARK {e}feed 2000 SOURCE web");
     until("the event is released", || (ask(cluster, 1, "GET {e}released") == Reply::bulk("1")).then_some(()));
@@ -123,7 +127,7 @@ fn the_number_of_cpus_may_change_and_a_crash_after_the_start_is_a_loss() {
     assert_everything(&cluster, &written);
     cluster.node_mut(1).kill();
     start(&mut cluster, &[1]);
-    until("the image is not used twice", || {
+    until("the log is not used twice", || {
         cluster.try_status(1)?;
         matches!(cluster.connect(1).ask(&["GET", "short"]), Reply::Error(text) if text.starts_with("UNAVAILABLE missing")).then_some(())
     });
@@ -150,7 +154,7 @@ fn a_node_without_a_cluster_configuration_runs_alone_with_the_same_line_on_every
 }
 
 #[test]
-fn an_older_image_is_rejected_and_the_node_copies_from_its_peers() {
+fn an_older_copy_is_rejected_and_the_node_copies_from_its_peers() {
     let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
     let (before, copy) = (incarnation(&cluster, 3), cluster.folder().join("copy"));
     ask(&cluster, 1, "SET k old");
@@ -196,20 +200,25 @@ fn damaged_files_stop_the_start_with_the_file_and_the_remedy() {
     let (dir, whole) = (saved(&cluster, 1), cluster.folder().join("whole"));
     copy_dir(&dir, &whole);
     let mut paths = fs::read_dir(&dir).unwrap().flatten().map(|entry| entry.path());
-    let (image, manifest) = (paths.find(|path| path.extension().is_some()).unwrap(), dir.join("manifest"));
+    let (log, manifest) = (paths.find(|path| path.extension().is_some()).unwrap(), dir.join("manifest"));
     type Damage = fn(&Path);
     fn change(path: &Path, change: impl Fn(&mut Vec<u8>)) {
         let mut bytes = fs::read(path).unwrap();
         change(&mut bytes);
         fs::write(path, bytes).unwrap();
     }
-    let cases: [(&Path, Damage, &str); 5] = [
-        (&image, |path| change(path, |bytes| bytes[200] ^= 1), "a checksum is wrong; put back the file"),
-        (&image, |path| change(path, |bytes| bytes.truncate(300)), "it ends early"),
-        (&image, |path| fs::remove_file(path).unwrap(), "to start empty"),
+    fn bump_format(bytes: &mut Vec<u8>) {
+        let json = String::from_utf8_lossy(bytes).lines().next().unwrap().replace("\"format\":1", "\"format\":2");
+        *bytes = format!("{json}\n{:08x}\n", crc32c::crc32c(json.as_bytes())).into();
+    }
+    let cases: [(&Path, Damage, &str); 6] = [
+        (&log, |path| change(path, |bytes| bytes[4200] ^= 1), "a checksum is wrong; put back the file"),
+        (&log, |path| change(path, |bytes| bytes.truncate(5000)), "it ends early"),
+        (&log, |path| change(path, |bytes| bytes[4200..].fill(0)), "it does not end where the manifest says"),
+        (&log, |path| fs::remove_file(path).unwrap(), "to start empty"),
         (
-            &image,
-            |path| change(path, |bytes| bytes[8] = 2),
+            &manifest,
+            |path| change(path, bump_format),
             "has format 2, and this release reads format 1; start the release",
         ),
         (&manifest, |path| change(path, |bytes| bytes[30] ^= 1), "its checksum is wrong"),
@@ -257,15 +266,25 @@ fn no_node_is_stopped_if_one_would_not_save() {
     assert_eq!(ask(&cluster, 1, "SET k v"), Reply::ok());
 }
 
-#[test]
-fn data_saved_in_format_1_is_loaded_whole() {
-    let mut cluster = Cluster::launch(&Shape::one().partitions(1).set_text("cluster", "id", "fixture"), &[false]);
+/// Unpacks the files of a fixture. Returns the fencing token and the request id that were written with them.
+pub(crate) fn unpack_fixture(name: &str, to: &Path) -> (String, String) {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v2");
-    copy_dir(&fixtures.join("saved"), &saved(&cluster, 1));
-    let mut store = File::create(saved(&cluster, 1).with_file_name("core.redb")).unwrap();
-    std::io::copy(&mut GzDecoder::new(File::open(fixtures.join("core.redb.gz")).unwrap()), &mut store).unwrap();
+    fs::create_dir_all(to).expect("a folder of our own");
+    for entry in fs::read_dir(fixtures.join(name)).expect("a fixture").flatten() {
+        let packed = File::open(entry.path()).expect("a fixture");
+        let mut file = File::create(to.join(entry.file_name()).with_extension("")).expect("a folder of our own");
+        std::io::copy(&mut GzDecoder::new(packed), &mut file).expect("it is whole");
+    }
+    let written = fs::read_to_string(fixtures.join("token-and-request-id")).expect("a fixture");
+    written.trim().split_once(' ').map(|(token, id)| (token.into(), id.into())).expect("two words")
+}
+
+/// The log has the checkpoint of a clean stop in memory mode, and then the entries of a process in `sync` that was killed.
+#[test]
+fn a_log_of_format_1_is_loaded_whole() {
+    let mut cluster = Cluster::launch(&Shape::one().partitions(1).set_text("cluster", "id", "fixture"), &[false]);
+    unpack_fixture("core", &cluster.folder().join("data-1"));
+    let written = unpack_fixture("saved", &saved(&cluster, 1));
     start(&mut cluster, &[1]);
-    let written = fs::read_to_string(fixtures.join("token-and-request-id")).unwrap();
-    let fixture = written.trim().split_once(' ').unwrap();
-    assert_everything(&cluster, &(fixture.0.into(), fixture.1.into()));
+    assert_everything(&cluster, &written);
 }

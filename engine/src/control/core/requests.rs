@@ -13,7 +13,7 @@ use crate::control::operation::{Decision, Operation, Outcome, Refusal, Scope};
 use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
 use crate::control::roster::RosterError;
-use crate::control::state::{Activation, Command, Planned, Resumption, State};
+use crate::control::state::{Activation, Command, Planned, Resumption, Saved, State};
 use crate::feature::FeatureVersion;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
@@ -26,7 +26,7 @@ pub(super) struct Read {
 }
 
 impl<S: EraStore> Core<S> {
-    /// As [`CoreInput::Register`](super::CoreInput::Register), for a process that has loaded an image.
+    /// As [`CoreInput::Register`](super::CoreInput::Register), for a process that has loaded a write-ahead log.
     #[doc(hidden)]
     pub fn handle_resumption(&mut self, now: Instant, resumption: Resumption) {
         self.handle_registration(now, (resumption.run.node, resumption.new), false, Some(resumption));
@@ -41,7 +41,7 @@ impl<S: EraStore> Core<S> {
         resumption: Option<Resumption>,
     ) {
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
-        // No image is of a version 1 cluster, whose old builds would apply the command otherwise.
+        // No log is of a version 1 cluster, whose old builds would apply the command otherwise.
         let is_foreign = resumption.is_some() && state.is_formed() && state.required_version() < FeatureVersion::V2;
         if is_foreign || FeatureVersion::of_nonce(nonce) < state.required_version() {
             return;
@@ -50,6 +50,8 @@ impl<S: EraStore> Core<S> {
             self.outputs.push_back(CoreOutput::Registered { run, nonce });
         } else if let Some(why) = state.unwelcome(node, is_cache) {
             self.outputs.push_back(CoreOutput::Unwelcome { node, why });
+        } else if resumption.is_some_and(|it| it.saved == Saved::Acknowledged) && self.detector.is_heard(node, now) {
+            // The log may be a copy of one that a running process still writes.
         } else if leadership.proposed.insert(Proposal::Registration(node, nonce)) {
             // Whether it resumes is decided when the command is applied: this state may be behind.
             let command = resumption.map_or(Command::Register { node, nonce, is_cache }, Resumption::command);
@@ -175,7 +177,8 @@ impl<S: EraStore> Core<S> {
             return;
         }
         for Read { from, number, key } in leadership.reads[0].drain(..) {
-            let computed = self.balancer.answer(state, now, &key).map(|value| Stored { value, version: 0 });
+            let computed = self.balancer.answer(state, now, &key).or_else(|| state.keyspace().answer(&key));
+            let computed = computed.map(|value| Stored { value, version: 0 });
             let outcome = Outcome::Value(computed.or_else(|| state.keyspace().get(&key).cloned()));
             self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });
         }

@@ -13,6 +13,7 @@ use crate::planted::{self, rule};
 impl State {
     /// Gives each group its first configuration. Nothing was written before, so it is active at once.
     pub(super) fn form_groups(&mut self) {
+        let floors = self.founding.take().map(|founding| founding.floors()).unwrap_or_default();
         let Birth { slots, nodes, replicas, write_quorum } = &self.birth;
         for group in (0..slots.group_count()).map(GroupId) {
             let first = group.0 as usize;
@@ -23,8 +24,8 @@ impl State {
             let record = Record::new(GroupConfig {
                 group,
                 slots: slots.slots_of(group),
-                epoch: Epoch(1),
-                loss_gen: 0,
+                epoch: Epoch(floors.epoch + 1),
+                loss_gen: floors.loss_gen,
                 leader,
                 members: holders.iter().map(member).collect(),
                 write_quorum: *write_quorum,

@@ -37,7 +37,8 @@ impl State {
         self.note_lost(&before, happened);
         self.end_drain(node, happened);
         self.roster.set_cache(node, is_cache);
-        if self.groups.is_empty() && self.birth.nodes.iter().all(|node| self.nodes.contains_key(node)) {
+        let has_data = |run| self.founding.as_ref().is_none_or(|founding| founding.has_restored(run));
+        if self.groups.is_empty() && self.birth.nodes.iter().all(|node| self.latest(*node).is_some_and(has_data)) {
             self.form_groups();
             self.feature_version = self.common_version();
         }
@@ -49,7 +50,7 @@ impl State {
     pub(super) fn welcome(&mut self, run: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
         let ReplicaId { node, incarnation } = run;
         self.forget_condition(node);
-        self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce) });
+        self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce), has_log: false });
         happened.push(Event::NodeUp { run });
     }
 
@@ -177,7 +178,10 @@ impl State {
         }
         self.last_incarnation = Incarnation(self.last_incarnation.0 + 1);
         self.forget_condition(run.node);
-        self.nodes.insert(run.node, Registered { incarnation: self.last_incarnation, holder: Holder::Nobody });
+        self.nodes.insert(
+            run.node,
+            Registered { incarnation: self.last_incarnation, holder: Holder::Nobody, has_log: false },
+        );
         // Whoever counts on it is to hear of it.
         let groups = self.groups.iter_mut().filter(|group| group.record.active().counts(run));
         groups.for_each(|group| group.record.note_dead());

@@ -1,10 +1,12 @@
-//! A process that has loaded the image of a clean stop asks for the incarnation that saved it.
+//! A process that has loaded a [write-ahead log](crate::wal) asks whether it may use it.
 //!
-//! That is a compare-and-set of the incarnation's nonce, so an image is used at most once: a copy or an older one finds another
-//! nonce. Its process is then registered as a new incarnation, and must drop the image.
+//! That is a compare-and-set of the incarnation's nonce, so a log is continued by at most one process: a copy or an older one finds
+//! another nonce. Its process is then registered as a new incarnation, and must drop the log.
 //!
 //! # Source
 //! `docs/replication.md`, "Resuming".
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,19 +16,59 @@ use crate::control::journal::Event;
 use crate::control::operation::Decision;
 use crate::control::record::{ChangeKind, Record};
 use crate::feature::FeatureVersion;
-use crate::ids::ReplicaId;
+use crate::ids::{Incarnation, NodeId, ReplicaId};
+use crate::wal::backup::Floors;
 
 const RESUME_KEY: &str = "quorate:resume";
 
-/// The registration of a process that has an image.
+/// What a log holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Saved {
+    /// Everything: its process has stopped cleanly.
+    All,
+    /// All that its process has acknowledged or promised.
+    Acknowledged,
+    /// Maybe less, so the incarnation is over.
+    Part,
+    /// The backup of another cluster, for a founder of this one.
+    Backup {
+        /// All founders must have the same.
+        id: u64,
+        /// Where the new cluster begins to count.
+        floors: Floors,
+    },
+}
+
+/// A cluster that is created from a backup, until its groups are formed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Founding {
+    backup: u64,
+    floors: Floors,
+    /// Those that have restored it.
+    founders: BTreeSet<ReplicaId>,
+}
+
+impl Founding {
+    pub(super) fn floors(&self) -> Floors {
+        self.floors
+    }
+
+    pub(super) fn has_restored(&self, run: ReplicaId) -> bool {
+        self.founders.contains(&run)
+    }
+}
+
+/// The registration of a process that has a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resumption {
-    /// The incarnation that saved the image.
+    /// The incarnation that wrote the log.
     pub run: ReplicaId,
     /// The nonce of the process that did.
     pub old: u64,
-    /// The nonce of this process. It is stored with the image, so that a restart before the answer repeats it.
+    /// The nonce of this process. It is stored with the log, so that a restart before the answer repeats it.
     pub new: u64,
+    /// What the log holds.
+    pub saved: Saved,
 }
 
 impl Resumption {
@@ -49,36 +91,71 @@ impl Resumption {
 }
 
 impl State {
-    /// Returns the number of the last operation of an incarnation, or 0. An image that has a lower one is out of date.
+    /// Returns the number of the last operation of an incarnation, or 0. It shows whether a copy of a log has been used.
     #[doc(hidden)]
     #[must_use]
     pub fn last_operation(&self, run: ReplicaId) -> u64 {
         self.answered.get(&run.node).filter(|answered| answered.run == run).map_or(0, |answered| answered.number)
     }
 
+    /// Whether the current process of a node has shown the latest log of that node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_accepted_log(&self, run: ReplicaId) -> bool {
+        self.is_current(run) && self.nodes[&run.node].has_log
+    }
+
     /// Returns the incarnation of the process. A restored core knows no nonces, and checks only the incarnation.
     pub(super) fn resume(
         &mut self,
-        Resumption { run, old, new }: Resumption,
+        Resumption { run, old, new, saved }: Resumption,
         happened: &mut Vec<Event>,
     ) -> Option<ReplicaId> {
         if FeatureVersion::of_nonce(new) < self.feature_version {
             return None;
         }
         let is_holder = |holder: Holder| holder == Holder::Process(old) || holder == Holder::Someone;
-        if !(self.is_current(run) && is_holder(self.nodes[&run.node].holder)) {
-            // The process takes its old incarnation for a yes, and the image may be of another cluster, which had counted further.
-            if self.last_incarnation.0 + 1 == run.incarnation.0 {
-                self.last_incarnation = run.incarnation;
+        let is_latest = match saved {
+            Saved::Backup { id, floors } => {
+                self.registered(run.node, new).is_none() && self.try_found(run.node, id, floors)
             }
-            return self.register((run.node, new), false, happened).ok();
+            Saved::All | Saved::Acknowledged | Saved::Part => {
+                self.is_current(run) && is_holder(self.nodes[&run.node].holder)
+            }
+        };
+        let run = if is_latest && matches!(saved, Saved::All | Saved::Acknowledged) {
+            self.keep_incarnation(run, new, happened)
+        } else {
+            self.register((run.node, new), false, happened).ok()?
+        };
+        self.nodes.get_mut(&run.node)?.has_log |= is_latest;
+        Some(run)
+    }
+
+    /// Counts the next incarnation of a founder among those that have restored a backup, if the cluster is to be created from it.
+    fn try_found(&mut self, node: NodeId, backup: u64, floors: Floors) -> bool {
+        if self.is_formed() || !self.birth.nodes.contains(&node) {
+            return false;
         }
+        let founding = self.founding.get_or_insert_with(|| Founding { backup, floors, founders: BTreeSet::new() });
+        if founding.backup != backup {
+            return false;
+        }
+        founding.floors = founding.floors.max(floors);
+        self.last_incarnation = self.last_incarnation.max(Incarnation(floors.incarnation));
+        self.keyspace.raise_version(floors.key_version);
+        founding.founders.retain(|founder| founder.node != node);
+        founding.founders.insert(ReplicaId { node, incarnation: Incarnation(self.last_incarnation.0 + 1) });
+        true
+    }
+
+    fn keep_incarnation(&mut self, run: ReplicaId, new: u64, happened: &mut Vec<Event>) -> ReplicaId {
         let takeovers: Vec<Planned> = self.groups().filter_map(|record| takeover(record, run)).collect();
         takeovers.iter().for_each(|planned| self.change(planned, happened));
         self.welcome(run, new, happened);
         self.end_drain(run.node, happened);
         self.place();
-        Some(run)
+        run
     }
 }
 
@@ -102,7 +179,7 @@ fn takeover(record: &Record, run: ReplicaId) -> Option<Planned> {
 mod tests {
     use super::*;
     use crate::control::state::Birth;
-    use crate::ids::{GroupId, NodeId};
+    use crate::ids::GroupId;
     use crate::slots::SlotMap;
 
     const NODE: NodeId = NodeId(1);
@@ -117,7 +194,7 @@ mod tests {
 
     fn resume(state: &mut State, run: ReplicaId, nonces: [u64; 2]) -> ReplicaId {
         let [old, new] = nonces.map(|random| FeatureVersion::LATEST.nonce(random));
-        state.apply(&Resumption { run, old, new }.command()).registered.unwrap()
+        state.apply(&Resumption { run, old, new, saved: Saved::All }.command()).registered.unwrap()
     }
 
     fn pending_epoch(state: &State) -> Option<u64> {
@@ -125,20 +202,51 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_used_once_and_each_use_takes_over_in_a_new_epoch() {
+    fn a_log_is_used_once_and_each_use_takes_over_in_a_new_epoch() {
         let (mut state, run) = single();
         for (nonces, epoch) in [([1, 2], 2), ([1, 2], 2), ([2, 3], 3)] {
             assert_eq!((resume(&mut state, run, nonces), pending_epoch(&state)), (run, Some(epoch)));
         }
         for stale in [[1, 4], [2, 4]] {
-            assert!(resume(&mut state.clone(), run, stale) > run, "an older image, or a copy");
+            assert!(resume(&mut state.clone(), run, stale) > run, "an older log, or a copy");
         }
     }
 
     #[test]
-    fn an_image_of_another_cluster_never_gets_its_incarnation() {
-        let foreign = ReplicaId { node: NodeId(2), incarnation: crate::ids::Incarnation(2) };
-        assert_ne!(resume(&mut single().0, foreign, [5, 6]), foreign);
+    fn a_log_of_another_cluster_is_refused_even_if_the_incarnation_happens_to_be_the_same() {
+        let (mut state, foreign) = (single().0, ReplicaId { node: NodeId(2), incarnation: Incarnation(2) });
+        let run = resume(&mut state, foreign, [5, 6]);
+        assert_eq!((run, state.has_accepted_log(run)), (foreign, false));
+    }
+
+    #[test]
+    fn a_log_that_may_be_incomplete_is_accepted_for_a_new_incarnation() {
+        let ((mut state, run), [old, new]) = (single(), [1, 2].map(|random| FeatureVersion::LATEST.nonce(random)));
+        for _ in 0..2 {
+            let next = state.apply(&Resumption { run, old, new, saved: Saved::Part }.command()).registered.unwrap();
+            assert!(next > run && state.has_accepted_log(next));
+        }
+    }
+
+    #[test]
+    fn a_cluster_is_formed_above_a_backup_once_every_founder_has_restored_that_one() {
+        let nodes = vec![NODE, NodeId(2)];
+        let mut state = State::new(Birth { slots: SlotMap::new(1).unwrap(), nodes, replicas: 2, write_quorum: 2 });
+        let mut nonces = (1..).map(|random| FeatureVersion::LATEST.nonce(random));
+        let mut show = |state: &mut State, node, id, age| {
+            let (run, floors) = (ReplicaId { node, incarnation: Incarnation(0) }, Floors::default().advanced_by(age));
+            let resumption =
+                Resumption { run, old: 0, new: nonces.next().unwrap(), saved: Saved::Backup { id, floors } };
+            let run = state.apply(&resumption.command()).registered.unwrap();
+            (state.has_accepted_log(run), state.is_formed())
+        };
+        assert_eq!(show(&mut state, NODE, 7, 200), (true, false));
+        assert_eq!(show(&mut state, NodeId(2), 8, 900), (false, false), "another backup");
+        assert_eq!(show(&mut state, NodeId(2), 7, 100), (true, true));
+        let active = state.group(GroupId(0)).unwrap().active();
+        assert_eq!((active.epoch.0, active.loss_gen), (201, 200));
+        assert!(state.runs().all(|run| run.incarnation.0 > 200));
+        assert_eq!(show(&mut state, NODE, 7, 300), (false, true), "the cluster exists");
     }
 
     #[test]

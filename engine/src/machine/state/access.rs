@@ -1,7 +1,8 @@
 //! What a leader looks up before it accepts a command: overdue records, and changes to watched keys.
 
 use super::State;
-use crate::ids::{LogIndex, Slot};
+use crate::ids::{EntryId, LogIndex, Slot};
+use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::extension::{for_each_plain, transaction};
 use crate::machine::kv::{Moment, deadline_after};
@@ -12,6 +13,15 @@ use crate::slots::hash_tag;
 use crate::time::LogTime;
 
 impl State {
+    /// Ends every lease as if it had expired.
+    pub(crate) fn end_leases(&mut self, id: EntryId, time: LogTime) {
+        let held = self.leases.due(LogTime(u64::MAX)).map(|(due, slot, resource)| (due, slot, resource.to_vec()));
+        for (due, slot, resource) in held.collect::<Vec<_>>() {
+            self.apply(id, slot, time, &lease_end(&resource, due), &mut AnswerSink::discard());
+        }
+        self.forget_news();
+    }
+
     /// Returns an index at or after the last entry that this replica has applied to `key`.
     pub(crate) fn changed_at(&self, key: &[u8]) -> LogIndex {
         self.kv.changed_at(key)

@@ -184,7 +184,7 @@ impl Sim {
     pub(super) fn register(&mut self, node: NodeId, nonce: u64) -> Option<ReplicaId> {
         let now = Instant(self.now);
         let core = self.core.as_mut()?;
-        let nonce = if self.plan.quorums.is_some() || self.plan.moves.is_some() {
+        let nonce = if self.plan.quorums.is_some() || self.plan.moves.is_some() || self.plan.wal.is_some() {
             FeatureVersion::LATEST.nonce(nonce)
         } else {
             nonce

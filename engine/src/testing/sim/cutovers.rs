@@ -27,7 +27,7 @@ pub(super) const SOMETIMES: [&str; 5] = [
 const WORKLOADS: u64 = 8;
 
 pub(super) fn has_cutovers(seed: u64) -> bool {
-    CUTOVER_SEEDS.contains(&seed) || super::STOP_SEEDS.contains(&seed)
+    (CUTOVER_SEEDS.start..super::WAL_SEEDS.end).contains(&seed) && !super::wal::is_async(seed)
 }
 
 pub(super) fn has_versions(seed: u64) -> bool {
@@ -46,7 +46,7 @@ impl Plan {
         (self.partitions, self.faults.losses) = (rng.u32(1..=2), None);
         self.faults.changes = Some(rng.u64(10..100) * MS);
         self.moves.iter_mut().for_each(|moves| moves.has_cutovers = true);
-        if super::STOP_SEEDS.contains(&seed) {
+        if seed >= super::STOP_SEEDS.start {
             self.faults.stops = Some(rng.u64(100..600) * MS);
             self.moves.iter_mut().for_each(|moves| moves.has_faults = true);
         }

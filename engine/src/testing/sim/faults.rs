@@ -29,7 +29,7 @@ pub(super) enum Fault {
     Flip,
     /// So many nodes lose their memory at once that groups cannot go on.
     Lose,
-    /// One node stops cleanly, or all do.
+    /// One node or all of them stop cleanly, or lose power.
     Stop,
 }
 
@@ -116,7 +116,7 @@ impl Sim {
                 }
             }
             Fault::Flip => self.flip(id),
-            Fault::Stop => self.stop_cleanly(id, length),
+            Fault::Stop => self.stop_nodes(id, length),
             Fault::Lose => self.lose_memory(length),
             Fault::Clog => {
                 if let Some(replica) = self.links.peer(id, other) {
@@ -219,12 +219,14 @@ impl Sim {
         };
         if self.nodes[&id].engine.is_some() && is_bearable && !self.is_damaged() {
             self.amnesiacs.insert(id);
+            self.nodes.entry(id).and_modify(|node| node.wal = None);
             self.end(id, length);
         }
     }
 
     /// Ends the process of a node, which is up; another one starts after a while.
     pub(super) fn end(&mut self, id: NodeId, length: u64) {
+        self.keep_wal(id, true);
         let leads = self.groups().any(|group| match &self.core {
             Some(core) => core.active(group).is_some_and(|config| config.leader == id),
             None => self.placement.leader_of(group) == id,

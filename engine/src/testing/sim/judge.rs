@@ -70,6 +70,11 @@ impl Judge {
         self.commits.remove(&(replica, group));
     }
 
+    /// A process resumes from its log.
+    pub(super) fn forget_all(&mut self, replica: ReplicaId) {
+        self.commits.retain(|(known, _), _| *known != replica);
+    }
+
     /// A request about a group was answered in this loss generation.
     ///
     /// # Panics

@@ -45,6 +45,7 @@ pub(super) struct Node {
     /// What its other threads read.
     lines: BTreeMap<GroupId, LeasedReader>,
     host: Option<Host>,
+    pub(super) wal: Option<super::wal::Wal>,
 }
 
 /// Who waits for the database, if clients' writes take effect only when that has agreed.
@@ -73,6 +74,7 @@ impl Node {
             passed_on: BTreeMap::new(),
             lines: BTreeMap::new(),
             host: None,
+            wal: None,
         }
     }
 }
@@ -158,6 +160,7 @@ impl Sim {
         let wake_at = earlier(engine.wake_at(), node.host.as_mut().and_then(|host| host.wake_at(clock)));
         self.watch(id);
         self.turn_versions(id);
+        self.turn_wal(id);
         self.trace(1, u64::from(id.0) << 32 | count as u64, clock.0);
         for sent in sent {
             self.dispatch(sent);
@@ -270,7 +273,7 @@ impl Sim {
             engine.defer_applying();
         }
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
-        self.resume(id, &mut engine);
+        let loaded = self.resume(me, &mut engine, number);
         let nonce = FeatureVersion::LATEST.nonce(number);
         let host = (self.plan.pipelines > 0).then(|| Host::new(id, slots, &self.plan));
         self.nodes
@@ -284,6 +287,7 @@ impl Sim {
         if resumed.is_none() {
             self.start_versions(me);
         }
+        self.open_wal(id, loaded);
     }
 
     pub(super) fn other_nodes(&self, id: NodeId) -> Vec<NodeId> {

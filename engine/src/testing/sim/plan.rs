@@ -36,6 +36,8 @@ pub(super) struct Plan {
     pub(super) quorums: Option<super::quorums::Clocks>,
     /// Set if groups are rebalanced.
     pub(super) moves: Option<super::moves::Moves>,
+    /// Set if nodes have write-ahead logs.
+    pub(super) wal: Option<super::wal::WalPlan>,
     /// Whether the host has a state machine of its own. Guests use it then, and stage writes.
     pub(super) is_hosting: bool,
     pub(super) keys: u32,
@@ -127,6 +129,7 @@ impl Plan {
             pipelines: 0,
             quorums: None,
             moves: None,
+            wal: None,
             is_hosting: false,
             // Few, so that clients get in each other's way; many, so that a snapshot takes long.
             keys: if rng.u8(..4) == 0 { rng.u32(20..=60) } else { rng.u32(1..=6) },
@@ -160,28 +163,36 @@ impl Plan {
         plan.reads_anywhere = Rng::with_seed(seed ^ 0xc0_4e4e).u8(..3) == 0;
         plan.add_caches(&mut Rng::with_seed(seed ^ 0xcac4_e000));
         plan.add_lines(&mut Rng::with_seed(seed ^ 0x11_4e50));
+        plan.add_workload(seed);
+        plan
+    }
+
+    /// Adds what the range of the seed stands for.
+    fn add_workload(&mut self, seed: u64) {
         if super::EVENT_SEEDS.contains(&seed) {
-            plan.add_producers(&mut Rng::with_seed(seed ^ 0xe7e7_75b0));
+            self.add_producers(&mut Rng::with_seed(seed ^ 0xe7e7_75b0));
         }
         if super::VERSION_SEEDS.contains(&seed) {
-            plan.config.memory_bytes_max = plan.config.memory_bytes_max.max(1 << 16);
+            self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 16);
         }
         if super::QUORUM_SEEDS.contains(&seed) {
-            plan.add_quorums(&mut Rng::with_seed(seed ^ 0x9002_0a11));
+            self.add_quorums(&mut Rng::with_seed(seed ^ 0x9002_0a11));
         }
         if super::TRANSACTION_SEEDS.contains(&seed) {
-            plan.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
+            self.add_transactors(&mut Rng::with_seed(seed ^ 0x7a45_ac70));
         }
         if super::ROUTER_SEEDS.contains(&seed) {
-            plan.add_pipelines(&mut Rng::with_seed(seed ^ 0x2007_e200));
+            self.add_pipelines(&mut Rng::with_seed(seed ^ 0x2007_e200));
         }
         if super::MOVE_SEEDS.contains(&seed) {
-            plan.add_moves(&mut Rng::with_seed(seed ^ 0xba1a_2ce0));
+            self.add_moves(&mut Rng::with_seed(seed ^ 0xba1a_2ce0));
         }
         if super::cutovers::has_cutovers(seed) {
-            plan.add_cutovers(seed, &mut Rng::with_seed(seed ^ 0x5b11_7000));
+            self.add_cutovers(seed, &mut Rng::with_seed(seed ^ 0x5b11_7000));
         }
-        plan
+        if super::WAL_SEEDS.contains(&seed) {
+            self.add_wal(seed, &mut Rng::with_seed(seed ^ 0xd15c_0000));
+        }
     }
 
     /// Adds producers, and memory for their streams. Their checks assume that nothing acknowledged is lost.

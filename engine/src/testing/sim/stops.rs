@@ -6,13 +6,14 @@ use core::ops::Range;
 
 use super::plan::MS;
 use super::{Event, Sim};
-use crate::control::state::Resumption;
+use crate::control::state::{Resumption, Saved};
 use crate::engine::Engine;
 use crate::feature::FeatureVersion;
 use crate::ids::{NodeId, ReplicaId};
-use crate::image::{self, Image};
+use crate::testing::disk::MemoryDisk;
 use crate::time::Instant;
 use crate::versions::Versions;
+use crate::wal::{End, Heir, Recorder, Recovery};
 
 /// The seeds in which nodes stop cleanly, if there is a consistent core.
 pub const STOP_SEEDS: Range<u64> = 9_000_000..10_000_000;
@@ -20,19 +21,27 @@ pub const STOP_SEEDS: Range<u64> = 9_000_000..10_000_000;
 pub(super) const SOMETIMES: [&str; 3] = ["a node resumed", "all nodes stopped", "a node resumed with its clock reset"];
 
 /// The answers of the database to the old process have arrived by then.
-const DOWN_MIN_NS: u64 = 30 * MS;
+pub(super) const DOWN_MIN_NS: u64 = 30 * MS;
 
-/// What a node has on its disk.
+/// What a node that is down has on its disk.
 #[derive(Debug)]
-pub(super) struct Saved {
-    run: ReplicaId,
-    nonce: u64,
-    bytes: Vec<u8>,
+pub(super) struct DataDir {
+    pub(super) run: ReplicaId,
+    pub(super) nonce: u64,
+    pub(super) saved: Saved,
+    pub(super) disk: MemoryDisk,
+}
+
+/// A log that a new process has read.
+pub(super) struct Loaded {
+    pub(super) disk: MemoryDisk,
+    pub(super) end: End,
+    pub(super) is_checkpointing: bool,
 }
 
 impl Sim {
-    /// Stops one node, or all.
-    pub(super) fn stop_cleanly(&mut self, id: NodeId, length: u64) {
+    /// Stops one node, or all: cleanly, or by a power cut if they have write-ahead logs.
+    pub(super) fn stop_nodes(&mut self, id: NodeId, length: u64) {
         if self.is_damaged() || self.core.as_ref().is_none_or(|core| !core.state.is_formed()) {
             return;
         }
@@ -47,22 +56,33 @@ impl Sim {
     }
 
     fn stop(&mut self, id: NodeId, length: u64) {
-        let (node, now, mut bytes) = (&self.nodes[&id], self.clock(id), Vec::new());
-        let Some(engine) = &node.engine else { return };
-        let (run, nonce, mut unused) =
-            (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce, Versions::new(""));
+        if self.nodes[&id].wal.is_some() && self.rng.u8(..4) > 0 {
+            return self.end(id, DOWN_MIN_NS + length);
+        }
+        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        let Some(engine) = &mut node.engine else { return };
         let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
-        image::write(engine, versions, now, nonce, &mut bytes).expect("a vector takes all");
-        self.disks.insert(id, Saved { run, nonce, bytes });
+        let mut disk = MemoryDisk::default();
+        match node.wal.take() {
+            Some(wal) => disk = wal.close(engine, versions, now),
+            None => _ = Recorder::save(engine, versions, now, &mut disk).expect("memory takes all"),
+        }
+        let run = ReplicaId { node: id, incarnation: node.incarnation };
+        self.disks.insert(id, DataDir { run, nonce: node.nonce, saved: Saved::All, disk });
         self.end(id, DOWN_MIN_NS + length);
     }
 
-    /// Registers a process that has an image; `None` if it has none.
+    /// Registers a process that has a log; `None` if it has none. A log that the core rejects is dropped.
     pub(super) fn register_saved(&mut self, id: NodeId, number: u64) -> Option<ReplicaId> {
-        let Saved { run, nonce: old, .. } = *self.disks.get(&id)?;
-        self.decide(&Resumption { run, old, new: FeatureVersion::LATEST.nonce(number) }.command());
+        let DataDir { run: before, nonce: old, saved, .. } = *self.disks.get(&id)?;
+        self.decide(&Resumption { run: before, old, new: FeatureVersion::LATEST.nonce(number), saved }.command());
         let core = self.core.as_mut()?;
-        assert_eq!(core.state.current(id), Some(run), "nobody was declared dead");
+        let run = core.state.current(id)?;
+        if !core.state.has_accepted_log(run) {
+            assert!(self.plan.faults.losses.is_some(), "nobody was declared dead");
+            self.disks.remove(&id);
+        }
         core.detector.expect_anew(run, Instant(self.now));
         self.schedule(self.now, Event::Beat(run, 1));
         if self.rng.u8(..4) == 0 {
@@ -72,17 +92,20 @@ impl Sim {
         Some(run)
     }
 
-    /// Loads the image of a node into its new engine, if it has one.
-    pub(super) fn resume(&mut self, id: NodeId, engine: &mut Engine) {
-        let Some(Saved { nonce, bytes, .. }) = self.disks.remove(&id) else { return };
-        let (mut image, now, mut unused) = (Image::default(), self.clock(id), Versions::new(""));
+    /// Loads the log of a node into its new engine, if it has one. `start` numbers the process.
+    pub(super) fn resume(&mut self, me: ReplicaId, engine: &mut Engine, start: u64) -> Option<Loaded> {
+        let DataDir { run, mut disk, .. } = self.disks.remove(&me.node)?;
+        let (mut recovery, now, mut unused) = (Recovery::default(), self.clock(me.node), Versions::new(""));
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
-        image
-            .read(&bytes[..], nonce, &settings, |_| true)
-            .and_then(|()| image.fit(engine))
-            .expect("it was written here");
-        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.renew(id));
-        image.resume(engine, versions, now);
-        self.note(SOMETIMES[0]);
+        let end = recovery.read(&mut disk, &settings, |_| true).expect("it was written here");
+        recovery.fit(engine).expect("it has fitted before");
+        let heir = Heir { is_same_incarnation: run == me, start: u32::try_from(start).expect("few starts") };
+        let is_checkpointing = recovery.is_checkpointing();
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.renew(me.node));
+        recovery.resume(engine, versions, now, heir);
+        // The commit index is not waited for.
+        self.judge.forget_all(me);
+        self.note(if run == me { SOMETIMES[0] } else { super::wal::INHERITED });
+        Some(Loaded { disk, end, is_checkpointing })
     }
 }

@@ -325,6 +325,11 @@ impl Sim {
     }
 
     fn read_versioned(&mut self, id: NodeId, key: &str) -> Option<Reading> {
+        // The answer would wait for the disk.
+        if !self.workload().of_node(id).is_synced() {
+            return None;
+        }
+        self.perform_versions(id);
         self.submit_versioned(id, READ, &Request::get(key.as_bytes()));
         self.perform_versions(id)
     }

@@ -1,8 +1,9 @@
-//! One story for each thing that an image must hold beside the state.
+//! One story for each thing that a saved log must hold beside the state.
 
 use quorate_engine::config::Config;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::wal::{BLOCK_BYTES, WalError};
 
 pub(crate) const G: GroupId = GroupId(0);
 pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -77,4 +78,11 @@ pub(crate) fn a_read_lease_that_was_granted_is_waited_for() {
     assert_eq!(cluster.record(G).active().leader, old, "it may still answer reads");
     cluster.run_for(200);
     assert_eq!(cluster.record(G).active().leader, next);
+}
+
+pub(crate) fn damage_inside_a_log_is_not_taken_for_a_torn_tail() {
+    let mut cluster = three();
+    let mut stopped = cluster.stop(NODES[0]);
+    stopped.disk.edit(0, |file| file[BLOCK_BYTES + 100] ^= 1);
+    assert!(matches!(cluster.start_from(&stopped), Err(WalError::Damaged(_))));
 }

@@ -49,7 +49,7 @@ fn check(Front { facts, shared, .. }: &Front) -> Result<(), String> {
     let node = facts.settings.node();
     if !shared.accepts_stop.load(Ordering::Relaxed) {
         return Err(String::from("this node is embedded or still starting; only its own process can stop it"));
-    } else if !node.cache.is_empty() {
+    } else if !node.cache.is_empty() || facts.settings.wal_mode().is_some() {
         return Ok(());
     } else if let Some(why) = obstacle(facts, shared) {
         return Err(format!("this node would not save its data: {why}; send SIGTERM to stop it anyway"));

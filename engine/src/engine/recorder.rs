@@ -1,0 +1,338 @@
+//! Turns the changes of an engine into the batches of a [write-ahead log](crate::wal), and tells it what is synced.
+//!
+//! # Invariants
+//! D1. One batch is in flight at a time, and it has all changes of the groups that it is about.
+//! D2. In [`Mode::Sync`], a message that says what a replica holds or has promised leaves only when a later state of that replica
+//! is synced. To its receiver that is a delay in the network. A leader counts only what it has synced itself.
+//! D3. An entry leaves memory only when it is in a batch. So a slow disk fills the log, which refuses writes.
+//!
+//! # Bounds
+//! A file is replaced when it exceeds [`Limits::file_bytes`] and twice the state. Its checkpoint is written a slice each turn, at least
+//! as fast as the entries are.
+
+mod track;
+
+use core::time::Duration;
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+
+use self::track::{Change, Track};
+use super::Engine;
+use crate::group::Group;
+use crate::planted::{self, durability};
+use crate::time::Instant;
+use crate::versions::Versions;
+use crate::wal::record::Head;
+use crate::wal::{Batch, Disk, End, Mode, Writer};
+
+/// How long after the last batch an empty one follows, so that damage to acknowledged data does not look like a torn tail.
+const IDLE_AFTER: Duration = Duration::from_millis(100);
+/// How many slices of a checkpoint a batch takes, and a turn at most.
+const SLICES_MAX: usize = 8;
+const SPARE_BYTES_MAX: usize = 4 << 20;
+
+/// How a log is written.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The time between two batches in [`Mode::Async`].
+    pub interval: Duration,
+    /// A file is not replaced before it has grown by so many bytes.
+    pub file_bytes: u64,
+    /// The bytes of a checkpoint that one turn records.
+    pub slice_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { interval: Duration::from_millis(10), file_bytes: 64 << 20, slice_bytes: 32 << 10 }
+    }
+}
+
+/// See the module. Groups are named by their position.
+#[derive(Debug)]
+pub struct Recorder {
+    mode: Mode,
+    limits: Limits,
+    tracks: Vec<Track>,
+    /// The groups that have changed since they were last complete in a batch, and whether that is reason for a batch.
+    changed: BTreeSet<usize>,
+    is_urgent: bool,
+    is_listing_stale: bool,
+    checkpoints: Checkpoints,
+    next: Batch,
+    flight: Flight,
+    /// How much of the last file is in use.
+    file_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Checkpoints {
+    /// The groups that need one, in the order in which they get it.
+    due: VecDeque<usize>,
+    /// Whether an earlier file is removed once they all have.
+    replace_file: bool,
+    /// Whether the groups that are due must keep the checkpoint that they have.
+    are_blocked: bool,
+    /// By how many bytes they lag behind the entries.
+    debt: usize,
+    /// How many bytes of the next batch are theirs.
+    bytes: usize,
+}
+
+#[derive(Debug)]
+enum Flight {
+    /// With the last batch, for its memory, and whether it had records.
+    Idle {
+        since: Instant,
+        spare: Batch,
+        had_records: bool,
+    },
+    Writing {
+        since: Instant,
+        groups: Vec<usize>,
+        had_records: bool,
+    },
+}
+
+impl Recorder {
+    /// Continues a log that ends at `end`, for an engine that is new or has just resumed from that log.
+    #[must_use]
+    pub fn start(
+        (engine, versions): (&mut Engine, &mut Versions),
+        (mode, limits): (Mode, Limits),
+        end: End,
+        is_checkpointing: bool,
+    ) -> Self {
+        let is_sync = mode == Mode::Sync && !planted::is(durability::ACK_BEFORE_SYNC);
+        engine.shared.outputs.set_withholding(is_sync);
+        engine.shared.is_sync = mode == Mode::Sync;
+        // No acknowledgement is in a hurry now.
+        engine.resume_applying(Instant(u64::MAX));
+        (engine.deferred, engine.turned) = (None, Some((0..engine.groups.len()).collect()));
+        versions.begin_recording(is_sync);
+        let mut next = Batch::default();
+        next.push(&Head::Start, |_| ());
+        versions.record_all(engine, &mut next);
+        let due = (0..engine.groups.len()).filter(|_| is_checkpointing).collect();
+        Self {
+            mode,
+            limits,
+            tracks: engine.groups.iter().map(Track::new).collect(),
+            changed: BTreeSet::new(),
+            is_urgent: false,
+            is_listing_stale: true,
+            checkpoints: Checkpoints { due, replace_file: is_checkpointing, ..Checkpoints::default() },
+            next,
+            flight: Flight::Idle { since: Instant(0), spare: Batch::default(), had_records: false },
+            file_bytes: end.offset(),
+        }
+    }
+
+    /// Writes all of an engine that will send nothing any more to a new log.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn save(engine: &mut Engine, versions: &mut Versions, now: Instant, disk: &mut impl Disk) -> io::Result<End> {
+        let mut writer = Writer::create(disk)?;
+        engine.groups.iter_mut().for_each(|group| group.set_recorded(false));
+        let recorder = Self::start((engine, versions), (Mode::Async, Limits::default()), End::EMPTY, false);
+        recorder.close(engine, versions, now, (&mut writer, disk))
+    }
+
+    /// To be called after each turn of the engine and of `versions`, and at [`Recorder::wake_at`]. Returns a batch to be
+    /// [appended](Writer::append) and then handed to [`Recorder::on_synced`]. The engine may have work afterwards.
+    pub fn end_turn(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> Option<Batch> {
+        self.review(engine);
+        if self.has_slice() {
+            self.continue_checkpoints(engine, now);
+        }
+        match self.flight {
+            Flight::Idle { .. } => {
+                let is_due = self.batch_at(versions).is_some_and(|at| at <= now);
+                is_due.then(|| self.seal(engine, versions, now))
+            }
+            Flight::Writing { since, .. } => {
+                engine.shared.is_disk_stalled = now.since(since) > engine.shared.settings.request_timeout;
+                None
+            }
+        }
+    }
+
+    /// The batch in flight is durable. The engine and `versions` have work afterwards.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn on_synced(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant, mut batch: Batch) {
+        let Flight::Writing { since, groups, had_records } = &mut self.flight else {
+            panic!("D1: no batch is in flight")
+        };
+        for position in groups.drain(..) {
+            let (track, group) = (&mut self.tracks[position], &mut engine.groups[position]);
+            if self.mode == Mode::Sync && track.id() == group.id() {
+                track.on_synced(group, &mut engine.shared, now);
+                engine.mark_dirty(position);
+            }
+        }
+        versions.on_synced(engine);
+        engine.shared.is_disk_stalled = false;
+        batch.clear(SPARE_BYTES_MAX);
+        self.flight = Flight::Idle { since: *since, spare: batch, had_records: *had_records };
+    }
+
+    /// Returns when [`Recorder::end_turn`] must be called if nothing else happens.
+    #[must_use]
+    pub fn wake_at(&self, versions: &Versions) -> Option<Instant> {
+        if self.has_slice() { Some(Instant(0)) } else { self.batch_at(versions) }
+    }
+
+    /// Writes the rest of an engine that will send nothing any more. No batch may be in flight.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn close(
+        mut self,
+        engine: &mut Engine,
+        versions: &mut Versions,
+        now: Instant,
+        (writer, disk): (&mut Writer, &mut impl Disk),
+    ) -> io::Result<End> {
+        (self.mode, self.limits.slice_bytes, self.limits.file_bytes) = (Mode::Async, 1 << 20, u64::MAX);
+        self.review(engine);
+        loop {
+            // A checkpoint that only replaces a file is left to the next process.
+            let is_missing = |recorder: &Self| recorder.changed.iter().any(|at| !recorder.tracks[*at].is_complete());
+            while self.has_slice() && is_missing(&self) {
+                self.continue_checkpoints(engine, now);
+            }
+            let mut batch = self.seal(engine, versions, now);
+            writer.append(disk, &mut batch)?;
+            self.on_synced(engine, versions, now, batch);
+            if !is_missing(&self) {
+                return writer.append(disk, &mut Batch::default()).map(|()| writer.end());
+            }
+        }
+    }
+
+    fn review(&mut self, engine: &mut Engine) {
+        let Engine { groups, shared, turned: Some(turned), dirty, positions, .. } = engine else { return };
+        for position in turned.drain(..).chain(dirty.iter().copied()).chain(self.tracks.len()..groups.len()) {
+            self.review_group(groups, position);
+        }
+        while let Some(message) = shared.outputs.take_withheld() {
+            let position = positions.get(message.group()).copied().flatten();
+            if let Some(message) = position.and_then(|position| self.tracks[position].withhold(message)) {
+                shared.outputs.release(message);
+            }
+        }
+    }
+
+    fn review_group(&mut self, groups: &[Group], position: usize) {
+        let group = &groups[position];
+        self.tracks.extend(groups.iter().skip(self.tracks.len()).map(Track::new));
+        let track = &mut self.tracks[position];
+        if track.id() != group.id() {
+            *track = Track::new(group);
+        }
+        if group.is_retired() {
+            self.changed.remove(&position);
+            return self.checkpoints.due.retain(|due| *due != position);
+        }
+        let change = track.review(group);
+        if change == Change::Replaced && self.checkpoints.due.front() != Some(&position) {
+            self.checkpoints.due.retain(|due| *due != position);
+            // Behind a new replica that is being recorded already, and before those that only replace a file.
+            let new = self.checkpoints.due.iter().take_while(|due| !self.tracks[**due].is_complete()).count();
+            self.checkpoints.due.insert(new, position);
+        }
+        let track = &self.tracks[position];
+        self.checkpoints.are_blocked &= change != Change::Replaced;
+        self.is_listing_stale |= !track.has_checkpoint();
+        self.is_urgent |= change == Change::Urgent && track.is_complete();
+        self.changed.extend((change != Change::None).then_some(position));
+    }
+
+    fn has_slice(&self) -> bool {
+        let Checkpoints { due, are_blocked, debt, bytes, .. } = &self.checkpoints;
+        !due.is_empty() && !are_blocked && (*debt > 0 || *bytes < SLICES_MAX * self.limits.slice_bytes)
+    }
+
+    fn continue_checkpoints(&mut self, engine: &mut Engine, now: Instant) {
+        let (checkpoints, slice_bytes) = (&mut self.checkpoints, self.limits.slice_bytes);
+        let mut budget = checkpoints.debt.clamp(slice_bytes, SLICES_MAX * slice_bytes);
+        while budget > 0 {
+            let may_go_on = |at: &usize| !self.tracks[*at].must_keep_checkpoint(&engine.groups[*at]);
+            let Some(rank) = checkpoints.due.iter().position(may_go_on) else {
+                checkpoints.are_blocked = !checkpoints.due.is_empty();
+                return;
+            };
+            let (position, before) = (checkpoints.due[rank], self.next.records().len());
+            let (track, group) = (&mut self.tracks[position], &mut engine.groups[position]);
+            if track.continue_checkpoint((group, &mut engine.shared), (now, budget), &mut self.next) {
+                checkpoints.due.remove(rank);
+            } else if group.is_corrupt() {
+                engine.mark_dirty(position);
+            }
+            let bytes = self.next.records().len() - before;
+            (budget, checkpoints.debt) = (budget.saturating_sub(bytes), checkpoints.debt.saturating_sub(bytes));
+            checkpoints.bytes += bytes;
+        }
+    }
+
+    /// Returns when the next batch is due, unless one is in flight.
+    fn batch_at(&self, versions: &Versions) -> Option<Instant> {
+        let Flight::Idle { since, had_records, .. } = self.flight else { return None };
+        if !(self.is_urgent || versions.has_unrecorded() || !self.next.records().is_empty()) {
+            return had_records.then(|| since.saturating_add(IDLE_AFTER));
+        }
+        let is_full = self.checkpoints.bytes >= SLICES_MAX * self.limits.slice_bytes;
+        Some(if self.mode == Mode::Sync || is_full { since } else { since.saturating_add(self.limits.interval) })
+    }
+
+    fn seal(&mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> Batch {
+        if self.is_listing_stale {
+            self.try_list(engine);
+        }
+        let mut waiting = Vec::new();
+        self.changed.retain(|&position| {
+            let (track, group) = (&mut self.tracks[position], &mut engine.groups[position]);
+            track.record(group, &engine.shared, now, &mut self.next);
+            waiting.extend((track.is_complete() && track.seal(group)).then_some(position));
+            !track.is_complete()
+        });
+        versions.record(&mut self.next);
+        let checkpoints = &mut self.checkpoints;
+        let (len, is_done) = (self.next.records().len(), checkpoints.due.is_empty());
+        let debt = checkpoints.debt + (len - core::mem::take(&mut checkpoints.bytes));
+        checkpoints.debt = if is_done || checkpoints.are_blocked { 0 } else { debt };
+        self.next.ends_checkpoint = is_done && core::mem::take(&mut checkpoints.replace_file);
+        self.is_urgent = false;
+        let flight = Flight::Writing { since: now, groups: waiting, had_records: len > 0 };
+        let Flight::Idle { spare, .. } = core::mem::replace(&mut self.flight, flight) else {
+            panic!("D1: a batch is in flight")
+        };
+        let batch = core::mem::replace(&mut self.next, spare);
+        self.file_bytes += batch.padded_len();
+        if is_done && self.file_bytes > self.limits.file_bytes.saturating_add(2 * engine.shared.used_bytes as u64) {
+            self.begin_file(engine, versions);
+        }
+        batch
+    }
+
+    /// Names the groups once each has a checkpoint, so that the successors of a cutover replace its sources all at once.
+    fn try_list(&mut self, engine: &Engine) {
+        let live = || (0..self.tracks.len()).filter(|position| !engine.groups[*position].is_retired());
+        if live().all(|position| self.tracks[position].has_checkpoint()) {
+            self.next.push(&Head::Groups(engine.live_groups().map(Group::id).collect()), |_| ());
+            self.tracks.iter_mut().filter(|track| track.has_checkpoint()).for_each(Track::set_listed);
+            self.is_listing_stale = false;
+        }
+    }
+
+    fn begin_file(&mut self, engine: &Engine, versions: &Versions) {
+        (self.next.begins_file, self.file_bytes) = (true, 0);
+        self.try_list(engine);
+        versions.record_all(engine, &mut self.next);
+        self.checkpoints.due.extend((0..self.tracks.len()).filter(|position| !engine.groups[*position].is_retired()));
+        self.checkpoints.replace_file = true;
+    }
+}

@@ -1,0 +1,163 @@
+//! What the write-ahead log has of one group, and the messages that wait until it has more.
+
+use crate::group::{Group, Marks, Shared};
+use crate::ids::GroupId;
+use crate::machine::renewals;
+use crate::machine::snapshot::SnapshotCursor;
+use crate::output::Withheld;
+use crate::time::Instant;
+use crate::wal::Batch;
+use crate::wal::record::Head;
+
+#[derive(Debug)]
+pub(super) struct Track {
+    id: GroupId,
+    replica: Recorded,
+    /// Whether a [`Head::Groups`] names it. Until then a recovery takes its sources instead.
+    is_listed: bool,
+    /// The checkpoint in progress.
+    cursor: Option<SnapshotCursor>,
+    /// The group as it was recorded last, by this process.
+    marks: Option<Marks>,
+    renewals: Vec<u8>,
+    /// What waits for the next batch, if that has a change that others rely on.
+    next: Option<Vec<Withheld>>,
+    /// The same for the batch that is being written.
+    in_flight: Option<(Marks, Vec<Withheld>)>,
+}
+
+/// Which replica of the group the log has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Recorded {
+    None,
+    /// One that has been replaced since. It holds all that the group has acknowledged.
+    Earlier,
+    Current,
+}
+
+/// What has happened to a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    None,
+    /// Its commit index has advanced.
+    Commit,
+    /// Somebody may wait until the next batch is synced.
+    Urgent,
+    /// Its replica is new, and needs a checkpoint.
+    Replaced,
+}
+
+impl Track {
+    pub(super) fn new(group: &Group) -> Self {
+        let (is_listed, (cursor, marks, renewals, next, in_flight)) = (group.is_recorded(), Default::default());
+        let replica = if is_listed { Recorded::Current } else { Recorded::None };
+        Self { id: group.id(), replica, is_listed, cursor, marks, renewals, next, in_flight }
+    }
+
+    pub(super) fn id(&self) -> GroupId {
+        self.id
+    }
+
+    pub(super) fn has_checkpoint(&self) -> bool {
+        self.replica != Recorded::None
+    }
+
+    pub(super) fn set_listed(&mut self) {
+        self.is_listed = true;
+    }
+
+    /// Whether a batch that is sealed now has all of the group.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_listed && self.replica == Recorded::Current
+    }
+
+    /// To be called after each change of the group, before anything is recorded.
+    pub(super) fn review(&mut self, group: &Group) -> Change {
+        let marks = group.marks();
+        let change = match self.marks {
+            _ if !group.is_recorded() => {
+                self.replica = if self.has_checkpoint() { Recorded::Earlier } else { Recorded::None };
+                (self.cursor, self.marks) = (None, None);
+                Change::Replaced
+            }
+            Some(saved) if !marks.is_ahead_of(saved) && !group.has_unrecorded_entries() => {
+                return if marks == saved { Change::None } else { Change::Commit };
+            }
+            Some(_) | None => Change::Urgent,
+        };
+        self.next.get_or_insert_default();
+        change
+    }
+
+    /// Keeps a message until the disk has all that it states; returns it if the disk has. It replaces an earlier one of its kind.
+    pub(super) fn withhold(&mut self, message: Withheld) -> Option<Withheld> {
+        let Some(waiting) = self.next.as_mut().or(self.in_flight.as_mut().map(|(_, waiting)| waiting)) else {
+            return Some(message);
+        };
+        waiting.retain(|earlier| !message.supersedes(earlier));
+        waiting.push(message);
+        None
+    }
+
+    /// Records what has changed. While the log has an earlier replica, only the entries of a checkpoint in progress are recorded.
+    pub(super) fn record(&mut self, group: &mut Group, shared: &Shared, now: Instant, batch: &mut Batch) {
+        if !group.is_recorded() {
+            return;
+        }
+        let (marks, saved) = (group.marks(), self.marks.replace(group.marks()));
+        if group.has_unrecorded_entries() || saved.is_none_or(|saved| marks.has_other_log_than(saved)) {
+            group.record_entries(&shared.pool, batch);
+        }
+        let has_other_terms = saved.is_none_or(|saved| marks.has_other_terms_than(saved));
+        if self.replica == Recorded::Current && has_other_terms {
+            group.record_description(shared, now, batch);
+            self.record_renewals(group, true, batch);
+        } else if self.replica == Recorded::Current && saved.is_some_and(|saved| marks.has_other_renewals_than(saved)) {
+            self.record_renewals(group, false, batch);
+        }
+    }
+
+    /// Whether a checkpoint would replace the last sound state of the group.
+    pub(super) fn must_keep_checkpoint(&self, group: &Group) -> bool {
+        self.replica == Recorded::Current && group.is_beyond_repair()
+    }
+
+    /// Records about `bytes` of a checkpoint. Returns whether that completes it.
+    pub(super) fn continue_checkpoint(
+        &mut self,
+        (group, shared): (&mut Group, &mut Shared),
+        (now, bytes): (Instant, usize),
+        batch: &mut Batch,
+    ) -> bool {
+        self.record(group, shared, now, batch);
+        let cursor = self.cursor.get_or_insert_with(|| {
+            group.begin_checkpoint(&shared.pool, self.replica == Recorded::Current, batch);
+            SnapshotCursor::start()
+        });
+        let is_done = group.record_chunk(shared, (cursor, bytes), batch) == Ok(true);
+        if is_done {
+            (self.replica, self.cursor, self.marks) = (Recorded::Current, None, None);
+            self.record(group, shared, now, batch);
+        }
+        is_done
+    }
+
+    /// The batch has all of the group, and is written now. Returns whether anything waits for that.
+    pub(super) fn seal(&mut self, group: &Group) -> bool {
+        self.in_flight = self.next.take().map(|waiting| (group.marks(), waiting));
+        self.in_flight.is_some()
+    }
+
+    pub(super) fn on_synced(&mut self, group: &mut Group, shared: &mut Shared, now: Instant) {
+        let Some((marks, waiting)) = self.in_flight.take() else { return };
+        waiting.into_iter().for_each(|message| shared.outputs.release(message));
+        group.on_synced(shared, now, marks);
+    }
+
+    fn record_renewals(&mut self, group: &Group, wants_all: bool, batch: &mut Batch) {
+        let known = core::mem::replace(&mut self.renewals, group.encode_renewals());
+        let added = if wants_all { None } else { renewals::added(&known, &self.renewals) };
+        let head = Head::Renewals { group: self.id, is_all: added.is_none() };
+        batch.push(&head, |out| out.extend_from_slice(added.as_ref().unwrap_or(&self.renewals)));
+    }
+}

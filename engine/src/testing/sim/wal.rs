@@ -1,0 +1,171 @@
+//! The workload of [`WAL_SEEDS`]: that of [clean stops](super::stops), on nodes with write-ahead logs, and with power cuts.
+//!
+//! In `sync` nothing may be lost. A power cut comes at any write, sync or removal; a sync fails now and then, which ends the
+//! process and leaves the page cache. In an eighth of the seeds the logs are `async`, and an operator accepts the losses.
+
+use core::ops::Range;
+use core::time::Duration;
+
+use fastrand::Rng;
+
+use super::plan::{MS, Plan};
+use super::stops::{DOWN_MIN_NS, DataDir, Loaded};
+use super::{Event, Sim};
+use crate::control::state::Saved;
+use crate::engine::Engine;
+use crate::ids::{NodeId, ReplicaId};
+use crate::testing::disk::MemoryDisk;
+use crate::time::Instant;
+use crate::versions::Versions;
+use crate::wal::{Batch, End, Limits, Mode, Recorder, Writer};
+
+/// The seeds in which nodes have write-ahead logs, if there is a consistent core.
+pub const WAL_SEEDS: Range<u64> = 10_000_000..11_000_000;
+
+pub(super) const INHERITED: &str = "a new incarnation took over a log";
+pub(super) const SOMETIMES: [&str; 5] = [
+    INHERITED,
+    "the power was cut during a batch",
+    "a sync failed",
+    "a file of a log was replaced",
+    "a node started during a checkpoint",
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WalPlan {
+    mode: Mode,
+    limits: Limits,
+    sync_ns: u64,
+    /// One of so many syncs fails.
+    failure_odds: u32,
+}
+
+/// The log of a node that is up.
+#[derive(Debug)]
+pub(super) struct Wal {
+    recorder: Recorder,
+    writer: Writer,
+    disk: MemoryDisk,
+    in_flight: Option<Batch>,
+}
+
+pub(super) fn is_async(seed: u64) -> bool {
+    WAL_SEEDS.contains(&seed) && seed % 8 == 2
+}
+
+impl Plan {
+    pub(super) fn add_wal(&mut self, seed: u64, rng: &mut Rng) {
+        let limits = Limits {
+            interval: Duration::from_micros(rng.u64(1..20_000)),
+            file_bytes: 16 << rng.u8(10..16),
+            slice_bytes: 1 << rng.u8(4..12),
+        };
+        let mode = if is_async(seed) { Mode::Async } else { Mode::Sync };
+        self.wal = Some(WalPlan { mode, limits, sync_ns: 10_000 << rng.u8(..9), failure_odds: 200 << rng.u8(..8) });
+        (self.faults.stops, self.faults.flips) = (Some(rng.u64(100..600) * MS), None);
+        if mode == Mode::Async {
+            self.faults.losses = Some(rng.u64(500..2_000) * MS);
+        }
+    }
+}
+
+impl Wal {
+    pub(super) fn close(mut self, engine: &mut Engine, versions: &mut Versions, now: Instant) -> MemoryDisk {
+        if let Some(mut batch) = self.in_flight {
+            self.writer.append(&mut self.disk, &mut batch).expect("memory takes all");
+            self.recorder.on_synced(engine, versions, now, batch);
+        }
+        self.recorder.close(engine, versions, now, (&mut self.writer, &mut self.disk)).expect("memory takes all");
+        self.disk
+    }
+}
+
+impl Sim {
+    /// Has a node that has just started record its changes, if the plan says so.
+    pub(super) fn open_wal(&mut self, id: NodeId, loaded: Option<Loaded>) {
+        let Some(WalPlan { mode, limits, .. }) = self.plan.wal else { return };
+        let Loaded { mut disk, end, is_checkpointing } = loaded.unwrap_or_else(|| {
+            let mut disk = MemoryDisk::default();
+            Writer::create(&mut disk).expect("memory takes all");
+            Loaded { disk, end: End::EMPTY, is_checkpointing: false }
+        });
+        if is_checkpointing {
+            self.note(SOMETIMES[4]);
+        }
+        let (node, mut unused) = (self.nodes.get_mut(&id).expect("a node of the plan"), Versions::new(""));
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        let engine = node.engine.as_mut().expect("it has started");
+        let recorder = Recorder::start((engine, versions), (mode, limits), end, is_checkpointing);
+        let writer = Writer::open(&mut disk, end).expect("memory takes all");
+        node.wal = Some(Wal { recorder, writer, disk, in_flight: None });
+    }
+
+    /// Follows the turn of a node's engine and of its version vectors.
+    pub(super) fn turn_wal(&mut self, id: NodeId) {
+        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        let (Some(engine), Some(wal), Some(plan)) = (&mut node.engine, &mut node.wal, self.plan.wal) else { return };
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        let batch = wal.recorder.end_turn(engine, versions, now);
+        let (wake_at, nonce) = (if engine.has_work() { Some(now) } else { wal.recorder.wake_at(versions) }, node.nonce);
+        if let Some(batch) = batch {
+            wal.in_flight = Some(batch);
+            let is_stalled = !self.is_healed && self.rng.u16(..500) == 0;
+            let at = self.now + self.rng.u64(..if is_stalled { 600 * MS } else { plan.sync_ns });
+            self.schedule(at, Event::Synced(id, nonce));
+        }
+        if let Some(at) = wake_at {
+            self.want_turn(id, self.true_time(id, at).max(self.now + 1_000));
+        }
+    }
+
+    /// Writes the batch of the process with this nonce.
+    pub(super) fn sync_wal(&mut self, id: NodeId, nonce: u64) {
+        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let is_formed = self.core.as_ref().is_some_and(|core| core.state.is_formed());
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.nonce == nonce) else { return };
+        let (Some(engine), Some(wal), Some(plan)) = (&mut node.engine, &mut node.wal, self.plan.wal) else { return };
+        if node.paused_until > self.now {
+            let at = node.paused_until;
+            return self.schedule(at, Event::Synced(id, nonce));
+        }
+        if is_formed && !self.is_healed && self.rng.u32(..plan.failure_odds) == 0 {
+            wal.disk.fail_next_sync();
+        }
+        let mut batch = wal.in_flight.take().expect("it was scheduled");
+        if wal.writer.append(&mut wal.disk, &mut batch).is_err() {
+            self.keep_wal(id, false);
+            self.note(SOMETIMES[2]);
+            let length = self.rng.u64(..50 * MS);
+            return self.end(id, DOWN_MIN_NS + length);
+        }
+        let has_replaced_file = batch.ends_checkpoint;
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        wal.recorder.on_synced(engine, versions, now, batch);
+        if has_replaced_file {
+            self.note(SOMETIMES[3]);
+        }
+        self.want_turn(id, self.now);
+    }
+
+    /// Leaves the log of a process that ends without a clean stop to the next one.
+    pub(super) fn keep_wal(&mut self, id: NodeId, is_power_cut: bool) {
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        let (Some(Wal { mut writer, mut disk, in_flight, .. }), Some(plan)) = (node.wal.take(), self.plan.wal) else {
+            return;
+        };
+        let (run, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
+        if let Some(mut batch) = in_flight {
+            disk.fail_after(self.rng.u32(..if batch.begins_file || batch.ends_checkpoint { 10 } else { 3 }));
+            let _ = writer.append(&mut disk, &mut batch);
+            self.note(SOMETIMES[1]);
+        }
+        if is_power_cut {
+            disk.cut_power(&mut self.rng)
+        } else {
+            disk.restart()
+        }
+        let saved = if plan.mode == Mode::Sync { Saved::Acknowledged } else { Saved::Part };
+        self.disks.insert(id, DataDir { run, nonce, saved, disk });
+    }
+}

@@ -1,0 +1,131 @@
+//! A batch: the records that are written and synced together.
+//!
+//! # Format
+//! | Bytes | Field |
+//! |---|---|
+//! | 4 | CRC-32C of the place of the batch, and then of all its other bytes |
+//! | 4 | `QWAL` |
+//! | 2 | format |
+//! | 2 | 1 if the log continues in the next file, else 0 |
+//! | 8 | length of the records |
+//! | 8 | length of the file, as far as it was synced |
+//!
+//! Then come the records, and zeros up to a whole block, so that no later write tears it. Numbers are little-endian. The place is
+//! the log's stamp, the file's number and the offset, so a batch that was copied from elsewhere is not valid.
+
+use crc32c::{crc32c, crc32c_append};
+
+use super::record::Head;
+use super::{FORMAT, WalError};
+
+/// Batches begin at multiples of it.
+pub const BLOCK_BYTES: usize = 4096;
+
+const MAGIC: [u8; 4] = *b"QWAL";
+const HEADER_BYTES: usize = 28;
+
+/// See the module.
+#[derive(Debug)]
+pub struct Batch {
+    /// Room for the header, and the records.
+    bytes: Vec<u8>,
+    /// Whether it is the first of a new file.
+    pub(crate) begins_file: bool,
+    /// Whether its file needs no earlier one from now on.
+    pub(crate) ends_checkpoint: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub(super) stamp: u64,
+    pub(super) file: u64,
+    pub(super) offset: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Header {
+    pub(super) is_last: bool,
+    records_bytes: usize,
+    pub(super) file_bytes: u64,
+}
+
+impl Default for Batch {
+    fn default() -> Self {
+        Self { bytes: vec![0; HEADER_BYTES], begins_file: false, ends_checkpoint: false }
+    }
+}
+
+impl Batch {
+    /// Adds a record whose body `write` appends to the buffer it is given.
+    pub(crate) fn push<T>(&mut self, head: &Head, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        head.encode(&mut self.bytes, write)
+    }
+
+    /// Adds records that are encoded already.
+    pub fn extend(&mut self, records: &[u8]) {
+        self.bytes.extend_from_slice(records);
+    }
+
+    /// Returns its records.
+    #[must_use]
+    pub fn records(&self) -> &[u8] {
+        &self.bytes[HEADER_BYTES..]
+    }
+
+    /// Returns how many bytes it takes in a file.
+    pub(crate) fn padded_len(&self) -> u64 {
+        self.bytes.len().next_multiple_of(BLOCK_BYTES) as u64
+    }
+
+    /// Empties it, and keeps at most `bytes_max` of its memory.
+    pub(crate) fn clear(&mut self, bytes_max: usize) {
+        self.bytes.truncate(HEADER_BYTES);
+        self.bytes.shrink_to(bytes_max);
+        (self.begins_file, self.ends_checkpoint) = (false, false);
+    }
+
+    /// Returns the bytes to write. It takes no record afterwards.
+    pub(super) fn seal(&mut self, place: Place, is_last: bool, file_bytes: u64) -> &[u8] {
+        let (flags, len) = (u16::from(is_last), self.records().len() as u64);
+        let fields: [&[u8]; 5] =
+            [&MAGIC, &FORMAT.to_le_bytes(), &flags.to_le_bytes(), &len.to_le_bytes(), &file_bytes.to_le_bytes()];
+        self.bytes[4..HEADER_BYTES].iter_mut().zip(fields.into_iter().flatten()).for_each(|(to, from)| *to = *from);
+        self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+        let checksum = place.checksum(&self.bytes);
+        self.bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+        &self.bytes
+    }
+}
+
+impl Place {
+    fn checksum(self, batch: &[u8]) -> u32 {
+        crc32c_append(crc32c([self.stamp, self.file, self.offset].map(u64::to_le_bytes).as_flattened()), &batch[4..])
+    }
+}
+
+impl Header {
+    /// Returns what a block says of itself, if it may begin a batch of at most `room` bytes.
+    pub(super) fn parse(block: &[u8], room: u64) -> Option<Self> {
+        let number = |at: usize| Some(u64::from_le_bytes(*block.get(at..)?.first_chunk()?));
+        let records_bytes = usize::try_from(number(12).filter(|len| *len < room)?).ok()?;
+        let header = Self { is_last: block[10] == 1, records_bytes, file_bytes: number(20)? };
+        (block[4..8] == MAGIC && header.padded_len() as u64 <= room).then_some(header)
+    }
+
+    pub(super) fn padded_len(self) -> usize {
+        (HEADER_BYTES + self.records_bytes).next_multiple_of(BLOCK_BYTES)
+    }
+
+    /// Whether these are the bytes of its batch.
+    pub(super) fn verify(batch: &[u8], place: Place) -> Result<bool, WalError> {
+        match u16::from_le_bytes([batch[8], batch[9]]) {
+            _ if batch[..4] != place.checksum(batch).to_le_bytes() => Ok(false),
+            FORMAT => Ok(true),
+            format => Err(WalError::Newer(format)),
+        }
+    }
+
+    pub(super) fn records(self, batch: &[u8]) -> &[u8] {
+        &batch[HEADER_BYTES..][..self.records_bytes]
+    }
+}

@@ -1,0 +1,91 @@
+//! `quorate backup`: copies a running cluster into a directory, or verifies such a copy.
+
+pub(super) mod catalog;
+mod source;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate_engine::ids::Slot;
+use quorate_engine::slots::SLOT_COUNT;
+
+use self::catalog::Catalog;
+use self::source::Source;
+use super::door::Door;
+use super::replay::tally::grouped;
+use super::terminal::{escaped, write_output};
+use super::{Exit, Failure};
+use crate::control::store::draw;
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// A new or empty directory
+    #[arg(required = true)]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    door: Door,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Read a whole backup, and check its checksums and the digest of every group
+    Verify {
+        /// The directory of the backup
+        dir: PathBuf,
+    },
+}
+
+pub(super) fn run(Arguments { command, dir, door }: &Arguments) -> Result<Exit, Failure> {
+    let (catalog, done) = match (command, dir) {
+        (Some(Command::Verify { dir }), _) => (verify(dir).map_err(failed)?, "verified"),
+        (None, dir) => (create(dir.as_ref().expect("it is required"), door)?, "backed up"),
+    };
+    let (keys, cluster) = (grouped(catalog.key_count()), escaped(&catalog.cluster));
+    write_output(&format!("{done} {keys} keys of cluster {cluster} as of {}", catalog.began()))?;
+    Ok(Exit::Done)
+}
+
+pub(super) fn failed(error: anyhow::Error) -> Failure {
+    Failure::new(Exit::Failed, error)
+}
+
+/// Returns a bar that counts slots.
+pub(super) fn progress(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {wide_bar} {percent}%").expect("a valid template");
+    ProgressBar::new(SLOT_COUNT.into())
+        .with_style(style)
+        .with_message(what)
+        .with_finish(indicatif::ProgressFinish::AndClear)
+}
+
+fn create(dir: &Path, door: &Door) -> Result<Catalog, Failure> {
+    let (mut source, report) = Source::connect(door)?;
+    let is_empty = std::fs::create_dir_all(dir).and_then(|()| io::Result::Ok(std::fs::read_dir(dir)?.next().is_none()));
+    if !is_empty.with_context(|| format!("cannot create {}", dir.display())).map_err(failed)? {
+        return Err(failed(anyhow!("{} is not empty; give each backup a directory of its own", dir.display())));
+    }
+    let id = draw().context("cannot read /dev/urandom").map_err(failed)?;
+    let (mut catalog, bar) = (Catalog::new(dir, id, report.cluster, source.partitions()?), progress("backing up"));
+    while let Some(slot) = catalog.next_slot() {
+        bar.set_position(slot.0.into());
+        let slots = source.copy_group(slot, |first: Slot| catalog.begin_group(first))?;
+        catalog.add_group(slots).map_err(failed)?;
+    }
+    catalog.finish(source.core_keys()?).map_err(failed)?;
+    Ok(catalog)
+}
+
+fn verify(dir: &Path) -> anyhow::Result<Catalog> {
+    let (catalog, bar) = (Catalog::open(dir)?, progress("verifying"));
+    for slots in catalog.slots() {
+        catalog.read_group(slots)?;
+        bar.set_position(slots.last.0.into());
+    }
+    Ok(catalog)
+}

@@ -1,0 +1,140 @@
+//! What a process does with `node.data_dir` when it is registered, and how it keeps the [`Manifest`] there up to date.
+
+use std::io;
+
+use quorate_engine::control::operation::Operation;
+use quorate_engine::control::state::Saved;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::ReplicaId;
+use quorate_engine::wal::{Heir, Mode, Writer};
+
+use super::Control;
+use super::words::LogStanding;
+use crate::wal::Verdict;
+use crate::wal::dir::{Found, path_of};
+use crate::wal::disk::FileDisk;
+use crate::wal::manifest::{self, Manifest};
+
+impl Control {
+    /// Takes over the logs or rejects them, before the CPUs hear of the incarnation and talk to peers.
+    pub(super) fn end_resuming(&mut self, run: ReplicaId, standing: Option<LogStanding>) {
+        let mode = self.facts.settings.wal_mode();
+        let saved = if mode == Some(Mode::Sync) { Saved::Acknowledged } else { Saved::Part };
+        let (mut manifest, mut heir) = (Manifest::new(&self.facts, run, self.nonce, saved), None);
+        let found = self.resuming.take().map(|(_, found)| found);
+        match (&found, standing) {
+            (Some(found), Some(standing)) => {
+                heir = Some(self.inherit(found, run, standing));
+                let Manifest { stamp, starts, maps, core_keys, .. } = found.manifest().clone();
+                let stamp = if mode.is_some() { stamp } else { manifest.stamp };
+                manifest = Manifest { stamp, starts, maps, core_keys, ..manifest };
+            }
+            (Some(found), None) => reject(found),
+            (None, _) => {}
+        }
+        if let Err(error) = self.take_over_files(found.as_ref(), &manifest, heir.is_some()) {
+            let path = path_of(&self.facts);
+            tracing::error!(path = %path.display(), %error, "cannot write to node.data_dir; exiting; make it writable and start again");
+            std::process::exit(1);
+        }
+        let _ = self.shared.wal.set(Verdict { heir, stamp: manifest.stamp });
+        self.manifest = Some(manifest);
+        self.record_maps();
+    }
+
+    /// Ends a process with a write-ahead log in a cluster that cannot resume from one. To be called when the groups are formed.
+    pub(super) fn check_feature_version(&self) {
+        let is_new = self.resuming.is_none() && self.shared.feature_version() < FeatureVersion::V2;
+        if is_new && self.facts.settings.wal_mode().is_some() {
+            if self.manifest.is_some() {
+                let _ = std::fs::remove_file(path_of(&self.facts).join(manifest::NAME));
+            }
+            tracing::error!(
+                "node.durability other than \"memory\" needs feature version 2; exiting; start with \"memory\", and change \
+                 it after `quorate upgrade finalize`"
+            );
+            std::process::exit(1);
+        }
+    }
+
+    /// Keeps the maps of split partitions for a core that may be restored while this node is down.
+    pub(super) fn record_maps(&mut self) {
+        let maps = self.known.maps();
+        if let Some(manifest) = self.manifest.as_mut().filter(|manifest| manifest.maps != maps) {
+            manifest.maps = maps;
+            self.update_manifest();
+        }
+    }
+
+    /// Returns the operation that gives the core the next key of a backup, unless it has one of that name.
+    pub(super) fn take_restored_key(&mut self) -> Option<Operation> {
+        let keys = &mut self.manifest.as_mut()?.core_keys;
+        if core::mem::take(&mut self.is_restoring_key) {
+            keys.pop();
+            if keys.is_empty() {
+                self.update_manifest();
+                return None;
+            }
+        }
+        let (key, value) = keys.last()?.clone();
+        self.is_restoring_key = true;
+        Some(Operation::Set { key, value, version: Some(0) })
+    }
+
+    fn inherit(&mut self, found: &Found, run: ReplicaId, standing: LogStanding) -> Heir {
+        let Manifest { run: before, starts, maps, saved, .. } = found.manifest();
+        let (path, first_operation) = (found.path().display(), u64::from(*starts) << 32);
+        // A copy that was made after the nonce had been stored looks like a repeat, but the original has used the core since.
+        if standing.last_operation > first_operation {
+            tracing::error!(%path, "the saved data is a copy of data that has been used since; exiting; delete it to start empty");
+            std::process::exit(1);
+        }
+        if *saved == Saved::Part {
+            tracing::warn!(%path, "the log may lack the last writes before the crash, so this node rejoins its groups as a learner");
+        }
+        // A stop before the next news of the core must save again.
+        self.shared.upgrade.raise(FeatureVersion::V2);
+        self.wish_count = first_operation;
+        self.report_nothing();
+        self.known.restore(maps);
+        Heir { is_same_incarnation: *before == run, start: *starts }
+    }
+
+    fn take_over_files(&self, found: Option<&Found>, manifest: &Manifest, is_accepted: bool) -> io::Result<()> {
+        let (path, is_recording) = (path_of(&self.facts), self.facts.settings.wal_mode().is_some());
+        if !(is_accepted && is_recording) {
+            found.map_or(Ok(()), |found| found.invalidate(is_accepted))?;
+        }
+        if !is_recording {
+            return Ok(());
+        }
+        for cpu in (0..manifest.cpus).filter(|_| !is_accepted) {
+            Writer::create(&mut FileDisk::new(&path, manifest.stamp, cpu.into()))?;
+        }
+        manifest::store(&path, manifest)
+    }
+
+    fn update_manifest(&self) {
+        let (Some(manifest), Some(_)) = (&self.manifest, self.facts.settings.wal_mode()) else { return };
+        if let Err(error) = manifest::store(&path_of(&self.facts), manifest) {
+            tracing::warn!(%error, "cannot update the manifest in node.data_dir");
+        }
+    }
+}
+
+fn reject(found: &Found) {
+    let path = found.path().display();
+    if found.is_backup() {
+        tracing::error!(
+            %path,
+            "this node has restored a backup, but the cluster exists already or its other nodes have restored another one; \
+             exiting; restore the same backup on every node before the first start, or delete this directory to join empty"
+        );
+        std::process::exit(1);
+    }
+    tracing::warn!(
+        %path,
+        "the saved data is out of date, and this node starts empty: since then it has run elsewhere or from a copy, or was \
+         declared dead, or the cluster was created anew"
+    );
+}

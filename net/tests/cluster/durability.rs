@@ -1,0 +1,163 @@
+//! `node.durability`: what survives when every node is killed.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use crate::daemons::{Cluster, Shape, until};
+use crate::exhaustion::limit_file_size;
+use crate::load::Load;
+use crate::membership::verb;
+use crate::resp::Reply;
+use crate::stopping::{ask, assert_everything, copy_dir, incarnation, saved, start, terminate, write_everything};
+
+const ALL: [u16; 3] = [1, 2, 3];
+
+fn with(mode: &str, shape: Shape) -> Shape {
+    shape.set_text("node", "durability", mode)
+}
+
+fn kill_and_start(cluster: &mut Cluster, nodes: &[u16]) {
+    nodes.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGKILL));
+    nodes.iter().for_each(|node| cluster.node_mut(*node).kill());
+    start(cluster, nodes);
+}
+
+fn kill_all_under_load(rounds: u64) {
+    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&ALL).partitions(8).cpus(&[1, 2, 1])));
+    for round in 0..rounds {
+        let load = Load::start(cluster.client(2), 1000);
+        load.advance(200 + round * 997 % 5000);
+        kill_and_start(&mut cluster, &ALL);
+        ALL.into_iter().for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
+        load.stop().assert_held(&cluster, 3);
+        // The next load counts from 1 again.
+        assert_eq!(ask(&cluster, 1, "FLUSHALL"), Reply::ok());
+    }
+    assert_eq!(cluster.loss_gen_of_a_reply(1), 0);
+}
+
+#[test]
+fn sync_loses_no_acknowledged_write_when_all_nodes_are_killed() {
+    kill_all_under_load(3);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn sync_loses_no_acknowledged_write_in_fifty_rounds() {
+    kill_all_under_load(50);
+}
+
+#[test]
+fn sync_keeps_every_kind_of_state_and_a_split_and_the_incarnations() {
+    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&ALL).partitions(4).cpus(&[1, 2, 2])));
+    let (written, before) = (write_everything(&cluster), incarnation(&cluster, 1));
+    until("it is split", || (verb(&cluster, &["partition", "split", "1", "--wait"], 1).0 == 0).then_some(()));
+    kill_and_start(&mut cluster, &ALL);
+    ALL.into_iter().for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
+    assert_everything(&cluster, &written);
+    assert_eq!((incarnation(&cluster, 1), &*cluster.status(1).durability), (before, "sync"));
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn async_needs_the_loss_accepted_and_then_continues_from_the_disks() {
+    let mut cluster = Cluster::start(&with("async", Shape::three().core(&ALL).partitions(2)));
+    let (written, before) = (write_everything(&cluster), incarnation(&cluster, 1));
+    // A clean stop needs no operator, and makes sure that the disks have it.
+    terminate(&mut cluster, &ALL);
+    start(&mut cluster, &ALL);
+    ALL.into_iter().for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
+    assert_eq!(incarnation(&cluster, 1), before);
+    kill_and_start(&mut cluster, &ALL);
+    ALL.into_iter().for_each(|node| assert!(incarnation(&cluster, node) > before));
+    until("the loss is reported", || {
+        matches!(cluster.connect(1).ask(&["GET", "short"]), Reply::Error(text) if text.starts_with("UNAVAILABLE missing")).then_some(())
+    });
+    until("it is accepted", || (verb(&cluster, &["core", "accept-loss", "--all"], 1).0 == 0).then_some(()));
+    ask(&cluster, 1, "DBSIZE");
+    assert_everything(&cluster, &written);
+}
+
+#[test]
+fn the_mode_and_the_number_of_cpus_may_change_and_the_last_process_decides_what_a_crash_means() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(5).cpus(&[2]));
+    let written = write_everything(&cluster);
+    terminate(&mut cluster, &[1]);
+    for (mode, cpus) in [("sync", "2"), ("sync", "1"), ("memory", "2")] {
+        cluster.node_mut(1).start_with(&["--durability", mode, "--cpus", cpus]);
+        ask(&cluster, 1, "INCR starts");
+        if mode == "sync" {
+            cluster.node_mut(1).kill();
+        }
+    }
+    assert_eq!(ask(&cluster, 1, "GET starts"), Reply::bulk("3"));
+    assert_everything(&cluster, &written);
+}
+
+#[test]
+fn endless_overwrites_take_bounded_space() {
+    let mut cluster = Cluster::start(&with("sync", Shape::one().partitions(4)));
+    let (mut resp, value) = (cluster.connect(1), "v".repeat(500_000));
+    for count in 0..600 {
+        assert_eq!(resp.ask(&["SET", &format!("k{}", count % 8), &value]), Reply::ok());
+        let files = fs::read_dir(saved(&cluster, 1)).unwrap().flatten();
+        let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+        assert!(bytes < 120 << 20, "{bytes} bytes after {count} writes");
+    }
+    kill_and_start(&mut cluster, &[1]);
+    assert_eq!((ask(&cluster, 1, "DBSIZE"), ask(&cluster, 1, "GET k7")), (Reply::Int(8), Reply::bulk(value)));
+}
+
+#[test]
+fn a_full_disk_holds_up_writes_until_there_is_space() {
+    let mut cluster = Cluster::start(&with("sync", Shape::one().partitions(1)));
+    limit_file_size(&cluster, 1, Some(8 << 20));
+    let (mut resp, value) = (cluster.connect(1), "v".repeat(500_000));
+    let acknowledged = (0..20).take_while(|key| resp.ask(&["SET", &key.to_string(), &value]) == Reply::ok()).count();
+    assert!((10..20).contains(&acknowledged), "{acknowledged}");
+    assert!(cluster.node(1).log().contains("the write-ahead log cannot grow"));
+    limit_file_size(&cluster, 1, None);
+    until("it writes again", || (cluster.connect(1).ask(&["SET", "after", "1"]) == Reply::ok()).then_some(()));
+    kill_and_start(&mut cluster, &[1]);
+    assert!(matches!(ask(&cluster, 1, "DBSIZE"), Reply::Int(keys) if usize::try_from(keys).unwrap() > acknowledged));
+}
+
+#[test]
+fn a_failed_write_ends_the_process_without_an_acknowledgement() {
+    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&[1]).partitions(1)));
+    ask(&cluster, 1, "SET k old");
+    limit_file_size(&cluster, 3, Some(8192));
+    ask(&cluster, 1, "SET k new");
+    assert_eq!(cluster.node_mut(3).end().code(), Some(1));
+    assert!(cluster.node(3).log().contains("cannot write the write-ahead log; exiting"));
+    start(&mut cluster, &[3]);
+    cluster.wait_for_member(1, 3);
+    cluster.assert_equal(&ALL);
+}
+
+#[test]
+fn a_damaged_log_stops_the_start_and_a_copy_from_an_earlier_process_is_rejected() {
+    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&[1]).partitions(2)));
+    let (dir, copy, before) = (saved(&cluster, 3), cluster.folder().join("copy"), incarnation(&cluster, 3));
+    ask(&cluster, 3, "SET k old");
+    cluster.assert_equal(&ALL);
+    cluster.node_mut(3).kill();
+    copy_dir(&dir, &copy);
+    let log =
+        fs::read_dir(&dir).unwrap().flatten().map(|file| file.path()).find(|path| path.extension().is_some()).unwrap();
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[4200] ^= 1;
+    fs::write(&log, bytes).unwrap();
+    start(&mut cluster, &[3]);
+    assert_eq!(cluster.node_mut(3).end().code(), Some(1));
+    assert!(cluster.node(3).log().contains(&format!("{}: the file is damaged: a checksum is wrong", log.display())));
+    for is_current in [true, false] {
+        copy_dir(&copy, &dir);
+        start(&mut cluster, &[3]);
+        assert_eq!(incarnation(&cluster, 3) == before, is_current);
+        cluster.wait_for_member(1, 3);
+        cluster.assert_equal(&ALL);
+        cluster.node_mut(3).kill();
+    }
+}
