@@ -206,8 +206,8 @@ pub enum Stuck {
     NobodyElse,
     /// Members differ, and too few agree on what is right.
     #[error(
-        "its replicas differ and no majority agrees; compare them, then kill -9 and restart the corrupt node to copy the group \
-         from the others"
+        "its replicas differ and no majority agrees; compare them, then kill -9 the corrupt node, delete its saved data and \
+         restart it to copy the group from the others"
     )]
     Undecided,
 }

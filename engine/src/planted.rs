@@ -34,6 +34,9 @@
 //! | 30 | the watermark is stuck behind an idle source | an idle source still counts | simulator |
 //! | 31 | a repeated request has its effect twice | answers are kept and not looked at | simulator |
 //! | 32 | what "failed" has happened | a write that was not confirmed in time is said to be refused | simulator |
+//! | 33 | acknowledged before it is durable | a follower in `sync` does not wait for its disk | simulator |
+//! | 34 | a failed fsync is retried, and then succeeds | the writer syncs again and goes on | simulator |
+//! | 35 | damage inside the log is taken for a torn tail | the reader stops at the first bad batch | a story in `tests/planted.rs` |
 //! | 36 | the database says it is further than it is | the mark moves with the first batch of a round | simulator |
 //! | 37 | the database is written to out of order | after a batch that failed the group is not claimed anew | simulator |
 //! | 39 | an actor is reused after a restart | a version vector's actor ignores the incarnation | simulator |

@@ -71,6 +71,8 @@ enum Verb {
     Throughput(crate::throughput::Trial),
     /// Compare the native client's latency with the floor, and its rate with Valkey SET + WAIT, at the default configuration
     Latency(crate::latency::Trial),
+    /// Compare the durability modes with each other, etcd and Valkey with fsync, all on one disk; time the recovery after a crash
+    Durability(crate::durability::Trial),
     /// Find a system's saturation rate, then measure latency at 50, 70 and 90 % of it
     Sweep(SweepArgs),
     /// Inject faults into daemons in network namespaces and check linearizability (requires root)
@@ -372,6 +374,11 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Latency(trial) => {
             let mut report = output.begin()?;
             trial.run(&find_harness()?, output.seed, &mut report)?;
+            report.finish()
+        }
+        Verb::Durability(trial) => {
+            let mut report = output.begin()?;
+            trial.run(&find_harness()?, &mut report)?;
             report.finish()
         }
         Verb::Events(trial) => run_events(&output, &trial),

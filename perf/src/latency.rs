@@ -5,18 +5,17 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
-use serde_json::json;
 
 use crate::clock::OsClock;
 use crate::load::{Arrival, Generator, Spacing};
 use crate::measure::{LimitArgs, measure_with};
 use crate::native::NativeDriver;
 use crate::nodes::{Nodes, VALUE};
-use crate::peers::ratios::Ratio;
 use crate::peers::redis::{self, Way};
 use crate::process::{Program, find_program};
 use crate::quorum::{DaemonArgs, find_daemon};
 use crate::report::Report;
+use crate::rounds::{Row, report_rows};
 use crate::system::{Setup, System, Transport};
 use crate::throughput::load_keys;
 
@@ -47,9 +46,6 @@ pub(crate) struct Trial {
 
 const WINDOW: u32 = 512;
 
-/// A figure of one round: its name, Quorate's value, and the baseline's name and value.
-type Row = (&'static str, f64, &'static str, f64);
-
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, seed: u64, report: &mut Report) -> Result<()> {
         let mut rounds = Vec::new();
@@ -57,15 +53,7 @@ impl Trial {
             eprintln!("round {round} of {}", self.rounds);
             rounds.push(self.run_round(harness, seed + u64::from(round))?);
         }
-        for (index, &(figure, _, baseline, _)) in rounds[0].iter().enumerate() {
-            let of =
-                |value: fn(&Row) -> f64| Ratio::of(&rounds.iter().map(|rows| value(&rows[index])).collect::<Vec<_>>());
-            let (ours, theirs, ratio) = (of(|row| row.1), of(|row| row.3), of(|row| row.1 / row.3));
-            let line = format!("{figure}: {:.0}, {baseline} {:.0}, ratio {ratio}", ours.median, theirs.median);
-            let object = json!({"figure": figure, "value": ours, "baseline": baseline, "baseline_value": theirs, "ratio": ratio});
-            report.show_object(&object, &line)?;
-        }
-        Ok(())
+        report_rows(&rounds, report)
     }
 
     fn run_round(&self, harness: &Path, seed: u64) -> Result<Vec<Row>> {

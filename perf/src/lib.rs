@@ -18,6 +18,7 @@ pub mod clock;
 pub mod coherence;
 pub mod connection;
 pub mod core_commits;
+mod durability;
 mod eager;
 pub mod embed;
 mod events;

@@ -1,7 +1,7 @@
 //! Daemons on loopback of which the first three form the consistent core, and the rest hold data only.
 //!
 //! # Bounds
-//! At most [`NODES_MAX`] nodes. What they keep lies in memory, so that no disk is measured that others use too.
+//! At most [`NODES_MAX`] nodes. Unless a disk is to be measured, what they keep lies in memory, so that no disk is measured that others use too.
 
 mod http;
 pub mod standing;
@@ -56,6 +56,8 @@ pub struct Nodes {
     ports: Vec<u16>,
     processes: Vec<Process>,
     folder: TempFolder,
+    /// What every start of a node is given.
+    flags: String,
 }
 
 impl Nodes {
@@ -76,29 +78,39 @@ impl Nodes {
     /// # Errors
     /// There are too few nodes or too many, or one cannot be started.
     pub fn start(shape: Shape) -> Result<Self> {
-        Self::start_with(shape, "", 1)
+        Self::start_with(shape, String::new(), 1, TempFolder::in_memory()?)
     }
 
     /// As [`Nodes::start_ready`], with so many partitions, and data threads on each node.
     pub(crate) fn start_sized(harness: &Path, daemon: &Path, partitions: u32, cpus: u16) -> Result<Self> {
+        let flags = format!("--set cluster.partitions={partitions} --set node.cpus={cpus}");
+        Self::start_in(TempFolder::in_memory()?, (harness, daemon), flags, cpus)
+    }
+
+    /// As [`Nodes::start_ready`], with their files in `folder`, and these flags of `quorate start`.
+    pub(crate) fn start_in(
+        folder: TempFolder,
+        (harness, daemon): (&Path, &Path),
+        flags: String,
+        cpus: u16,
+    ) -> Result<Self> {
         let (harness, daemon) = (harness.to_path_buf(), daemon.to_path_buf());
         let shape = Shape { nodes: CORE_NODES, suspicion: None, settings: "", database: None, harness, daemon };
-        let flags = format!("--set cluster.partitions={partitions} --set node.cpus={cpus} ");
-        let mut nodes = Self::start_with(shape, &flags, cpus)?;
+        let mut nodes = Self::start_with(shape, flags, cpus, folder)?;
         nodes.wait_ready()?;
         Ok(nodes)
     }
 
-    fn start_with(shape: Shape, flags: &str, cpus: u16) -> Result<Self> {
+    fn start_with(shape: Shape, flags: String, cpus: u16, folder: TempFolder) -> Result<Self> {
         let count = shape.nodes;
         ensure!((CORE_NODES..=NODES_MAX).contains(&count), "{count} nodes: choose {CORE_NODES} to {NODES_MAX}");
         // Each listener has a base port and one for each CPU.
         let ports = free_ports(count * DOORS, 1 + cpus, 1 + cpus)?;
-        let mut nodes = Self { shape, ports, processes: Vec::new(), folder: TempFolder::in_memory()? };
+        let mut nodes = Self { shape, ports, processes: Vec::new(), folder, flags };
         for id in 1..=count {
             let config = nodes.config_path(id);
             fs::write(&config, nodes.config(id)).with_context(|| format!("cannot write {}", config.display()))?;
-            nodes.start_next(&format!("start --create {flags}--config"))?;
+            nodes.start_next("start --create")?;
         }
         Ok(nodes)
     }
@@ -130,13 +142,14 @@ impl Nodes {
     /// If all nodes run.
     pub fn start_killed(&mut self) -> Result<()> {
         assert!(self.processes.len() < usize::from(self.shape.nodes), "all nodes run");
-        self.start_next("start --config")
+        self.start_next("start")
     }
 
     /// Starts the first node that does not run.
     fn start_next(&mut self, verb: &str) -> Result<()> {
         let id = u16::try_from(self.processes.len() + 1).expect("as few nodes as there are");
-        let program = Program::new(&self.shape.daemon).words(verb).arg(self.config_path(id));
+        let program =
+            Program::new(&self.shape.daemon).words(verb).words(&self.flags).arg("--config").arg(self.config_path(id));
         self.processes.push(Process::start(&self.shape.harness, &format!("node-{id}"), &program, self.folder.path())?);
         Ok(())
     }
@@ -187,6 +200,13 @@ impl Nodes {
 
     pub(crate) fn process(&self, id: u16) -> &Process {
         &self.processes[usize::from(id - 1)]
+    }
+
+    /// Returns the length of each file of a node's write-ahead logs.
+    pub(crate) fn wal_files(&self, id: u16) -> Result<Vec<u64>> {
+        let files = fs::read_dir(self.folder.path().join(format!("core-{id}/saved-{id}")))?.flatten();
+        let logs = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "wal"));
+        Ok(logs.filter_map(|file| Some(file.metadata().ok()?.len())).collect())
     }
 
     /// Returns the resident memory of each node.

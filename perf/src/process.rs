@@ -217,7 +217,7 @@ impl TempFolder {
         Self::new_in(Path::new("/dev/shm"))
     }
 
-    fn new_in(base: &Path) -> Result<Self> {
+    pub(crate) fn new_in(base: &Path) -> Result<Self> {
         remove_abandoned(base);
         let number = FOLDER_NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = base.join(format!("{FOLDER_PREFIX}{}-{number}", std::process::id()));

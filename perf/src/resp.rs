@@ -71,6 +71,11 @@ impl RespDriver {
         self.set.keys = keys;
         self
     }
+
+    /// Has it send `WAITAOF` for the primary and so many replicas in place of `WAIT`.
+    pub(crate) fn waiting_for_disks(self, replicas: u16) -> Self {
+        Self { wait: encode(&["WAITAOF", "1", &replicas.to_string(), "0"]), ..self }
+    }
 }
 
 impl Driver for RespDriver {
@@ -146,7 +151,7 @@ impl Door {
         refusal: &mut Option<String>,
     ) -> Result<(), DriverError> {
         let mut taken = 0;
-        while let Some((reply, len)) = parse(&self.connection.received()[taken..])? {
+        while let Some((reply, len)) = parse_or_count(&self.connection.received()[taken..])? {
             taken += len;
             if refusal.is_none()
                 && let Reply::Error(text) = reply
@@ -182,6 +187,16 @@ impl Door {
         }
         self.connection.consume(taken);
         Ok(())
+    }
+}
+
+/// As [`parse`]. The reply to `WAITAOF` counts as its number of replicas, if the primary has synced.
+fn parse_or_count(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, DriverError> {
+    const SYNCED: &[u8] = b"*2\r\n:1\r\n";
+    match bytes.strip_prefix(SYNCED) {
+        Some(rest) => Ok(parse(rest)?.map(|(reply, len)| (reply, SYNCED.len() + len))),
+        None if SYNCED.starts_with(bytes) => Ok(None),
+        None => parse(bytes),
     }
 }
 

@@ -1,10 +1,11 @@
 //! Rounds in which several kinds of requests are measured in turn, one request at a time, so that they can be compared.
 
 use anyhow::Result;
+use serde_json::json;
 
 use crate::load::{Arrival, Figures, Plan};
 use crate::nodes::VALUE;
-use crate::peers::ratios::Sample;
+use crate::peers::ratios::{Ratio, Sample};
 use crate::report::{Report, ResultLine, Subject};
 
 /// Which rounds there are.
@@ -43,4 +44,26 @@ impl<const N: usize> Rounds<N> {
         }
         Ok(samples)
     }
+}
+
+/// A figure of one round: its name, Quorate's value, and the baseline's name and value.
+pub(crate) type Row = (&'static str, f64, &'static str, f64);
+
+/// Reports the medians of each figure, and of its ratio to the baseline.
+pub(crate) fn report_rows(rounds: &[Vec<Row>], report: &mut Report) -> Result<()> {
+    let mut reported = Vec::new();
+    for &(figure, _, baseline, _) in rounds.iter().flatten() {
+        if reported.contains(&(figure, baseline)) {
+            continue;
+        }
+        reported.push((figure, baseline));
+        let rows = || rounds.iter().flatten().filter(|row| (row.0, row.2) == (figure, baseline));
+        let of = |value: fn(&Row) -> f64| Ratio::of(&rows().map(value).collect::<Vec<_>>());
+        let (ours, theirs, ratio) = (of(|row| row.1), of(|row| row.3), of(|row| row.1 / row.3));
+        let line = format!("{figure}: {:.0}, {baseline} {:.0}, ratio {ratio}", ours.median, theirs.median);
+        let object =
+            json!({"figure": figure, "value": ours, "baseline": baseline, "baseline_value": theirs, "ratio": ratio});
+        report.show_object(&object, &line)?;
+    }
+    Ok(())
 }

@@ -96,14 +96,14 @@ impl Lanes {
 
     /// Records that a request was answered or given up.
     pub(super) fn record_ended(&mut self, group: GroupId, ticket: Ticket) {
-        let lane = self.lane(group);
+        let Some(lane) = self.lane_of(group, ticket) else { return };
         lane.executed = lane.executed.max(ticket.sequence);
         lane.release(ticket);
     }
 
     /// Records that a request was refused by a node that does not lead the group.
     pub(super) fn record_refused(&mut self, group: GroupId, ticket: Ticket, retry_at: Instant) {
-        let lane = self.lane(group);
+        let Some(lane) = self.lane_of(group, ticket) else { return };
         if lane.awaits(ticket) {
             (lane.is_draining, lane.retry_at) = (true, Some(retry_at));
         }
@@ -120,6 +120,11 @@ impl Lanes {
 
     fn lane(&mut self, group: GroupId) -> &mut Lane {
         self.0.entry(group)
+    }
+
+    /// An abandoned request can outlive the lane of a retired group.
+    fn lane_of(&mut self, group: GroupId, ticket: Ticket) -> Option<&mut Lane> {
+        self.0.get_mut(group).filter(|lane| ticket.sequence <= lane.last)
     }
 }
 
@@ -175,6 +180,17 @@ mod tests {
         lanes.record_refused(G, first, Instant(0));
         lanes.record_ended(G, second);
         assert!(lanes.executed(G) > first.sequence);
+    }
+
+    #[test]
+    fn an_abandoned_request_may_end_after_its_group_is_retired() {
+        let mut lanes = Lanes::new(4);
+        let [first, second] = [(); 2].map(|()| lanes.record_sent(G, OLD));
+        lanes.abandon(G);
+        lanes.retire(G);
+        lanes.record_ended(G, first);
+        lanes.record_refused(G, second, Instant(0));
+        assert!(lanes.is_idle(G));
     }
 
     #[test]

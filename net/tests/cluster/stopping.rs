@@ -115,6 +115,8 @@ fn no_acknowledged_write_is_lost_when_all_nodes_stop_under_load() {
         start(&mut cluster, &[1, 2, 3]);
         (1..=3).for_each(|node| _ = ask(&cluster, node, "DBSIZE"));
         load.stop().assert_held(&cluster, 3);
+        // The next load counts from 1 again.
+        assert_eq!(ask(&cluster, 1, "FLUSHALL"), Reply::ok());
     }
 }
 

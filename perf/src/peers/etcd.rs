@@ -1,4 +1,4 @@
-//! etcd: three members with their data on tmpfs, `Put` over gRPC to the leader.
+//! etcd: three members, `Put` over gRPC to the leader.
 //!
 //! The client is gRPC over one HTTP/2 connection, as etcd's own clients, and not the JSON gateway, which would add a hop
 //! inside the server. Each window slot is one stream.
@@ -16,8 +16,12 @@ use crate::system::{KEY_BYTES, Running, Setup, write_key};
 
 /// Starts the members, waits for a leader, and connects to it.
 pub(crate) fn start(program: &Program, setup: &Setup) -> Result<Running> {
+    start_in(TempFolder::in_memory()?, program, setup, "tmpfs")
+}
+
+/// As [`start`], with the data in `folder`, which is on `medium`.
+pub(crate) fn start_in(folder: TempFolder, program: &Program, setup: &Setup, medium: &str) -> Result<Running> {
     ensure!(setup.value_bytes <= VALUE_BYTES_MAX, "values of {} bytes: at most {VALUE_BYTES_MAX}", setup.value_bytes);
-    let folder = TempFolder::in_memory()?;
     let ports = free_ports(setup.nodes, 2, 2)?;
     let members: Vec<String> =
         ports.iter().enumerate().map(|(index, port)| format!("m{index}=http://127.0.0.1:{}", port + 1)).collect();
@@ -39,7 +43,7 @@ pub(crate) fn start(program: &Program, setup: &Setup) -> Result<Running> {
     let leader = await_ready("etcd", &mut processes, || find_leader(&addresses))?;
     let http = Http2::connect(leader, "/etcdserverpb.KV/Put")?;
     let driver = EtcdDriver { http, put: PutRequest::new(&setup.value()), refusal: None };
-    let note = format!("{} members, data on tmpfs, gRPC to the leader over one connection", setup.nodes);
+    let note = format!("{} members, data on {medium}, gRPC to the leader over one connection", setup.nodes);
     Ok(Running::new(Box::new(driver), processes, folder, note))
 }
 

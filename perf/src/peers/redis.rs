@@ -1,7 +1,7 @@
 //! Redis: one server, or a primary with two replicas and `WAIT`.
 //!
 //! `WAIT 1` says that one replica has received the write: two copies in memory, as a write quorum of two. It is not a
-//! consensus: a failover may still choose the other replica. Persistence is off everywhere.
+//! consensus: a failover may still choose the other replica. Persistence is off, except in [`start_durable`].
 
 use std::path::Path;
 
@@ -35,11 +35,20 @@ pub(crate) fn serve_replicated(
     harness: &Path,
     replicas: u16,
 ) -> Result<(Vec<Process>, TempFolder, Address)> {
-    let folder = TempFolder::in_memory()?;
+    serve_in(TempFolder::in_memory()?, (program, harness), replicas, |_| String::new())
+}
+
+/// `flags` returns further ones for the server on a port.
+fn serve_in(
+    folder: TempFolder,
+    (program, harness): (&Program, &Path),
+    replicas: u16,
+    flags: impl Fn(u16) -> String,
+) -> Result<(Vec<Process>, TempFolder, Address)> {
     let ports = free_ports(replicas + 1, 1, 1)?;
     let mut processes = Vec::new();
     for (index, port) in ports.iter().enumerate() {
-        let mut program = settings(program.clone(), *port, &folder);
+        let mut program = settings(program.clone(), *port, &folder).words(&flags(*port));
         if index > 0 {
             program = program.words(&format!("--replicaof 127.0.0.1 {}", ports[0]));
         }
@@ -76,6 +85,19 @@ pub(crate) fn start(program: &Program, setup: &Setup, way: Way) -> Result<Runnin
     };
     let driver = RespDriver::connect(&primary, connections as usize, &setup.value(), promise)?;
     Ok(Running::new(Box::new(driver), processes, folder, note))
+}
+
+/// Starts a primary and two replicas that sync every write, and connects. One `WAITAOF` covers all SETs in flight.
+pub(crate) fn start_durable(folder: TempFolder, program: &Program, setup: &Setup) -> Result<Running> {
+    let flags = |port| format!("--appendonly yes --appendfsync always --appenddirname aof-{port}");
+    let (processes, folder, primary) = serve_in(folder, (program, &setup.harness), 2, flags)?;
+    let driver = RespDriver::connect(&primary, 1, &setup.value(), Promise::WaitBatch(1))?.waiting_for_disks(1);
+    Ok(Running::new(
+        Box::new(driver),
+        processes,
+        folder,
+        String::from("appendfsync always, WAITAOF 1 1; not a consensus"),
+    ))
 }
 
 /// Checks that every replica is online and confirms a write.

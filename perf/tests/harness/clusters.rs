@@ -140,6 +140,19 @@ fn latency_is_compared_with_the_floor() -> Result<()> {
 }
 
 #[test]
+fn durability_modes_are_compared_and_a_recovery_is_timed() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    for (flag, baseline) in [("--seconds=0.1", "fdatasync + memory"), ("--recovery", "a tenth of the keys")] {
+        let flags = "--json durability --keys 2000 --rounds 1".split(' ');
+        let output = std::process::Command::new(&harness).args(flags).arg(flag).output()?;
+        assert!(output.status.success(), "{output:?}");
+        let mut lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>().flatten();
+        assert!(lines.any(|line| line["baseline"] == baseline && line["ratio"]["median"].as_f64() > Some(0.0)));
+    }
+    Ok(())
+}
+
+#[test]
 fn throughput_is_compared_across_partition_counts() -> Result<()> {
     let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
     if quorate_perf::process::find_program("redis-benchmark").is_none() {
