@@ -193,6 +193,7 @@ impl Engine {
             timers,
             quorums: SharedQuorums::default(),
             is_sync: false,
+            drained: None,
             is_disk_stalled: false,
         };
         let mut positions: ByGroup<Option<usize>> = ByGroup::new(successors_from.0);

@@ -15,6 +15,7 @@ mod cutover;
 mod divergence;
 mod expiry;
 mod follower;
+mod handover;
 mod hearing;
 mod leader;
 mod leases;
@@ -102,6 +103,8 @@ pub(crate) struct Shared {
     pub(crate) is_sync: bool,
     /// Whether the write-ahead log has taken nothing for as long as a request may wait.
     pub(crate) is_disk_stalled: bool,
+    /// The groups that have drained for a handover, if the host says when they go on.
+    pub(crate) drained: Option<std::collections::BTreeSet<GroupId>>,
 }
 
 /// What a timer is about.
@@ -192,13 +195,14 @@ pub(crate) struct Group {
     readers: Readers,
     /// What the core has said last.
     news: Option<News>,
-    /// Whether its pending change is the group's last one.
+    /// Whether the leader drains for its pending change, which is a cutover or a handover.
     is_closing: bool,
+    handover: handover::Handover,
     /// The index behind which the group's log begins, if this replica was seeded from the group's sources or a backup.
     seeded_at: Option<LogIndex>,
     /// Whether the news ask for something that was not done yet.
     has_news: bool,
-    /// When it is looked at again, because the log had no room the last time.
+    /// When it is looked at again, because the log had no room or a handover was awaited.
     news_retry_at: Option<Instant>,
     /// The last epoch that this replica has begun to take over, or to lead: it never begins one twice.
     begun: Epoch,
@@ -249,6 +253,7 @@ impl Group {
             readers: Readers::default(),
             news: None,
             is_closing: false,
+            handover: handover::Handover::default(),
             seeded_at: None,
             has_news: false,
             news_retry_at: None,
@@ -371,6 +376,10 @@ impl Group {
             Message::Fetch { after } => {
                 self.handle_fetch(shared, from, epoch, *after);
                 Ok(())
+            }
+            Message::Sealed(_) if epoch > self.promise => {
+                self.handover.record_yielded(epoch);
+                self.follow_news(shared, now)
             }
             // Answers to an earlier candidacy of this replica, or to another one of its node.
             Message::Sealed(_) | Message::Fetched(_) | Message::Unfetchable if epoch != self.promise => Ok(()),

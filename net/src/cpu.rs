@@ -142,6 +142,9 @@ impl Cpu {
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
         engine.defer_applying();
         engine.follow(facts.settings.sink().is_some());
+        if facts.settings.sink().is_some() {
+            engine.defer_handovers();
+        }
         if facts.cpu_count > 1 {
             lines::share(&mut engine, &shared);
         }

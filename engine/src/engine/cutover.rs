@@ -37,6 +37,27 @@ impl Engine {
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
+    /// Has a leader that has drained for a handover wait for [`Engine::hand_over`].
+    #[doc(hidden)]
+    pub fn defer_handovers(&mut self) {
+        self.shared.drained.get_or_insert_default();
+    }
+
+    /// Hands over the groups that have drained and for which the host holds no replies. The engine may have work afterwards.
+    #[doc(hidden)]
+    pub fn hand_over(&mut self, now: Instant, is_ready: impl Fn(GroupId) -> bool) -> Outputs<'_> {
+        self.shared.outputs.recycle();
+        let drained =
+            self.shared.drained.iter_mut().flat_map(|drained| drained.extract_if(.., |group| is_ready(*group)));
+        for group in drained.collect::<Vec<_>>() {
+            if let Some(position) = self.position(group) {
+                self.mark_dirty(position);
+                self.groups[position].hand_over(&mut self.shared, now);
+            }
+        }
+        Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
+    }
+
     /// Returns the position of a group whose log can be read here, which may be retired.
     pub(super) fn log_position(&self, group: GroupId) -> Option<usize> {
         self.position(group).or_else(|| self.readable(group).map(|retired| retired.position))

@@ -63,6 +63,7 @@ impl Engine {
             timers: _,
             quorums: _,
             is_sync: _,
+            drained: _,
             is_disk_stalled: _,
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");

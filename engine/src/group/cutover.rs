@@ -82,17 +82,27 @@ impl Leading<'_> {
 }
 
 impl Group {
-    /// Ends the waits that have no end of their own, and closes the log once it has drained.
+    /// Ends the waits that have no end of their own, and closes the log or hands over once it has drained.
     #[cold]
     pub(super) fn go_on_closing(&mut self, shared: &mut Shared, now: Instant) {
         let refusal = Refusal::NotLeader { group: self.id(), leader: shared.me.node };
-        let Some(leading) = self.leading().filter(|leading| !leading.leader.is_closed()) else { return };
+        let Some(leading) = self.leading().filter(|leading| leading.leader.is_closing && !leading.leader.is_closed())
+        else {
+            return;
+        };
         leading.leader.refuse_lines(shared, refusal);
         leading.leader.refuse_ack_waits(shared, refusal);
         if !leading.is_drained() {
             return;
         }
-        self.has_news = true;
+        match (self.successor(), &mut shared.drained) {
+            (Some(_), Some(drained)) => {
+                drained.insert(self.id());
+                return;
+            }
+            (Some(_), None) => return self.hand_over(shared, now),
+            (None, _) => self.has_news = true,
+        }
         // If the log has no room, an alarm comes back to it.
         let (_, position) = (self.follow_news(shared, now), self.position);
         if let Some(mut leading) = self.leading() {

@@ -18,9 +18,8 @@ impl Group {
         if !self.has_news {
             return Ok(());
         }
-        let followed = self.try_follow_news(shared, now);
-        self.news_retry_at = followed.is_err().then(|| now.saturating_add(RETRY_AFTER));
-        followed
+        self.news_retry_at = None;
+        self.try_follow_news(shared, now).inspect_err(|_| self.news_retry_at = Some(now.saturating_add(RETRY_AFTER)))
     }
 
     fn try_follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
@@ -29,9 +28,10 @@ impl Group {
         let pending_epoch = pending.as_ref().map(|change| change.config.epoch);
         // What follows may be a change of what it leads only now.
         self.begin_first(shared, now, &news)?;
+        let is_successor = self.successor().is_some_and(|(candidate, _)| candidate == shared.me);
         match &mut self.role {
             Role::Leader(leader) => {
-                leader.is_closing = self.is_closing;
+                leader.is_closing = self.is_closing && !is_successor;
                 let mut leading = Leading {
                     config: &mut self.config,
                     replica: &mut self.replica,
@@ -64,11 +64,14 @@ impl Group {
             && config.epoch > self.promise.max(self.begun)
             && self.diverged.is_none()
         {
-            self.begun = config.epoch;
-            self.start_takeover(shared, now, change, active);
+            self.news_retry_at = self.await_handover(shared, now);
+            if self.news_retry_at.is_none() {
+                self.begun = config.epoch;
+                self.start_takeover(shared, now, change, active);
+            }
         }
         self.release_if_removed(shared);
-        self.has_news = false;
+        self.has_news = self.news_retry_at.is_some();
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::config::GroupConfig;
-use crate::control::record::News;
+use crate::control::record::{ChangeKind, News};
 use crate::control::state::{Hope, State};
 use crate::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::partition::{ByGroup, PartitionMap, Successor, first_group};
@@ -17,7 +17,7 @@ pub struct GroupNews {
     pub news: Arc<News>,
     /// Members that are gone, if the group cannot be led again without them.
     pub missing: Arc<[ReplicaId]>,
-    /// Whether the pending change is the group's last one: activating it is a cutover.
+    /// Whether the leader drains for the pending change: a takeover that was planned, or a live change that is a cutover.
     pub is_closing: bool,
     /// The groups of its partition, if that has been split.
     pub map: Option<Arc<PartitionMap>>,
@@ -29,14 +29,21 @@ impl GroupNews {
     pub fn of(state: &State, news: News) -> Self {
         let group = news.active.group;
         let missing = if let Hope::Lost { missing } = state.hope(group) { missing } else { Vec::new() };
-        let is_closing =
-            news.pending.as_ref().is_some_and(|change| state.final_epoch(group) == Some(change.config.epoch));
+        let is_closing = news.pending.as_ref().is_some_and(|change| {
+            state.final_epoch(group) == Some(change.config.epoch) || state.is_handover(&news.active, change)
+        });
         Self {
             news: Arc::new(news),
             missing: missing.into(),
             is_closing,
             map: state.partition_map(group).map(Arc::new),
         }
+    }
+
+    /// Whether the pending change is the group's last one.
+    #[must_use]
+    pub fn is_cutover(&self) -> bool {
+        self.is_closing && self.news.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Live)
     }
 }
 

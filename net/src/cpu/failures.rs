@@ -1,7 +1,7 @@
 //! The errors that clients get when the router ends a request.
 
 use quorate_engine::ids::GroupId;
-use quorate_engine::router::{Effect, Executor, Failure, Route};
+use quorate_engine::router::{Effect, Executor, Failure, GroupNews, Route};
 
 use super::ending::{Ending, Failed};
 use super::front::Front;
@@ -69,7 +69,7 @@ impl Front {
                 "UNAVAILABLE the partition of group {group} is being split or merged, and node {own} has not heard the outcome; \
                  retry, or after a core restore run `quorate core accept-loss --all`; see `quorate status`"
             ),
-            Route::Led(_) if self.router.table().get(group).is_some_and(|known| known.is_closing) => format!(
+            Route::Led(_) if self.router.table().get(group).is_some_and(GroupNews::is_cutover) => format!(
                 "UNAVAILABLE group {group} is being split or merged, and the consistent core has not finished that; retry, or \
                  see `quorate status`"
             ),

@@ -27,7 +27,7 @@ use quorate_engine::machine::proposed;
 use quorate_engine::output::Token;
 use quorate_engine::router::Barrier;
 use quorate_engine::router::Route;
-use quorate_engine::router::{Effect, Executor};
+use quorate_engine::router::{Effect, Executor, GroupNews};
 use quorate_engine::sink::{Answer, Progress, Refused, Right, Settings, Settled, Sink, State};
 use quorate_engine::time::Instant;
 use quorate_engine::{Level, Request};
@@ -184,8 +184,9 @@ impl Front {
     /// Has a cutover wait until the database has all of its source; otherwise the successors would rewrite every row. Returns
     /// whether `ask` is one.
     pub(super) fn hold_activation(&mut self, group: GroupId, ask: Ask) -> bool {
-        let is_closing = self.router.table().get(group).is_some_and(|known| known.is_closing);
-        let is_held = is_closing && self.shared.outlet.is_some() && matches!(ask, Ask::Activate { .. });
+        let is_held = self.router.table().get(group).is_some_and(GroupNews::is_cutover)
+            && self.shared.outlet.is_some()
+            && matches!(ask, Ask::Activate { .. });
         if is_held {
             self.awaiting.activations.entry(group).or_insert((ask, self.now.saturating_add(CUTOVER_WAIT_MAX))).0 = ask;
         }
@@ -356,6 +357,9 @@ impl Cpu {
             !written.holds(*group) && (is_written || *until <= front.now)
         };
         activations.extract_if(.., is_due).for_each(|(group, (ask, _))| front.shared.exchange.ask(group, ask));
+        for output in engine.hand_over(front.now, |group| !front.awaiting.holds(group)) {
+            front.perform(output);
+        }
         settled.into_iter().for_each(|settled| self.settle(&settled));
         self.go_on_loading();
     }

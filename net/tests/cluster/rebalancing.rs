@@ -49,14 +49,17 @@ fn wait_until_even(cluster: &Cluster, nodes: usize) {
     succeed(cluster, "partition plan --wait");
 }
 
+/// Ends the clients of a test, even if that fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Runs `change` while a connection to `node` pipelines increments and reads; every reply must be the next number.
 fn under_pipelines(cluster: &mut Cluster, node: u16, change: impl FnOnce(&mut Cluster)) {
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let (mut resp, is_over) = (cluster.connect(node), AtomicBool::new(false));
     let keys: Vec<String> = (0..32).map(|key| format!("counter:{node}:{key}")).collect();
     std::thread::scope(|scope| {
@@ -96,6 +99,38 @@ fn a_cluster_grows_to_five_nodes_and_shrinks_again_under_load() {
     until("the drained nodes have freed their replicas", || {
         let cpus = rows(&cluster, "LOAD");
         (cpus.iter().filter(|cpu| cpu["node"].as_u64() > Some(3) && cpu["used_bytes"] == 0).count() == 2).then_some(())
+    });
+}
+
+#[test]
+fn coherent_and_quorum_requests_see_no_error_while_the_leader_moves() {
+    let shape = Shape::three().partitions(1).core(&[1, 2, 3]).set("balance", "auto", false);
+    let shape = shape.set_text("replication", "read_lease", "500 ms").set_text("limits", "request_timeout", "30 s");
+    let cluster = Cluster::start(&shape);
+    let is_over = &AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for node in 1..=3 {
+            let (mut resp, key) = (cluster.connect(node), format!("key{node}"));
+            assert_eq!(resp.ask(&["READONLY"]), Reply::ok());
+            scope.spawn(move || {
+                for count in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)).map(|count: u64| count.to_string())
+                {
+                    assert_eq!(resp.ask(&["SET", &key, &count]), Reply::ok());
+                    assert_eq!(resp.ask(&["GET", &key]), Reply::bulk(count.clone()));
+                    for request in [&["QUORUM.SET", &key, &count, "W", "ALL"][..], &["QUORUM.GET", &key, "R", "ALL"]] {
+                        let reply = resp.ask(request);
+                        assert!(!matches!(reply, Reply::Error(_)), "{request:?}: {reply:?}");
+                    }
+                }
+            });
+        }
+        let _stop = Stop(is_over);
+        for leader in [2, 3, 1, 3, 2, 1] {
+            until("it has moved", || {
+                let order = format!("partition move 0 --leader {leader} --wait");
+                (verb(&cluster, &order.split(' ').collect::<Vec<_>>(), 1).0 == 0).then_some(())
+            });
+        }
     });
 }
 

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::quorums::zone_key;
 use super::{Group, Hope, State};
+use crate::config::GroupConfig;
 use crate::control::balance::{Cause, Decision, Move, Notice, Order, OrderError, Reshape, Transfer};
 use crate::control::journal::Event;
-use crate::control::record::Record;
+use crate::control::record::{Change, ChangeKind, Record};
 use crate::feature::FeatureVersion;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::slots::SlotRange;
@@ -100,6 +101,18 @@ impl State {
     }
 
     /// Returns the node that is to take over a group from its healthy leader.
+    /// Whether a change moves the leadership away from a leader that is up, for a drain or for balance.
+    pub(crate) fn is_handover(&self, active: &GroupConfig, Change { config, kind }: &Change) -> bool {
+        let is_up = |leader: ReplicaId| self.is_current(leader) && !self.down.contains(&leader);
+        let is_planned =
+            self.preferred_leader(active.group) == Some(config.leader) || self.is_draining(active.leader) == Some(true);
+        *kind == ChangeKind::Takeover
+            && self.feature_version >= FeatureVersion::V2
+            && config.leader != active.leader
+            && is_planned
+            && active.leader_replica().is_some_and(is_up)
+    }
+
     pub(in crate::control) fn preferred_leader(&self, group: GroupId) -> Option<NodeId> {
         self.placement(group)?.preferred
     }

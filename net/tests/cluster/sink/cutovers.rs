@@ -8,7 +8,7 @@ use crate::database::Database;
 use crate::rebalancing::cutovers::split_spread_and_merge;
 use crate::resp::{Reply, Resp};
 
-/// Splits and merges while writes wait for the database. None may fail, unless its leader moves.
+/// Splits and merges while writes wait for the database. None may fail.
 fn reshape_under_writes(cluster: &Cluster) {
     fill(&mut cluster.connect(1), 200);
     let (mut client, is_over) = (cluster.connect(2), AtomicBool::new(false));
@@ -21,7 +21,7 @@ fn reshape_under_writes(cluster: &Cluster) {
         });
         for count in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
             let reply = client.ask(&["SET", &format!("key:{}", count % 200), &count.to_string(), "ACK", "SINK"]);
-            assert!(reply == Reply::ok() || reply.error().contains("no longer the leader"), "{reply:?}");
+            assert_eq!(reply, Reply::ok());
         }
         assert!(reshaping.join().is_ok_and(|ended| ended.is_ok()));
     });
@@ -40,7 +40,8 @@ fn lose_everything(cluster: &mut Cluster) {
 }
 
 fn one_partition(shape: Shape) -> Shape {
-    shape.partitions(1).set("balance", "auto", false).set_text("limits", "request_timeout", "30 s")
+    let shape = shape.partitions(1).set("balance", "auto", false).set_text("replication", "read_lease", "1 s");
+    shape.set_text("limits", "request_timeout", "30 s")
 }
 
 #[test]
