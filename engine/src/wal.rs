@@ -23,7 +23,7 @@ use std::io;
 pub use crate::engine::recorder::{Limits, Recorder};
 pub use batch::{BLOCK_BYTES, Batch};
 pub use files::{Disk, End, Writer};
-pub use recovery::{Heir, Recovery};
+pub use recovery::{Heir, Log, Recovery};
 
 /// The format that this release writes.
 pub const FORMAT: u16 = 1;

@@ -77,7 +77,7 @@ pub(crate) use self::standing::Part;
 use self::upgrade::Upgrade;
 use self::visitors::{VISITORS_MAX, Visitor};
 use self::wishes::Wish;
-use self::words::{FromCore, ToCore, encode};
+use self::words::{FromCore, LogStanding, ToCore, encode};
 use crate::context::exchange::{CoreLog, CoreView, Said};
 
 /// See the module.
@@ -89,9 +89,13 @@ pub(crate) struct Control {
     now: Instant,
     /// Drawn at the start of this process.
     nonce: u64,
-    /// What the previous process has left, until this one is registered.
+    /// What the previous process has left, until this one is admitted.
     resuming: Option<(Resumption, Found)>,
-    /// What this one leaves, from then on.
+    /// What the core has said of that, if it has accepted it.
+    log_standing: Option<LogStanding>,
+    /// Whether there has been news of a group.
+    is_formed: bool,
+    /// What this process leaves, once it is admitted.
     manifest: Option<Manifest>,
     /// Whether the current operation sets the last of the manifest's core keys.
     is_restoring_key: bool,
@@ -158,6 +162,8 @@ impl Control {
             now: clock::now(),
             nonce: resuming.as_ref().map_or(FeatureVersion::LATEST.nonce(nonce), |(resumption, _)| resumption.new),
             resuming,
+            log_standing: None,
+            is_formed: false,
             manifest: None,
             is_restoring_key: false,
             run: None,
@@ -244,7 +250,9 @@ impl Control {
         self.report_load();
         self.expire_probes();
         self.pass_on_asks();
-        self.pass_on_wishes();
+        if self.manifest.is_some() {
+            self.pass_on_wishes();
+        }
         if let Part::Core(core, _) = &mut self.part
             && core.wake_at() <= now
         {

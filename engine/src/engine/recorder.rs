@@ -23,7 +23,7 @@ use crate::planted::{self, durability};
 use crate::time::Instant;
 use crate::versions::Versions;
 use crate::wal::record::Head;
-use crate::wal::{Batch, Disk, End, Mode, Writer};
+use crate::wal::{Batch, Disk, End, Log, Mode, Writer};
 
 /// How long after the last batch an empty one follows, so that damage to acknowledged data does not look like a torn tail.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
@@ -95,14 +95,14 @@ enum Flight {
 }
 
 impl Recorder {
-    /// Continues a log that ends at `end`, for an engine that is new or has just resumed from that log.
+    /// Continues a log, for an engine that is new or has just resumed from that log.
     #[must_use]
     pub fn start(
         (engine, versions): (&mut Engine, &mut Versions),
         (mode, limits): (Mode, Limits),
-        end: End,
-        is_checkpointing: bool,
+        Log { end, has_groups, is_checkpointing }: Log,
     ) -> Self {
+        engine.groups.iter_mut().for_each(|group| group.set_recorded(has_groups && !group.is_retired()));
         let is_sync = mode == Mode::Sync && !planted::is(durability::ACK_BEFORE_SYNC);
         engine.shared.outputs.set_withholding(is_sync);
         engine.shared.is_sync = mode == Mode::Sync;
@@ -134,8 +134,7 @@ impl Recorder {
     /// Those of the disk.
     pub fn save(engine: &mut Engine, versions: &mut Versions, now: Instant, disk: &mut impl Disk) -> io::Result<End> {
         let mut writer = Writer::create(disk)?;
-        engine.groups.iter_mut().for_each(|group| group.set_recorded(false));
-        let recorder = Self::start((engine, versions), (Mode::Async, Limits::default()), End::EMPTY, false);
+        let recorder = Self::start((engine, versions), (Mode::Async, Limits::default()), Log::default());
         recorder.close(engine, versions, now, (&mut writer, disk))
     }
 

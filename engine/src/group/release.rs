@@ -47,7 +47,7 @@ impl Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Tenure {
     Never,
-    /// It has the replica of an earlier incarnation, which news from before its registration still name.
+    /// It has resumed from a log. News from before its registration may still name an earlier incarnation.
     Inherited,
     Holds,
     Released,

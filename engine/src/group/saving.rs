@@ -201,17 +201,14 @@ impl Group {
     pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup, heir: Heir) {
         let SavedGroup { description: Description { terms, news, granted }, replica, is_sound, .. } = saved;
         self.replica = replica.into_replica(self.replica.log.owner(), &mut shared.pool).expect("it was fitted");
-        self.set_recorded(true);
         shared.used_bytes += self.replica.state.used_bytes();
         if heir.is_same_incarnation {
             if let Some(news) = &news {
                 self.config = news.active.clone();
             }
             (self.news, self.is_closing, self.has_news) = (news, terms.is_closing, true);
-            self.tenure = if terms.is_released { Tenure::Released } else { Tenure::Never };
-        } else {
-            self.tenure = Tenure::Inherited;
         }
+        self.tenure = if heir.is_same_incarnation && terms.is_released { Tenure::Released } else { Tenure::Inherited };
         if !planted::is(resuming::PROMISE_NOT_SAVED) {
             self.promise = terms.promise;
         }

@@ -53,7 +53,7 @@ pub struct End {
 
 impl End {
     /// That of a log which [`Writer::create`] has left.
-    pub const EMPTY: Self = Self { file: 0, batch: [0, BLOCK] };
+    pub(crate) const EMPTY: Self = Self { file: 0, batch: [0, BLOCK] };
 
     /// Returns how many bytes of its file are in use.
     #[must_use]
@@ -151,12 +151,14 @@ pub(crate) fn read_batches(
     let files = disk.files()?;
     let first = files.iter().copied().min().unwrap_or(0);
     let mut reader = FileReader::open(disk, first)?;
+    let mut previous = None;
     let end = loop {
         let (end, is_continued) = reader.read_all(&mut visit)?;
         if !is_continued {
-            break end;
+            // The reference to a file without records may have come from the page cache only, so it is overwritten.
+            break previous.filter(|_| end.batch == End::EMPTY.batch).unwrap_or(end);
         }
-        reader = FileReader::open(reader.disk, end.file + 1)?;
+        (reader, previous) = (FileReader::open(reader.disk, end.file + 1)?, Some(end));
     };
     // A crash can leave a file that nothing refers to yet.
     for file in files.into_iter().filter(|file| *file > end.file) {
@@ -182,18 +184,18 @@ impl<'a, D: Disk> FileReader<'a, D> {
         Ok(Self { len: disk.len(file)?, disk, file, batch: Vec::new() })
     }
 
-    /// Returns its last batch, and whether another file follows.
+    /// Returns its last batch before any reference to the next file, and whether there is one.
     fn read_all(&mut self, visit: &mut impl FnMut(&[u8]) -> Result<(), WalError>) -> Result<(End, bool), WalError> {
         let mut end = End { file: self.file, batch: [0; 2] };
         while let Some(header) = self.read(end.offset())? {
             if header.file_bytes > self.len {
                 return Err(WalError::Damaged("it ends early"));
             }
-            visit(header.records(&self.batch))?;
-            end.batch = [end.offset(), end.offset() + header.padded_len() as u64];
-            if header.is_last {
+            if header.is_last && end.offset() > 0 {
                 return Ok((end, true));
             }
+            visit(header.records(&self.batch))?;
+            end.batch = [end.offset(), end.offset() + header.padded_len() as u64];
         }
         if end.offset() == 0 || (self.has_batch_from(end.offset())? && !planted::is(durability::DAMAGE_IS_A_TAIL)) {
             return Err(WalError::Damaged(if self.len < BLOCK { "it ends early" } else { "a checksum is wrong" }));

@@ -23,7 +23,25 @@ use crate::versions::{SavedVersions, Versions};
 pub struct Recovery {
     groups: Vec<SavedGroup>,
     versions: Vec<SavedVersions>,
-    is_checkpointing: bool,
+    log: Log,
+}
+
+/// What a [`Recorder`](super::Recorder) must know of the log that it continues.
+#[derive(Clone, Copy, Debug)]
+pub struct Log {
+    /// Where it ends.
+    pub end: End,
+    /// Whether it has the groups of the engine, which has resumed from it.
+    pub(crate) has_groups: bool,
+    /// Whether it has an earlier file that a checkpoint must make obsolete.
+    pub(crate) is_checkpointing: bool,
+}
+
+impl Default for Log {
+    /// One that [`Writer::create`](super::Writer::create) has left.
+    fn default() -> Self {
+        Self { end: End::EMPTY, has_groups: false, is_checkpointing: false }
+    }
 }
 
 /// The process that a [`Recovery`] is for.
@@ -76,7 +94,7 @@ impl Recovery {
             self.groups.push(group.finish(*id, settings)?);
         }
         self.versions.push(log.versions);
-        self.is_checkpointing |= has_two_files;
+        self.log = Log { end, has_groups: !self.groups.is_empty(), is_checkpointing: has_two_files };
         Ok(end)
     }
 
@@ -98,10 +116,10 @@ impl Recovery {
         self.groups
     }
 
-    /// Whether the log has an earlier file that a checkpoint must make obsolete.
+    /// Describes the log that was read last.
     #[must_use]
-    pub fn is_checkpointing(&self) -> bool {
-        self.is_checkpointing
+    pub fn log(&self) -> Log {
+        self.log
     }
 
     /// Puts it into the engine that it [fits](Recovery::fit), which has had no news or message. The core must have confirmed that

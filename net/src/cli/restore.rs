@@ -78,7 +78,8 @@ fn restore(catalog: &Catalog, facts: &Facts) -> anyhow::Result<u64> {
     dir.clear().context(unwritable.clone())?;
     let (ends, keys) = write_logs(catalog, facts, (dir.path(), stamp)).inspect_err(|_| drop(dir.clear()))?;
     let manifest = Manifest::new(facts, run, stamp, catalog.saved());
-    dir.commit(&Manifest { ends, core_keys: catalog.core_keys.clone(), ..manifest }).context(unwritable)?;
+    let (core_keys, birth) = (catalog.core_keys.clone(), Some(facts.birth()));
+    dir.commit(&Manifest { ends, core_keys, birth, ..manifest }).context(unwritable)?;
     Ok(keys)
 }
 

@@ -16,8 +16,28 @@ use crate::wal::disk::FileDisk;
 use crate::wal::manifest::{self, Manifest};
 
 impl Control {
-    /// Takes over the logs or rejects them, before the CPUs hear of the incarnation and talk to peers.
-    pub(super) fn end_resuming(&mut self, run: ReplicaId, standing: Option<LogStanding>) {
+    /// Tells the CPUs of the incarnation, once the files are settled. A restored backup stays as it is until the groups are formed, and
+    /// only then is it known whether the cluster can resume from a new log.
+    pub(super) fn try_admit(&mut self) {
+        let Some(run) = self.run.filter(|_| self.manifest.is_none()) else { return };
+        let is_backup = self.resuming.as_ref().is_some_and(|(_, found)| found.is_backup());
+        let begins_log = self.log_standing.is_none() && !is_backup && self.facts.settings.wal_mode().is_some();
+        if !self.is_formed && (begins_log || (is_backup && self.log_standing.is_some())) {
+            return;
+        }
+        if begins_log && self.shared.feature_version() < FeatureVersion::V2 {
+            tracing::error!(
+                "node.durability other than \"memory\" needs feature version 2; exiting; start with \"memory\", and change \
+                 it after `quorate upgrade finalize`"
+            );
+            std::process::exit(1);
+        }
+        self.end_resuming(run, self.log_standing);
+        self.shared.exchange.post_run(run);
+    }
+
+    /// Takes over the logs or rejects them, before the CPUs talk to peers.
+    fn end_resuming(&mut self, run: ReplicaId, standing: Option<LogStanding>) {
         let mode = self.facts.settings.wal_mode();
         let saved = if mode == Some(Mode::Sync) { Saved::Acknowledged } else { Saved::Part };
         let (mut manifest, mut heir) = (Manifest::new(&self.facts, run, self.nonce, saved), None);
@@ -40,21 +60,6 @@ impl Control {
         let _ = self.shared.wal.set(Verdict { heir, stamp: manifest.stamp });
         self.manifest = Some(manifest);
         self.record_maps();
-    }
-
-    /// Ends a process with a write-ahead log in a cluster that cannot resume from one. To be called when the groups are formed.
-    pub(super) fn check_feature_version(&self) {
-        let is_new = self.resuming.is_none() && self.shared.feature_version() < FeatureVersion::V2;
-        if is_new && self.facts.settings.wal_mode().is_some() {
-            if self.manifest.is_some() {
-                let _ = std::fs::remove_file(path_of(&self.facts).join(manifest::NAME));
-            }
-            tracing::error!(
-                "node.durability other than \"memory\" needs feature version 2; exiting; start with \"memory\", and change \
-                 it after `quorate upgrade finalize`"
-            );
-            std::process::exit(1);
-        }
     }
 
     /// Keeps the maps of split partitions for a core that may be restored while this node is down.

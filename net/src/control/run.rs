@@ -67,10 +67,8 @@ impl Control {
     pub(super) fn hear_registered(&mut self, run: ReplicaId, nonce: u64, log: Option<LogStanding>) {
         if run.node == self.facts.node && nonce == self.nonce && self.run.is_none() {
             tracing::info!(node = run.node.0, incarnation = run.incarnation.0, "registered with the consistent core");
-            self.end_resuming(run, log);
-            self.run = Some(run);
-            self.shared.exchange.post_run(run);
-            self.beat_at = self.now;
+            (self.run, self.log_standing, self.beat_at) = (Some(run), log, self.now);
+            self.try_admit();
         }
         self.hear_current(run);
     }
@@ -141,7 +139,8 @@ impl Control {
     }
 
     pub(super) fn hear_news(&mut self, group: GroupId, update: &GroupNews) {
-        self.check_feature_version();
+        self.is_formed = true;
+        self.try_admit();
         if self.known.record(group, update) {
             if update.map.is_some() {
                 self.record_maps();

@@ -4,7 +4,7 @@ use std::io;
 
 use quorate_engine::time::Instant;
 use quorate_engine::versions::Versions;
-use quorate_engine::wal::{End, Limits, Recorder, Recovery};
+use quorate_engine::wal::{End, Limits, Log, Recorder, Recovery};
 
 use super::Cpu;
 use crate::clock;
@@ -19,7 +19,7 @@ pub(super) enum Wal {
     #[default]
     None,
     /// It has been read, and the core has not said yet whether it may be used.
-    Loaded(Box<(Recovery, End)>),
+    Loaded(Box<Recovery>),
     Recording(Box<(Recorder, WriterThread)>),
 }
 
@@ -34,9 +34,9 @@ impl Wal {
 impl Cpu {
     /// Reads and verifies its groups. Returns how many keys they have.
     pub(crate) fn load_saved(&mut self, found: &Found) -> Result<usize, LoadError> {
-        let (recovery, end) = found.read(&self.front.facts, self.front.id, &self.engine)?;
+        let recovery = found.read(&self.front.facts, self.front.id, &self.engine)?;
         let keys = recovery.key_count();
-        self.wal = Wal::Loaded(Box::new((recovery, end)));
+        self.wal = Wal::Loaded(Box::new(recovery));
         Ok(keys)
     }
 
@@ -44,19 +44,19 @@ impl Cpu {
     pub(super) fn resume(&mut self) {
         let Verdict { heir, stamp } =
             *self.front.shared.wal.get().expect("it is set before the CPUs hear of the incarnation");
-        let (mut end, mut is_checkpointing) = (End::EMPTY, false);
+        let mut log = Log::default();
         if let (Wal::Loaded(loaded), Some(heir)) = (core::mem::take(&mut self.wal), heir) {
-            (end, is_checkpointing) = (loaded.1, loaded.0.is_checkpointing());
-            loaded.0.resume(&mut self.engine, &mut self.versions, self.front.now, heir);
+            log = loaded.log();
+            loaded.resume(&mut self.engine, &mut self.versions, self.front.now, heir);
         }
         let Some(mode) = self.front.facts.settings.wal_mode() else { return };
-        let thread = WriterThread::start(self.front.id, &self.front.shared, self.disk(stamp), end);
+        let thread = WriterThread::start(self.front.id, &self.front.shared, self.disk(stamp), log.end);
         let thread = thread.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot start the thread of the write-ahead log; exiting");
+            tracing::error!(%error, "cannot open the write-ahead log; exiting; check node.data_dir and its disk");
             std::process::exit(1);
         });
         let parts = (&mut self.engine, &mut self.versions);
-        let recorder = Recorder::start(parts, (mode, Limits::default()), end, is_checkpointing);
+        let recorder = Recorder::start(parts, (mode, Limits::default()), log);
         self.wal = Wal::Recording(Box::new((recorder, thread)));
     }
 

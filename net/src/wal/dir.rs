@@ -13,7 +13,7 @@ use quorate_engine::engine::Engine;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::CpuId;
 use quorate_engine::versions::Versions;
-use quorate_engine::wal::{End, Heir, Recorder, Recovery, WalError};
+use quorate_engine::wal::{Heir, Recorder, Recovery, WalError};
 
 use super::disk::{EXTENSION, FileDisk, prefix_of, sync_dir};
 use super::manifest::{self, Manifest};
@@ -86,6 +86,11 @@ impl WalDir {
             let remedy = String::from("correct the configuration, or give this node a node.data_dir of its own");
             return Err(LoadError { path, problem: format!("it belongs to {found}, and this is {own}"), remedy });
         }
+        if manifest.birth.as_ref().is_some_and(|birth| *birth != facts.birth()) {
+            let problem = String::from("it was restored for other nodes, or another cluster.replicas or write quorum");
+            let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
+            return Err(LoadError { path, problem, remedy });
+        }
         Ok(Some(Found { path: self.path.clone(), manifest }))
     }
 
@@ -131,7 +136,7 @@ impl WalDir {
         for cpu in (0..facts.cpu_count).map(CpuId) {
             let mut engine = Engine::new(facts.engine.clone(), found.manifest.run, facts.groups_on(cpu));
             let (mut versions, heir) = (Versions::new(""), Heir { is_same_incarnation: true, start: 0 });
-            found.read(facts, cpu, &engine)?.0.resume(&mut engine, &mut versions, clock::now(), heir);
+            found.read(facts, cpu, &engine)?.resume(&mut engine, &mut versions, clock::now(), heir);
             let mut disk = FileDisk::new(&self.path, stamp, cpu.0.into());
             let saved = Recorder::save(&mut engine, &mut versions, clock::now(), &mut disk);
             ends.push(saved.map_err(|error| found.error(&disk.path(), &error.into()))?);
@@ -150,20 +155,20 @@ impl Found {
         &self.path
     }
 
-    /// Reads and verifies the groups of a CPU for its new engine. Returns them with the end of the last log that was read.
-    pub(crate) fn read(&self, facts: &Facts, cpu: CpuId, engine: &Engine) -> Result<(Recovery, End), LoadError> {
+    /// Reads and verifies the groups of a CPU for its new engine.
+    pub(crate) fn read(&self, facts: &Facts, cpu: CpuId, engine: &Engine) -> Result<Recovery, LoadError> {
         let Manifest { cpus, stamp, ends, .. } = &self.manifest;
-        let (mut recovery, mut end) = (Recovery::default(), End::EMPTY);
+        let mut recovery = Recovery::default();
         for log in (0..*cpus).filter(|log| *log == cpu.0 || *cpus != facts.cpu_count) {
             let mut disk = FileDisk::new(&self.path, *stamp, log.into());
             let read = recovery.read(&mut disk, &facts.engine, |group| facts.home_of(group) == cpu);
-            end = read.map_err(|error| self.error(&disk.path(), &error))?;
+            let end = read.map_err(|error| self.error(&disk.path(), &error))?;
             if ends.get(usize::from(log)).is_some_and(|expected| *expected != end) {
                 return Err(self.error(&disk.path(), &WalError::Damaged("it does not end where the manifest says")));
             }
         }
         recovery.fit(engine).map_err(|error| self.error(&self.path, &error))?;
-        Ok((recovery, end))
+        Ok(recovery)
     }
 
     /// Returns the error for a node that would create a cluster beside these files.

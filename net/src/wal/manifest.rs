@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use quorate_engine::control::state::Saved;
+use quorate_engine::control::state::{Birth, Saved};
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::partition::PartitionMap;
 use quorate_engine::wal::{End, FORMAT, WalError};
@@ -42,6 +42,8 @@ pub(crate) struct Manifest {
     pub(crate) maps: Vec<PartitionMap>,
     /// The keys of a backup that are still to be given to the core.
     pub(crate) core_keys: Vec<(String, Vec<u8>)>,
+    /// The cluster for which a backup was restored, which decides the groups that this node has.
+    pub(crate) birth: Option<Birth>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,9 +56,24 @@ struct Versioned<T> {
 impl Manifest {
     /// Describes the empty logs of a process.
     pub(crate) fn new(facts: &Facts, run: ReplicaId, nonce: u64, saved: Saved) -> Self {
-        let (cluster, (ends, next_nonce, starts, maps, core_keys)) = (facts.settings.cluster(), Default::default());
+        let (cluster, (ends, next_nonce, starts, maps, core_keys, birth)) =
+            (facts.settings.cluster(), Default::default());
         let (cluster, partitions, cpus) = (cluster.id.clone(), cluster.partitions, facts.cpu_count);
-        Self { cluster, partitions, cpus, stamp: nonce, saved, ends, run, nonce, next_nonce, starts, maps, core_keys }
+        Self {
+            cluster,
+            partitions,
+            cpus,
+            stamp: nonce,
+            saved,
+            ends,
+            run,
+            nonce,
+            next_nonce,
+            starts,
+            maps,
+            core_keys,
+            birth,
+        }
     }
 }
 

@@ -20,19 +20,19 @@ pub(crate) struct WriterThread {
 }
 
 impl WriterThread {
+    /// Returns when all that was read from the log is durable.
     pub(crate) fn start(cpu: CpuId, shared: &Arc<Shared>, disk: FileDisk, end: End) -> io::Result<Self> {
         let ((batches, to_write), (tell_synced, synced)) = (bounded(1), bounded(1));
         let (shared, watcher) = (Arc::clone(shared), Arc::clone(shared));
         // Acquire: pairs with the store in `Node::shut_down`.
         let mut disk = disk.running(move || !watcher.is_stopping.load(Ordering::Acquire));
+        let mut writer = Writer::open(&mut disk, end)?;
         let thread = std::thread::Builder::new().name(format!("wal-{cpu}")).spawn(move || {
-            let written = Writer::open(&mut disk, end).and_then(|mut writer| {
-                for mut batch in to_write {
-                    writer.append(&mut disk, &mut batch)?;
-                    let _ = tell_synced.send(batch);
-                    shared.exchange.wake_cpu(cpu);
-                }
-                Ok(writer)
+            let written = to_write.into_iter().try_for_each(|mut batch| {
+                writer.append(&mut disk, &mut batch)?;
+                let _ = tell_synced.send(batch);
+                shared.exchange.wake_cpu(cpu);
+                Ok(())
             });
             if let Err(error) = &written
                 && !shared.is_stopping.load(Ordering::Acquire)
@@ -44,7 +44,7 @@ impl WriterThread {
                 );
                 std::process::exit(1);
             }
-            written.map(|writer| (writer, disk))
+            written.map(|()| (writer, disk))
         })?;
         Ok(Self { batches, synced, thread })
     }

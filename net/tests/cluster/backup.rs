@@ -113,6 +113,34 @@ fn a_restored_node_does_not_join_a_cluster_that_exists() {
 }
 
 #[test]
+fn a_restored_node_keeps_its_data_until_the_cluster_is_formed_as_it_was_restored() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    let (backup, flags) = (cluster.folder().join("backup"), ["--create", "--cluster-id", "new"]);
+    ask(&cluster, 1, "SET key kept");
+    assert_eq!(verb(&cluster, &["backup", text(&backup)], 1).0, 0);
+    ALL.iter().for_each(|node| cluster.node_mut(*node).kill());
+    cluster.node(1).lose_disk();
+    for node in ALL {
+        assert_eq!(restore(&cluster, node, &backup, &flags[1..]).0, 0);
+    }
+    cluster.node_mut(1).start_with(&[&flags[..], &["--replicas", "1"]].concat());
+    assert_eq!(cluster.node_mut(1).end().code(), Some(1));
+    assert!(cluster.node(1).log().contains("it was restored for other nodes"));
+    for node in ALL {
+        let registrations = |cluster: &Cluster| cluster.node(node).log().matches("registered with the").count();
+        let before = registrations(&cluster);
+        cluster.node_mut(node).start_with(&flags);
+        if node < 3 {
+            until("it is registered", || (registrations(&cluster) > before).then_some(()));
+            cluster.node_mut(node).kill();
+            assert!(saved(&cluster, node).join("manifest").exists());
+            cluster.node_mut(node).start_with(&flags);
+        }
+    }
+    assert_eq!(ask(&cluster, 2, "GET key"), Reply::bulk("kept"));
+}
+
+#[test]
 fn a_backup_of_format_1_is_restored_whole() {
     let mut cluster = Cluster::start(&Shape::one().partitions(1).set_text("node", "durability", "sync"));
     let backup = cluster.folder().join("backup");

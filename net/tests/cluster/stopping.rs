@@ -121,6 +121,17 @@ fn no_acknowledged_write_is_lost_when_all_nodes_stop_under_load() {
 }
 
 #[test]
+fn a_node_that_has_resumed_takes_more_writes_than_its_log_holds() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(1).set_text("node", "log_memory", "9 MiB"));
+    ask(&cluster, 1, "SET key first");
+    terminate(&mut cluster, &[1]);
+    start(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, "GET key"), Reply::bulk("first"));
+    let (mut client, value) = (cluster.connect(1), "v".repeat(32 << 10));
+    (0..800).for_each(|_| assert_eq!(client.ask(&["SET", "key", &value]), Reply::ok()));
+}
+
+#[test]
 fn the_number_of_cpus_may_change_and_a_crash_after_the_start_is_a_loss() {
     let mut cluster = Cluster::start(&Shape::one().partitions(5).cpus(&[2]));
     let written = write_everything(&cluster);

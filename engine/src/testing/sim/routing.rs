@@ -247,6 +247,10 @@ impl Turn<'_, '_> {
     }
 
     fn act(&mut self, origin: Origin, task: &Task<'_>, action: Action<ReplicaId>) {
+        // After a cutover it goes to another group than it was meant for.
+        if let Origin::Client(client, sequence) = origin {
+            self.connection(client).in_flight.insert(sequence, (task.group, task.effect()));
+        }
         match action {
             Action::Execute => match self.host.router.begin_task(self.now, origin, Executor::Here, task) {
                 Some(token) => {

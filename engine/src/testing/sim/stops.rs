@@ -13,7 +13,7 @@ use crate::ids::{NodeId, ReplicaId};
 use crate::testing::disk::MemoryDisk;
 use crate::time::Instant;
 use crate::versions::Versions;
-use crate::wal::{End, Heir, Recorder, Recovery};
+use crate::wal::{Heir, Log, Recorder, Recovery};
 
 /// The seeds in which nodes stop cleanly, if there is a consistent core.
 pub const STOP_SEEDS: Range<u64> = 9_000_000..10_000_000;
@@ -35,8 +35,7 @@ pub(super) struct DataDir {
 /// A log that a new process has read.
 pub(super) struct Loaded {
     pub(super) disk: MemoryDisk,
-    pub(super) end: End,
-    pub(super) is_checkpointing: bool,
+    pub(super) log: Log,
 }
 
 impl Sim {
@@ -97,15 +96,15 @@ impl Sim {
         let DataDir { run, mut disk, .. } = self.disks.remove(&me.node)?;
         let (mut recovery, now, mut unused) = (Recovery::default(), self.clock(me.node), Versions::new(""));
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
-        let end = recovery.read(&mut disk, &settings, |_| true).expect("it was written here");
+        recovery.read(&mut disk, &settings, |_| true).expect("it was written here");
         recovery.fit(engine).expect("it has fitted before");
         let heir = Heir { is_same_incarnation: run == me, start: u32::try_from(start).expect("few starts") };
-        let is_checkpointing = recovery.is_checkpointing();
+        let log = recovery.log();
         let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.renew(me.node));
         recovery.resume(engine, versions, now, heir);
         // The commit index is not waited for.
         self.judge.forget_all(me);
         self.note(if run == me { SOMETIMES[0] } else { super::wal::INHERITED });
-        Some(Loaded { disk, end, is_checkpointing })
+        Some(Loaded { disk, log })
     }
 }

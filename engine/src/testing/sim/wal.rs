@@ -17,7 +17,7 @@ use crate::ids::{NodeId, ReplicaId};
 use crate::testing::disk::MemoryDisk;
 use crate::time::Instant;
 use crate::versions::Versions;
-use crate::wal::{Batch, End, Limits, Mode, Recorder, Writer};
+use crate::wal::{Batch, Limits, Log, Mode, Recorder, Writer};
 
 /// The seeds in which nodes have write-ahead logs, if there is a consistent core.
 pub const WAL_SEEDS: Range<u64> = 10_000_000..11_000_000;
@@ -84,19 +84,19 @@ impl Sim {
     /// Has a node that has just started record its changes, if the plan says so.
     pub(super) fn open_wal(&mut self, id: NodeId, loaded: Option<Loaded>) {
         let Some(WalPlan { mode, limits, .. }) = self.plan.wal else { return };
-        let Loaded { mut disk, end, is_checkpointing } = loaded.unwrap_or_else(|| {
+        let Loaded { mut disk, log } = loaded.unwrap_or_else(|| {
             let mut disk = MemoryDisk::default();
             Writer::create(&mut disk).expect("memory takes all");
-            Loaded { disk, end: End::EMPTY, is_checkpointing: false }
+            Loaded { disk, log: Log::default() }
         });
-        if is_checkpointing {
+        if log.is_checkpointing {
             self.note(SOMETIMES[4]);
         }
         let (node, mut unused) = (self.nodes.get_mut(&id).expect("a node of the plan"), Versions::new(""));
         let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
         let engine = node.engine.as_mut().expect("it has started");
-        let recorder = Recorder::start((engine, versions), (mode, limits), end, is_checkpointing);
-        let writer = Writer::open(&mut disk, end).expect("memory takes all");
+        let recorder = Recorder::start((engine, versions), (mode, limits), log);
+        let writer = Writer::open(&mut disk, log.end).expect("memory takes all");
         node.wal = Some(Wal { recorder, writer, disk, in_flight: None });
     }
 

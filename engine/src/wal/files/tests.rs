@@ -107,3 +107,20 @@ fn nothing_is_written_after_a_failed_sync() {
     assert!(writer.append(&mut disk, &mut batch(3, 10)).is_err());
     assert!(writer.append(&mut disk, &mut batch(4, 10)).is_err());
 }
+
+#[test]
+fn a_restart_at_any_step_of_beginning_a_file_and_a_later_power_cut_lose_nothing_synced() {
+    for (changes, seed) in (0..10).flat_map(|changes| (0..8).map(move |seed| (changes, seed))) {
+        let (mut disk, mut writer) = two_batches();
+        let mut next = batch(3, 10);
+        next.begins_file = true;
+        disk.fail_after(changes);
+        let _ = writer.append(&mut disk, &mut next);
+        disk.restart();
+        let (mut expected, end) = read(&mut disk).unwrap();
+        Writer::open(&mut disk, end).unwrap().append(&mut disk, &mut batch(4, 10)).unwrap();
+        disk.cut_power(&mut Rng::with_seed(seed));
+        expected.push(4);
+        assert_eq!(read(&mut disk).unwrap().0, expected, "{changes}");
+    }
+}

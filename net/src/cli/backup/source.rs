@@ -19,7 +19,7 @@ use crate::report::Report;
 use crate::wal::disk::FileDisk;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// For how long the cluster is asked again, counted from the first failure of a step.
+/// For how long a step is repeated. An attempt counts with `ANSWER_WITHIN` at most, as it may have copied much of a group.
 const RETRY_FOR: Duration = Duration::from_secs(20);
 const RETRY_AFTER: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(200)];
 /// Pages are synced together.
@@ -103,22 +103,21 @@ impl<'a> Source<'a> {
     }
 
     fn retry<T>(&mut self, mut step: impl FnMut(&mut Self) -> Result<T, Stop>) -> Result<T, Failure> {
-        let mut failing_since = None;
+        let mut spent = Duration::ZERO;
         loop {
-            match step(self) {
+            let began = Instant::now();
+            let pause = match step(self) {
                 Ok(done) => return Ok(done),
                 Err(Stop::Disk(error)) => return Err(failed(error)),
-                Err(Stop::Cluster(error)) if failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_FOR => {
-                    return Err(failure(error));
-                }
-                Err(Stop::Cluster(AskError::Refused { text, .. })) if text.starts_with("TRYAGAIN") => {
-                    std::thread::sleep(RETRY_AFTER[0]);
-                }
+                Err(Stop::Cluster(error)) if spent > RETRY_FOR => return Err(failure(error)),
+                Err(Stop::Cluster(AskError::Refused { text, .. })) if text.starts_with("TRYAGAIN") => RETRY_AFTER[0],
                 Err(Stop::Cluster(_)) => {
                     (self.leaders, self.open) = Default::default();
-                    std::thread::sleep(RETRY_AFTER[1]);
+                    RETRY_AFTER[1]
                 }
-            }
+            };
+            spent += began.elapsed().min(ANSWER_WITHIN) + pause;
+            std::thread::sleep(pause);
         }
     }
 
