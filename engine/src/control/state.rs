@@ -112,6 +112,9 @@ struct Registered {
     /// Whether the process has shown the latest write-ahead log of its node. Needs feature version 2.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     has_log: bool,
+    /// An earlier incarnation that groups still count, with the nonce of its last process. Needs feature version 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replaced: Option<(Incarnation, u64)>,
 }
 
 /// Who bears the latest name of a node.

@@ -96,6 +96,8 @@ impl Control {
         }
         if *saved == Saved::Part {
             tracing::warn!(%path, "the log may lack the last writes before the crash, so this node rejoins its groups as a learner");
+        } else if *before != run && !found.is_backup() {
+            tracing::warn!(%path, "this node has run without this data since, so it rejoins its groups as a learner; see `quorate status`");
         }
         // A stop before the next news of the core must save again.
         self.shared.upgrade.raise(FeatureVersion::V2);

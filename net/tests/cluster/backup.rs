@@ -134,7 +134,7 @@ fn a_restored_node_keeps_its_data_until_the_cluster_is_formed_as_it_was_restored
             until("it is registered", || (registrations(&cluster) > before).then_some(()));
             cluster.node_mut(node).kill();
             assert!(saved(&cluster, node).join("manifest").exists());
-            cluster.node_mut(node).start_with(&flags);
+            cluster.node_mut(node).start_with(&flags[1..]);
         }
     }
     assert_eq!(ask(&cluster, 2, "GET key"), Reply::bulk("kept"));

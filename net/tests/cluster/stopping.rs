@@ -186,6 +186,23 @@ fn an_older_copy_is_rejected_and_the_node_copies_from_its_peers() {
 }
 
 #[test]
+fn data_that_was_not_mounted_at_one_start_is_used_at_the_next() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
+    let written = write_everything(&cluster);
+    terminate(&mut cluster, &[1, 2, 3]);
+    let dirs = [1, 2, 3].map(|node| (saved(&cluster, node), cluster.folder().join(format!("aside-{node}"))));
+    dirs.iter().for_each(|(dir, aside)| fs::rename(dir, aside).unwrap());
+    start(&mut cluster, &[1, 2, 3]);
+    (1..=3).for_each(|node| until("it is registered", || (incarnation(&cluster, node) > 3).then_some(())));
+    (1..=3).for_each(|node| cluster.node_mut(node).kill());
+    dirs.iter().for_each(|(dir, aside)| fs::rename(aside, dir).unwrap());
+    start(&mut cluster, &[1, 2, 3]);
+    (1..=3).for_each(|node| until("it is registered", || (incarnation(&cluster, node) > 6).then_some(())));
+    until("the loss is accepted", || (verb(&cluster, &["core", "accept-loss", "--all"], 1).0 == 0).then_some(()));
+    assert_all_but_the_lease(&cluster, &written.1);
+}
+
+#[test]
 fn a_copy_that_was_made_while_the_node_waited_for_the_core_is_refused_later() {
     let mut cluster = Cluster::start(&Shape::three().core(&[1]).partitions(2));
     let copy = cluster.folder().join("copy");

@@ -50,7 +50,8 @@ impl State {
     pub(super) fn welcome(&mut self, run: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
         let ReplicaId { node, incarnation } = run;
         self.forget_condition(node);
-        self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce), has_log: false });
+        let replaced = self.replaced_by(run);
+        self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce), has_log: false, replaced });
         happened.push(Event::NodeUp { run });
     }
 
@@ -180,7 +181,7 @@ impl State {
         self.forget_condition(run.node);
         self.nodes.insert(
             run.node,
-            Registered { incarnation: self.last_incarnation, holder: Holder::Nobody, has_log: false },
+            Registered { incarnation: self.last_incarnation, holder: Holder::Nobody, has_log: false, replaced: None },
         );
         // Whoever counts on it is to hear of it.
         let groups = self.groups.iter_mut().filter(|group| group.record.active().counts(run));

@@ -3,6 +3,8 @@
 //! That is a compare-and-set of the incarnation's nonce, so a log is continued by at most one process: a copy or an older one finds
 //! another nonce. Its process is then registered as a new incarnation, and must drop the log.
 //!
+//! If the node has run without its log meanwhile, and groups are lost for that, the log is accepted as a learner's copy.
+//!
 //! # Source
 //! `docs/replication.md`, "Resuming".
 
@@ -10,7 +12,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, Holder, Planned, State};
+use super::{Command, Holder, Hope, Planned, Registered, State};
 use crate::config::GroupConfig;
 use crate::control::journal::Event;
 use crate::control::operation::Decision;
@@ -123,13 +125,33 @@ impl State {
                 self.is_current(run) && is_holder(self.nodes[&run.node].holder)
             }
         };
+        let is_missed = !is_latest && self.take_missed(run, old);
         let run = if is_latest && matches!(saved, Saved::All | Saved::Acknowledged) {
             self.keep_incarnation(run, new, happened)
         } else {
             self.register((run.node, new), false, happened).ok()?
         };
-        self.nodes.get_mut(&run.node)?.has_log |= is_latest;
+        self.nodes.get_mut(&run.node)?.has_log |= is_latest || is_missed;
         Some(run)
+    }
+
+    /// Returns whose log may still be of use when an incarnation is registered.
+    pub(super) fn replaced_by(&self, run: ReplicaId) -> Option<(Incarnation, u64)> {
+        let Registered { incarnation, holder, replaced, .. } = *self.nodes.get(&run.node)?;
+        let last = if let Holder::Process(nonce) = holder { Some((incarnation, nonce)) } else { None };
+        let is_counted = |(incarnation, _): &(Incarnation, u64)| {
+            let earlier = ReplicaId { incarnation: *incarnation, ..run };
+            earlier != run && self.groups().any(|record| record.active().counts(earlier))
+        };
+        replaced.into_iter().chain(last).find(is_counted).filter(|_| self.feature_version >= FeatureVersion::V2)
+    }
+
+    /// Whether a lost group misses the process that wrote a log. That is said once.
+    fn take_missed(&mut self, run: ReplicaId, nonce: u64) -> bool {
+        let misses = |group| matches!(self.hope(group), Hope::Lost { missing } if missing.contains(&run));
+        let is_missed = self.groups().any(|record| misses(record.active().group));
+        let node = self.nodes.get_mut(&run.node).filter(|_| is_missed);
+        node.and_then(|node| node.replaced.take_if(|replaced| *replaced == (run.incarnation, nonce))).is_some()
     }
 
     /// Counts the next incarnation of a founder among those that have restored a backup, if the cluster is to be created from it.
@@ -247,6 +269,22 @@ mod tests {
         assert_eq!((active.epoch.0, active.loss_gen), (201, 200));
         assert!(state.runs().all(|run| run.incarnation.0 > 200));
         assert_eq!(show(&mut state, NODE, 7, 300), (false, true), "the cluster exists");
+    }
+
+    #[test]
+    fn a_log_that_a_lost_group_misses_is_accepted_once_after_starts_without_it() {
+        let (mut state, run) = single();
+        for random in [8, 9] {
+            state.apply(&Command::Register {
+                node: NODE,
+                nonce: FeatureVersion::LATEST.nonce(random),
+                is_cache: false,
+            });
+        }
+        for (nonces, is_accepted) in [([7, 2], false), ([1, 3], true), ([1, 4], false)] {
+            let next = resume(&mut state, run, nonces);
+            assert_eq!((next > run, state.has_accepted_log(next)), (true, is_accepted), "{nonces:?}");
+        }
     }
 
     #[test]
