@@ -104,7 +104,7 @@ const ROUTER: [(u32, u64); 3] = [
 ];
 
 const MOVES: [(u32, u64); 3] =
-    [(moves::RELEASED_EARLY, 7_000_002), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_002)];
+    [(moves::RELEASED_EARLY, 7_000_002), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_077)];
 const CUTOVER_STORIES: [(u32, fn()); 3] = [
     (moves::CUTOVER_BY_QUORUM, cutovers::a_cutover_waits_for_every_member),
     (moves::DEADLINES_NOT_DELAYED, cutovers::a_merge_keeps_the_time_that_keys_have_left),
@@ -121,7 +121,7 @@ const STOP_STORIES: [(u32, fn()); 3] = [
 const WAL_FOUND: [(u32, u64); 4] = [
     (durability::ACK_BEFORE_SYNC, 10_000_000),
     (durability::FSYNC_RETRIED, 10_000_000),
-    (durability::LEADER_NOT_SYNCED, 10_000_000),
+    (durability::LEADER_NOT_SYNCED, 10_000_014),
     (durability::PAGE_CACHE_TRUSTED, 10_000_000),
 ];
 const WAL_STORIES: [(u32, fn()); 1] =

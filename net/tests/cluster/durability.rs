@@ -23,8 +23,10 @@ fn kill_and_start(cluster: &mut Cluster, nodes: &[u16]) {
     start(cluster, nodes);
 }
 
-fn kill_all_under_load(rounds: u64) {
-    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&ALL).partitions(8).cpus(&[1, 2, 1])));
+/// Each round waits for the suspicion time.
+fn kill_all_under_load(rounds: u64, suspicion: &str) {
+    let shape = Shape::three().core(&ALL).partitions(8).cpus(&[1, 2, 1]).suspicion(suspicion);
+    let mut cluster = Cluster::start(&with("sync", shape));
     for round in 0..rounds {
         let load = Load::start(cluster.client(2), 1000);
         load.advance(200 + round * 997 % 5000);
@@ -39,13 +41,13 @@ fn kill_all_under_load(rounds: u64) {
 
 #[test]
 fn sync_loses_no_acknowledged_write_when_all_nodes_are_killed() {
-    kill_all_under_load(3);
+    kill_all_under_load(3, "5 s");
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn sync_loses_no_acknowledged_write_in_fifty_rounds() {
-    kill_all_under_load(50);
+    kill_all_under_load(50, "1 s");
 }
 
 #[test]
