@@ -79,8 +79,8 @@ impl Manifest {
 
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path) -> Result<T, WalError> {
     let bytes = fs::read(dir.join(NAME))?;
-    let json = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    if bytes != with_checksum(json) {
+    let json = lines(&bytes).next().unwrap_or_default();
+    if !lines(&bytes).eq(lines(&with_checksum(json))) {
         return Err(WalError::Damaged("its checksum is wrong"));
     }
     let malformed = |_| WalError::Damaged("it is not a manifest of this kind");
@@ -105,4 +105,9 @@ pub(crate) fn store(dir: &Path, content: &impl Serialize) -> io::Result<()> {
 
 fn with_checksum(json: &[u8]) -> Vec<u8> {
     [json, format!("\n{:08x}\n", crc32c::crc32c(json)).as_bytes()].concat()
+}
+
+/// A transfer as text may have changed the line ends.
+fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii).filter(|line| !line.is_empty())
 }

@@ -145,6 +145,8 @@ fn a_backup_of_format_1_is_restored_whole() {
     let mut cluster = Cluster::start(&Shape::one().partitions(1).set_text("node", "durability", "sync"));
     let backup = cluster.folder().join("backup");
     let (token, id) = unpack_fixture("backup", &backup);
+    let manifest = backup.join("manifest");
+    fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace('\n', "\r\n")).unwrap();
     recreate(&mut cluster, &[1], &backup, "restored");
     cluster.node_mut(1).kill();
     cluster.node_mut(1).start_with(&["--cluster-id", "restored"]);
