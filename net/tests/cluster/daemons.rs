@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -185,6 +184,7 @@ pub(crate) struct Cluster {
     name: String,
     base: u16,
     nodes: Vec<Daemon>,
+    _reservation: TcpListener,
     folder: Folder,
     password: Option<&'static str>,
 }
@@ -223,7 +223,7 @@ impl Cluster {
     pub(crate) fn launch(shape: &Shape, is_started: &[bool]) -> Self {
         let name = format!("story-{:08x}", random_number() & 0xFFFF_FFFF);
         let folder = Folder::create(&name);
-        let base = free_base(shape);
+        let (base, reservation) = reserve_ports(shape);
         let mut nodes = Vec::new();
         for (id, is_started) in (1..).zip(is_started) {
             let config = folder.path().join(format!("node-{id}.toml"));
@@ -246,7 +246,7 @@ impl Cluster {
             }
             nodes.push(node);
         }
-        Self { name, base, nodes, folder, password: shape.password }
+        Self { name, base, nodes, _reservation: reservation, folder, password: shape.password }
     }
 
     /// Waits until all groups are served; `false` if somebody took one of the ports before the nodes did.
@@ -606,22 +606,16 @@ pub(crate) fn address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-/// Returns the first port of a range in which everything that the nodes need is free.
-fn free_base(shape: &Shape) -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    for _ in 0..RANGES {
-        if NEXT.load(Ordering::Relaxed) == 0 {
-            // Where this process begins: two of them should not meet.
-            let start = 1 + u16::try_from(random_number() % u64::from(RANGES)).expect("below the count");
-            let _ = NEXT.compare_exchange(0, start, Ordering::Relaxed, Ordering::Relaxed);
-        }
-        let range = NEXT.fetch_add(1, Ordering::Relaxed) % RANGES;
-        let base = FIRST_PORT + range * 4 * DOOR_DISTANCE;
-        if (1..=shape.node_count()).flat_map(|id| ports(base, id)).all(is_free) {
-            return base;
-        }
-    }
-    panic!("no free ports in {RANGES} ranges");
+/// Returns the first port of a range in which everything that the nodes need is free, and a listener at its last port. That keeps
+/// other tests out of the range while the nodes are down.
+fn reserve_ports(shape: &Shape) -> (u16, TcpListener) {
+    let start = u16::try_from(random_number() % u64::from(RANGES)).expect("below the count");
+    let mut bases = (start..start + RANGES).map(|range| FIRST_PORT + range % RANGES * 4 * DOOR_DISTANCE);
+    let reserve = |base: u16| {
+        let reservation = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 4 * DOOR_DISTANCE - 1)).ok()?;
+        (1..=shape.node_count()).flat_map(|id| ports(base, id)).all(is_free).then_some((base, reservation))
+    };
+    bases.find_map(reserve).expect("a range of ports is free")
 }
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
