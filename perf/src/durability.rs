@@ -11,15 +11,15 @@ use anyhow::{Result, anyhow, ensure};
 
 use crate::clock::OsClock;
 use crate::load::{Arrival, Generator, Plan};
-use crate::measure::{LimitArgs, measure_with};
+use crate::measure::measure_with;
 use crate::native::NativeDriver;
 use crate::nodes::{CORE_NODES, Nodes, VALUE};
 use crate::peers::ratios::median;
 use crate::peers::{etcd, redis};
 use crate::process::{Program, TempFolder, find_program};
-use crate::quorum::{DaemonArgs, find_daemon};
+use crate::quorum::DaemonArgs;
 use crate::report::{Report, ResultLine, Subject};
-use crate::rounds::{Row, report_rows};
+use crate::rounds::{Comparison, Row};
 use crate::system::{Setup, Transport};
 use crate::throughput::load_keys;
 
@@ -35,17 +35,8 @@ pub(crate) struct Trial {
     /// Only time the recovery from a crash of all nodes, with these keys and with a tenth of them
     #[arg(long)]
     recovery: bool,
-    /// Rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
     #[command(flatten)]
-    limit: LimitArgs,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
-    /// The Valkey server to compare with [default: valkey-server, if it is installed]
-    #[arg(long, value_name = "PATH")]
-    valkey: Option<PathBuf>,
+    comparison: Comparison,
 }
 
 const WINDOW: u32 = 512;
@@ -56,12 +47,8 @@ const SYNCS: u64 = 500;
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
-        let mut rounds = Vec::new();
-        for round in 1..=self.rounds {
-            eprintln!("round {round} of {}", self.rounds);
-            rounds.push(if self.recovery { self.time_recoveries(harness)? } else { self.compare(harness)? });
-        }
-        report_rows(&rounds, report)
+        self.comparison
+            .run(report, |_| if self.recovery { self.time_recoveries(harness) } else { self.compare(harness) })
     }
 
     fn compare(&self, harness: &Path) -> Result<Vec<Row>> {
@@ -87,8 +74,8 @@ impl Trial {
             let theirs = self.measure(&mut running.generator, WINDOW)?.per_second;
             rows.push(("sync, window 512, writes/s", sync_rate, "etcd", theirs));
         }
-        if let Some(server) = self.valkey.clone().or_else(|| find_program("valkey-server")) {
-            let mut running = redis::start_durable(self.folder()?, &Program::new(server), &setup)?;
+        if let Some(server) = self.comparison.valkey() {
+            let mut running = redis::start_durable(self.folder()?, &server, &setup)?;
             let theirs = self.measure(&mut running.generator, WINDOW)?.per_second;
             rows.push(("sync, window 512, writes/s", sync_rate, "Valkey WAITAOF", theirs));
         }
@@ -97,7 +84,7 @@ impl Trial {
 
     /// Overwrites keys for twice the time of a measurement. A node has two files during a checkpoint.
     fn watch_checkpoints(&self, nodes: &Nodes) -> Result<Vec<Row>> {
-        let (whole, mut generator) = (self.limit.plan(Arrival::Window(WINDOW)), self.connect(nodes, WINDOW)?);
+        let (whole, mut generator) = (self.comparison.plan(Arrival::Window(WINDOW)), self.connect(nodes, WINDOW)?);
         let plan = Plan { duration_ns_max: u64::try_from(SLICE.as_nanos())?, ..whole };
         let (mut quiet, mut busy, mut bytes_max) = (Vec::new(), Vec::new(), 0);
         for _ in 0..2 * whole.duration_ns_max.div_ceil(plan.duration_ns_max) {
@@ -154,8 +141,7 @@ impl Trial {
 
     fn start(&self, harness: &Path, mode: &str, keys: u64) -> Result<Nodes> {
         let flags = format!("--durability {mode} --cpus 1 --memory-max {}MiB", 1024.max(keys / 4000));
-        let nodes =
-            Nodes::start_in(self.folder()?, (harness, &find_daemon(harness, self.quorate.as_ref())?), flags, 1)?;
+        let nodes = Nodes::start_in(self.folder()?, (harness, &self.comparison.daemon(harness)?), flags, 1)?;
         load_keys(&nodes.resp(1), keys)?;
         Ok(nodes)
     }
@@ -166,7 +152,7 @@ impl Trial {
     }
 
     fn measure(&self, generator: &mut Generator<OsClock>, window: u32) -> Result<ResultLine> {
-        let line = measure_with(generator, &SUBJECT, &self.limit.plan(Arrival::Window(window)), [""; 2]).line;
+        let line = measure_with(generator, &SUBJECT, &self.comparison.plan(Arrival::Window(window)), [""; 2]).line;
         ensure!(line.errors == 0 && line.count > 0, "{:?}", generator.first_refusal());
         Ok(line)
     }

@@ -2,20 +2,19 @@
 //!
 //! Each round starts every system anew. Quorate is loaded with all keys first; Valkey writes a thousand keys in turn.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 
 use crate::clock::OsClock;
 use crate::load::{Arrival, Generator, Spacing};
-use crate::measure::{LimitArgs, measure_with};
+use crate::measure::measure_with;
 use crate::native::NativeDriver;
 use crate::nodes::{Nodes, VALUE};
 use crate::peers::redis::{self, Way};
-use crate::process::{Program, find_program};
-use crate::quorum::{DaemonArgs, find_daemon};
+use crate::quorum::DaemonArgs;
 use crate::report::Report;
-use crate::rounds::{Row, report_rows};
+use crate::rounds::{Comparison, Row};
 use crate::system::{Setup, System, Transport};
 use crate::throughput::load_keys;
 
@@ -31,29 +30,15 @@ pub(crate) struct Trial {
     /// Writes per second in the open loop, as a Poisson process
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     rate: u64,
-    /// Rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
     #[command(flatten)]
-    limit: LimitArgs,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
-    /// The Valkey or Redis server to compare with [default: valkey-server, if it is installed]
-    #[arg(long, value_name = "PATH")]
-    valkey: Option<PathBuf>,
+    comparison: Comparison,
 }
 
 const WINDOW: u32 = 512;
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, seed: u64, report: &mut Report) -> Result<()> {
-        let mut rounds = Vec::new();
-        for round in 1..=self.rounds {
-            eprintln!("round {round} of {}", self.rounds);
-            rounds.push(self.run_round(harness, seed + u64::from(round))?);
-        }
-        report_rows(&rounds, report)
+        self.comparison.run(report, |round| self.run_round(harness, seed + u64::from(round)))
     }
 
     fn run_round(&self, harness: &Path, seed: u64) -> Result<Vec<Row>> {
@@ -66,7 +51,8 @@ impl Trial {
             daemon: DaemonArgs::default(),
         };
         let measure = |system: System, generator: &mut Generator<OsClock>, arrival| {
-            let line = measure_with(generator, &system.subject(&setup(None)), &self.limit.plan(arrival), [""; 2]).line;
+            let line =
+                measure_with(generator, &system.subject(&setup(None)), &self.comparison.plan(arrival), [""; 2]).line;
             ensure!(line.errors == 0 && line.count > 0, "{}: {:?}", system.label(), generator.first_refusal());
             Ok(line)
         };
@@ -75,7 +61,7 @@ impl Trial {
             |window, arrival| measure(System::Floor, &mut System::Floor.start(&setup(window))?.generator, arrival);
         let (floor_one, floor_open) = (floor(Some(1), Arrival::Window(1))?, floor(None, open)?);
 
-        let nodes = Nodes::start_sized(harness, &find_daemon(harness, self.quorate.as_ref())?, self.partitions, 1)?;
+        let nodes = Nodes::start_sized(harness, &self.comparison.daemon(harness)?, self.partitions, 1)?;
         load_keys(&nodes.resp(1), self.keys)?;
         let native = |window, arrival| {
             let driver = NativeDriver::with_keys(nodes.native(1), window, VALUE.to_vec(), self.keys)?;
@@ -91,9 +77,9 @@ impl Trial {
             ("open loop, p99 us", open.p99_us, "floor", floor_open.p99_us),
             ("open loop, p99.9 us", open.p999_us, "floor", floor_open.p999_us),
         ];
-        if let Some(server) = self.valkey.clone().or_else(|| find_program("valkey-server")) {
+        if let Some(server) = self.comparison.valkey() {
             for (way, name) in [(Way::Wait, "SET + WAIT"), (Way::WaitWindow, "one WAIT per window")] {
-                let mut running = redis::start(&Program::new(&server), &setup(Some(WINDOW)), way)?;
+                let mut running = redis::start(&server, &setup(Some(WINDOW)), way)?;
                 let theirs = measure(System::RedisWait, &mut running.generator, Arrival::Window(WINDOW))?;
                 rows.push(("window 512, writes/s", pipelined.per_second, name, theirs.per_second));
             }

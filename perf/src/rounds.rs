@@ -1,11 +1,16 @@
 //! Rounds in which several kinds of requests are measured in turn, one request at a time, so that they can be compared.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::Result;
 use serde_json::json;
 
 use crate::load::{Arrival, Figures, Plan};
+use crate::measure::LimitArgs;
 use crate::nodes::VALUE;
 use crate::peers::ratios::{Ratio, Sample};
+use crate::process::{Program, find_program};
+use crate::quorum::find_daemon;
 use crate::report::{Report, ResultLine, Subject};
 
 /// Which rounds there are.
@@ -49,8 +54,48 @@ impl<const N: usize> Rounds<N> {
 /// A figure of one round: its name, Quorate's value, and the baseline's name and value.
 pub(crate) type Row = (&'static str, f64, &'static str, f64);
 
+/// The flags of a command that measures Quorate beside baselines in rounds.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Comparison {
+    /// Rounds
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+    #[command(flatten)]
+    limit: LimitArgs,
+    /// The daemon's binary [default: quorate beside this program]
+    #[arg(long, value_name = "PATH")]
+    quorate: Option<PathBuf>,
+    /// The Valkey or Redis server to compare with [default: valkey-server, if it is installed]
+    #[arg(long, value_name = "PATH")]
+    valkey: Option<PathBuf>,
+}
+
+impl Comparison {
+    /// Measures each round, counted from 1, and reports them all.
+    pub(crate) fn run(&self, report: &mut Report, measure: impl Fn(u32) -> Result<Vec<Row>>) -> Result<()> {
+        let mut rounds = Vec::new();
+        for round in 1..=self.rounds {
+            eprintln!("round {round} of {}", self.rounds);
+            rounds.push(measure(round)?);
+        }
+        report_rows(&rounds, report)
+    }
+
+    pub(crate) fn plan(&self, arrival: Arrival) -> Plan {
+        self.limit.plan(arrival)
+    }
+
+    pub(crate) fn daemon(&self, harness: &Path) -> Result<PathBuf> {
+        find_daemon(harness, self.quorate.as_ref())
+    }
+
+    pub(crate) fn valkey(&self) -> Option<Program> {
+        self.valkey.clone().or_else(|| find_program("valkey-server")).map(Program::new)
+    }
+}
+
 /// Reports the medians of each figure, and of its ratio to the baseline.
-pub(crate) fn report_rows(rounds: &[Vec<Row>], report: &mut Report) -> Result<()> {
+fn report_rows(rounds: &[Vec<Row>], report: &mut Report) -> Result<()> {
     let mut reported = Vec::new();
     for &(figure, _, baseline, _) in rounds.iter().flatten() {
         if reported.contains(&(figure, baseline)) {
