@@ -51,6 +51,8 @@ enum Action {
     Observe,
     /// Also starts every load that is not running.
     Load,
+    /// The same, unless one has failed. The command ends then, and the next one would take a further failure for its own.
+    Continue,
 }
 
 /// The state of the restore on all nodes.
@@ -72,7 +74,7 @@ pub(super) fn run(Command::Load(Load { timeout, allow_absent, door }): &Command)
     let (mut best, mut advanced_at) = ([0; 3], clock::now());
     loop {
         std::thread::sleep(POLL_EVERY);
-        let survey = Survey::take(door, Action::Load)?;
+        let survey = Survey::take(door, Action::Continue)?;
         let (groups, keys) = (&survey.report.groups, survey.report.sum(|group| group.keys));
         let restored: Vec<_> = groups.iter().filter(|group| survey.is_restored(group)).collect();
         let summary = format!("restored {} of {} groups; the cluster holds {keys} keys", restored.len(), groups.len());
@@ -174,12 +176,13 @@ fn poll(
         }
         other => other,
     })?;
-    let progress = serde_json::from_str(&progress).map_err(|error| refused(format!("unreadable progress: {error}")))?;
+    let progress: RestoreProgress =
+        serde_json::from_str(&progress).map_err(|error| refused(format!("unreadable progress: {error}")))?;
     let report = ask_node(&mut asker)?;
     if expected.is_some_and(|expected| expected != (&report.cluster, report.node)) {
         return Err(refused(format!("this address belongs to node {} of cluster {}", report.node, report.cluster)));
     }
-    if action == Action::Load {
+    if action == Action::Load || (action == Action::Continue && progress.error.is_none()) {
         asker.ask(&[b"SINK", b"LOAD"])?;
     }
     Ok((report, progress))
