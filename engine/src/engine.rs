@@ -279,6 +279,19 @@ impl Engine {
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
+    /// Sends what leaders have appended, before the turn ends. Yields no reply, so it does nothing while outputs are queued.
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn send_appended(&mut self, now: Instant) -> Option<Outputs<'_>> {
+        if !self.shared.outputs.is_empty() {
+            return None;
+        }
+        for &position in &self.dirty {
+            self.groups[position].send_appended(&mut self.shared, now);
+        }
+        Some(Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool))
+    }
+
     /// Ends a turn: what all its inputs have in common is sent now. Also does what the time asks for.
     ///
     /// What few turns do is not inlined here. A processor that other processes use between two turns has forgotten its code, and each page

@@ -158,6 +158,7 @@ impl Replica {
             if self.contradicts(pool, id) {
                 return Some("an entry contradicts a committed one");
             }
+            self.state.keys().prefetch_table(entry.slot());
         }
         None
     }

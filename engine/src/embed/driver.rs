@@ -1,7 +1,7 @@
 //! The leader's loop, one turn at a time: for a host with a loop of its own, and inside the thread of a [`Cluster`].
 //!
 //! ```text
-//! submit: append
+//! submit: append                             ──▶ appends to each follower, if they are idle or a batch is full
 //! turn: what was submitted                   ──▶ appends to each follower
 //!       is there anything? read the clock
 //!       acknowledgements of each follower    ──▶ commit, apply, complete
@@ -45,6 +45,8 @@ use crate::time::Instant;
 const BATCHES_PER_TURN: usize = 2;
 /// Messages of one follower that a turn takes.
 const ANSWERS_PER_TURN: usize = 256;
+/// Submitted writes that are sent together, so that the followers store one batch while the leader appends the next.
+const WRITES_PER_BATCH: u32 = 32;
 /// Turns between two looks at what rarely changes: the inbox, clients that are gone.
 const TURNS_PER_LOOK: u32 = 64;
 /// Empty turns between two looks at the clock.
@@ -113,6 +115,8 @@ struct Host {
     taken: Taken,
     /// The clock at the first submission since the last turn.
     now: Option<Instant>,
+    /// Writes that were submitted since the followers were last sent any.
+    unsent: u32,
     /// The command that is being submitted, encoded.
     command: Vec<u8>,
 }
@@ -199,7 +203,7 @@ impl Driver {
 
     // ---- the host's side ----
 
-    /// Submits a command: a write is appended at once, and leaves for the followers with the next [`Driver::turn`]. Its
+    /// Submits a command: a write is appended at once, and leaves for the followers by the next [`Driver::turn`]. Its
     /// completion is handed to a later turn, and carries `tag`, which need not be unique.
     ///
     /// Commands submitted here to one group are executed in their order; a read sees the writes before it.
@@ -233,6 +237,11 @@ impl Driver {
         let now = *host.now.get_or_insert_with(clock::now);
         // What comes of it is taken at the end of the turn; it stays queued until then.
         let _ = engine.handle(now, Input::Request(request));
+        host.unsent += u32::from(is_write);
+        if is_write && (host.taken.all == 1 || host.unsent >= WRITES_PER_BATCH) {
+            host.unsent = 0;
+            self.perform(now, |engine| engine.send_appended(now), |_| unreachable!("sending completes no request"));
+        }
         Ok(())
     }
 
@@ -247,6 +256,7 @@ impl Driver {
         }
         if let Some(now) = self.host.now.take() {
             // The followers start on what was submitted while the leader looks at its inputs.
+            self.host.unsent = 0;
             self.end_turn(now, &mut complete);
             if self.has_input() {
                 self.take_inputs(now, complete);
@@ -391,7 +401,7 @@ impl Driver {
         for peer in 0..self.peers.len() {
             if self.take_answers(now, peer) {
                 // One acknowledgement commits a write: its completion need not wait for the rest of the turn.
-                self.perform(now, Engine::flush, &mut complete);
+                self.perform(now, |engine| Some(engine.flush()), &mut complete);
             }
         }
         self.take_requests(now);
@@ -440,7 +450,7 @@ impl Driver {
 
     #[inline]
     fn end_turn(&mut self, now: Instant, complete: impl FnMut(Completion<'_>)) {
-        self.perform(now, |engine| engine.end_turn(now), complete);
+        self.perform(now, |engine| Some(engine.end_turn(now)), complete);
         self.ports.iter_mut().flatten().for_each(Port::end_turn);
     }
 
@@ -448,13 +458,14 @@ impl Driver {
     fn perform(
         &mut self,
         now: Instant,
-        outputs: impl FnOnce(&mut Engine) -> Outputs<'_>,
+        outputs: impl FnOnce(&mut Engine) -> Option<Outputs<'_>>,
         mut complete: impl FnMut(Completion<'_>),
     ) {
         let Self { engine, peers, ports, host, followers_bed, .. } = self;
         let mut sent = None;
         let mut has_lost = false;
-        for output in outputs(engine) {
+        let Some(outputs) = outputs(engine) else { return };
+        for output in outputs {
             match output {
                 Output::Send { to, group, epoch, message } => {
                     let Some(peer) = peers.iter_mut().find(|peer| peer.replica == to) else { continue };

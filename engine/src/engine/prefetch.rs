@@ -138,7 +138,7 @@ impl Engine {
         }
     }
 
-    /// Starts loading the memory of a group's next entries.
+    /// Starts loading the memory of a group's next entries, and the key of a lone uncommitted one.
     #[cfg(feature = "embed")]
     #[inline]
     pub(crate) fn prefetch_next_entries(&self, group: GroupId) {

@@ -60,7 +60,14 @@ impl Group {
     #[cfg(feature = "embed")]
     #[inline]
     pub(crate) fn prefetch_next_entries(&self, pool: &Pool) {
-        self.replica.log.prefetch_for_append(pool);
+        let Replica { log, commit, state, .. } = &self.replica;
+        log.prefetch_for_append(pool);
+        // With a single write in flight, this thread has nothing else to do until it commits.
+        if log.last() == commit.next()
+            && let Some(entry) = log.entry(pool, log.last())
+        {
+            Command::key_in(entry.body()).inspect(|key| state.keys().load_key(entry.slot(), key));
+        }
     }
 
     /// Passes on the keys of the unapplied entries after `done` through `commit`; returns the last entry that is done.

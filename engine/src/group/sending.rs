@@ -16,6 +16,17 @@ use super::divergence::OwnFault;
 use super::leader::Status;
 use super::{Leading, Shared, Timer};
 
+#[cfg(feature = "embed")]
+impl super::Group {
+    /// Sends each peer what it can take, if this replica leads.
+    #[inline]
+    pub(crate) fn send_appended(&mut self, shared: &mut Shared, now: Instant) {
+        let position = self.position;
+        let Some(mut leading) = self.leading() else { return };
+        (0..leading.leader.peers.len()).for_each(|peer| leading.send_to(shared, now, position, peer, false));
+    }
+}
+
 impl Leading<'_> {
     /// Sends one peer what it can take.
     pub(super) fn send_to(

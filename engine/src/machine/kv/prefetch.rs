@@ -10,6 +10,21 @@ use crate::sync::hardware::prefetch;
 /// A few more than the misses that a processor can have in flight.
 const BATCH_LEN: usize = 32;
 
+impl Kv {
+    /// Starts loading the table of a slot. Even a small store's tables are evicted by the log that streams through the cache.
+    #[inline]
+    pub(crate) fn prefetch_table(&self, slot: Slot) {
+        prefetch(self.tables.as_ptr().wrapping_add(slot.0.wrapping_sub(self.slots.first.0).into()));
+    }
+
+    /// Loads one key, and waits for it.
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn load_key(&self, slot: Slot, key: &[u8]) {
+        self.table(slot).get(digest_of_key(key), key).inspect(|item| item.prefetch_rest());
+    }
+}
+
 /// Collects keys, which may belong to different groups. Call [`KeyPrefetcher::flush`] after the last.
 pub(crate) struct KeyPrefetcher<'a> {
     batch: [Option<(&'a SlotKeys, u64)>; BATCH_LEN],
