@@ -16,3 +16,5 @@ pub mod record;
 pub mod roster;
 pub mod state;
 pub mod upgrade;
+#[doc(hidden)]
+pub mod users;

@@ -22,6 +22,7 @@
 
 mod health;
 mod metrics;
+mod tls;
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
@@ -39,12 +40,14 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate_engine::ids::CpuId;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, oneshot};
 
 use crate::context::Shared;
 use crate::context::census::Census;
 use crate::context::facts::Facts;
+use crate::security::Security;
 
 /// Connections at a time: some scrapers, and some people.
 const CONNECTIONS_MAX: usize = 32;
@@ -105,6 +108,7 @@ async fn serve(listener: TcpListener, node: Arc<NodeView>) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "the admin port cannot be served"),
     };
+    let security = Arc::clone(&node.shared.security);
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
@@ -127,12 +131,24 @@ async fn serve(listener: TcpListener, node: Arc<NodeView>) {
             oldest.abort();
             let _ = oldest.await;
         }
-        connections.push_back(tokio::spawn(answer(stream, router.clone())));
+        connections.push_back(tokio::spawn(accept(stream, Arc::clone(&security), router.clone())));
+    }
+}
+
+async fn accept(stream: TcpStream, security: Arc<Security>, router: Router) {
+    match tls::accept(stream, &security, HEAD_TIME_MAX).await {
+        Some(tls::Accepted::Tls(stream)) => answer(stream, router).await,
+        Some(tls::Accepted::Plaintext(stream)) => answer(stream, router).await,
+        Some(tls::Accepted::Refused(stream)) => {
+            answer(stream, Router::new().fallback(async || (StatusCode::BAD_REQUEST, format!("{}\n", tls::REQUIRED))))
+                .await;
+        }
+        None => {}
     }
 }
 
 /// Answers the one request of a connection.
-async fn answer(stream: TcpStream, router: Router) {
+async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX);
     http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX).keep_alive(false);

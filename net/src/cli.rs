@@ -7,6 +7,7 @@
 //! A verb that is not built is not here, and so not in `--help`.
 
 mod backup;
+mod cert;
 pub mod config;
 pub mod core;
 pub mod demo;
@@ -14,8 +15,12 @@ pub mod dev;
 pub mod door;
 pub mod drain;
 pub mod events;
+mod export;
+mod generate;
 pub mod happenings;
 pub mod ingest;
+mod login;
+mod nodes;
 mod partition;
 pub mod replay;
 pub mod replay_options;
@@ -28,6 +33,7 @@ pub mod start_flags;
 pub mod status;
 mod stop;
 pub mod terminal;
+mod top;
 mod upgrade;
 pub mod version;
 
@@ -66,6 +72,8 @@ enum Verb {
     Demo(demo::Arguments),
     /// Show cluster status: nodes, groups and replicas
     Status(status::Arguments),
+    /// Watch rates, latencies, load, replica lag, moves and failovers live; q quits
+    Top(top::Arguments),
     /// Show cluster events: node failures, failovers, membership changes and data loss
     Events(events::Arguments),
     /// Move all leaderships and replicas off a node
@@ -78,16 +86,25 @@ enum Verb {
     Core(core::Arguments),
     /// Load a CSV, NDJSON or ITCH file into a cluster, at its recorded pace or faster
     Replay(replay::Arguments),
-    /// Write messages from NATS JetStream, MQTT or standard input to a cluster, skipping duplicates
+    /// Write messages from Kafka, NATS JetStream, MQTT or standard input to a cluster, skipping duplicates
     Ingest(ingest::Arguments),
+    /// Publish committed changes to a Kafka topic, in order per key
+    Export(export::Arguments),
     /// Restore the cluster from its database
     #[command(subcommand)]
     Sink(sink::Command),
+    /// Create a certificate authority and node certificates for TLS
+    #[command(subcommand)]
+    Cert(cert::Command),
     /// Check, print or describe the configuration
     Config(config::Arguments),
     /// Show or finalize a rolling upgrade
     #[command(subcommand)]
     Upgrade(upgrade::Command),
+    /// Print a shell completion script
+    Completions(generate::Completions),
+    /// Write the manual pages
+    Man(generate::Man),
     /// Print version and build information
     Version(version::Arguments),
 }
@@ -231,8 +248,13 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Verb::Replay(arguments) => replay::run(&arguments),
         Verb::Ingest(arguments) => ingest::run(&arguments),
         Verb::Sink(command) => sink::run(&command),
+        Verb::Cert(command) => cert::run(&command),
         Verb::Config(arguments) => config::run(&arguments),
         Verb::Upgrade(command) => upgrade::run(&command),
+        Verb::Top(arguments) => top::run(&arguments),
+        Verb::Export(arguments) => export::run(&arguments),
+        Verb::Completions(arguments) => generate::completions(&arguments),
+        Verb::Man(arguments) => generate::man(&arguments),
         Verb::Version(arguments) => version::run(&arguments),
     };
     ended.unwrap_or_else(|failure| {

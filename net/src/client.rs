@@ -42,6 +42,7 @@ mod lanes;
 mod once;
 mod quorums;
 mod routes;
+mod security;
 pub(crate) mod verdict;
 mod versions;
 mod window;
@@ -61,8 +62,10 @@ use crate::wire::{
     About, BodyLimits, CLUSTER_BYTES_MAX, DecodeError, Level, PASSWORD_BYTES_MAX, RefusalCode, RejectCode, RequestHead,
 };
 
+pub use crate::security::certificates::TlsError;
 pub use backoff::Backoff;
 pub use copies::{CopyCounts, CopyOptions};
+pub use security::Security;
 
 /// Most commands that may be outstanding at one client.
 pub const WINDOW_MAX: usize = 1 << 20;
@@ -404,6 +407,15 @@ pub enum ConnectError {
         /// What is wrong with it.
         source: DecodeError,
     },
+    /// The node's certificate is not accepted, or it does not speak TLS.
+    #[error("{address}: TLS failed: {source}")]
+    #[non_exhaustive]
+    Tls {
+        /// As given.
+        address: String,
+        /// The cause and its remedy.
+        source: io::Error,
+    },
 }
 
 impl ConnectError {
@@ -412,6 +424,7 @@ impl ConnectError {
     pub const fn is_permanent(&self) -> bool {
         match self {
             Self::NoAddress | Self::TooLong { .. } | Self::Window { .. } | Self::WrongCluster { .. } => true,
+            Self::Tls { .. } => true,
             Self::Rejected { code, .. } => matches!(
                 code,
                 RejectCode::WrongCluster

@@ -34,6 +34,7 @@ mod check;
 mod file;
 mod nearest;
 pub(crate) mod registry;
+pub(crate) mod security;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

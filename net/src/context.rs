@@ -11,9 +11,11 @@ pub mod facts;
 pub(crate) mod greeting;
 mod huge_pages;
 pub(crate) mod key_counters;
+pub(crate) mod latency;
 pub(crate) mod members;
 pub(crate) mod pubsub;
 mod quorums;
+pub(crate) mod slow_log;
 mod tally;
 mod upgrade;
 
@@ -29,7 +31,9 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::sync::lines::leased::LeasedReader;
 
+use crate::access::Directory;
 use crate::resp::session::{AclLogEntry, ClientRecord, Password, Pause};
+use crate::security::Security;
 use crate::sink::Outlet;
 use crate::transport::Choice;
 
@@ -39,7 +43,9 @@ use exchange::Exchange;
 use facts::Facts;
 use huge_pages::HugePages;
 use key_counters::KeyCounters;
+use latency::Histogram;
 use pubsub::Channels;
+use slow_log::SlowLog;
 use upgrade::UpgradeView;
 
 /// How long stopping may take beyond the time of a request.
@@ -54,11 +60,19 @@ pub(crate) struct Shared {
     pub channels: Channels,
     /// The password of RESP clients.
     pub password: RwLock<Option<Password>>,
+    /// The users besides `default`.
+    pub users: Directory,
+    /// The user of each RESP client that is not `default`.
+    pub client_users: DashMap<u64, String>,
+    /// Requests that took long.
+    pub slow_log: SlowLog,
+    /// TLS and the cluster secret.
+    pub security: Arc<Security>,
     /// Clients that are to be closed, and how often there were any.
     pub kills: Mutex<Vec<u64>>,
     /// Grows with each change of `kills`.
     pub kill_count: AtomicU64,
-    /// Logins that were refused, newest first.
+    /// Logins and commands that were refused, newest first.
     pub denials: Mutex<VecDeque<AclLogEntry>>,
     /// Clients that keep copies of what they read.
     pub trackers: AtomicUsize,
@@ -102,6 +116,10 @@ impl Shared {
             password: RwLock::new(
                 facts.settings.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes())),
             ),
+            users: Directory::default(),
+            client_users: DashMap::new(),
+            slow_log: SlowLog::new(facts.settings.slowlog_after()),
+            security: Arc::new(Security::new(&facts.settings)),
             kills: Mutex::new(Vec::new()),
             kill_count: AtomicU64::new(0),
             denials: Mutex::new(VecDeque::new()),
@@ -207,4 +225,8 @@ pub(crate) struct Counters {
     pub turns: AtomicU64,
     /// Microseconds of turns with work.
     pub busy_us: AtomicU64,
+    /// How long reads of clients took.
+    pub reads: Histogram,
+    /// How long their writes took.
+    pub writes: Histogram,
 }

@@ -44,6 +44,7 @@ pub mod store;
 mod suspension;
 mod telling;
 mod upgrade;
+mod users;
 mod visitors;
 mod wishes;
 mod words;
@@ -58,6 +59,7 @@ use quorate_engine::time::Instant;
 use serde::Serialize;
 
 use crate::clock;
+use crate::config::Door;
 use crate::context::Shared;
 use crate::context::facts::Facts;
 use crate::context::greeting;
@@ -75,6 +77,7 @@ use self::probes::Probe;
 use self::run::REGISTER_EVERY;
 pub(crate) use self::standing::Part;
 use self::upgrade::Upgrade;
+use self::users::SentUsers;
 use self::visitors::{VISITORS_MAX, Visitor};
 use self::wishes::Wish;
 use self::words::{FromCore, LogStanding, ToCore, encode};
@@ -122,6 +125,7 @@ pub(crate) struct Control {
     told_events_at: Instant,
     said: Said,
     upgrade: Upgrade,
+    sent_users: SentUsers,
     register_zone_at: Instant,
     report_load_at: Instant,
 }
@@ -179,6 +183,7 @@ impl Control {
             next_event: 1,
             told_events_at: Instant(0),
             said: Said::default(),
+            sent_users: SentUsers::default(),
             register_zone_at: Instant(0),
             report_load_at: Instant(0),
         };
@@ -245,7 +250,7 @@ impl Control {
         if has_news || self.shared.exchange.declines.is_unsent() || self.beat_due() <= now {
             self.beat_at = now.saturating_add(self.facts.settings.replication().suspicion / 4);
             self.beat();
-            self.close_silent_visitors();
+            self.close_late_handshakes();
         }
         self.report_load();
         self.expire_probes();
@@ -325,9 +330,12 @@ impl Handler for Control {
         self.now = clock::now();
     }
 
-    fn accepted(&mut self, _listener: ListenerId, conn: ConnId, _peer: PeerAddr) {
+    fn accepted(&mut self, _listener: ListenerId, conn: ConnId, peer: PeerAddr) {
         if self.visitors.len() >= VISITORS_MAX {
             return self.outbox.close(conn, Close::Now);
+        }
+        if let Some(layer) = self.shared.security.accept(Door::Peer, peer) {
+            self.outbox.add_layer(conn, layer);
         }
         let reader = FrameReader::new(Stage::Greeting, BodyLimits::DEFAULT);
         self.visitors.push(Visitor {
@@ -346,6 +354,10 @@ impl Handler for Control {
     fn connected(&mut self, conn: ConnId) {
         if self.is_probe(conn) {
             return;
+        }
+        let link = self.links.iter().find(|link| link.conn() == Some(conn));
+        if let Some(layer) = link.and_then(|link| self.shared.security.dial(link.node)) {
+            self.outbox.add_layer(conn, layer);
         }
         let facts = Arc::clone(&self.facts);
         if let Ok(buffer) = self.outbox.buffer(conn) {

@@ -53,6 +53,7 @@ mod operations;
 mod origin;
 mod orphans;
 mod peers;
+mod permissions;
 mod questions;
 mod quorums;
 mod replies;
@@ -64,6 +65,7 @@ mod sink;
 mod status;
 mod streams;
 mod subscribe;
+mod timing;
 mod token;
 mod tracking;
 mod transaction;
@@ -177,6 +179,7 @@ impl Cpu {
     pub(crate) fn end_turn(&mut self, has_received: bool) -> bool {
         self.front.count_turn();
         self.front.backlog.end_receiving();
+        self.front.follow_users();
         let mut has_worked = self.receive_records() || has_received;
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         self.front.now = clock::now();
@@ -267,6 +270,7 @@ impl Cpu {
             self.front.router.next_deadline(),
             (self.front.router.has_parked() || self.front.backlog.has_reads() || self.front.admission.has_refused())
                 .then_some(self.chores_at),
+            self.front.admission.next_deadline().map(|at| at.max(self.chores_at)),
             self.front.watchers.has_events_left().then_some(self.chores_at),
             self.front.run.and_then(|_| self.front.peers.next_dial(&self.front.facts, self.front.id)),
             self.outflow.as_ref().and_then(Outflow::wakes_at),
@@ -487,6 +491,9 @@ impl Cpu {
                 self.front.obey_kills();
                 self.report(Origin::Cpu { cpu, key: request.head.number });
             }
+            (RecordKind::Stats, wire::Body::Request(request)) => {
+                self.report_stats(Origin::Cpu { cpu, key: request.head.number });
+            }
             (kind, body) => unreachable!("CPUs send no {kind:?} with {body:?}"),
         }
     }
@@ -575,7 +582,9 @@ impl Handler for Cpu {
     }
 
     fn received(&mut self, conn: ConnId, bytes: &[u8]) {
+        self.front.follow_users();
         match self.front.conns.get(conn) {
+            _ if !self.front.outbox.is_open(conn) => {}
             Some(Conn::Resp(_)) => self.resp_received(conn, bytes),
             Some(Conn::Native(_)) => self.native_received(conn, bytes),
             None => {}

@@ -1,7 +1,7 @@
 //! Writes the messages of an external feed to a cluster.
 //!
 //! ```text
-//!  NATS, MQTT, standard input ── events ──▶ writer ── one write at a time per slot ──▶ cluster
+//!  a broker or standard input ── events ──▶ writer ── one write at a time per slot ──▶ cluster
 //!               ▲                              │
 //!               └────── acknowledgements ──────┘
 //! ```
@@ -15,9 +15,10 @@
 //! # Threads
 //! A reader thread receives and maps messages. The caller's thread writes them.
 
-mod address;
+pub(crate) mod address;
 mod checkpoint;
 mod history;
+mod kafka;
 mod lanes;
 mod marks;
 mod mqtt;
@@ -32,8 +33,7 @@ use std::{fmt, thread};
 use crate::client::polling::Client;
 use crate::feed::{Dialect, Format, Write, WriteText};
 use crate::wire::Level;
-pub(crate) use address::parse_origin;
-use checkpoint::Checkpoint;
+use checkpoint::Checkpoints;
 use marks::Marks;
 use writer::Writer;
 
@@ -60,6 +60,12 @@ impl fmt::Debug for Origin {
             Self::Mqtt(..) => "Mqtt(..)",
         })
     }
+}
+
+/// Where messages come from. [`Origin`] cannot grow.
+pub(crate) enum Source {
+    Kafka(crate::kafka::Address),
+    Other(Origin),
 }
 
 /// What becomes of messages.
@@ -102,14 +108,14 @@ pub fn run(
     show: &mut dyn FnMut(&Tally),
 ) -> Result<Tally, String> {
     let tuning = Tuning { format: Format::Ndjson, dialect: Dialect::default(), retry_for: Duration::MAX };
-    run_with(origin, (plan, tuning), client, is_over, &mut |notice| match notice {
+    run_with(&Source::Other(origin.clone()), (plan, tuning), client, is_over, &mut |notice| match notice {
         Notice::Progress(tally) => show(tally),
         Notice::Rejected(text) | Notice::Loss(text) | Notice::Warning(text) => complain(text),
     })
 }
 
 pub(crate) fn run_with(
-    origin: &Origin,
+    source: &Source,
     (plan, tuning): (&Plan, Tuning),
     mut client: Client,
     is_over: &dyn Fn() -> bool,
@@ -119,10 +125,11 @@ pub(crate) fn run_with(
     let (events, received) = mpsc::sync_channel(2 * usize::from(AHEAD_MAX));
     let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
     let setup = Setup { plan, cluster, marks: Marks::new(&mut client, is_over, tuning.retry_for, notify), events };
-    let mut link = match origin {
-        Origin::Lines => open_standard_input(setup, tuning),
-        Origin::Nats(server, stream) => nats::open(setup, server, stream)?,
-        Origin::Mqtt(host, port, filter) => mqtt::open(setup, host, *port, filter)?,
+    let mut link = match source {
+        Source::Kafka(address) => kafka::open(setup, address)?,
+        Source::Other(Origin::Lines) => open_standard_input(setup, tuning),
+        Source::Other(Origin::Nats(server, stream)) => nats::open(setup, server, stream)?,
+        Source::Other(Origin::Mqtt(host, port, filter)) => mqtt::open(setup, host, *port, filter)?,
     };
     let result = Writer::new(client, &mut link, plan, notify).run(received, is_over, tuning.retry_for);
     link.close();
@@ -177,29 +184,34 @@ struct Link {
     source: String,
     /// Takes a [`Position::sequence`] and never blocks. Dropping it stops the reader.
     acknowledge: Box<dyn FnMut(u64)>,
-    checkpoint: Option<Checkpoint>,
+    checkpoints: Option<Checkpoints>,
     /// Disconnects when the reader has ended.
     ended: Option<mpsc::Receiver<()>>,
 }
 
 impl Link {
     fn record_received(&mut self, position: Option<Position>) {
-        if let Some((checkpoint, position)) = self.checkpoint.as_mut().zip(position) {
-            checkpoint.record_received(position);
+        if let Some((checkpoints, position)) = self.checkpoints.as_mut().zip(position) {
+            checkpoints.of(position.partition).record_received(position);
         }
     }
 
     fn record_handled(&mut self, position: Position) {
-        match &mut self.checkpoint {
-            Some(checkpoint) => checkpoint.record_handled(position),
+        match &mut self.checkpoints {
+            Some(checkpoints) => checkpoints.of(position.partition).record_handled(position),
             None => (self.acknowledge)(position.sequence),
         }
     }
 
-    fn acknowledge_checkpoint(&mut self) {
-        for position in self.checkpoint.iter_mut().flat_map(Checkpoint::end_update) {
+    fn acknowledge_checkpoint(&mut self, partition: Option<i32>) {
+        for position in self.checkpoints.iter_mut().flat_map(|checkpoints| checkpoints.of(partition).end_update()) {
             (self.acknowledge)(position.sequence);
         }
+    }
+
+    /// Returns the name under which the cluster deduplicates a partition. Clusters store it, so it must never change.
+    fn source_of(&self, partition: Option<i32>) -> String {
+        partition.map_or_else(|| self.source.clone(), |partition| format!("{}.{partition}", self.source))
     }
 
     /// Gives the reader a moment to send the last acknowledgements.
@@ -229,6 +241,8 @@ enum Event {
         why: String,
         position: Option<Position>,
     },
+    /// A position that holds no message.
+    Vacant(Position),
     Warning(String),
     /// The broker cannot be read until the next [`Event::Connected`].
     Outage(String),
@@ -252,6 +266,8 @@ struct Position {
     sequence: u64,
     /// When the server stored it, since the Unix epoch; 0 for MQTT.
     time_ns: u64,
+    /// Of a Kafka topic.
+    partition: Option<i32>,
 }
 
 /// The session in which an MQTT broker sent a retained copy.
@@ -268,7 +284,7 @@ fn open_standard_input(setup: Setup<'_>, tuning: Tuning) -> Link {
     spawn_reader(setup.events, move || {
         rows::read_standard_input(&plan, &tuning, &events).map_err(|error| error.to_string())
     });
-    Link { source, acknowledge: Box::new(drop), checkpoint: None, ended: None }
+    Link { source, acknowledge: Box::new(drop), checkpoints: None, ended: None }
 }
 
 /// Runs `read` on a thread and sends its result as the last event. The returned channel disconnects when it has ended.

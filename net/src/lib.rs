@@ -1,5 +1,6 @@
 //! Everything that acts: clocks, transports, the wire, the doors of the daemon, the client library and the command line.
 
+mod access;
 mod admin;
 pub mod cli;
 pub mod client;
@@ -11,6 +12,7 @@ mod cpu;
 mod driver;
 pub mod feed;
 pub mod ingest;
+mod kafka;
 pub mod local_cluster;
 #[cfg(test)]
 mod manual;
@@ -19,6 +21,7 @@ mod private_file;
 pub mod report;
 pub mod resp;
 mod scheduler;
+mod security;
 mod sink;
 pub mod transport;
 mod wal;

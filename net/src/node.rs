@@ -41,6 +41,7 @@ use facts::{Facts, FactsError};
 use saving::OnFailure;
 
 pub use crate::context::{STOP_GRACE, facts};
+pub use crate::security::certificates::TlsError;
 pub use crate::wal::dir::LoadError;
 pub use handle::Handle;
 
@@ -123,6 +124,9 @@ pub enum StartError {
     /// The data in `node.data_dir` cannot be used.
     #[error(transparent)]
     Load(#[from] LoadError),
+    /// A file of `[tls]` cannot be used.
+    #[error("cannot set up [tls]: {0}")]
+    Tls(#[from] TlsError),
 }
 
 /// A node that runs.
@@ -161,6 +165,7 @@ impl Node {
         let bells: Vec<Arc<Bell>> = cpus.iter().map(|_| Bell::new()).collect();
         let (outlet, wished) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
         let shared = Arc::new(Shared::new(&facts, &bells, outlet));
+        shared.security.load()?;
         // It is going to copy state, unless there is none yet. What it keeps its log in is touched now, and has these pages for long.
         if birth != Birth::Create {
             shared.huge_pages.avoid(clock::now());
@@ -262,6 +267,14 @@ impl Node {
     /// Lets clients stop this process with `NODE.STOP`, which raises SIGTERM.
     pub(crate) fn accept_stop_requests(&self) {
         self.shared.accepts_stop.store(true, Ordering::Relaxed);
+    }
+
+    /// Reads the files of `[tls]` again, for new connections. Returns `false` if TLS is not configured.
+    ///
+    /// # Errors
+    /// A file cannot be used. The previous ones stay in use.
+    pub fn reload_tls(&self) -> Result<bool, TlsError> {
+        self.shared.security.load()
     }
 
     /// Returns what the node knows of itself.

@@ -3,6 +3,8 @@
 //! A node knows its own replicas. Whoever asks only one node hears what a follower believes; so every node is asked, and
 //! each group is shown as its leader sees it.
 
+pub(crate) mod stats;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};

@@ -35,6 +35,7 @@ use thiserror::Error;
 
 mod address;
 mod buffer;
+mod layer;
 mod mio;
 mod outbox;
 mod pending;
@@ -47,6 +48,7 @@ mod waker;
 pub use self::mio::MioTransport;
 pub use address::{Address, ListenOptions, ListenerId, PeerAddr, PortSharing, Remote};
 pub use buffer::SendBuffer;
+pub(crate) use layer::{Layer, Progress};
 pub use outbox::{Close, ConnId, Outbox, Refused};
 pub use settings::{ACCEPT_RETRY, CLOSE_GRACE, NODE_SILENCE, SettingsError, TransportSettings};
 pub use socket::ListenError;

@@ -57,6 +57,7 @@ pub use hello::{
     ADDRESS_BYTES_MAX, AddressList, CLUSTER_BYTES_MAX, Hello, NODES_MAX, PASSWORD_BYTES_MAX, Reject, RejectCode, Role,
     Welcome, push_address,
 };
+pub(crate) use hello::{join_login, split_login};
 pub use peer::{encode_append_with, encode_message};
 pub use publish::{Audience, Publish};
 pub use request::{

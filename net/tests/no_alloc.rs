@@ -73,6 +73,8 @@ static ALLOCATOR: Counting = Counting;
 
 const WARM_UP: usize = 20_000;
 const COUNTED: usize = 20_000;
+/// Requests that are counted together.
+const STRETCH: usize = 10 * WINDOW;
 /// Requests in flight.
 const WINDOW: usize = 32;
 const KEYS: usize = 50;
@@ -139,13 +141,14 @@ fn wait_until_served(port: u16, key: &str) {
     }
 }
 
-/// Sends each batch and waits for as many replies as `count_replies` finds; returns allocations in the counted part.
+/// Sends each batch and waits for as many replies as `count_replies` finds; returns the fewest allocations in a stretch.
+/// Periodic work, such as load reports, allocates by the clock and so misses some stretches, however slow the machine is.
 fn run(stream: &mut TcpStream, batches: &[Vec<u8>], mut count_replies: impl FnMut(&[u8]) -> usize) -> u64 {
     let mut buffer = vec![0; 64 << 10];
-    let mut before = 0;
+    let mut counts = Vec::with_capacity(COUNTED / STRETCH + 1);
     for round in 0..(WARM_UP + COUNTED) / WINDOW {
-        if round == WARM_UP / WINDOW {
-            before = ALLOCATIONS.load(Ordering::Relaxed);
+        if round >= WARM_UP / WINDOW && (round * WINDOW).is_multiple_of(STRETCH) {
+            counts.push(ALLOCATIONS.load(Ordering::Relaxed));
         }
         stream.write_all(&batches[round % batches.len()]).expect("sent");
         let mut replies = 0;
@@ -155,7 +158,7 @@ fn run(stream: &mut TcpStream, batches: &[Vec<u8>], mut count_replies: impl FnMu
             replies += count_replies(&buffer[..len]);
         }
     }
-    ALLOCATIONS.load(Ordering::Relaxed) - before
+    counts.windows(2).map(|pair| pair[1] - pair[0]).min().expect("there are several stretches")
 }
 
 /// Has the replies to a connection tell where they stand in the log.
@@ -229,13 +232,5 @@ fn a_request_in_steady_state_allocates_nothing() {
     nodes.into_iter().for_each(Node::stop);
     // What is left in a temporary folder is no reason to fail.
     let _ = std::fs::remove_dir_all(&data);
-    // A table that grows now and then, a log line: a few, but not one for each of so many requests.
-    let bound = COUNTED as u64 / 100;
-    println!(
-        "allocations for {COUNTED} requests: {over_resp} over RESP, {with_places} with CLIENT META, {over_native} over the \
-         native protocol"
-    );
-    assert!(with_places < bound, "{with_places} allocations for {COUNTED} requests with CLIENT META");
-    assert!(over_resp < bound, "{over_resp} allocations for {COUNTED} requests over RESP");
-    assert!(over_native < bound, "{over_native} allocations for {COUNTED} requests over the native protocol");
+    assert_eq!([over_resp, with_places, over_native], [0; 3], "over RESP, with CLIENT META, over the native protocol");
 }

@@ -14,7 +14,7 @@ use crate::core_commits::Trial;
 use crate::embed::EmbedRun;
 use crate::fanout;
 use crate::faults::clients::Commands;
-use crate::faults::nodes::Shape;
+use crate::faults::nodes::{Nodes, Shape};
 use crate::faults::plan::Selection;
 use crate::faults::{Limit, Run};
 use crate::floor::{FollowerOptions, LeaderOptions, follow, lead};
@@ -207,6 +207,9 @@ struct FaultsArgs {
     /// Read and write registers with QUORUM.GET and QUORUM.SET
     #[arg(long)]
     quorum: bool,
+    /// Use TLS between the nodes and for all clients
+    #[arg(long)]
+    tls: bool,
     /// Clients, each with one request at a time
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=64))]
     clients: u16,
@@ -473,7 +476,8 @@ fn run_faults(output: &OutputArgs, arguments: &FaultsArgs) -> Result<bool> {
     };
     eprintln!("seed {}, {} nodes", run.seed, run.shape.nodes);
     let commands = if arguments.quorum { Commands::Quorum } else { Commands::Plain };
-    let summary = run.run_with(commands, |round, outcome| match outcome {
+    let nodes = Nodes::start_with(run.shape.clone(), arguments.tls)?;
+    let summary = run.run_on(nodes, commands, |round, outcome| match outcome {
         None => eprintln!("{round}"),
         Some(outcome) if output.json => print_json(outcome),
         Some(outcome) => println!("{}", outcome.told()),

@@ -123,8 +123,16 @@ impl Run {
     ///
     /// # Errors
     /// As [`Run::run`].
-    pub fn run_with(&self, commands: Commands, mut told: impl FnMut(&Round, Option<&Outcome>)) -> Result<Summary> {
-        let mut nodes = Nodes::start(self.shape.clone())?;
+    pub fn run_with(&self, commands: Commands, told: impl FnMut(&Round, Option<&Outcome>)) -> Result<Summary> {
+        self.run_on(Nodes::start(self.shape.clone())?, commands, told)
+    }
+
+    pub(crate) fn run_on(
+        &self,
+        mut nodes: Nodes,
+        commands: Commands,
+        mut told: impl FnMut(&Round, Option<&Outcome>),
+    ) -> Result<Summary> {
         let (began, mut gaps) = (Instant::now(), Vec::new());
         let (seed, requests) = (self.seed, Tally::default());
         let mut summary = Summary {

@@ -61,7 +61,7 @@ impl Trial {
             |window, arrival| measure(System::Floor, &mut System::Floor.start(&setup(window))?.generator, arrival);
         let (floor_one, floor_open) = (floor(Some(1), Arrival::Window(1))?, floor(None, open)?);
 
-        let nodes = Nodes::start_sized(harness, &self.comparison.daemon(harness)?, self.partitions, 1)?;
+        let nodes = Nodes::start_sized(harness, &self.comparison.daemon(harness)?, self.partitions, 1, false)?;
         load_keys(&nodes.resp(1), self.keys)?;
         let native = |window, arrival| {
             let driver = NativeDriver::with_keys(nodes.native(1), window, VALUE.to_vec(), self.keys)?;

@@ -13,6 +13,7 @@
 //! with what Redis pushes; [`nodes`] starts them. [`faults`] measures nothing: it has things go wrong, and
 //! judges what clients were told.
 
+mod certificates;
 pub mod cli;
 pub mod clock;
 pub mod coherence;

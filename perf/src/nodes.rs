@@ -20,6 +20,7 @@ use quorate::cli::status::ask_node;
 use quorate::client::ClientOptions;
 use quorate::report::GroupEntry;
 
+use crate::certificates::Certificates;
 use crate::process::{Process, Program, TempFolder, await_ready, free_ports};
 use standing::Standing;
 
@@ -49,6 +50,13 @@ pub struct Shape {
     pub daemon: PathBuf,
 }
 
+impl Shape {
+    fn three(harness: &Path, daemon: &Path) -> Self {
+        let (harness, daemon) = (harness.to_path_buf(), daemon.to_path_buf());
+        Self { nodes: CORE_NODES, suspicion: None, settings: "", database: None, harness, daemon }
+    }
+}
+
 /// A running cluster. Fields are dropped in order: processes, folder.
 #[derive(Debug)]
 pub struct Nodes {
@@ -58,6 +66,7 @@ pub struct Nodes {
     folder: TempFolder,
     /// What every start of a node is given.
     flags: String,
+    certificates: Option<Certificates>,
 }
 
 impl Nodes {
@@ -66,11 +75,7 @@ impl Nodes {
     /// # Errors
     /// One cannot be started, or ends, or they do not serve in time.
     pub fn start_ready(harness: &Path, daemon: &Path, database: Option<String>) -> Result<Self> {
-        let (harness, daemon) = (harness.to_path_buf(), daemon.to_path_buf());
-        let shape = Shape { nodes: CORE_NODES, suspicion: None, settings: "", database, harness, daemon };
-        let mut nodes = Self::start(shape)?;
-        nodes.wait_ready()?;
-        Ok(nodes)
+        Self::start(Shape { database, ..Shape::three(harness, daemon) })?.ready()
     }
 
     /// Starts all nodes.
@@ -78,13 +83,22 @@ impl Nodes {
     /// # Errors
     /// There are too few nodes or too many, or one cannot be started.
     pub fn start(shape: Shape) -> Result<Self> {
-        Self::start_with(shape, String::new(), 1, TempFolder::in_memory()?)
+        Self::start_with(shape, String::new(), 1, TempFolder::in_memory()?, None)
     }
 
-    /// As [`Nodes::start_ready`], with so many partitions, and data threads on each node.
-    pub(crate) fn start_sized(harness: &Path, daemon: &Path, partitions: u32, cpus: u16) -> Result<Self> {
+    /// As [`Nodes::start_ready`], with so many partitions and data threads on each node. With TLS, clients may still use
+    /// plaintext.
+    pub(crate) fn start_sized(
+        harness: &Path,
+        daemon: &Path,
+        partitions: u32,
+        cpus: u16,
+        has_tls: bool,
+    ) -> Result<Self> {
         let flags = format!("--set cluster.partitions={partitions} --set node.cpus={cpus}");
-        Self::start_in(TempFolder::in_memory()?, (harness, daemon), flags, cpus)
+        let (folder, ids) = (TempFolder::in_memory()?, (1..=CORE_NODES).map(|id| id.to_string()));
+        let certificates = has_tls.then(|| Certificates::create(daemon, folder.path(), ids)).transpose()?;
+        Self::start_with(Shape::three(harness, daemon), flags, cpus, folder, certificates)?.ready()
     }
 
     /// As [`Nodes::start_ready`], with their files in `folder`, and these flags of `quorate start`.
@@ -94,19 +108,26 @@ impl Nodes {
         flags: String,
         cpus: u16,
     ) -> Result<Self> {
-        let (harness, daemon) = (harness.to_path_buf(), daemon.to_path_buf());
-        let shape = Shape { nodes: CORE_NODES, suspicion: None, settings: "", database: None, harness, daemon };
-        let mut nodes = Self::start_with(shape, flags, cpus, folder)?;
-        nodes.wait_ready()?;
-        Ok(nodes)
+        Self::start_with(Shape::three(harness, daemon), flags, cpus, folder, None)?.ready()
     }
 
-    fn start_with(shape: Shape, flags: String, cpus: u16, folder: TempFolder) -> Result<Self> {
+    fn ready(mut self) -> Result<Self> {
+        self.wait_ready()?;
+        Ok(self)
+    }
+
+    fn start_with(
+        shape: Shape,
+        flags: String,
+        cpus: u16,
+        folder: TempFolder,
+        certificates: Option<Certificates>,
+    ) -> Result<Self> {
         let count = shape.nodes;
         ensure!((CORE_NODES..=NODES_MAX).contains(&count), "{count} nodes: choose {CORE_NODES} to {NODES_MAX}");
         // Each listener has a base port and one for each CPU.
         let ports = free_ports(count * DOORS, 1 + cpus, 1 + cpus)?;
-        let mut nodes = Self { shape, ports, processes: Vec::new(), folder, flags };
+        let mut nodes = Self { shape, ports, processes: Vec::new(), folder, flags, certificates };
         for id in 1..=count {
             let config = nodes.config_path(id);
             fs::write(&config, nodes.config(id)).with_context(|| format!("cannot write {}", config.display()))?;
@@ -198,6 +219,11 @@ impl Nodes {
         })
     }
 
+    /// Returns the file that TLS clients trust.
+    pub(crate) fn ca(&self) -> Option<PathBuf> {
+        self.certificates.as_ref().map(Certificates::ca)
+    }
+
     pub(crate) fn process(&self, id: u16) -> &Process {
         &self.processes[usize::from(id - 1)]
     }
@@ -250,6 +276,9 @@ impl Nodes {
         }
         if let Some(database) = &self.shape.database {
             push(format!("[sink]\ndatabase = {database:?}\ngroup = [\"{GROUP_PREFIX}*\"]"));
+        }
+        if let Some(certificates) = &self.certificates {
+            push(certificates.section(id) + "\nclients = \"optional\"");
         }
         for other in (1..=self.shape.nodes).filter(|other| *other != id) {
             let (peer, core) = (self.door(PEER, other), is_core(other));

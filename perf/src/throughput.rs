@@ -42,6 +42,9 @@ pub(crate) struct Trial {
     /// Rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
+    /// Also measure the last build with TLS between the nodes and for redis-benchmark
+    #[arg(long)]
+    tls: bool,
     /// The daemon's binary; repeat to compare builds [default: quorate beside this program]
     #[arg(long, value_name = "PATH")]
     quorate: Vec<PathBuf>,
@@ -52,7 +55,7 @@ pub(crate) struct Trial {
 
 enum System {
     Valkey(PathBuf),
-    Quorate { daemon: PathBuf, partitions: u32 },
+    Quorate { daemon: PathBuf, partitions: u32, has_tls: bool },
 }
 
 const FIGURES: [&str; 4] = ["SET/s", "GET/s", "SET p50 us", "bytes per key"];
@@ -75,9 +78,14 @@ impl Trial {
         let mut systems: Vec<System> = valkey.into_iter().map(System::Valkey).collect();
         for index in 0..self.quorate.len().max(1) {
             let daemon = find_daemon(harness, self.quorate.get(index))?;
-            systems.extend(
-                self.partitions.iter().map(|&partitions| System::Quorate { daemon: daemon.clone(), partitions }),
-            );
+            systems.extend(self.partitions.iter().map(|&partitions| System::Quorate {
+                daemon: daemon.clone(),
+                partitions,
+                has_tls: false,
+            }));
+        }
+        if let Some(System::Quorate { daemon, partitions, .. }) = systems.last().filter(|_| self.tls) {
+            systems.push(System::Quorate { daemon: daemon.clone(), partitions: *partitions, has_tls: true });
         }
         let mut rounds = Vec::new();
         for round in 1..=self.rounds {
@@ -88,7 +96,9 @@ impl Trial {
         for (index, system) in systems.iter().enumerate() {
             let system = match system {
                 System::Valkey(server) => server.display().to_string(),
-                System::Quorate { daemon, partitions } => format!("{}, {partitions} partitions", daemon.display()),
+                System::Quorate { daemon, partitions, has_tls } => {
+                    format!("{}, {partitions} partitions{}", daemon.display(), if *has_tls { ", TLS" } else { "" })
+                }
             };
             for (column, figure) in FIGURES.into_iter().enumerate() {
                 let value = Ratio::of(&rounds.iter().map(|round| round[index][column]).collect::<Vec<_>>());
@@ -110,23 +120,24 @@ impl Trial {
             System::Valkey(server) => {
                 let (processes, _folder, address) =
                     redis::serve_replicated(&crate::process::Program::new(server), harness, 2)?;
-                self.load_and_run(&address.to_string(), &processes[0], benchmark)
+                self.load_and_run(&address.to_string(), &processes[0], benchmark, None)
             }
-            System::Quorate { daemon, partitions } => {
-                let nodes = Nodes::start_sized(harness, daemon, *partitions, self.cpus)?;
-                self.load_and_run(&nodes.resp(1), nodes.process(1), benchmark)
+            System::Quorate { daemon, partitions, has_tls } => {
+                let nodes = Nodes::start_sized(harness, daemon, *partitions, self.cpus, *has_tls)?;
+                self.load_and_run(&nodes.resp(1), nodes.process(1), benchmark, nodes.ca().as_deref())
             }
         }
     }
 
-    fn load_and_run(&self, address: &str, server: &Process, benchmark: &Path) -> Result<[f64; 4]> {
+    fn load_and_run(&self, address: &str, server: &Process, benchmark: &Path, ca: Option<&Path>) -> Result<[f64; 4]> {
         let run = |command: &str, keys: u64, (clients, pipeline): (u32, u32), requests: u64| {
             let (host, port) = address.rsplit_once(':').context("an address has a port")?;
             let flags = format!(
                 "--csv -h {host} -p {port} -t {command} -r {keys} -c {clients} -P {pipeline} -n {requests} -d {}",
                 VALUE.len()
             );
-            let output = Command::new(benchmark).args(flags.split(' ')).output()?;
+            let tls = ca.into_iter().flat_map(|ca| ["--tls".as_ref(), "--cacert".as_ref(), ca]);
+            let output = Command::new(benchmark).args(flags.split(' ')).args(tls).output()?;
             ensure!(output.status.success(), "redis-benchmark failed: {}", String::from_utf8_lossy(&output.stderr));
             // The columns are the test, the rate, and the mean, least and median latency in milliseconds.
             let text = String::from_utf8_lossy(&output.stdout);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::operation::Operation;
 use crate::control::state::JUMP;
+use crate::control::users;
 
 /// Most keys.
 pub const KEYS_MAX: usize = 1024;
@@ -40,7 +41,7 @@ pub struct Stored {
 const PAGE_KEY: &str = "quorate:keys-after:";
 const PAGE_LEN: usize = 8;
 
-/// Some of the clients' keys with their values, for a backup.
+/// Some of the clients' keys and of the users with their values, for a backup.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Page {
@@ -51,6 +52,12 @@ pub struct Page {
 }
 
 impl Page {
+    /// Whether a read of `key` returns a page.
+    #[must_use]
+    pub fn is_key(key: &str) -> bool {
+        key.starts_with(PAGE_KEY)
+    }
+
     /// Returns the operation that reads the page behind a key, as JSON. The value that comes back has the version 0.
     #[must_use]
     pub fn operation(after: &str) -> Operation {
@@ -136,6 +143,12 @@ impl Keyspace {
         }
     }
 
+    /// Returns the keys that begin with `prefix`, without it.
+    pub(super) fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Stored)> {
+        let from = self.keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map_while(move |(key, stored)| Some((key.strip_prefix(prefix)?, stored)))
+    }
+
     /// Gives only greater versions from now on.
     pub(super) fn raise_version(&mut self, version: u64) {
         self.version = self.version.max(version);
@@ -144,7 +157,8 @@ impl Keyspace {
     /// Answers a read of [`Page::operation`].
     pub(super) fn answer(&self, key: &str) -> Option<Vec<u8>> {
         let later = self.keys.range::<str, _>((Bound::Excluded(key.strip_prefix(PAGE_KEY)?), Bound::Unbounded));
-        let keys = later.filter(|(key, _)| !is_own(key)).map(|(key, stored)| (key.clone(), stored.value.clone()));
+        let keys = later.filter(|(key, _)| !is_own(key) || users::name_in(key).is_some());
+        let keys = keys.map(|(key, stored)| (key.clone(), stored.value.clone()));
         Some(
             serde_json::to_vec(&Page { version: self.version, keys: keys.take(PAGE_LEN).collect() })
                 .expect("plain data"),

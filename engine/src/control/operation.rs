@@ -20,6 +20,7 @@ use crate::control::keyspace::{KeyspaceError, Stored};
 use crate::control::planner::NotLost;
 use crate::control::roster::{Doors, RosterError};
 use crate::control::state::Planned;
+use crate::control::users::UserError;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::quorum::QuorumError;
 
@@ -214,4 +215,7 @@ pub enum Refusal {
     /// The group cannot be moved so.
     #[error(transparent)]
     Order(#[from] OrderError),
+    /// The user cannot have these rules.
+    #[error(transparent)]
+    User(#[from] UserError),
 }

@@ -45,6 +45,7 @@ use crate::control::operation::{Decision, Left, Outcome, Refusal};
 use crate::control::record::{ChangeKind, News, Record};
 use crate::control::roster::{NODES_MAX, Roster, Unwelcome};
 use crate::control::upgrade::VERSION_KEY;
+use crate::control::users;
 use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::partition::Origin;
@@ -599,6 +600,10 @@ impl State {
     }
 
     fn store(&mut self, key: &str, value: &[u8], expected: Option<u64>) -> Result<u64, Refusal> {
+        if users::name_in(key).is_some() && self.feature_version >= FeatureVersion::V2 {
+            let rules = self.keyspace.changed_user(key, value)?;
+            return Ok(self.keyspace.set(key, &rules, expected)?);
+        }
         if expected.is_none() {
             self.try_configure(key, value)?;
         }

@@ -46,7 +46,9 @@ mod streams;
 mod valve;
 
 pub(super) use command::{Events, MODULE};
-pub use command::{Heartbeat, InvalidEvent, List, Logged, NewEvent, drop_stream, pending, read, watermark, why};
+pub use command::{
+    Heartbeat, InvalidEvent, List, Logged, NewEvent, drop_stream, name_of, pending, read, watermark, why,
+};
 pub use options::{LatePolicy, MissingPolicy, StreamOptions};
 pub use streams::EventCounts;
 pub(crate) use streams::Streams;

@@ -32,6 +32,21 @@ impl Default for Acknowledge {
 pub struct Request;
 
 impl Request {
+    /// Returns the RESP name of a request; `None` for any other command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
+        Some(match Verb::of(command)? {
+            Verb::Get => "vv.get",
+            Verb::Write(Edit::Put(_), ..) => "vv.put",
+            Verb::Write(Edit::Delete, ..) => "vv.del",
+            Verb::Write(Edit::Delta(_), ..) => "vv.delta",
+            Verb::Rule | Verb::SetRule(_) => "vv.policy",
+            Verb::Conflicts(_) => "vv|conflicts",
+            Verb::Sync | Verb::SetPaused(_) => "vv|sync",
+        })
+    }
+
     /// Reads a key. Answers a map of `value`, `siblings`, `vector`, `conflicts` and `context`.
     #[must_use]
     pub fn get(key: &[u8]) -> Encoded {

@@ -3,9 +3,9 @@
 //! Each scrape is read anew from what is counted anyway. What cannot be told truthfully is left out: a group that is not held
 //! here has no log, a CPU that does not answer says nothing of its groups.
 
+mod latency;
 mod versions;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,7 +20,7 @@ use quorate_engine::{GroupState, GroupStatus};
 
 use crate::cli::version::{COMMIT, VERSION};
 use crate::clock;
-use crate::context::census::{Census, GroupCensus};
+use crate::context::census::{Census, GroupCensus, replica_lags};
 use crate::context::exchange::{CoreLog, CorePart, CoreView};
 use crate::context::facts::Facts;
 use crate::context::{Counters, Shared};
@@ -35,6 +35,7 @@ pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0
 pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Result<String, fmt::Error> {
     let mut page = Page::default();
     page.node(facts, shared);
+    page.security(shared);
     page.cpus(shared);
     page.core(shared);
     page.sink(shared);
@@ -42,10 +43,11 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     let groups: Vec<&GroupCensus> = census.iter().flatten().flat_map(|census| &census.groups).collect();
     page.versions(census);
     page.groups(&groups);
-    page.replicas(facts, &groups);
+    page.replicas(facts.node, census);
     page.events(census.iter().flatten().map(|census| census.events).sum());
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(page));
+    registry.register_collector(Box::new(latency::Requests::of(shared)));
     let mut out = String::new();
     text::encode(&mut out, &registry)?;
     Ok(out)
@@ -107,6 +109,16 @@ impl Page {
             let modes = [("user", usage.user_time()), ("system", usage.system_time())];
             let modes = modes.map(|(mode, time)| (vec![("mode", mode.to_owned())], seconds(time)));
             self.counter("processor_seconds", "Processor time that all threads of the process have taken", modes);
+        }
+    }
+
+    fn security(&mut self, shared: &Shared) {
+        let failures =
+            shared.security.failure_counts().map(|(door, count)| (labelled("port", door.name()), whole(count)));
+        self.counter("handshake_failures", "Connections that failed TLS or the cluster secret", failures);
+        if let Some(credentials) = shared.security.credentials() {
+            let help = "When this node's certificate expires, in seconds since the Unix epoch";
+            self.one("tls_certificate_expiry_timestamp_seconds", help, credentials.expires_at as f64);
         }
     }
 
@@ -246,21 +258,9 @@ impl Page {
     }
 
     /// How far the others are behind in what is led here.
-    fn replicas(&mut self, facts: &Facts, groups: &[&GroupCensus]) {
-        let led = || {
-            let held = groups.iter().filter_map(|group| group.held.as_ref());
-            held.filter(|status| status.leader == facts.node && status.state == GroupState::Serving)
-        };
-        let lag = |peer| {
-            let behind = |status: &GroupStatus| {
-                let member = status.members.iter().find(|member| member.node == peer)?;
-                Some(status.last.0.saturating_sub(member.matched.0))
-            };
-            led().filter_map(behind).max()
-        };
-        let members = led().flat_map(|status| status.members.iter().map(|member| member.node));
-        let peers: BTreeSet<NodeId> = members.filter(|node| *node != facts.node).collect();
-        let lags = peers.into_iter().filter_map(|peer| Some((labelled("peer", peer), whole(lag(peer)?))));
+    fn replicas(&mut self, node: NodeId, census: &[Option<Census>]) {
+        let lags = replica_lags(census.iter().flatten().flat_map(|census| census.led(node)), node);
+        let lags = lags.into_iter().map(|(peer, lag)| (labelled("peer", peer), whole(lag)));
         let help = "Largest replication lag of a peer over the groups led by this node";
         self.gauge("replica_lag_entries", help, lags);
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::login::Login;
 use super::status::TIMEOUT;
 use super::status::ask::{AskError, Asker};
 
@@ -13,9 +14,8 @@ pub struct Door {
     /// RESP address of any node in the cluster
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7400")]
     connect: String,
-    /// Password, if the nodes require one
-    #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: Login,
 }
 
 impl Door {
@@ -28,7 +28,7 @@ impl Door {
     /// Returns the password, if one was given.
     #[must_use]
     pub fn password(&self) -> Option<&str> {
-        self.password.as_deref()
+        self.login.password()
     }
 
     /// Connects, and logs in if there is a password.
@@ -44,6 +44,11 @@ impl Door {
     /// # Errors
     /// See [`AskError`].
     pub fn open_for(&self, timeout: Duration) -> Result<Asker, AskError> {
-        Asker::connect(&self.connect, self.password(), timeout)
+        self.open_at(&self.connect, timeout)
+    }
+
+    /// Connects to another node of the cluster with the same credentials.
+    pub(super) fn open_at(&self, address: &str, timeout: Duration) -> Result<Asker, AskError> {
+        Asker::connect_with(address, self.password(), timeout, &self.login.security())
     }
 }

@@ -128,7 +128,7 @@ fn push_field(text: &mut String, name: &str, value: &Value) {
 }
 
 /// Writes a time of day, in UTC.
-fn time(at_ms: u64) -> String {
+pub(super) fn time(at_ms: u64) -> String {
     let (seconds, ms) = (at_ms / 1000, at_ms % 1000);
     format!("{:02}:{:02}:{:02}.{ms:03}Z", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }

@@ -1,4 +1,4 @@
-//! `quorate ingest`: brings messages of NATS JetStream, an MQTT broker or standard input into a cluster, each of them once.
+//! `quorate ingest`: brings messages of Kafka, NATS JetStream, an MQTT broker or standard input into a cluster, each of them once.
 
 use std::io::IsTerminal as _;
 use std::sync::atomic::Ordering;
@@ -7,21 +7,23 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 
 use super::dev::stop_flag;
-use super::replay::{WINDOW_DEFAULT, connect};
+use super::login::Login;
+use super::replay::{WINDOW_DEFAULT, log_in};
 use super::replay_options::{FormatName, TextOptions};
 use super::terminal::{Paint, Stream, Tone, escaped, write_output};
 use super::{Exit, Failure};
-use crate::client::ClientOptions;
 use crate::feed::WriteText;
-use crate::ingest::{Notice, Origin, Plan, Tally, Tuning, parse_origin, run_with};
+use crate::ingest::address::parse_source;
+use crate::ingest::{Notice, Origin, Plan, Source, Tally, Tuning, run_with};
 use crate::wire::Level;
 
 /// Arguments of `quorate ingest`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// nats://HOST[:PORT]/STREAM (tls:// requires TLS), mqtt://HOST[:PORT]/TOPIC, or - for standard input. Each message is a
-    /// JSON object. Credentials come from NATS_USER and NATS_PASSWORD, NATS_TOKEN, MQTT_USER and MQTT_PASSWORD, or
-    /// USER:PASSWORD@ before the host; TLS files from NATS_CA, NATS_CERT and NATS_KEY
+    /// kafka://HOST[:PORT]/TOPIC (kafka+tls:// for TLS), nats://HOST[:PORT]/STREAM (tls:// requires TLS),
+    /// mqtt://HOST[:PORT]/TOPIC, or - for standard input. Each message is a JSON object. Credentials come from KAFKA_USER,
+    /// KAFKA_PASSWORD and KAFKA_SASL_MECHANISM, NATS_USER and NATS_PASSWORD, NATS_TOKEN, MQTT_USER and MQTT_PASSWORD, or
+    /// USER:PASSWORD@ before the host; TLS files from KAFKA_CA, KAFKA_CERT and KAFKA_KEY, or NATS_CA, NATS_CERT and NATS_KEY
     // Checked after parsing, like `surplus`: clap would echo a rejected URL with its password.
     #[arg(value_name = "ORIGIN")]
     origin: String,
@@ -35,10 +37,10 @@ pub struct Arguments {
     #[arg(long, value_name = "TEMPLATE")]
     value: Vec<String>,
     /// Field with a sequence number, used to drop redelivered messages. It must increase over the whole feed, not per key.
-    /// Not needed for NATS
+    /// Not needed for NATS, and not allowed for Kafka
     #[arg(long, value_name = "FIELD", requires = "source")]
     sequence: Option<String>,
-    /// Name of this feed: the scope of its sequence numbers, and its NATS consumer name or MQTT client id
+    /// Name of this feed: the scope of its sequence numbers or Kafka offsets, and its NATS consumer name or MQTT client id
     #[arg(long, value_name = "NAME", value_parser = source)]
     source: Option<String>,
     /// When to acknowledge a message to the broker
@@ -59,18 +61,19 @@ pub struct Arguments {
     /// Native-protocol addresses of the nodes (listen.native, not the Redis port), tried in turn
     #[arg(long, value_name = "HOST:PORT[,..]", value_delimiter = ',', default_value = "127.0.0.1:7500")]
     connect: Vec<String>,
-    /// Cluster password
-    #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: Login,
 }
 
 impl Arguments {
-    fn origin(&self) -> Result<Origin, &'static str> {
+    fn origin(&self) -> Result<Source, &'static str> {
         if !self.surplus.is_empty() {
             return Err("expected one origin, found several arguments; quote values that contain spaces");
         }
-        let origin = parse_origin(&self.origin)?;
-        if origin != Origin::Lines && (self.format != FormatName::Ndjson || self.text != TextOptions::default()) {
+        let origin = parse_source(&self.origin)?;
+        if !matches!(origin, Source::Other(Origin::Lines))
+            && (self.format != FormatName::Ndjson || self.text != TextOptions::default())
+        {
             return Err("--format, --delimiter, --encoding and --skip-lines apply only to standard input");
         }
         Ok(origin)
@@ -87,7 +90,7 @@ enum Ack {
     Sink,
 }
 
-fn source(text: &str) -> Result<String, String> {
+pub(super) fn source(text: &str) -> Result<String, String> {
     let is_name = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
     let begins = text.starts_with(|letter: char| letter.is_ascii_alphabetic());
     let is_source = begins && text.len() <= SOURCE_LEN_MAX && text.chars().all(is_name);
@@ -104,12 +107,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let origin = arguments.origin().map_err(|why| Failure::new(Exit::Usage, anyhow::anyhow!(why)))?;
     let usage = |error| Failure::new(Exit::Usage, error);
     let writes = WriteText::pair(&arguments.key, &arguments.value).map_err(usage)?;
-    let client = connect(ClientOptions {
-        addresses: arguments.connect.clone(),
-        password: arguments.password.clone().unwrap_or_default(),
-        window: WINDOW_DEFAULT,
-        ..ClientOptions::default()
-    })?;
+    let client = log_in(&arguments.connect, WINDOW_DEFAULT, &arguments.login)?;
     let level = match arguments.ack {
         Ack::Commit => Level::Commit,
         Ack::Coherent => Level::Coherent,
@@ -124,7 +122,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     };
     let is_interrupted = stop_flag()?;
     let is_over = || is_interrupted.load(Ordering::Relaxed);
-    let retry_for = if arguments.retry_for == 0 { Duration::MAX } else { Duration::from_secs(arguments.retry_for) };
+    let retry_for = patience(arguments.retry_for);
     let tuning = Tuning { format: arguments.format.format(), dialect: arguments.text.dialect(), retry_for };
     let mut console = Console::new();
     let result = run_with(&origin, (&plan, tuning), client, &is_over, &mut |notice| console.show(notice));
@@ -134,6 +132,11 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     }
     let tally = result.map_err(|why| Failure::new(Exit::Failed, anyhow::anyhow!("{}", escaped(&why))))?;
     Ok(if tally.problems == 0 { Exit::Done } else { Exit::Failed })
+}
+
+/// Reads `--retry-for`.
+pub(super) fn patience(seconds: u64) -> Duration {
+    if seconds == 0 { Duration::MAX } else { Duration::from_secs(seconds) }
 }
 
 /// Prints notices to standard error. Each kind has its own rate limit, so that bad messages cannot hide a loss.

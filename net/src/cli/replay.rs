@@ -14,12 +14,13 @@ use std::sync::Arc;
 use clap::Args;
 
 use super::dev::stop_flag;
+use super::login::Login;
 use super::replay_options::{Replay, ReplayOptions, warn};
 use super::secrets::{NOT_AN_ADDRESS, may_hold_password};
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
 use crate::client::polling::Client;
-use crate::client::{ClientOptions, ConnectError, WINDOW_MAX};
+use crate::client::{ClientOptions, ConnectError, Security, WINDOW_MAX};
 use crate::clock;
 use crate::feed::{Feed, Reader, Speed};
 use crate::wire::{DecodeError, RejectCode};
@@ -37,9 +38,8 @@ pub struct Arguments {
     /// Native-protocol addresses of the nodes (listen.native, not the Redis port), tried in turn
     #[arg(long, value_name = "HOST:PORT[,..]", value_delimiter = ',', default_value = "127.0.0.1:7500")]
     connect: Vec<String>,
-    /// Cluster password
-    #[arg(long, env = "QUORATE_PASSWORD", hide_env_values = true)]
-    password: Option<String>,
+    #[command(flatten)]
+    login: Login,
     #[command(flatten)]
     options: ReplayOptions,
     #[command(flatten)]
@@ -71,12 +71,7 @@ pub fn window(text: &str) -> Result<usize, String> {
 /// What is wrong with the file or its mapping; [`Exit::Unreachable`] if there is no cluster.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let Replay { reader, speed } = arguments.stream.open(&arguments.options, &arguments.file, SPEED_DEFAULT)?;
-    let client = connect(ClientOptions {
-        addresses: arguments.connect.clone(),
-        password: arguments.password.clone().unwrap_or_default(),
-        window: arguments.window,
-        ..ClientOptions::default()
-    })?;
+    let client = log_in(&arguments.connect, arguments.window, &arguments.login)?;
     let is_interrupted = stop_flag()?;
     if !arguments.json {
         let mapping = arguments.stream.description().unwrap_or_else(|| reader.mapping().to_string());
@@ -126,10 +121,20 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 /// # Errors
 /// Each with the exit code it means, and with what to do.
 pub fn connect(options: ClientOptions) -> Result<Client, Failure> {
+    connect_with(options, &Security::default())
+}
+
+pub(super) fn log_in(addresses: &[String], window: usize, login: &Login) -> Result<Client, Failure> {
+    let password = login.password().unwrap_or_default().to_owned();
+    let options = ClientOptions { addresses: addresses.to_vec(), password, window, ..ClientOptions::default() };
+    connect_with(options, &login.security())
+}
+
+fn connect_with(options: ClientOptions, security: &Security) -> Result<Client, Failure> {
     if options.addresses.iter().any(|address| may_hold_password(address)) {
         return Err(Failure::new(Exit::Usage, anyhow::anyhow!(NOT_AN_ADDRESS)));
     }
-    Client::connect(options).map_err(|error| {
+    Client::connect_with(options, security).map_err(|error| {
         let (exit, advice) = match &error {
             ConnectError::Unreachable { .. } => {
                 (Exit::Unreachable, "; is the node running, and is this its listen.native?")

@@ -48,7 +48,7 @@ pub(super) fn run(Arguments { node, wait, door }: &Arguments) -> Result<Exit, Fa
 }
 
 fn risks(node: u16, door: &Door) -> Result<Vec<String>, Failure> {
-    let report = ask_cluster(door.address(), door.password()).map_err(failure)?;
+    let report = ask_cluster(door).map_err(failure)?;
     if report.nodes.iter().all(|known| known.id != node) {
         return Err(Failure::new(Exit::Failed, anyhow!("there is no node {node}; `quorate status` lists the nodes")));
     }
@@ -84,8 +84,7 @@ fn core_risk(report: &Report, node: u16, core: &[u16], door: &Door) -> Option<St
         return None;
     }
     let others = report.nodes.iter().filter(|other| other.id != node && core.contains(&other.id));
-    let statuses =
-        others.filter_map(|other| core_status(&mut Asker::connect(&other.address, door.password(), TIMEOUT).ok()?));
+    let statuses = others.filter_map(|other| core_status(&mut door.open_at(&other.address, TIMEOUT).ok()?));
     let voters = statuses.filter(|status| status["hears_majority"] == true && !status["leader"].is_null()).count();
     (2 * voters <= core.len())
         .then(|| format!("the consistent core would lose its majority: {voters} of {} nodes would vote", core.len()))

@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 use quorate_engine::slots::SLOT_COUNT;
 
 use super::door::Door;
-use super::status::ask::{AskError, Asker};
+use super::status::ask::AskError;
 use super::status::{ask_node, failure};
 use super::terminal::write_output;
 use super::{Exit, Failure};
@@ -169,7 +169,7 @@ fn poll(
     expected: Option<(&str, u16)>,
 ) -> Result<(Report, RestoreProgress), AskError> {
     let refused = |text: String| AskError::Refused { address: address.to_owned(), text };
-    let mut asker = Asker::connect(address, door.password(), ANSWER_WITHIN)?;
+    let mut asker = door.open_at(address, ANSWER_WITHIN)?;
     let progress = asker.ask_text(&[b"SINK", b"PROGRESS"]).map_err(|error| match error {
         AskError::Refused { text, .. } if text.contains("unknown subcommand") => {
             refused(String::from("this node's release cannot report a restore; upgrade it, or use SINK LOAD"))

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::Signal;
+use sd_notify::NotifyState;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::format::debug_fn;
@@ -45,7 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     }
     raise_file_limit();
     // Before any thread is started, so that all of them inherit it: the signals come to `wait` alone.
-    let signals = stop_signals();
+    let signals = Signal::SIGTERM | Signal::SIGINT | Signal::SIGHUP;
     // With SIGXFSZ blocked, a file size limit fails the write instead of killing the process.
     (signals | Signal::SIGXFSZ).thread_block().map_err(|error| Failure::new(Exit::Failed, error))?;
     let birth = match (arguments.create, arguments.restore) {
@@ -60,7 +61,15 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if let Err(error) = std::thread::Builder::new().name("purge".to_owned()).spawn(purge_memory) {
         tracing::warn!(%error, "cannot start the thread that returns freed memory to the system");
     }
-    let signal = signals.wait().map_err(|error| Failure::new(Exit::Failed, error))?;
+    // Not only once the cluster serves: that may need nodes which are started after this one.
+    notify(&[NotifyState::Ready]);
+    let signal = loop {
+        match signals.wait().map_err(|error| Failure::new(Exit::Failed, error))? {
+            Signal::SIGHUP => reload(&node),
+            signal => break signal,
+        }
+    };
+    notify(&[NotifyState::Stopping]);
     tracing::info!(%signal, "stopping: handing over leadership and finishing requests in flight");
     node.stop();
     tracing::info!("stopped");
@@ -86,12 +95,23 @@ fn raise_file_limit() {
     }
 }
 
-fn stop_signals() -> SigSet {
-    let mut signals = SigSet::empty();
-    for signal in [Signal::SIGTERM, Signal::SIGINT] {
-        signals.add(signal);
+fn reload(node: &Node) {
+    if let Ok(now) = NotifyState::monotonic_usec_now() {
+        notify(&[NotifyState::Reloading, now]);
     }
-    signals
+    match node.reload_tls() {
+        Ok(true) => tracing::info!("reloaded the TLS certificates"),
+        Ok(false) => tracing::info!("ignoring SIGHUP: [tls] is not configured, and other settings need a restart"),
+        Err(error) => tracing::error!(%error, "cannot reload the TLS certificates; the previous ones stay in use"),
+    }
+    notify(&[NotifyState::Ready]);
+}
+
+/// Tells systemd, if it has started this process.
+fn notify(state: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(state) {
+        tracing::warn!(%error, "cannot notify the service manager");
+    }
 }
 
 fn start_logging() {

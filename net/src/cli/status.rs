@@ -2,6 +2,7 @@
 
 pub mod ask;
 
+mod stream;
 mod table;
 
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ pub struct Arguments {
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let report = ask_cluster(arguments.door.address(), arguments.door.password()).map_err(failure)?;
+    let report = ask_cluster(&arguments.door).map_err(failure)?;
     let text = if arguments.json {
         serde_json::to_string(&report).map_err(|error| Failure::new(Exit::Failed, error))?
     } else {
@@ -64,20 +65,20 @@ pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
     })
 }
 
-/// Asks the node at `address`, then at the same time all the nodes it knows, and puts the answers together.
-pub(super) fn ask_cluster(address: &str, password: Option<&str>) -> Result<Report, AskError> {
-    let mut report = ask_node(&mut Asker::connect(address, password, TIMEOUT)?)?;
+/// Asks one node, then at the same time all the nodes it knows, and puts the answers together.
+pub(super) fn ask_cluster(door: &Door) -> Result<Report, AskError> {
+    let mut report = ask_node(&mut door.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
         if node.id == own && !is_reachable(&node.address) {
-            address.clone_into(&mut node.address);
+            door.address().clone_into(&mut node.address);
         }
     }
     let others: Vec<(u16, String)> =
         report.nodes.iter().filter(|node| node.id != own).map(|node| (node.id, node.address.clone())).collect();
     let answers: BTreeMap<u16, Answer> = std::thread::scope(|scope| {
         let asked: Vec<_> =
-            others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, password)))).collect();
+            others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, door)))).collect();
         let joined = asked
             .into_iter()
             .map(|(id, thread)| (id, thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()))));
@@ -86,8 +87,8 @@ pub(super) fn ask_cluster(address: &str, password: Option<&str>) -> Result<Repor
     Ok(report.join(&answers))
 }
 
-fn ask_other(id: u16, address: &str, password: Option<&str>) -> Answer {
-    let asked = Asker::connect(address, password, TIMEOUT).and_then(|mut asker| ask_node(&mut asker));
+fn ask_other(id: u16, address: &str, door: &Door) -> Answer {
+    let asked = door.open_at(address, TIMEOUT).and_then(|mut asker| ask_node(&mut asker));
     match asked {
         Ok(report) if report.node == id => Ok(report),
         Ok(report) => Err(format!("{address}: node {} of cluster {} answers there", report.node, report.cluster)),

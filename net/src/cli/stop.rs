@@ -72,7 +72,7 @@ pub(super) fn run(Arguments { cluster, timeout, door }: &Arguments) -> Result<Ex
 
 fn check(address: &str, door: &Door, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
     let refused = |text: String| AskError::Refused { address: address.to_owned(), text };
-    let mut asker = Asker::connect(address, door.password(), ANSWER_WITHIN)?;
+    let mut asker = door.open_at(address, ANSWER_WITHIN)?;
     let report = ask_node(&mut asker)?;
     if (&*report.cluster, report.node) != (cluster, node) {
         return Err(refused(format!("this address belongs to node {} of cluster {}", report.node, report.cluster)));

@@ -13,8 +13,8 @@ use thiserror::Error;
 use super::copies::Keeper;
 use super::once::Sessions;
 use super::{
-    ClientOptions, Completion, ConnectError, CopyCounts, CopyOptions, Outcome, Submission, SubmitError, Ticket, Token,
-    UnknownCause, now, polling,
+    ClientOptions, Completion, ConnectError, CopyCounts, CopyOptions, Outcome, Security, Submission, SubmitError,
+    Ticket, Token, UnknownCause, now, polling,
 };
 use crate::wire::{Level, RefusalCode};
 
@@ -135,7 +135,15 @@ impl Client {
     /// # Errors
     /// As [`polling::Client::connect`].
     pub fn connect(options: ClientOptions) -> Result<Self, ConnectError> {
-        Ok(Self { inner: polling::Client::connect(options)?, sessions: Sessions::new(), keeper: None })
+        Self::connect_with(options, &Security::default())
+    }
+
+    /// Connects with TLS or as a named user.
+    ///
+    /// # Errors
+    /// As [`polling::Client::connect`].
+    pub fn connect_with(options: ClientOptions, security: &Security) -> Result<Self, ConnectError> {
+        Ok(Self { inner: polling::Client::connect_with(options, security)?, sessions: Sessions::new(), keeper: None })
     }
 
     /// Keeps copies of what is read from now on, and answers with them for as long as they are right: a read that finds one asks nobody. It

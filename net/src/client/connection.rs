@@ -14,6 +14,7 @@ use quorate_engine::time::Instant;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::door::Door;
+use super::security::Tunnel;
 use super::{ClientOptions, Cluster, ConnectError};
 use crate::wire::{Body, Frame, FrameReader, Hello, RefusalCode, RejectCode, Stage, Welcome};
 
@@ -39,6 +40,8 @@ pub(super) struct Connection {
     heard: Instant,
     reader: FrameReader,
     input: Box<[u8]>,
+    tunnel: Option<Box<Tunnel>>,
+    /// As it goes to the socket.
     output: Vec<u8>,
     /// Bytes at the front of `output` that are sent.
     sent: usize,
@@ -80,8 +83,12 @@ impl Connection {
             Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => (),
             Err(error) => return Err(unreachable(error)),
         }
+        let tunnel = if domain == Domain::UNIX { Ok(None) } else { door.security.begin(&door.name) };
+        let mut tunnel =
+            tunnel.map_err(|source| ConnectError::Tls { address: door.name.clone(), source })?.map(Box::new);
         let mut output = Vec::new();
-        Hello::client(&options.cluster, options.password.as_bytes()).encode(&mut output);
+        let hello = Hello::client(&options.cluster, options.password.as_bytes());
+        hello.encode(tunnel.as_mut().map_or(&mut output, |tunnel| &mut tunnel.plain));
         Ok(Self {
             name: door.name.clone(),
             socket,
@@ -92,6 +99,7 @@ impl Connection {
             heard: now,
             reader: FrameReader::new(Stage::Answering, options.limits),
             input: vec![0; INPUT_BYTES].into_boxed_slice(),
+            tunnel,
             output,
             sent: 0,
         })
@@ -140,23 +148,29 @@ impl Connection {
 
     /// Whether requests can be written: the connection stands, and less is queued than may be.
     pub(super) fn has_room(&self) -> bool {
-        self.phase == Phase::Up && self.output.len() - self.sent < OUTPUT_BYTES_MAX
+        let plain_len = self.tunnel.as_ref().map_or(0, |tunnel| tunnel.plain.len());
+        self.phase == Phase::Up && plain_len + self.output.len() - self.sent < OUTPUT_BYTES_MAX
     }
 
     /// Where to write requests, if there is room.
     pub(super) fn output(&mut self) -> Option<&mut Vec<u8>> {
-        self.has_room().then_some(&mut self.output)
+        self.has_room().then(|| self.tunnel.as_mut().map_or(&mut self.output, |tunnel| &mut tunnel.plain))
     }
 
     /// Whether output waits for the system to take it.
     pub(super) fn wants_write(&self) -> bool {
-        self.phase == Phase::Opening || self.sent < self.output.len()
+        self.phase == Phase::Opening
+            || self.sent < self.output.len()
+            || self.tunnel.as_deref().is_some_and(Tunnel::has_output)
     }
 
     /// Hands over what is queued, as far as the system takes it.
     pub(super) fn flush(&mut self) -> Result<(), ConnectError> {
         if self.phase == Phase::Opening {
             return Ok(());
+        }
+        if let Some(tunnel) = &mut self.tunnel {
+            tunnel.encrypt(&mut self.output);
         }
         while self.sent < self.output.len() {
             match self.socket.write(&self.output[self.sent..]) {
@@ -196,7 +210,10 @@ impl Connection {
                 Err(error) => return Err(self.unreachable(error)),
             };
             (self.unanswered, self.heard) = (None, now);
-            let mut frames = self.reader.frames(&self.input[..count]);
+            let bytes = &self.input[..count];
+            let bytes = self.tunnel.as_mut().map_or(Ok(bytes), |tunnel| tunnel.decrypt(bytes, &mut self.output));
+            let bytes = bytes.map_err(|source| ConnectError::Tls { address: self.name.clone(), source })?;
+            let mut frames = self.reader.frames(bytes);
             while let Some(frame) = frames.next() {
                 let frame = frame.map_err(|source| ConnectError::Wire { address: self.name.clone(), source })?;
                 match frame.body {

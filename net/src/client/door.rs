@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_engine::time::Instant;
 use socket2::SockAddr;
 
-use super::{Backoff, ConnectError};
+use super::{Backoff, ConnectError, Security};
 
 /// What any attempt may take: two round trips to the other side of the world.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
@@ -18,6 +18,7 @@ pub(super) struct Door {
     /// As it was given, for messages.
     pub(super) name: String,
     pub(super) address: SockAddr,
+    pub(super) security: Security,
 }
 
 /// Which door comes next, and when.
@@ -34,11 +35,15 @@ pub(super) struct Doors {
 
 impl Doors {
     /// Resolves all addresses: a name may stand for several.
-    pub(super) fn resolve(addresses: &[String]) -> Result<Self, ConnectError> {
+    pub(super) fn resolve(addresses: &[String], security: &Security) -> Result<Self, ConnectError> {
         let mut doors = Vec::new();
         for name in addresses {
             let resolved = resolve(name).map_err(|source| ConnectError::Resolve { address: name.clone(), source })?;
-            doors.extend(resolved.into_iter().map(|address| Door { name: name.clone(), address }));
+            doors.extend(resolved.into_iter().map(|address| Door {
+                name: name.clone(),
+                address,
+                security: security.clone(),
+            }));
         }
         if doors.is_empty() {
             return Err(ConnectError::NoAddress);
@@ -49,6 +54,11 @@ impl Doors {
     /// Returns the TCP address that `name` is or was resolved to. Never asks the name service.
     pub(super) fn socket_address(&self, name: &str) -> Option<SocketAddr> {
         name.parse().ok().or_else(|| self.doors.iter().find(|door| door.name == name)?.address.as_socket())
+    }
+
+    /// Returns `address`, a port of the node that advertises itself as `name`.
+    pub(super) fn direct(&self, name: &str, address: SocketAddr) -> Door {
+        Door { name: name.to_owned(), address: address.into(), security: self.doors[0].security.clone() }
     }
 
     /// Whether the address in use is `name`.
@@ -123,7 +133,7 @@ mod tests {
 
     #[test]
     fn every_door_is_tried_once_before_the_first_pause() {
-        let mut doors = Doors::resolve(&["127.0.0.1:1".into(), "unix:/tmp/x".into()]).unwrap();
+        let mut doors = Doors::resolve(&["127.0.0.1:1".into(), "unix:/tmp/x".into()], &Security::default()).unwrap();
         let (now, backoff) = (Instant(5), Backoff::default());
         assert_eq!(doors.due(now).unwrap().name, "127.0.0.1:1");
         doors.record_end(now, lost(), &backoff);
@@ -137,7 +147,7 @@ mod tests {
 
     #[test]
     fn an_address_without_a_port_is_refused_by_name() {
-        let error = Doors::resolve(&["localhost".into()]).unwrap_err();
+        let error = Doors::resolve(&["localhost".into()], &Security::default()).unwrap_err();
         assert!(error.to_string().starts_with("localhost: cannot resolve"), "{error}");
     }
 }

@@ -15,7 +15,9 @@ use super::lanes::Link;
 use super::routes::{QUERY_NUMBER, Routes};
 use super::verdict::Verdict;
 use super::window::{Completions, Window};
-use super::{Backoff, ClientOptions, Cluster, Completion, ConnectError, Submission, SubmitError, Ticket, now};
+use super::{
+    Backoff, ClientOptions, Cluster, Completion, ConnectError, Security, Submission, SubmitError, Ticket, now,
+};
 
 /// A client driven by its caller.
 ///
@@ -64,9 +66,20 @@ impl Client {
     /// # Errors
     /// The options cannot be used, or a name has no address.
     pub fn start(options: ClientOptions) -> Result<Self, ConnectError> {
+        Self::start_with(options, &Security::default())
+    }
+
+    /// As [`Client::start`], with TLS or as a named user.
+    ///
+    /// # Errors
+    /// As [`Client::start`].
+    pub fn start_with(mut options: ClientOptions, security: &Security) -> Result<Self, ConnectError> {
+        if let Some(user) = security.user() {
+            options.password = crate::wire::join_login(user, &options.password);
+        }
         options.check()?;
         Ok(Self {
-            doors: Doors::resolve(&options.addresses)?,
+            doors: Doors::resolve(&options.addresses, security)?,
             connection: None,
             cluster: None,
             map: None,
@@ -85,7 +98,15 @@ impl Client {
     /// As [`Client::start`]. What trying again cannot help, such as a wrong password, is returned at once; when the time
     /// is up, the end of the last attempt.
     pub fn connect(options: ClientOptions) -> Result<Self, ConnectError> {
-        let mut client = Self::start(options)?;
+        Self::connect_with(options, &Security::default())
+    }
+
+    /// As [`Client::connect`], with TLS or as a named user.
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub fn connect_with(options: ClientOptions, security: &Security) -> Result<Self, ConnectError> {
+        let mut client = Self::start_with(options, security)?;
         let deadline = now().saturating_add(client.options.connect_timeout);
         while !client.is_connected() {
             client.poll(|_| ());

@@ -5,7 +5,6 @@
 //! # Bounds
 //! At most [`LINKS_MAX`] connections. The map is requested at most once per [`SUSPECT_AFTER`].
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_engine::ids::{GroupId, NodeId};
@@ -55,7 +54,7 @@ pub(super) struct Routes {
 #[derive(Debug)]
 pub(super) struct Target {
     node: NodeId,
-    address: SocketAddr,
+    door: Door,
     /// Whether the map names it.
     is_leader: bool,
     connection: Option<Connection>,
@@ -128,12 +127,15 @@ impl Routes {
         let (_, name) = cluster.addresses.iter().find(|(other, _)| *other == node)?;
         let mut address = doors.socket_address(name)?;
         address.set_port(address.port().checked_add(1)?.checked_add(cpu.0)?);
-        let position = self.targets.iter().position(|target| (target.node, target.address) == (node, address));
+        let position = self
+            .targets
+            .iter()
+            .position(|target| (target.node, target.door.address.as_socket()) == (node, Some(address)));
         if position.is_none() && self.targets.len() < LINKS_MAX {
             let (connection, never) = (None, Instant(0));
             self.targets.push(Target {
                 node,
-                address,
+                door: doors.direct(name, address),
                 is_leader: true,
                 connection,
                 connect_at: never,
@@ -169,8 +171,7 @@ impl Routes {
         let link = *self.by_group.get(group.0 as usize)?;
         let target = self.target(link)?;
         if target.connection.is_none() && now >= target.connect_at {
-            let door = Door { name: target.address.to_string(), address: target.address.into() };
-            target.connection = Connection::open(&door, options, options.connect_timeout, now).ok();
+            target.connection = Connection::open(&target.door, options, options.connect_timeout, now).ok();
             target.connect_at = now.saturating_add(RECONNECT_AFTER);
         }
         if !lanes.is_busy(link) {

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::error::{ConfigError, Conflict, Origin, Problem};
 use super::keys::{ENTRY_OVERHEAD, Fallback, KEYS, Key, KeyId, LOG_SHARE, PEERS, SECTIONS};
+use super::security::{self, Protection};
 use super::types::{DatabaseAddress, Door, Endpoint};
 use super::value::Value;
 use super::{Config, PeerEntries};
@@ -20,6 +21,7 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
     check_sizes(config, &mut errors);
     check_core(config, &mut errors);
     check_sink(config, &mut errors);
+    security::check(config, &mut errors);
     errors
 }
 
@@ -272,6 +274,7 @@ fn check_doors(config: &Config, errors: &mut Vec<ConfigError>) {
         match own.door {
             // It knows no passwords.
             Door::Admin => push(errors, own.origin.clone(), Conflict::AdminUnprotected { address }),
+            Door::Peer if Protection::of(config).authenticates_peers() => {}
             door if !has_password => push(errors, own.origin.clone(), Conflict::Unprotected { door, address }),
             _ => {}
         }

@@ -380,6 +380,22 @@ pub enum Conflict {
         /// What it would need to say.
         room_bytes_min: u64,
     },
+    /// A key that has no effect without another.
+    #[error("`{key}` is set but `{needed}` is not; set both, or neither")]
+    #[non_exhaustive]
+    Requires {
+        /// The key that is set.
+        key: String,
+        /// The key that is missing.
+        needed: String,
+    },
+    /// A cluster secret that could be guessed.
+    #[error("`cluster.secret` is shorter than {bytes_min} bytes; generate one with `openssl rand -hex 32`")]
+    #[non_exhaustive]
+    ShortSecret {
+        /// The least length.
+        bytes_min: usize,
+    },
 }
 
 /// What was probably meant by an unknown key.

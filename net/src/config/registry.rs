@@ -17,8 +17,16 @@ pub(super) static NAMED: &[&Key] = &[
     &BALANCE_COOL_DOWN,
     &BALANCE_SPLIT,
     &CLIENTS_ORDERED,
+    &CLIENTS_SLOWLOG_AFTER,
+    &CLUSTER_SECRET,
+    &CLUSTER_SECRET_REQUIRED,
     &NODE_SAVE_ON_STOP,
     &NODE_ZONE,
+    &TLS_CERT,
+    &TLS_KEY,
+    &TLS_CA,
+    &TLS_CLIENTS,
+    &TLS_PEERS,
 ];
 
 pub(crate) static BALANCE_AUTO: Key = named(
@@ -56,6 +64,27 @@ pub(crate) static CLIENTS_ORDERED: Key = named(
     "whether RESP connections start with CLIENT ORDERED ON, which runs pipelined commands one at a time",
 );
 
+pub(super) static CLIENTS_SLOWLOG_AFTER: Key = named(
+    ("clients", "slowlog_after"),
+    Kind::Span { min: Duration::from_micros(1), max: Duration::from_secs(3600) },
+    Fallback::Text("10 ms"),
+    "requests that take this long, from receipt to reply, are recorded for SLOWLOG GET",
+);
+
+pub(super) static CLUSTER_SECRET: Key = named(
+    ("cluster", "secret"),
+    Kind::Secret { bytes_max: 512 },
+    Fallback::Absent("no shared secret"),
+    "a shared secret of at least 16 bytes that nodes prove to each other; it authenticates, but does not encrypt",
+);
+
+pub(super) static CLUSTER_SECRET_REQUIRED: Key = named(
+    ("cluster", "secret_required"),
+    Kind::Flag,
+    Fallback::Text("true"),
+    "whether nodes without cluster.secret are refused; set it to false while adding or changing the secret node by node",
+);
+
 pub(crate) static NODE_SAVE_ON_STOP: Key = named(
     ("node", "save_on_stop"),
     Kind::Flag,
@@ -68,6 +97,40 @@ pub(crate) static NODE_ZONE: Key = named(
     Kind::Name { len_max: 64 },
     Fallback::Absent("no zone"),
     "the failure domain of this node, such as a data center; QUORUM.SET with W LOCAL or W EACH needs one on every node",
+);
+
+const FILE: Kind = Kind::Path { bytes_max: 4096 };
+const TLS_MODE: Kind = Kind::Choice { words: &["required", "optional", "off"], later: &[] };
+
+pub(super) static TLS_CERT: Key = named(
+    ("tls", "cert"),
+    FILE,
+    Fallback::Absent("no TLS"),
+    "PEM file with this node's certificate and any intermediates; `quorate cert create` makes one",
+);
+
+pub(super) static TLS_KEY: Key =
+    named(("tls", "key"), FILE, Fallback::Absent("no TLS"), "PEM file with the private key of tls.cert");
+
+pub(super) static TLS_CA: Key = named(
+    ("tls", "ca"),
+    FILE,
+    Fallback::Absent("no TLS"),
+    "PEM file with the certificate authorities that sign the certificates of nodes",
+);
+
+pub(super) static TLS_CLIENTS: Key = named(
+    ("tls", "clients"),
+    TLS_MODE,
+    Fallback::Text("required"),
+    "TLS on the RESP, native and admin ports once tls.cert is set; optional also accepts plaintext on the same ports",
+);
+
+pub(super) static TLS_PEERS: Key = named(
+    ("tls", "peers"),
+    TLS_MODE,
+    Fallback::Text("required"),
+    "mutual TLS between nodes once tls.cert is set; use optional while turning it on node by node",
 );
 
 /// Defines a key that is identified by its name alone. Its `id` is a placeholder and must not leave the crate.

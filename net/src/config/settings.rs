@@ -17,6 +17,7 @@ use quorate_engine::wal;
 use super::check::{core_nodes, door_key, port_beside, write_quorum};
 use super::error::Origin;
 use super::keys::{Key, KeyId, KeyPath};
+use super::security::Protection;
 use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Poll, Secret, SinkMode};
 use super::value::Value;
@@ -29,6 +30,7 @@ pub struct Settings {
     node: NodeSettings,
     listen: ListenSettings,
     security: SecuritySettings,
+    protection: Protection,
     limits: Limits,
     replication: ReplicationSettings,
     reads_any: Vec<String>,
@@ -210,6 +212,7 @@ impl Settings {
             node: node(config),
             listen,
             security: security(config),
+            protection: Protection::of(config),
             limits: limits(config),
             replication: ReplicationSettings {
                 window_bytes: size(config, KeyId::WindowBytes),
@@ -236,6 +239,15 @@ impl Settings {
     /// Returns the value of a key of the [`registry`]; `None` if it is unset and has no default.
     pub(crate) fn named(&self, key: &Key) -> Option<&Value> {
         self.named.get(&key.path())
+    }
+
+    pub(crate) fn slowlog_after(&self) -> Duration {
+        if let Some(Value::Span(span)) = self.named(&registry::CLIENTS_SLOWLOG_AFTER) { *span } else { Duration::MAX }
+    }
+
+    /// Returns `[tls]` and `cluster.secret`.
+    pub(crate) fn protection(&self) -> &Protection {
+        &self.protection
     }
 
     /// Whether RESP connections start with `CLIENT ORDERED ON`.
@@ -439,8 +451,8 @@ impl fmt::Display for Note {
             ),
             Self::PeerDoorOpen { address } => write!(
                 f,
-                "listen.peer {address} can be reached from other machines and the password protects only client \
-                 ports; keep this port inside a trusted network"
+                "listen.peer {address} can be reached from other machines and anyone who reaches it can act as a \
+                 node; require [tls] or cluster.secret, or keep this port inside a trusted network"
             ),
         }
     }
@@ -606,7 +618,7 @@ fn notes(settings: &Settings) -> Vec<Note> {
         notes.push(Note::EvenReplicas { replicas });
     }
     let address = settings.listen().peer;
-    if !address.ip().is_loopback() {
+    if !address.ip().is_loopback() && !settings.protection.authenticates_peers() {
         notes.push(Note::PeerDoorOpen { address });
     }
     notes

@@ -1,8 +1,10 @@
 //! The state of a CPU's groups, as reported to other threads.
 
-use quorate_engine::GroupStatus;
+use std::collections::BTreeMap;
+
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::machine::events::EventCounts;
+use quorate_engine::{GroupState, GroupStatus};
 
 /// What a CPU says of itself.
 #[derive(Debug)]
@@ -16,6 +18,26 @@ pub(crate) struct Census {
     /// Of the delay buffers in the groups it leads.
     pub(crate) events: EventCounts,
     pub(crate) versions: quorate_engine::versions::Stats,
+}
+
+impl Census {
+    /// Returns the groups that `node`, which has taken the census, leads and serves.
+    pub(crate) fn led(&self, node: NodeId) -> impl Iterator<Item = &GroupStatus> {
+        let held = self.groups.iter().filter_map(|group| group.held.as_ref());
+        held.filter(move |status| status.leader == node && status.state == GroupState::Serving)
+    }
+}
+
+/// Returns the most entries that each follower is behind `leader` in the groups `led`.
+pub(crate) fn replica_lags<'a>(led: impl Iterator<Item = &'a GroupStatus>, leader: NodeId) -> BTreeMap<NodeId, u64> {
+    let mut lags = BTreeMap::new();
+    for status in led {
+        for member in status.members.iter().filter(|member| member.node != leader) {
+            let lag = lags.entry(member.node).or_default();
+            *lag = status.last.0.saturating_sub(member.matched.0).max(*lag);
+        }
+    }
+    lags
 }
 
 /// A group, as one node sees it.

@@ -5,6 +5,7 @@ use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
 use super::facts::Facts;
 use super::members::Members;
 use crate::resp::session::Password;
+use crate::transport::{ConnId, Outbox};
 use crate::wire::{AddressList, Hello, RejectCode, Role, Welcome};
 
 /// What a listener is for.
@@ -125,6 +126,14 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
         return Some((RejectCode::WrongSettings, [hello.fingerprint, facts.fingerprint], text));
     }
     None
+}
+
+/// Rejects a node whose certificate was issued for another one.
+pub(crate) fn check_certificate(outbox: &Outbox, conn: ConnId, hello: &Hello<'_>) -> Option<Objection> {
+    (hello.role != Role::Client && !outbox.permits(conn, hello.node)).then(|| {
+        let text = format!("the certificate is not that of node {}; give each node its own", hello.node);
+        (RejectCode::UnknownNode, [u64::from(hello.node.0), 0], text)
+    })
 }
 
 /// Rejects a native client that does not present `password`, the node's current password for all client ports.

@@ -143,7 +143,10 @@ impl Control {
             }
             FromCore::Operated { to, number, outcome } => self.hear_outcome(to, number, outcome),
             FromCore::Unwelcome(why) => self.hear_unwelcome(why),
-            FromCore::Roster { version, doors, removed, upgrade, quorums } => {
+            FromCore::Roster { version, doors, removed, upgrade, quorums, users } => {
+                if let Some((index, rules)) = users {
+                    self.hear_users(index, &rules);
+                }
                 if let Some((index, policy)) = quorums {
                     self.record_quorum_policy(index, policy);
                 }

@@ -13,6 +13,7 @@ use quorate_engine::time::Instant;
 
 use super::Control;
 use super::standing::Part;
+use super::users::rules_of;
 use super::visitors::Visitor;
 use super::words::{FromCore, LogStanding, ToCore, encode};
 use crate::transport::ConnId;
@@ -31,6 +32,7 @@ impl Control {
         self.suspend_if_store_failed();
         // First, so that a node knows the version of a new cluster before it serves any group.
         self.advance_upgrade();
+        self.send_changed_users();
         let Part::Core(core, _) = &mut self.part else { return };
         let mut outputs: Vec<CoreOutput> = core.drain_outputs().collect();
         // A node learns its groups before its incarnation, or it would look ready with nothing to copy.
@@ -169,7 +171,8 @@ pub(super) fn roster_words(state: &State) -> FromCore {
     let (roster, upgrade) = (state.roster(), Some((state.journal().next(), state.upgrade_status())));
     let removed = roster.removed().iter().copied().collect();
     let quorums = state.quorum_policy().map(|policy| (state.journal().next(), policy));
-    FromCore::Roster { version: roster.version(), doors: roster.doors().clone(), removed, upgrade, quorums }
+    let users = Some((state.journal().next(), rules_of(state)));
+    FromCore::Roster { version: roster.version(), doors: roster.doors().clone(), removed, upgrade, quorums, users }
 }
 
 /// Returns what tells of all events from this index on.

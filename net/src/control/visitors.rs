@@ -40,9 +40,12 @@ pub(super) struct Visitor {
 }
 
 impl Control {
-    pub(super) fn close_silent_visitors(&mut self) {
+    pub(super) fn close_late_handshakes(&mut self) {
         let is_late = |visitor: &&Visitor| visitor.node.is_none() && self.now.since(visitor.came_at) > GREETING_MAX;
-        let late: Vec<ConnId> = self.visitors.iter().filter(is_late).map(|visitor| visitor.conn).collect();
+        let dialled = self.links.iter().filter(|link| self.now.since(link.retry_at) > GREETING_MAX);
+        let dialled = dialled.filter_map(|link| link.conn()).filter(|conn| self.outbox.is_handshaking(*conn));
+        let late: Vec<ConnId> =
+            self.visitors.iter().filter(is_late).map(|visitor| visitor.conn).chain(dialled).collect();
         late.into_iter().for_each(|conn| self.outbox.close(conn, Close::Now));
     }
 
@@ -89,6 +92,7 @@ impl Control {
             (Body::Hello(hello), None) => {
                 if let Some((code, [theirs, ours], text)) =
                     greeting::objection(&self.facts, &self.members, &hello, DoorKind::Control)
+                        .or_else(|| greeting::check_certificate(&self.outbox, conn, &hello))
                         .or_else(|| self.upgrade.take_objection(hello.node))
                 {
                     self.reject(conn, &Reject { code, theirs, ours, text: &text });

@@ -141,6 +141,9 @@ pub(super) enum FromCore {
         /// N, R, W and zones, with the same index. Absent below version 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         quorums: Option<(u64, QuorumPolicy)>,
+        /// The name and rules of each user, as of the same index.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        users: Option<(u64, Vec<(String, String)>)>,
     },
     /// What is known about a group.
     News {

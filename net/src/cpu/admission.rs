@@ -1,6 +1,6 @@
 //! Accepts connections. Refuses clients before they use up the file descriptors that peers, the disk and health checks need.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_engine::time::Instant;
@@ -9,8 +9,9 @@ use super::conns::Conn;
 use super::front::Front;
 use super::native::{Native, Party};
 use super::shard::Scope;
+use crate::config::Door;
 use crate::context::greeting::DoorKind;
-use crate::transport::{Close, ConnId, ListenerId, PeerAddr};
+use crate::transport::{Close, ConnId, Layer, ListenerId, PeerAddr};
 use crate::wire::{FrameReader, Reject, RejectCode, Stage};
 
 /// Time to send the error. A graceful close would hold the descriptor until the client closes too.
@@ -25,9 +26,9 @@ const RESERVED_FOR_NODES: usize = 48;
 pub(super) struct Admission {
     listeners: Vec<(ListenerId, DoorKind, Scope)>,
     connections_max: usize,
-    /// Native connections that have to finish their handshake, and by when.
+    /// Connections that have to finish their handshake, and by when.
     handshakes: VecDeque<(Instant, ConnId)>,
-    admitted: BTreeSet<u64>,
+    admitted: BTreeMap<ConnId, PeerAddr>,
     /// Refused connections and when to close them; `None` until a turn has passed that sends the error.
     refused: VecDeque<(Option<Instant>, ConnId)>,
 }
@@ -41,6 +42,14 @@ impl Admission {
         self.listeners.push((listener, kind, scope));
     }
 
+    pub(super) fn address_of(&self, client: ConnId) -> Option<PeerAddr> {
+        self.admitted.get(&client).copied()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.handshakes.front().map(|(until, _)| *until)
+    }
+
     pub(super) fn has_refused(&self) -> bool {
         !self.refused.is_empty()
     }
@@ -52,7 +61,7 @@ impl Front {
             return self.outbox.close(conn, Close::Now);
         };
         let is_full = self.outbox.connection_count() + RESERVED_FOR_NODES > self.admission.connections_max;
-        if door != DoorKind::Peer && (is_full || !self.try_admit(conn)) {
+        if door != DoorKind::Peer && (is_full || !self.try_admit(conn, peer)) {
             return self.refuse_client(conn, door);
         }
         match door {
@@ -62,29 +71,45 @@ impl Front {
             DoorKind::Native | DoorKind::Peer => {
                 let reader = FrameReader::new(Stage::Greeting, self.facts.body_limits());
                 let native = Native::new(reader, Party::Stranger { door });
-                self.admission.handshakes.push_back((self.now.saturating_add(HANDSHAKE_TIMEOUT), conn));
                 self.conns.insert(conn, Conn::Native(Box::new(native)));
             }
             DoorKind::Control => self.outbox.close(conn, Close::Now),
+        }
+        let listener = match door {
+            DoorKind::Resp => Door::Resp,
+            DoorKind::Native => Door::Native,
+            DoorKind::Peer | DoorKind::Control => Door::Peer,
+        };
+        let layer = self.shared.security.accept(listener, peer);
+        if layer.is_some() || door != DoorKind::Resp {
+            self.begin_handshake(conn, layer);
+        }
+    }
+
+    pub(super) fn begin_handshake(&mut self, conn: ConnId, layer: Option<Box<dyn Layer>>) {
+        self.admission.handshakes.push_back((self.now.saturating_add(HANDSHAKE_TIMEOUT), conn));
+        if let Some(layer) = layer {
+            self.outbox.add_layer(conn, layer);
         }
     }
 
     pub(super) fn close_late_handshakes(&mut self, now: Instant) {
         while let Some((_, conn)) = self.admission.handshakes.pop_front_if(|(until, _)| *until <= now) {
-            if self.conns.native_mut(conn).is_some_and(|native| matches!(native.party, Party::Stranger { .. })) {
+            let is_stranger = |native: &mut Native| matches!(native.party, Party::Stranger { .. });
+            if self.outbox.is_handshaking(conn) || self.conns.native_mut(conn).is_some_and(is_stranger) {
                 self.outbox.close(conn, Close::Now);
             }
         }
     }
 
     /// Counts a new client against the node's limit. Returns whether there is room for it.
-    fn try_admit(&mut self, conn: ConnId) -> bool {
-        self.shared.client_slots.try_acquire() && self.admission.admitted.insert(conn.to_u64())
+    fn try_admit(&mut self, conn: ConnId, peer: PeerAddr) -> bool {
+        self.shared.client_slots.try_acquire() && self.admission.admitted.insert(conn, peer).is_none()
     }
 
     /// Frees the slot of a closed connection, if it had one.
     pub(super) fn release_slot(&mut self, conn: ConnId) {
-        if self.admission.admitted.remove(&conn.to_u64()) {
+        if self.admission.admitted.remove(&conn).is_some() {
             self.shared.client_slots.release();
         }
     }

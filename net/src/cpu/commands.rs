@@ -5,6 +5,7 @@
 
 mod backup;
 mod events;
+mod monitoring;
 mod ordering;
 mod partitions;
 mod quorums;
@@ -12,6 +13,7 @@ mod shards;
 mod stopping;
 mod transactions;
 mod upgrade;
+pub(super) mod users;
 pub(super) mod versions;
 
 use std::borrow::Cow;
@@ -34,6 +36,7 @@ static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &backup::Backup,
     &events::Events,
+    &monitoring::Monitoring,
     &ordering::Ordering,
     &partitions::Partitions,
     &quorums::Quorums,
@@ -42,6 +45,7 @@ static FAMILIES: &[&dyn Family] = &[
     &stopping::Stopping,
     &transactions::Transactions,
     &super::sink::SinkProgress,
+    &users::Users,
     &versions::VersionVectors,
 ];
 

@@ -92,10 +92,11 @@ impl Front {
             Origin::Settled { group, index } => self.answer_settled(group, index, ending),
             Origin::Loaded { group } => self.loading.note(group, ending),
             Origin::Poll { number } => self.record_poll_answer(number, ending),
-            Origin::Native { conn, number } if self.conns.get(conn).is_none() => {
+            Origin::Native { conn, number, .. } if self.conns.get(conn).is_none() => {
                 self.orphans.note(conn, number, ending);
             }
-            Origin::Native { conn, number } => {
+            Origin::Native { conn, number, stamp } => {
+                self.time_native(conn, stamp);
                 self.orphans.forget(conn, number);
                 self.send_frame(conn, |out| ending.encode(number, out));
             }

@@ -1,5 +1,8 @@
 //! The connections of one CPU, and what each of them speaks.
 
+use std::sync::Arc;
+
+use crate::access::User;
 use crate::transport::ConnId;
 
 use super::native::Native;
@@ -12,6 +15,16 @@ pub(super) enum Conn {
     Resp(Box<Resp>),
     /// A client or node that speaks the native protocol.
     Native(Box<Native>),
+}
+
+impl Conn {
+    /// Returns its user; `None` for `default` and for nodes.
+    pub(super) fn user_mut(&mut self) -> &mut Option<Arc<User>> {
+        match self {
+            Self::Resp(resp) => &mut resp.user,
+            Self::Native(native) => &mut native.user,
+        }
+    }
 }
 
 /// All connections, by the place of their name.

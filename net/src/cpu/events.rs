@@ -59,6 +59,10 @@ pub(super) struct Watchers {
 }
 
 impl Watchers {
+    pub(super) fn contains(&self, conn: ConnId) -> bool {
+        self.all.iter().any(|watcher| watcher.conn == conn)
+    }
+
     /// Whether one of them has not been sent everything yet.
     pub(super) fn has_events_left(&self) -> bool {
         self.has_events_left

@@ -11,6 +11,7 @@ use quorate_engine::message::Message;
 use quorate_engine::router::Router;
 use quorate_engine::time::Instant;
 
+use crate::access::Users;
 use crate::clock;
 use crate::context::Shared;
 use crate::context::facts::Facts;
@@ -39,6 +40,7 @@ use super::quorums::Polls;
 use super::resp::Resp;
 use super::sink::{Awaiting, Loading};
 use super::streams::Readers;
+use super::timing::Timings;
 use super::tracking::Trackers;
 use crate::context::pubsub::Subscriptions;
 
@@ -52,6 +54,8 @@ pub(super) struct Front {
     pub(super) run: Option<ReplicaId>,
     /// Who belongs to the cluster, as far as the core has said.
     pub(super) members: Arc<Members>,
+    pub(super) users: Arc<Users>,
+    pub(super) timings: Timings,
     pub(super) router: Router<Origin>,
     pub(super) watchers: Watchers,
     /// Takeovers of this node that are under way.
@@ -114,6 +118,8 @@ impl Front {
             id,
             peers: Peers::new(&facts, &members),
             members,
+            users: Arc::default(),
+            timings: Timings::new(),
             router: Router::new(facts.node, facts.placement.slots(), limits.request_timeout, limit),
             watchers: Watchers::default(),
             takeovers: BTreeMap::new(),
@@ -300,6 +306,7 @@ impl Front {
     // ---- the end of a turn ----
 
     pub(super) fn end_turn(&mut self) {
+        self.record_timings();
         self.backlog.end_turn(self.router.remote_len());
         self.mailboxes.flush();
     }

@@ -179,6 +179,7 @@ fn quorum(text: &mut String, front: &Front, engine: &Engine) {
     let groups = engine.status();
     let led = groups.iter().filter(|group| group.leader == front.facts.node);
     let serving = led.clone().filter(|group| group.state == GroupState::Serving).count();
+    line(text, format_args!("quorum_partitions:{}", front.facts.placement.slots().partition_count()));
     line(text, format_args!("quorum_replicas:{}", front.quorum_config().replicas()));
     line(text, format_args!("quorum_write_quorum:{}", front.highest_write_quorum()));
     line(text, format_args!("quorum_groups_led_on_this_cpu:{}", led.count()));

@@ -8,6 +8,7 @@
 
 use quorate_engine::ids::GroupId;
 
+use crate::access::needs::{Need, Right};
 use crate::wire::{Audience, Publish};
 
 use super::front::Front;
@@ -34,10 +35,14 @@ impl Front {
         let group = group.to_string();
         let of_event = [KEYEVENT, event.as_bytes()].concat();
         let payload = key.unwrap_or(group.as_bytes());
+        let need = key.map(|key| Need::Key(key, Right::Read));
         if let Some(key) = key {
             let of_key = [KEYSPACE, key].concat();
-            self.deliver(&Publish { audience: Audience::Channel, channel: &of_key, payload: event.as_bytes() });
+            self.deliver_to(
+                need,
+                &Publish { audience: Audience::Channel, channel: &of_key, payload: event.as_bytes() },
+            );
         }
-        self.deliver(&Publish { audience: Audience::Channel, channel: &of_event, payload });
+        self.deliver_to(need, &Publish { audience: Audience::Channel, channel: &of_event, payload });
     }
 }

@@ -40,6 +40,8 @@ pub(crate) enum RecordKind {
     Changes,
     /// A request frame that asks for the state of the groups.
     Status,
+    /// A request frame that asks for `NODE STATS`.
+    Stats,
     /// A publish frame that names what has changed, for clients that keep copies.
     Changed,
     /// What stands here travels beside the ring.
@@ -47,7 +49,8 @@ pub(crate) enum RecordKind {
 }
 
 impl RecordKind {
-    const ALL: [Self; 6] = [Self::Frame, Self::Log, Self::Changes, Self::Status, Self::Changed, Self::Large];
+    const ALL: [Self; 7] =
+        [Self::Frame, Self::Log, Self::Changes, Self::Status, Self::Stats, Self::Changed, Self::Large];
 }
 
 /// The ends of one CPU towards another.

@@ -4,6 +4,7 @@
 //! frames that fit. What is wrong is answered with a `Reject` that says what to do, and the connection is closed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_engine::engine::{Engine, Upcoming};
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
@@ -13,6 +14,7 @@ use quorate_engine::router::Router;
 use quorate_engine::router::leaders::{self, Leader};
 use quorate_engine::versions::Versions;
 
+use crate::access::User;
 use crate::context::facts::Facts;
 use crate::context::greeting::{self, DoorKind, Objection};
 use crate::resp::plan::PlanError;
@@ -27,6 +29,7 @@ use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::origin::Origin;
 use super::peers::Greeted;
+use super::timing::Stamp;
 use super::{Cpu, Task, task_of};
 
 /// One connection.
@@ -35,6 +38,8 @@ pub(super) struct Native {
     /// `None` while its frames are being handled.
     reader: Option<FrameReader>,
     pub(super) party: Party,
+    /// `None` for `default` and for nodes.
+    pub(super) user: Option<Arc<User>>,
     /// Whether it takes no more bytes for now.
     pub(super) is_congested: bool,
 }
@@ -70,7 +75,7 @@ enum Next {
 
 impl Native {
     pub(super) fn new(reader: FrameReader, party: Party) -> Self {
-        Self { reader: Some(reader), party, is_congested: false }
+        Self { reader: Some(reader), party, user: None, is_congested: false }
     }
 
     /// Returns the replica at the other end, if it is a node.
@@ -85,13 +90,16 @@ impl Native {
 impl Front {
     /// Says who this node is to the one it has dialled.
     pub(super) fn greet(&mut self, conn: ConnId) {
-        let facts = std::sync::Arc::clone(&self.facts);
+        if let Some(Party::Dialled { node }) = self.conns.native_mut(conn).map(|native| native.party) {
+            self.begin_handshake(conn, self.shared.security.dial(node));
+        }
+        let facts = Arc::clone(&self.facts);
         let hello = greeting::hello(&facts, Role::Peer, self.run, self.id);
         self.send_frame(conn, |out| hello.encode(out));
     }
 
     fn welcome(&mut self, conn: ConnId, role: Role) {
-        let facts = std::sync::Arc::clone(&self.facts);
+        let facts = Arc::clone(&self.facts);
         let mut addresses = Vec::new();
         if role == Role::Client {
             for (node, at) in self.members.nodes() {
@@ -109,9 +117,10 @@ impl Front {
     }
 
     /// Returns why whoever says `hello` is not let in.
-    fn objection(&self, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
-        let objection = greeting::objection(&self.facts, &self.members, hello, door);
-        objection.or_else(|| greeting::authenticate(hello, *self.shared.password.read())).or_else(|| {
+    fn objection(&self, conn: ConnId, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
+        let objection = greeting::objection(&self.facts, &self.members, hello, door)
+            .or_else(|| greeting::check_certificate(&self.outbox, conn, hello));
+        objection.or_else(|| {
             let text = format!("node {} has not been registered with the consistent core yet", self.facts.node);
             let is_early = hello.role == Role::Peer && self.run.is_none();
             is_early.then_some((RejectCode::NotRegistered, [0; 2], text))
@@ -175,7 +184,11 @@ impl Cpu {
     }
 
     fn handle_frame(&mut self, conn: ConnId, frame: &Frame<'_>) -> Next {
-        let Some(party) = self.front.conns.native_mut(conn).map(|native| native.party) else { return Next::Close };
+        let Some(native) = self.front.conns.native_mut(conn) else { return Next::Close };
+        let (party, user) = (native.party, native.user.clone());
+        if user.is_some_and(|user| self.front.deny_frame(conn, &user, frame)) {
+            return Next::Stay;
+        }
         match (&frame.body, party) {
             (Body::Message(message), Party::Peer { replica }) => {
                 let envelope = quorate_engine::message::Envelope {
@@ -188,11 +201,9 @@ impl Cpu {
                 Next::Stay
             }
             (Body::Request(request), Party::Client) => {
-                self.handle_client_request(
-                    Origin::Native { conn, number: request.head.number },
-                    frame.about.group,
-                    request,
-                );
+                let stamp = Stamp::of(&request.command, self.front.now);
+                let origin = Origin::Native { conn, number: request.head.number, stamp };
+                self.handle_client_request(origin, frame.about.group, request);
                 Next::Stay
             }
             (Body::Request(request), Party::Peer { replica }) => {
@@ -240,9 +251,12 @@ impl Cpu {
     }
 
     fn handle_hello(&mut self, conn: ConnId, hello: &Hello<'_>, door: DoorKind) -> Next {
-        if let Some((code, [theirs, ours], text)) = self.front.objection(hello, door) {
-            self.front.reject(conn, &Reject { code, theirs, ours, text: &text });
-            return Next::Close;
+        match self.front.objection(conn, hello, door).map_or_else(|| self.front.log_in(hello), Err) {
+            Ok(user) => self.front.conns.native_mut(conn).into_iter().for_each(|native| native.user.clone_from(&user)),
+            Err((code, [theirs, ours], text)) => {
+                self.front.reject(conn, &Reject { code, theirs, ours, text: &text });
+                return Next::Close;
+            }
         }
         self.front.welcome(conn, hello.role);
         match hello.role {
@@ -276,7 +290,7 @@ impl Cpu {
         let replica = ReplicaId { node, incarnation };
         self.set_party(conn, Party::Peer { replica });
         self.front.outbox.prefer(conn);
-        let facts = std::sync::Arc::clone(&self.front.facts);
+        let facts = Arc::clone(&self.front.facts);
         let greeted = Greeted { peer: replica, cpu, cpu_count, conn, at: self.front.now };
         let (change, replaced) = self.front.peers.on_greeted(&facts, self.front.id, greeted);
         for old in replaced {
@@ -305,7 +319,8 @@ impl Cpu {
             }
         } else {
             // The peer has checked the feature version, and may hear of a new one before this node does.
-            self.handle_request(Origin::Native { conn, number: request.head.number }, group, request);
+            let origin = Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE };
+            self.handle_request(origin, group, request);
         }
     }
 
@@ -340,7 +355,7 @@ impl Cpu {
             }
             None => {
                 let command = &request.command;
-                if let Origin::Native { conn, number } = origin
+                if let Origin::Native { conn, number, .. } = origin
                     && command.op == Op::Lease
                     && command.patience_ns() > 0
                 {

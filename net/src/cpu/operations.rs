@@ -3,8 +3,9 @@
 //! A CPU checks the words, leaves the operation for the control thread, and writes the reply when the outcome comes back. One that
 //! does not come in time is unknown, if it would have changed something: it may still be carried out.
 
+use quorate_engine::control::keyspace::{self, KeyspaceError, Page};
 use quorate_engine::control::operation::{Left, Loss, Operation, Outcome, Scope};
-use quorate_engine::control::{keyspace, keyspace::KeyspaceError};
+use quorate_engine::control::users;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
@@ -134,6 +135,12 @@ fn operation(id: CommandId, args: Args<'_>, group_count: u32, version: FeatureVe
         };
     }
     let key = text(1).ok_or("ERR keys of the consistent core must be UTF-8")?.to_owned();
+    if users::name_in(&key).is_some() {
+        return Err(String::from("ERR this key holds a user; use the ACL commands"));
+    }
+    if id == CommandId::CoreGet && Page::is_key(&key) {
+        return Err(String::from("ERR this key is reserved; use BACKUP.KEYS"));
+    }
     if id == CommandId::CoreGet {
         return Ok(Operation::Get { key });
     }

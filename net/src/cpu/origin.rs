@@ -2,6 +2,7 @@
 
 use quorate_engine::ids::{CpuId, GroupId, LogIndex};
 
+use super::timing::Stamp;
 use crate::transport::ConnId;
 
 /// A request in flight on this CPU.
@@ -13,7 +14,7 @@ pub(crate) enum Origin {
     /// A RESP connection: part `part` of the request at position `place` of its queue.
     Resp { conn: ConnId, place: u64, part: u32 },
     /// A connection that speaks the native protocol, client or peer, under a number of its own.
-    Native { conn: ConnId, number: u64 },
+    Native { conn: ConnId, number: u64, stamp: Stamp },
     /// An in-process handle.
     Handle { number: u64 },
     /// This CPU, scanning for the first `KEYS` in its queue.

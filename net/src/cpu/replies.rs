@@ -20,6 +20,7 @@ use quorate_engine::router::{Effect, Session};
 use super::ending::{Ending, Failed};
 use super::meta::Meta;
 use super::server::Finish;
+use super::timing::Started;
 use crate::resp::render::QueuedReply;
 use crate::wire::Certainty;
 
@@ -51,6 +52,7 @@ pub(super) struct Read {
 
 /// One reply.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "boxing would allocate for every request")]
 pub(super) enum Reply {
     /// It can leave as soon as it is the first.
     Ready(Vec<u8>),
@@ -81,6 +83,8 @@ pub(super) struct Waiting {
     pub(super) lease: Option<Box<[u8]>>,
     /// By part: the keys that it reads and the client keeps copies of.
     pub(super) kept: Vec<(u32, Vec<Vec<u8>>)>,
+    /// Unless it may block, or is not about data.
+    pub(super) started: Option<Started>,
 }
 
 impl Waiting {
@@ -98,6 +102,7 @@ impl Waiting {
             meta: Meta::Unwanted,
             lease: None,
             kept: Vec::new(),
+            started: None,
         }
     }
 }

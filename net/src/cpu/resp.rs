@@ -15,12 +15,14 @@ mod reads;
 mod submit;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_engine::ids::{EntryId, GroupId, LogIndex};
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::Effect;
 
+use crate::access::User;
 use crate::clock;
 use crate::config::Door;
 use crate::resp::plan::{Context, Part, Plan};
@@ -56,6 +58,8 @@ pub(super) struct Resp {
     handled: usize,
     /// `None` while it handles a request.
     session: Option<Box<Session>>,
+    /// `None` for `default`.
+    pub(super) user: Option<Arc<User>>,
     pub(super) scope: Scope,
     /// On a per-CPU port: the groups of the shard when its latest `SCAN` began.
     pub(super) scan_groups: Vec<GroupId>,
@@ -88,7 +92,7 @@ pub(super) struct Resp {
     pub(super) awaits_versioned: bool,
     reads: QueuedReads,
     /// Whether more input follows the request that is being handled.
-    is_pipelined: bool,
+    pub(super) is_pipelined: bool,
     /// Its share of the input that was read while it was stalled, and whether that reached the end of the stream.
     read_ahead_bytes: usize,
     has_read_to_end: bool,
@@ -126,6 +130,7 @@ impl Front {
             input: Vec::new(),
             handled: 0,
             session: Some(Box::new(session)),
+            user: None,
             scope,
             scan_groups: Vec::new(),
             protocol: Protocol::V2,
@@ -159,6 +164,7 @@ impl Front {
             self.orphans.add(conn, place, resource);
         }
         self.shared.clients.remove(&self.client_number(conn));
+        self.shared.client_users.remove(&self.client_number(conn));
         self.drop_subscriptions(conn, &resp.subscriptions);
         if resp.is_tracking {
             self.stop_tracking(conn);
@@ -235,6 +241,11 @@ impl Front {
     pub(super) fn reply(&mut self, conn: ConnId, place: u64, ending: &Ending<'_>) {
         let Some(resp) = self.conns.resp_mut(conn) else { return };
         let protocol = resp.protocol;
+        if let Some(waiting) = resp.replies.waiting(place)
+            && let Some(started) = &waiting.started
+        {
+            self.timings.push(conn, waiting.effect, started);
+        }
         if resp.replies.is_first(place) {
             match self.outbox.buffer(conn) {
                 Ok(buffer) => {
@@ -258,6 +269,9 @@ impl Front {
         }
         if resp.is_tracking {
             self.note_reads(conn);
+        }
+        if self.timings.is_full() {
+            self.record_timings();
         }
         self.after_replies(conn);
     }
@@ -424,8 +438,12 @@ impl Cpu {
             return Step::Stall;
         }
         let is_trusted = resp.session.as_ref().is_some_and(|session| session.trust() == Trust::Authenticated);
-        let is_queueing = resp.transaction.is_open();
+        let (is_queueing, is_default) = (resp.transaction.is_open(), resp.user.is_none());
+        if let Some(step) = resp.user.clone().and_then(|user| self.deny_request(conn, &user, args)) {
+            return step;
+        }
         if is_trusted
+            && is_default
             && !is_queueing
             && let Some(reply) = self.debug_command(args)
         {
@@ -446,7 +464,8 @@ impl Cpu {
         let said = session.said();
         session.set_queueing(is_queueing);
         let outcome = session.dispatch(args, &mut View::new(&self.front), &mut reply);
-        match session.record().last_command {
+        let answered = session.record().last_command;
+        match answered {
             Some(CommandId::ClientTracking | CommandId::Hello | CommandId::Reset) => {
                 self.change_tracking(conn, session.record().tracking.as_ref());
             }
@@ -454,6 +473,9 @@ impl Cpu {
             _ => {}
         }
         self.front.give_back(conn, session);
+        if let Some(CommandId::Auth | CommandId::Hello | CommandId::Reset) = answered {
+            self.front.follow_login(conn);
+        }
         if !reply.is_empty() {
             self.front.reply_now(conn, |out| out.encoded(&reply));
         }
@@ -464,13 +486,7 @@ impl Cpu {
         match outcome {
             Outcome::Answered => Step::Handled,
             Outcome::Reset => {
-                self.front.unsubscribe_all(conn);
-                self.front.stop_watching(conn);
-                if let Some(resp) = self.front.conns.resp_mut(conn) {
-                    resp.brings = Brings::default();
-                    resp.transaction = TransactionState::default();
-                    resp.is_ordered = self.front.facts.settings.are_clients_ordered();
-                }
+                self.front.reset(conn);
                 Step::Handled
             }
             Outcome::Close => Step::Close,
@@ -540,7 +556,12 @@ impl Cpu {
                 Narrowed::Run(plan, groups) => {
                     let (groups, is_lookup) = (groups.as_deref(), is_lookup(spec.id));
                     let lease = if spec.id == CommandId::LeaseGrant { args.get(1) } else { None };
-                    self.run_plan(conn, Wish { plan, is_wanted, is_tracked, is_lookup, lease, groups }, &parts)
+                    let key = spec.keys.and_then(|keys| args.get(keys.first.into())).unwrap_or_default();
+                    self.run_plan(
+                        conn,
+                        Wish { plan, spec, key, is_wanted, is_tracked, is_lookup, lease, groups },
+                        &parts,
+                    )
                 }
             },
             Err(error) => {
@@ -602,6 +623,9 @@ const OWN_WRITES_MAX: usize = 64;
 #[derive(Clone, Copy)]
 pub(super) struct Wish<'a> {
     plan: Plan,
+    spec: &'static CommandSpec,
+    /// Its first key, for the slow log.
+    key: &'a [u8],
     is_wanted: bool,
     /// Whether copies are kept of what is read.
     is_tracked: bool,
@@ -613,8 +637,8 @@ pub(super) struct Wish<'a> {
 }
 
 impl Wish<'_> {
-    pub(super) fn new(plan: Plan, (is_wanted, is_tracked): (bool, bool)) -> Self {
-        Self { plan, is_wanted, is_tracked, is_lookup: false, lease: None, groups: None }
+    pub(super) fn new(plan: Plan, spec: &'static CommandSpec, (is_wanted, is_tracked): (bool, bool)) -> Self {
+        Self { plan, spec, key: b"", is_wanted, is_tracked, is_lookup: false, lease: None, groups: None }
     }
 }
 
@@ -625,6 +649,9 @@ fn changes_the_connection(args: Args<'_>, protocol: Protocol) -> bool {
     let listens = [&b"subscribe"[..], b"psubscribe", b"ssubscribe", b"lease.watch", b"sm.watch"];
     is(0, b"hello")
         || is(0, b"reset")
+        // These must see a user that the connection has just changed.
+        || is(0, b"auth")
+        || is(0, b"acl")
         || (is(0, b"client") && is(1, b"tracking"))
         || (protocol == Protocol::V2 && listens.into_iter().any(|name| is(0, name)))
 }
@@ -637,6 +664,16 @@ impl Front {
             resp.has_meta = session.record().has_meta;
             resp.reads_here = session.record().reads_here;
             resp.session = Some(session);
+        }
+    }
+
+    fn reset(&mut self, conn: ConnId) {
+        self.unsubscribe_all(conn);
+        self.stop_watching(conn);
+        if let Some(resp) = self.conns.resp_mut(conn) {
+            resp.brings = Brings::default();
+            resp.transaction = TransactionState::default();
+            resp.is_ordered = self.facts.settings.are_clients_ordered();
         }
     }
 

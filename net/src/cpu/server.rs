@@ -140,6 +140,9 @@ impl Cpu {
             | CommandId::SinkResume
             | CommandId::SinkRetry
             | CommandId::SinkStatus => self.front.serve_sink(conn, spec.id),
+            CommandId::AclGetuser | CommandId::AclList | CommandId::AclSetuser => {
+                commands::users::serve(self, conn, spec.name, args);
+            }
             CommandId::Wait => return self.serve_wait(conn, args),
             CommandId::Xrange | CommandId::Xread => self.serve_streams(conn, spec.id, args),
             _ => {
@@ -181,15 +184,16 @@ impl Cpu {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let waiting = Waiting::new(Finish::Status(view), Parts::of(others.len() + 1));
         let place = resp.replies.add(Waiting { pattern: pattern.into(), ..waiting });
-        let mut question = Vec::new();
+        let (mut question, is_stats) = (Vec::new(), view == status::View::Stats);
         Command::new(Op::Count, b"").encode_into(&mut question);
         for (part, cpu) in others.into_iter().enumerate() {
             let part = u32::try_from(part).expect("far fewer CPUs than 2^32");
             let task = Task::new(GroupId(0), Slot(0), &question);
-            self.front.pass_to_cpu(Origin::Resp { conn, place, part }, cpu, RecordKind::Status, &task);
+            let kind = if is_stats { RecordKind::Stats } else { RecordKind::Status };
+            self.front.pass_to_cpu(Origin::Resp { conn, place, part }, cpu, kind, &task);
         }
-        let part = u32::from(self.front.facts.cpu_count) - 1;
-        self.report(Origin::Resp { conn, place, part });
+        let origin = Origin::Resp { conn, place, part: u32::from(self.front.facts.cpu_count) - 1 };
+        if is_stats { self.report_stats(origin) } else { self.report(origin) }
     }
 
     /// Makes a place for a reply that is one answer as it is.
@@ -263,7 +267,10 @@ impl Cpu {
 
     /// Answers with the state of the groups of this CPU.
     pub(super) fn report(&mut self, origin: Origin) {
-        let text = self.local_status();
+        self.answer_text(origin, &self.local_status());
+    }
+
+    pub(super) fn answer_text(&mut self, origin: Origin, text: &str) {
         let mut answer = Vec::new();
         AnswerSink::into(&mut answer).bulk(text.as_bytes());
         self.front.finish(origin, &super::Ending::of_node(&answer));

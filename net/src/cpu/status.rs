@@ -22,6 +22,8 @@ pub(super) enum View {
     Log,
     /// Digests.
     Digest,
+    /// One JSON object of [`Stats`](crate::report::stats::Stats) per CPU.
+    Stats,
 }
 
 impl Cpu {
@@ -160,6 +162,10 @@ fn text_of(answer: &[u8]) -> Option<&[u8]> {
 impl View {
     /// Writes the reply. `pattern`: the number of the one group wanted, or empty for all.
     pub(super) fn write(self, answers: &[Vec<u8>], pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+        if self == Self::Stats {
+            let cpus: Vec<&[u8]> = answers.iter().filter_map(|answer| text_of(answer)).collect();
+            return out.bulk(&[b"[", &cpus.join(&b',')[..], b"]"].concat());
+        }
         // What a node of one CPU says is the reply already.
         if let (Self::Node, [answer]) = (self, answers)
             && let Some(text) = text_of(answer)
@@ -195,7 +201,7 @@ impl View {
                 out.text("digest");
                 out.text(&group.digest);
             }
-            Self::Node | Self::Log => {
+            Self::Node | Self::Log | Self::Stats => {
                 out.map(8);
                 number(out, "group", group.group.into());
                 number(out, "epoch", group.epoch);

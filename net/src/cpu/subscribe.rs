@@ -1,5 +1,6 @@
 //! `SUBSCRIBE` and its family: what a connection listens to, and how a message reaches it.
 
+use crate::access::needs::{self, Need};
 use crate::resp::session::Subscriptions as Tally;
 use crate::resp::table::CommandId;
 use crate::resp::{Args, Encoder};
@@ -142,9 +143,17 @@ impl Front {
 
     /// Brings a message to the subscribers on this CPU.
     pub(super) fn deliver(&mut self, publish: &Publish<'_>) {
+        self.deliver_to(needs::of_message(publish.channel), publish);
+    }
+
+    /// Brings it only to those whose user has `need`.
+    pub(super) fn deliver_to(&mut self, need: Option<Need<'_>>, publish: &Publish<'_>) {
         let Self { subscriptions, conns, outbox, .. } = self;
         subscriptions.reach(publish.audience, publish.channel, |conn, pattern| {
             let Some(resp) = conns.resp_mut(conn) else { return };
+            if resp.user.as_ref().zip(need).is_some_and(|(user, need)| !user.allows(need)) {
+                return;
+            }
             let protocol = resp.protocol;
             match outbox.buffer(conn) {
                 Ok(buffer) => {

@@ -86,6 +86,20 @@ impl TransactionState {
         }
     }
 
+    /// Records that the user may not run a command (I1). Commands that were sent behind a denied `MULTI` are queued
+    /// and never run.
+    pub(super) fn record_denial(&mut self, spec: &CommandSpec, is_pipelined: bool) {
+        match spec.name {
+            "exec" | "discard" => *self = Self::default(),
+            "multi" if is_pipelined => {
+                self.queue.get_or_insert_default();
+                self.fail();
+            }
+            "watch" => self.fail(),
+            _ => self.record_refusal(),
+        }
+    }
+
     fn fail(&mut self) {
         self.failure = Some(if self.is_open() { EXEC_ABORT } else { WATCH_FAILED });
     }
@@ -232,7 +246,7 @@ impl Cpu {
             Action::Run(plan) => {
                 resp.brings.set_request(finished.request_id);
                 let parts = core::mem::take(&mut self.parts);
-                let step = self.run_plan(conn, Wish::new(plan, (is_wanted, finished.is_tracked)), &parts);
+                let step = self.run_plan(conn, Wish::new(plan, spec, (is_wanted, finished.is_tracked)), &parts);
                 debug_assert!(!matches!(step, Step::Stall), "`must_stall` covers every reason to stall");
                 self.parts = parts;
                 return step;

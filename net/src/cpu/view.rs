@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use crate::clock;
-use crate::context::Counters;
+use crate::context::{Counters, slow_log};
 use crate::resp::session::{AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings};
 
 use super::front::Front;
 
-/// Refused logins that are kept, as in Redis.
+/// Refusals that are kept, as in Redis.
 const DENIALS_MAX: usize = 128;
 
 /// What `CONFIG GET` shows in place of the password.
@@ -48,6 +48,22 @@ impl ServerView for View<'_> {
 
     fn set_password(&mut self, password: Option<Password>) {
         *self.front.shared.password.write() = password;
+    }
+
+    fn has_users(&self) -> bool {
+        true
+    }
+
+    fn authenticate(&self, user: &[u8], password: &[u8]) -> bool {
+        self.front.users.authenticate(user, password).is_some()
+    }
+
+    fn is_loading_users(&self) -> bool {
+        self.front.run.is_none()
+    }
+
+    fn user_of(&self, client: u64) -> Option<String> {
+        self.front.shared.client_users.get(&client).map(|user| user.clone())
     }
 
     fn visit_clients(&self, visit: &mut dyn FnMut(&ClientRecord)) {
@@ -101,13 +117,15 @@ impl ServerView for View<'_> {
         visit("port", &settings.listen().resp.port().to_string());
         visit("proto-max-bulk-len", &settings.limits().value_bytes_max.to_string());
         visit("requirepass", password);
+        visit("slowlog-log-slower-than", &self.front.shared.slow_log.threshold_us().to_string());
+        visit("slowlog-max-len", &self.front.shared.slow_log.len_max().to_string());
         visit("timeout", "0");
         visit("cluster-enabled", "yes");
     }
 
     fn change_settings(&mut self, settings: Settings<'_>) -> Result<(), ConfigError> {
         // All or none: what cannot be changed is found before anything is.
-        let mut password = None;
+        let (mut password, mut slow_us, mut slow_len) = (None, None, None);
         for (name, value) in settings {
             let invalid =
                 |expected: &str| ConfigError::Value { name: (*name).to_owned(), expected: expected.to_owned() };
@@ -120,6 +138,14 @@ impl ServerView for View<'_> {
                     return Err(invalid("this is the placeholder from CONFIG GET; give the actual password"));
                 }
                 "requirepass" => password = Some(*value),
+                "slowlog-log-slower-than" => {
+                    slow_us =
+                        Some(number(value).ok_or_else(|| invalid("expected microseconds, or -1 to record nothing"))?);
+                }
+                "slowlog-max-len" => {
+                    let len = number(value).filter(|len| *len <= slow_log::LEN_MAX);
+                    slow_len = Some(len.ok_or_else(|| invalid(&format!("expected 0 to {}", slow_log::LEN_MAX)))?);
+                }
                 "appendonly" | "save" | "databases" | "maxclients" | "maxmemory" | "maxmemory-policy" | "port"
                 | "proto-max-bulk-len" | "timeout" | "cluster-enabled" => {
                     return Err(ConfigError::Immutable { name: (*name).to_owned() });
@@ -127,6 +153,7 @@ impl ServerView for View<'_> {
                 _ => return Err(ConfigError::Unknown { name: (*name).to_owned() }),
             }
         }
+        self.front.shared.slow_log.configure(slow_us, slow_len);
         if let Some(password) = password {
             self.set_password((!password.is_empty()).then(|| Password::new(password)));
         }
@@ -156,6 +183,10 @@ impl ServerView for View<'_> {
     fn forget_denials(&mut self) {
         self.front.shared.denials.lock().clear();
     }
+}
+
+fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Whether Redis would send exactly the key events that are always sent here. Classes for absent data types are harmless.

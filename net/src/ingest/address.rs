@@ -4,10 +4,19 @@
 
 use percent_encoding::percent_decode_str;
 
-use super::Origin;
+use super::{Origin, Source};
+use crate::kafka;
 
 /// Parses the origin argument of `quorate ingest`.
-pub(crate) fn parse_origin(text: &str) -> Result<Origin, &'static str> {
+pub(crate) fn parse_source(text: &str) -> Result<Source, &'static str> {
+    if text.starts_with("kafka") {
+        kafka::Address::parse(text).map(Source::Kafka)
+    } else {
+        parse_origin(text).map(Source::Other)
+    }
+}
+
+fn parse_origin(text: &str) -> Result<Origin, &'static str> {
     if text == "-" {
         return Ok(Origin::Lines);
     }
@@ -41,14 +50,14 @@ fn has_options(path: &str) -> bool {
 }
 
 /// A user name, or a token if there is no password. It has no `Debug`, so that it cannot be logged.
-pub(super) struct Login {
-    pub(super) user: String,
-    pub(super) password: Option<String>,
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: Option<String>,
 }
 
 impl Login {
     /// Splits `[USER[:PASSWORD]@]SERVER`.
-    pub(super) fn split(authority: &str) -> (Option<Self>, &str) {
+    pub(crate) fn split(authority: &str) -> (Option<Self>, &str) {
         let Some((login, server)) = authority.rsplit_once('@') else { return (None, authority) };
         let plain = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let (user, password) = login.split_once(':').map_or((login, None), |(user, password)| (user, Some(password)));
@@ -56,20 +65,21 @@ impl Login {
     }
 
     /// Completes the login of a URL from the variables `PREFIX_USER` and `PREFIX_PASSWORD`.
-    pub(super) fn or_environment(login: Option<Self>, prefix: &str) -> Option<Self> {
+    pub(crate) fn or_environment(login: Option<Self>, prefix: &str) -> Option<Self> {
         let (user, password) = login.map_or((None, None), |login| (Some(login.user), login.password));
         let user = user.or_else(|| variable(&format!("{prefix}_USER")))?;
         Some(Self { user, password: password.or_else(|| variable(&format!("{prefix}_PASSWORD"))) })
     }
 }
 
-pub(super) fn variable(name: &str) -> Option<String> {
+pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 const MQTT_PORT: u16 = 1883;
 const EXPECTED: &str = "invalid origin; expected nats://HOST[:PORT]/STREAM, tls://HOST[:PORT]/STREAM, \
-                        mqtt://HOST[:PORT]/TOPIC or -, with special characters in credentials percent-encoded";
+                        mqtt://HOST[:PORT]/TOPIC, kafka://HOST[:PORT]/TOPIC or -, \
+                        with special characters in credentials percent-encoded";
 
 #[cfg(test)]
 mod tests {

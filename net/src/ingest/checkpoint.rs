@@ -1,4 +1,4 @@
-//! The position in a NATS stream through which every message has been handled.
+//! The position in a NATS stream or a Kafka partition through which every message has been handled.
 //!
 //! The cluster stores it, because the server's own position moves when retention discards messages and goes back when the
 //! store is restored.
@@ -10,7 +10,7 @@
 //! stream that deletes acknowledged messages.
 //!
 //! # Bounds
-//! One update is in flight at a time. The consumer's limit on unacknowledged messages bounds the rest.
+//! One update is in flight at a time. The reader's limit on unacknowledged messages bounds the rest.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,28 @@ use quorate_engine::ids::Slot;
 use super::Position;
 use super::marks::{Mark, Marks};
 
+/// The checkpoints of a feed, by [`Position::partition`].
+pub(super) struct Checkpoints {
+    feed: String,
+    by_partition: BTreeMap<Option<i32>, Checkpoint>,
+}
+
+impl Checkpoints {
+    pub(super) fn new(feed: String) -> Self {
+        Self { feed, by_partition: BTreeMap::new() }
+    }
+
+    pub(super) fn of(&mut self, partition: Option<i32>) -> &mut Checkpoint {
+        self.by_partition.entry(partition).or_insert_with(|| Checkpoint::new(&self.feed, partition))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (Option<i32>, &mut Checkpoint)> {
+        self.by_partition.iter_mut().map(|(partition, checkpoint)| (*partition, checkpoint))
+    }
+}
+
 pub(super) struct Checkpoint {
+    partition: Option<i32>,
     sequence: Mark,
     time: Mark,
     /// Messages above the checkpoint, and whether each has been handled.
@@ -29,14 +50,15 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    pub(super) fn new(stream: &str) -> Self {
-        let (sequence, time) = (Mark::new(stream, "sequence"), Mark::new(stream, "time"));
-        Self { sequence, time, open: BTreeMap::new(), covered: Vec::new() }
+    pub(super) fn new(feed: &str, partition: Option<i32>) -> Self {
+        let owner = partition.map_or_else(|| feed.to_owned(), |partition| format!("{feed}\n{partition}"));
+        let (sequence, time) = (Mark::new(&owner, "sequence"), Mark::new(&owner, "time"));
+        Self { partition, sequence, time, open: BTreeMap::new(), covered: Vec::new() }
     }
 
     pub(super) fn load(&self, marks: &mut Marks<'_>) -> Result<Option<Position>, String> {
         let position = marks.read(&self.sequence)?.zip(marks.read(&self.time)?);
-        Ok(position.map(|(sequence, time_ns)| Position { sequence, time_ns }))
+        Ok(position.map(|(sequence, time_ns)| Position { sequence, time_ns, partition: self.partition }))
     }
 
     pub(super) fn store(&self, marks: &mut Marks<'_>, position: Position) -> Result<(), String> {
@@ -76,8 +98,9 @@ mod tests {
 
     #[test]
     fn the_checkpoint_never_passes_an_unhandled_message() {
-        let mut checkpoint = Checkpoint::new("s");
-        let positions = [(1, 20), (2, 10), (3, 30)].map(|(sequence, time_ns)| Position { sequence, time_ns });
+        let mut checkpoint = Checkpoint::new("s", None);
+        let positions =
+            [(1, 20), (2, 10), (3, 30)].map(|(sequence, time_ns)| Position { sequence, time_ns, partition: None });
         positions.into_iter().for_each(|position| checkpoint.record_received(position));
         checkpoint.record_handled(positions[1]);
         assert_eq!(checkpoint.begin_update(), None);

@@ -150,6 +150,8 @@ fn judge(outcome: Outcome<'_>, since: Instant) -> Result<Verdict, Stall> {
         Outcome::Done { answer, .. } if marks::is_duplicate(answer) || answer == Answer::Nil => Ok(Verdict::Duplicate),
         Outcome::Done { .. } | Outcome::Accepted { .. } | Outcome::Status { .. } => Ok(Verdict::Written),
         Outcome::Refused(refused) => match refused.code {
+            // The message is kept until the user is given the right.
+            _ if refused.text.starts_with("NOPERM") => retry(refused.text.to_owned()),
             RefusalCode::NotBuilt => Ok(Verdict::Unsupported(refused.text.to_owned())),
             RefusalCode::TooLarge | RefusalCode::CrossSlot => Ok(Verdict::Refused(refused.text.to_owned())),
             _ if refused.text.starts_with("SINKREFUSED") => Ok(Verdict::Refused(refused.text.to_owned())),

@@ -64,7 +64,7 @@ pub(super) fn open(mut setup: Setup<'_>, host: &str, port: u16, filter: &str) ->
     thread::spawn(move || session.watch_drops(counters));
     let (source, acknowledge) = (setup.source(), Box::new(move |receipt| handle.acknowledge(receipt)));
     let ended = spawn_reader(setup.events, move || reader.follow(connection));
-    Ok(Link { source, acknowledge, checkpoint: None, ended: Some(ended) })
+    Ok(Link { source, acknowledge, checkpoints: None, ended: Some(ended) })
 }
 
 /// What the threads share.
@@ -239,7 +239,7 @@ impl Reader {
             self.session.state.lock().unacknowledged.insert(self.receipt, publish.pkid);
         }
         let (position, retained) =
-            (Position { sequence: self.receipt, time_ns: 0 }, publish.retain.then_some(self.retained));
+            (Position { sequence: self.receipt, time_ns: 0, partition: None }, publish.retain.then_some(self.retained));
         if !is_wanted {
             let why = format!(
                 "{label}: discarded, because it matches only an earlier subscription; use one --source per filter"

@@ -18,7 +18,7 @@ use async_nats::jetstream::{self, Context, ErrorCode, Message};
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc::{Receiver, UnboundedReceiver, unbounded_channel};
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, Checkpoints};
 use super::marks::{Mark, Marks, short_name};
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Setup, spawn_reader};
@@ -42,10 +42,10 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
     } else {
         setup.source()
     };
-    let checkpoint = Checkpoint::new(&identity);
+    let checkpoint = Checkpoint::new(&identity, None);
     let stored = checkpoint.load(&mut setup.marks)?;
     let sequence = consumer.floor().unwrap_or(info.state.first_sequence.saturating_sub(1));
-    let at_server = Position { sequence, time_ns: nanos(info.state.last_timestamp) };
+    let at_server = Position { sequence, time_ns: nanos(info.state.last_timestamp), partition: None };
     let (seen, accounted) = match stored {
         // With --sequence the server's numbers deduplicate nothing, so a restore before this start does no harm.
         Some(stored) => (if is_numbered { stored } else { at_server }, stored.sequence),
@@ -83,7 +83,7 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
         })
     });
     let acknowledge = Box::new(move |sequence| _ = acknowledge.send(sequence));
-    Ok(Link { source, acknowledge, checkpoint: Some(checkpoint), ended: Some(ended) })
+    Ok(Link { source, acknowledge, checkpoints: Some(Checkpoints::new(identity)), ended: Some(ended) })
 }
 
 /// Returns the source name under which a stream's messages are deduplicated.
@@ -172,7 +172,7 @@ impl Reader {
                         return Ok(());
                     }
                     expected += 1;
-                    let position = Position { sequence: info.stream_sequence, time_ns: nanos(info.published) };
+                    let position = Position { sequence: info.stream_sequence, time_ns: nanos(info.published), partition: None };
                     self.handle_message(message, position).await?;
                 }
                 Some(trouble) = self.troubles.recv() => return Err(trouble),
@@ -185,15 +185,18 @@ impl Reader {
     }
 
     async fn handle_message(&mut self, message: Message, position: Position) -> Result<(), Trouble> {
-        let Position { sequence, time_ns } = position;
+        let Position { sequence, time_ns, .. } = position;
         if sequence <= self.seen.sequence && time_ns > self.seen.time_ns {
             return Err(self.rewound(&format!("has a new message with sequence {sequence}")));
         }
         if sequence > self.passed {
             self.account_for(sequence);
             (self.passed, self.accounted) = (sequence, self.accounted.max(sequence));
-            self.seen =
-                Position { sequence: self.seen.sequence.max(sequence), time_ns: self.seen.time_ns.max(time_ns) };
+            self.seen = Position {
+                sequence: self.seen.sequence.max(sequence),
+                time_ns: self.seen.time_ns.max(time_ns),
+                partition: None,
+            };
             let delivery =
                 Delivery { label: format!("message {sequence}"), number: Some(sequence), position, retained: None };
             let event = self.mapper.map(&message.payload, delivery);

@@ -8,6 +8,7 @@ use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 
+use super::checkpoint::Checkpoints;
 use super::history::History;
 use super::lanes::{Job, Lanes, Verdict};
 use super::marks::{encode, probe, short_name};
@@ -40,7 +41,7 @@ pub(super) struct Writer<'a> {
 enum Owner {
     Message(u64),
     CheckpointTime,
-    CheckpointSequence,
+    CheckpointSequence(Option<i32>),
 }
 
 /// A message with writes in flight.
@@ -155,6 +156,7 @@ impl<'a> Writer<'a> {
                 (self.notify)(Notice::Loss(&why));
                 position.into_iter().for_each(|position| self.link.record_handled(position));
             }
+            Event::Vacant(position) => self.link.record_handled(position),
             Event::Warning(text) => (self.notify)(Notice::Warning(&text)),
             Event::Outage(why) => {
                 self.reconnected_at = None;
@@ -171,20 +173,26 @@ impl<'a> Writer<'a> {
     }
 
     fn begin(&mut self, Message { label, number, position, retained, writes }: Message) {
-        let live = number.filter(|_| retained.is_none());
+        let partition = position.and_then(|position| position.partition);
+        let (live, source) =
+            (number.filter(|_| retained.is_none() && partition.is_none()), self.link.source_of(partition));
         let disorder = live.and_then(|number| Some((number, self.history.record(number, &writes)?)));
         self.link.record_received(position);
         self.pending.insert(self.next_id, Pending { label, position, writes_left: writes.len(), disorder });
         for (index, write) in (0..).zip(&writes) {
             let number = number.map(|number| u128::from(number) * WRITES_MAX as u128 + index);
-            let job = self.job(write, number, retained);
+            let job = self.job(write, (&source, number), retained);
             self.lanes.push(slot_of(&write.key), job);
         }
         self.next_id += 1;
     }
 
-    fn job(&self, Write { key, value }: &Write, number: Option<u128>, retained: Option<Retained>) -> Job<Owner> {
-        let source = &self.link.source;
+    fn job(
+        &self,
+        Write { key, value }: &Write,
+        (source, number): (&str, Option<u128>),
+        retained: Option<Retained>,
+    ) -> Job<Owner> {
         // Clusters store these ids, so their form must never change.
         let id = |source: &str| number.map(|number| format!("{source}#{number}"));
         let set = Command { value, ..Command::new(Op::Set, key) };
@@ -213,7 +221,7 @@ impl<'a> Writer<'a> {
                 return Err(format!("cannot store the feed's position in the cluster: {why}"));
             }
             (Owner::CheckpointTime, _) => {}
-            (Owner::CheckpointSequence, _) => self.link.acknowledge_checkpoint(),
+            (Owner::CheckpointSequence(partition), _) => self.link.acknowledge_checkpoint(partition),
         }
         Ok(())
     }
@@ -252,8 +260,8 @@ impl<'a> Writer<'a> {
 
     /// Returns the result of a run that was asked to stop `waited` ago; `None` while queued input is still to be taken.
     fn stop_result(&self, is_drained: bool, waited: Duration) -> Option<Result<(), String>> {
-        // NATS redelivers everything above the checkpoint.
-        if !is_drained && self.link.checkpoint.is_none() {
+        // Everything above a checkpoint is read again.
+        if !is_drained && self.link.checkpoints.is_none() {
             let why = "stopped with input still queued; standard input and QoS 0 messages are not redelivered";
             return (waited > DRAIN_TIME / 2).then(|| Err(why.to_owned()));
         }
@@ -275,12 +283,13 @@ impl<'a> Writer<'a> {
     }
 
     fn update_checkpoint(&mut self) {
-        let Some((slot, commands)) = self.link.checkpoint.as_mut().and_then(|checkpoint| checkpoint.begin_update())
-        else {
-            return;
-        };
-        for (owner, command) in [Owner::CheckpointTime, Owner::CheckpointSequence].into_iter().zip(commands) {
-            self.lanes.push(slot, Job { owner, level: Level::Commit, command, unless: None });
+        for (partition, checkpoint) in self.link.checkpoints.iter_mut().flat_map(Checkpoints::iter_mut) {
+            let Some((slot, commands)) = checkpoint.begin_update() else { continue };
+            for (owner, command) in
+                [Owner::CheckpointTime, Owner::CheckpointSequence(partition)].into_iter().zip(commands)
+            {
+                self.lanes.push(slot, Job { owner, level: Level::Commit, command, unless: None });
+            }
         }
     }
 

@@ -29,7 +29,8 @@ mod server;
 mod tracking;
 mod view;
 
-pub(crate) use hello::REDIS_VERSION;
+pub(crate) use acl::{described, shown_rule, write_user};
+pub(crate) use hello::{DEFAULT_USER, REDIS_VERSION};
 pub use password::Password;
 pub use tracking::{Choice, Tracked, Tracking};
 pub use view::{
@@ -46,6 +47,8 @@ pub struct Session {
     record: ClientRecord,
     catalog: &'static Catalog,
     is_authenticated: bool,
+    /// `None` for `default`. The owner of the session enforces its permissions.
+    user: Option<String>,
     /// After `MULTI`: every command but `QUIT` and `RESET` is forwarded, to be queued.
     is_queueing: bool,
     replies: Replies,
@@ -110,6 +113,7 @@ impl Session {
             record,
             catalog,
             is_authenticated: view.password().is_none(),
+            user: None,
             is_queueing: false,
             replies: Replies::Wanted,
         }
@@ -156,6 +160,16 @@ impl Session {
             tracking.forget_caching();
         }
         outcome.unwrap_or(Outcome::Forward { spec, is_reply_wanted, is_tracked })
+    }
+
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
+    /// Uses up what was said for the next request, which is refused without being dispatched. Returns whether to reply.
+    pub(crate) fn skip_request(&mut self) -> bool {
+        self.record.tracking.iter_mut().for_each(Tracking::forget_caching);
+        self.take_reply_wish()
     }
 
     pub(crate) fn set_queueing(&mut self, is_queueing: bool) {

@@ -23,6 +23,8 @@
 //! # Threads
 //! Single owner.
 
+mod layered;
+
 use std::fmt;
 
 use thiserror::Error;
@@ -30,6 +32,7 @@ use thiserror::Error;
 use super::address::Address;
 use super::buffer::{BufferPool, SendBuffer};
 use super::settings::TransportSettings;
+use layered::Layered;
 
 /// Names one connection of one transport. A name is never used again, so a stale one is harmless.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -333,15 +336,16 @@ impl Outbox {
 
     /// The output queued at `index` and not yet handed to the kernel.
     pub(super) fn output(&self, index: u32) -> &[u8] {
-        self.entries[index as usize].output.unsent()
+        let entry = &self.entries[index as usize];
+        entry.layered.as_ref().map_or(&entry.output, |layered| &layered.wire).unsent()
     }
 
     /// Notes that the kernel copied `count` bytes of [`output`](Self::output).
     pub(super) fn advance_output(&mut self, index: u32, count: usize) {
-        let entry = &mut self.entries[index as usize];
-        entry.output.advance(count);
-        if entry.output.is_empty() {
-            let (memory, _) = std::mem::take(&mut entry.output).into_parts();
+        let wire = self.entries[index as usize].wire();
+        wire.advance(count);
+        if wire.is_empty() {
+            let (memory, _) = std::mem::take(wire).into_parts();
             self.pool.put(memory);
         }
     }
@@ -351,8 +355,9 @@ impl Outbox {
     #[cfg(target_os = "linux")]
     pub(super) fn lend_output(&mut self, index: u32) -> (Vec<u8>, usize) {
         let entry = &mut self.entries[index as usize];
-        entry.lent += entry.output.len();
-        std::mem::take(&mut entry.output).into_parts()
+        let wire = std::mem::take(entry.wire());
+        entry.lent += wire.len();
+        wire.into_parts()
     }
 
     /// Notes that `count` lent bytes are sent.
@@ -365,8 +370,7 @@ impl Outbox {
         entry.lent -= count;
     }
 
-    /// Takes back the memory of a lent output.
-    #[cfg(target_os = "linux")]
+    /// Takes back a buffer.
     pub(super) fn recycle(&mut self, memory: Vec<u8>) {
         self.pool.put(memory);
     }
@@ -395,6 +399,7 @@ impl Outbox {
         let Some(entry) = self.named(conn) else { return false };
         entry.phase = Phase::Retired;
         entry.dial = None;
+        entry.layered = None;
         entry.was_high = false;
         let (memory, _) = std::mem::take(&mut entry.output).into_parts();
         self.pool.put(memory);
@@ -458,6 +463,7 @@ struct Entry {
     /// See [`Outbox::prefer`].
     is_preferred: bool,
     dial: Option<Address>,
+    layered: Option<Box<Layered>>,
 }
 
 impl Entry {
@@ -473,11 +479,17 @@ impl Entry {
             counted: 0,
             is_preferred: false,
             dial: None,
+            layered: None,
         }
     }
 
     fn queued(&self) -> usize {
-        self.output.len() + self.lent
+        self.output.len() + self.lent + self.layered.as_ref().map_or(0, |layered| layered.wire.len())
+    }
+
+    /// Returns the buffer that the socket is written from.
+    fn wire(&mut self) -> &mut SendBuffer {
+        self.layered.as_mut().map_or(&mut self.output, |layered| &mut layered.wire)
     }
 }
 

@@ -135,6 +135,17 @@ impl<'a> Hello<'a> {
     }
 }
 
+/// Returns the [`Hello::password`] of a named user: both parts, each behind a NUL, as in SASL PLAIN.
+pub(crate) fn join_login(user: &str, password: &str) -> String {
+    format!("\0{user}\0{password}")
+}
+
+/// Returns the user and the password, if a [`Hello::password`] names a user.
+pub(crate) fn split_login(login: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut parts = login.strip_prefix(b"\0")?.splitn(2, |byte| *byte == 0);
+    parts.next().zip(parts.next())
+}
+
 /// The answer to a [`Hello`]: who is at this end, and how the cluster is laid out.
 ///
 /// With it a client computes by itself in which group a key lives: its slot, and the partition and group of that. Which node

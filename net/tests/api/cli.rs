@@ -167,7 +167,7 @@ fn a_password_in_a_misplaced_url_is_never_printed() {
 fn help_lists_only_what_is_built() {
     let ended = quorate(&["--help"], &[]);
     assert_eq!(ended.code, Some(0));
-    for verb in ["lease", "doctor", "top", "snapshot"] {
+    for verb in ["lease", "doctor", "snapshot"] {
         assert!(!ended.output.contains(&format!("\n  {verb} ")), "{verb} is not built");
     }
     assert!(!ended.output.contains('\u{1b}'));

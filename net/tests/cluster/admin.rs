@@ -50,7 +50,7 @@ pub(crate) fn scrape(address: &str) -> BTreeMap<String, f64> {
     let body = http.body.strip_suffix("# EOF\n").expect("it ends with its mark");
     let mut samples = BTreeMap::new();
     // The metric that samples belong to: its name, and the end that they have.
-    let (mut family, mut ending, mut helped) = (String::new(), "", String::new());
+    let (mut family, mut endings, mut helped) = (String::new(), &[""][..], String::new());
     for line in body.lines() {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, text) = help.split_once(' ').expect("a name and a text");
@@ -60,16 +60,20 @@ pub(crate) fn scrape(address: &str) -> BTreeMap<String, f64> {
             let (name, kind) = kind.split_once(' ').expect("a name and a type");
             assert_eq!(name, helped, "help and type stand together");
             assert_ne!(name, family, "each stands once");
-            ending = match kind {
-                "counter" => "_total",
-                "gauge" => "",
+            endings = match kind {
+                "counter" => &["_total"],
+                "gauge" => &[""],
+                "histogram" => &["_bucket", "_count", "_sum"],
                 other => panic!("a type that is not expected: {other}"),
             };
             family = name.to_owned();
         } else {
             let (name, value) = line.rsplit_once(' ').expect("a name and a value");
             let (bare, labels) = name.split_once('{').map_or((name, ""), |(bare, labels)| (bare, labels));
-            assert_eq!(bare, format!("{family}{ending}"), "a sample stands below its metric");
+            assert!(
+                bare.strip_prefix(&family).is_some_and(|ending| endings.contains(&ending)),
+                "{line} below {family}"
+            );
             let is_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
             assert!(bare.bytes().all(is_name), "{line}");
             for label in labels.trim_end_matches('}').split(',').filter(|label| !label.is_empty()) {

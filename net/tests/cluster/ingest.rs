@@ -1,9 +1,10 @@
 //! `quorate ingest`: messages of real servers reach the cluster once each and in their order, whoever is killed meanwhile.
 
 mod files;
+mod kafka;
 mod mqtt;
 mod nats;
-mod processes;
+pub(crate) mod processes;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -7,6 +7,7 @@
 //!
 //! Loads are bounded: by a number of writes, and by the deadline of whoever waits for them.
 
+mod acl;
 mod admin;
 mod backup;
 mod caches;
@@ -39,6 +40,7 @@ mod lost_quorum;
 mod many_cpus;
 mod membership;
 mod meta;
+mod monitoring;
 mod promises;
 mod quorums;
 mod rebalancing;
@@ -47,6 +49,7 @@ mod relays;
 mod resp;
 mod restored_core;
 mod rolling_restart;
+mod security;
 mod sink;
 mod starting;
 mod stopping;

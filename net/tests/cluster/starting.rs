@@ -197,3 +197,26 @@ fn nodes_that_do_not_belong_together_say_why() {
     let divided = |text: String| text.replace("partitions = 1", "partitions = 2");
     said_by("other partitions", &divided, "must be the same everywhere: node 1 has 1, 3, 2; node 2 has 2, 3, 2");
 }
+
+#[test]
+fn systemd_is_told_of_start_reload_and_stop() {
+    use nix::sys::signal::Signal;
+    let mut cluster = Cluster::launch(&Shape::one(), &[false]);
+    let path = cluster.folder().join("notify");
+    let socket = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(super::daemons::DEADLINE)).unwrap();
+    let expect = |state: &str| {
+        let mut message = [0; 100];
+        socket.recv(&mut message).unwrap();
+        assert!(message.starts_with(state.as_bytes()), "{}", message.escape_ascii());
+    };
+    cluster.node_mut(1).environment.push(("NOTIFY_SOCKET", path.display().to_string()));
+    cluster.node_mut(1).start();
+    expect("READY=1");
+    cluster.node(1).signal(Signal::SIGHUP);
+    expect("RELOADING=1");
+    expect("READY=1");
+    cluster.node(1).signal(Signal::SIGTERM);
+    expect("STOPPING=1");
+    assert!(cluster.node_mut(1).end().success());
+}

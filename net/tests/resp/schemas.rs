@@ -26,8 +26,10 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
 ];
 
 /// Public commands that are simply unknown, and why.
-const UNKNOWN_ON_PURPOSE: &[(&str, &str)] =
-    &[("debug", "reserved for tests of ourselves; not advertised and not explained")];
+const UNKNOWN_ON_PURPOSE: &[(&str, &str)] = &[
+    ("debug", "reserved for tests of ourselves; not advertised and not explained"),
+    ("slowlog", "served by a command family of the node, outside this table"),
+];
 
 /// Refused with advice, and too new for the schemas: they came with 7.4.
 const REFUSED_AND_NEWER: &[&str] =

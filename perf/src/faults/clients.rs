@@ -239,15 +239,18 @@ impl Door {
         };
         if self.connection.is_none() {
             self.connection = Some(if self.is_native {
-                Connection::Native(Box::new(Native::connect(ClientOptions {
-                    addresses: vec![Nodes::native(self.node)],
-                    cluster: CLUSTER.to_owned(),
-                    request_timeout: timeout,
-                    connect_timeout: timeout,
-                    ..ClientOptions::default()
-                })?))
+                Connection::Native(Box::new(Native::connect_with(
+                    ClientOptions {
+                        addresses: vec![Nodes::native(self.node)],
+                        cluster: CLUSTER.to_owned(),
+                        request_timeout: timeout,
+                        connect_timeout: timeout,
+                        ..ClientOptions::default()
+                    },
+                    &Nodes::security(),
+                )?))
             } else {
-                Connection::Resp(Asker::connect(&Nodes::resp(self.node), None, timeout)?)
+                Connection::Resp(Nodes::connect(self.node, timeout)?)
             });
         }
         self.connection.as_mut().context("it was just made")

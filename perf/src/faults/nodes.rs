@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,16 +12,21 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate::cli::events;
-use quorate::cli::status::ask::{Asker, Reply};
+use quorate::cli::status::ask::{AskError, Asker, Reply};
 use quorate::cli::status::ask_node;
+use quorate::client::Security;
 use quorate::report::Report;
 use serde_json::Value;
 
 use super::network::{Cut, Network, address_of};
+use crate::certificates::Certificates;
 use crate::process::{Process, Program, TempFolder};
 
 /// How long a process may take to stand still.
 const STOP_MAX: Duration = Duration::from_secs(10);
+
+/// How clients reach the cluster that was started last. It is global like the addresses of the nodes.
+static SECURITY: RwLock<Option<Security>> = RwLock::new(None);
 
 /// What is started.
 #[derive(Clone, Debug)]
@@ -47,6 +53,7 @@ pub struct Nodes {
     /// What they are connected by.
     pub network: Network,
     folder: TempFolder,
+    certificates: Option<Certificates>,
 }
 
 /// One of its nodes.
@@ -65,11 +72,20 @@ impl Nodes {
     /// # Errors
     /// No network can be made, a node does not start, or not all of it serves in time.
     pub fn start(shape: Shape) -> Result<Self> {
+        Self::start_with(shape, false)
+    }
+
+    /// As [`Nodes::start`], optionally with TLS on all ports.
+    pub(crate) fn start_with(shape: Shape, has_tls: bool) -> Result<Self> {
         ensure!(shape.nodes == 3 || shape.nodes == 5, "{} nodes: choose 3 or 5", shape.nodes);
         let network = Network::enter(shape.nodes)?;
         let folder = TempFolder::new()?;
         let nodes = (1..=shape.nodes).map(|_| Node { process: None, is_paused: false, runs: 0 }).collect();
-        let mut cluster = Self { shape, nodes, network, folder };
+        let hosts = (1..=shape.nodes).map(|id| format!("{id}={}", address_of(id)));
+        let certificates = has_tls.then(|| Certificates::create(&shape.daemon, folder.path(), hosts)).transpose()?;
+        *SECURITY.write().unwrap_or_else(PoisonError::into_inner) =
+            certificates.as_ref().map(Certificates::client).transpose()?;
+        let mut cluster = Self { shape, nodes, network, folder, certificates };
         for id in cluster.ids() {
             fs::write(cluster.config_path(id), cluster.config(id)).context("cannot write a configuration")?;
             cluster.start_node(id)?;
@@ -100,6 +116,14 @@ impl Nodes {
     #[must_use]
     pub fn native(id: u16) -> String {
         format!("{}:{NATIVE}", address_of(id))
+    }
+
+    pub(crate) fn security() -> Security {
+        SECURITY.read().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_default()
+    }
+
+    pub(crate) fn connect(id: u16, timeout: Duration) -> Result<Asker, AskError> {
+        Asker::connect_with(&Self::resp(id), None, timeout, &Self::security())
     }
 
     /// Starts a node that does not run.
@@ -229,7 +253,7 @@ impl Nodes {
     }
 
     fn is_decided() -> Result<bool> {
-        let mut asker = Asker::connect(&Self::resp(1), None, STATUS_TIMEOUT)?;
+        let mut asker = Self::connect(1, STATUS_TIMEOUT)?;
         let status = |asker: &mut Asker| -> Result<Value> {
             Ok(serde_json::from_str(&asker.ask_text(&[b"CORE", b"STATUS", b"JSON"])?)?)
         };
@@ -292,7 +316,7 @@ impl Nodes {
     /// # Errors
     /// It does not answer.
     pub fn status(id: u16) -> Result<Report> {
-        let mut asker = Asker::connect(&Self::resp(id), None, STATUS_TIMEOUT)?;
+        let mut asker = Self::connect(id, STATUS_TIMEOUT)?;
         Ok(ask_node(&mut asker)?)
     }
 
@@ -361,6 +385,9 @@ impl Nodes {
         }
         if let Some(suspicion) = self.shape.suspicion {
             push(format!("[replication]\nsuspicion = \"{} ms\"", suspicion.as_millis()));
+        }
+        if let Some(certificates) = &self.certificates {
+            push(certificates.section(id));
         }
         for other in self.ids().into_iter().filter(|other| *other != id) {
             push(format!("[[peers]]\nid = {other}\npeer = \"{}:{PEER}\"", address_of(other)));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use fastrand::Rng;
-use quorate::cli::status::ask::Asker;
 use quorate::cli::status::ask_node;
 use quorate::report::GroupEntry;
 
@@ -54,7 +53,7 @@ impl Drop for Operator {
 
 /// `None` unless the order is accepted.
 fn order(rng: &mut Rng, nodes: u16) -> Option<()> {
-    let mut asker = Asker::connect(&Nodes::resp(rng.u16(1..=nodes)), None, TIMEOUT).ok()?;
+    let mut asker = Nodes::connect(rng.u16(1..=nodes), TIMEOUT).ok()?;
     let groups = ask_node(&mut asker).ok()?.groups;
     let GroupEntry { group, slots, .. } = rng.choice(&groups)?;
     let line = match rng.u8(..3) {

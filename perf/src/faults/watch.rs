@@ -9,7 +9,6 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use quorate::cli::status::ask::Asker;
 use quorate::cli::status::ask_node;
 use quorate::report::Report;
 
@@ -107,7 +106,7 @@ impl Seen {
 fn look(node: u16, is_over: &AtomicBool, samples: &AtomicU64) -> Seen {
     let (mut seen, mut asker) = (Seen::default(), None);
     while !is_over.load(Ordering::Relaxed) {
-        asker = asker.or_else(|| Asker::connect(&Nodes::resp(node), None, TIMEOUT).ok());
+        asker = asker.or_else(|| Nodes::connect(node, TIMEOUT).ok());
         match asker.as_mut().map(ask_node) {
             Some(Ok(report)) => {
                 seen.note(&report);

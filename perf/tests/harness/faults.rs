@@ -142,6 +142,18 @@ fn five_nodes_tell_nothing_that_is_not_true() {
     run(5, 5, Selection::All, 4);
 }
 
+#[test]
+#[ignore = "slow and needs root; run by `.ci/run faults`"]
+fn histories_are_linearizable_over_tls() {
+    let Some((_turn, shape)) = shape(3, 8) else { return };
+    let keep = Path::new(env!("CARGO_TARGET_TMPDIR")).join("faults");
+    let arguments = ["faults", "--tls", "--rounds", "5", "--partitions", "8", "--json", "--keep"];
+    let output = Command::new(shape.harness).args(arguments).arg(keep).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let summary = String::from_utf8_lossy(&output.stdout).lines().last().map(serde_json::from_str::<serde_json::Value>);
+    assert!(summary.unwrap().unwrap()["requests"]["done"].as_u64() > Some(0), "{output:?}");
+}
+
 /// Clients do all they can while leaders are killed under them; in the end all replicas are in the same state at the same index,
 /// which every round compares.
 #[test]

@@ -337,6 +337,23 @@ fn build(
     Ok(Encoded::of_module(([MODULE, subcommand], access), stream, arguments, write))
 }
 
+/// Returns the RESP name of a client's command; `None` for commands of other modules.
+#[doc(hidden)]
+#[must_use]
+pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
+    Some(match Extension::of(command).filter(|extension| extension.module() == MODULE)?.subcommand() {
+        CONFIGURE => "event.config",
+        ADD => "event.add",
+        HEARTBEAT | WATERMARK => "event.watermark",
+        DROP => "event.drop",
+        PENDING => "event.pending",
+        READ if matches!(Query::of(command)?, Query::Read { list: List::Side, .. }) => "event.late",
+        READ => "event.read",
+        WHY => "event.why",
+        _ => return None,
+    })
+}
+
 fn access_of(subcommand: u8) -> Option<Access> {
     match subcommand {
         CONFIGURE | ADD | HEARTBEAT | DROP => Some(Access::Write),

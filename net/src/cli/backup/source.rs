@@ -152,7 +152,7 @@ impl<'a> Source<'a> {
     fn ask(&mut self, address: &str, question: &[&[u8]]) -> Result<Reply, AskError> {
         let known = self.open.iter().position(|asker| asker.address() == address);
         if known.is_none() {
-            self.open.push(Asker::connect(address, self.door.password(), ANSWER_WITHIN)?);
+            self.open.push(self.door.open_at(address, ANSWER_WITHIN)?);
         }
         let at = known.unwrap_or(self.open.len() - 1);
         self.open[at].ask(question)

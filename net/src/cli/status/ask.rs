@@ -13,15 +13,17 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use super::stream::Stream;
 use crate::cli::secrets::{NOT_AN_ADDRESS, may_hold_password};
 use crate::cli::terminal::escaped;
+use crate::client::Security;
 
 /// A connection to the RESP door of one node.
 #[derive(Debug)]
 pub struct Asker {
     address: String,
     timeout: Duration,
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Stream>,
     /// Questions that were not sent yet.
     output: Vec<u8>,
 }
@@ -100,12 +102,21 @@ pub enum AskError {
     /// The address is a URL or has a login. It is not quoted, because it may hold a password.
     #[error("{}", NOT_AN_ADDRESS)]
     Url,
+    /// The TLS handshake failed.
+    #[error("{address}: TLS failed: {error}")]
+    #[non_exhaustive]
+    Tls {
+        /// As given.
+        address: String,
+        /// The cause and its remedy.
+        error: io::Error,
+    },
 }
 
 fn advice(text: &str) -> &'static str {
     match text.split(' ').next() {
         Some("NOAUTH") => "; give the password with --password or QUORATE_PASSWORD",
-        Some("WRONGPASS") => "; the password is not that of the node (security.requirepass)",
+        Some("WRONGPASS") => "; give the password of --user, or else the node's security.requirepass",
         Some("ERR") if text.contains("unknown command") => "; is this a Quorate node?",
         _ => "",
     }
@@ -117,6 +128,19 @@ impl Asker {
     /// # Errors
     /// See [`AskError`].
     pub fn connect(address: &str, password: Option<&str>, timeout: Duration) -> Result<Self, AskError> {
+        Self::connect_with(address, password, timeout, &Security::default())
+    }
+
+    /// As [`Asker::connect`], with TLS or as a named user.
+    ///
+    /// # Errors
+    /// See [`AskError`].
+    pub fn connect_with(
+        address: &str,
+        password: Option<&str>,
+        timeout: Duration,
+        security: &Security,
+    ) -> Result<Self, AskError> {
         if may_hold_password(address) {
             return Err(AskError::Url);
         }
@@ -126,9 +150,13 @@ impl Asker {
         for candidate in resolved {
             match TcpStream::connect_timeout(&candidate, timeout).and_then(|stream| prepare(stream, timeout)) {
                 Ok(stream) => {
+                    let stream = Stream::open(stream, address, security);
+                    let stream = stream.map_err(|error| AskError::Tls { address: address.to_owned(), error })?;
                     let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
                     let mut asker = Self { address: address.to_owned(), timeout, stream, output: Vec::new() };
-                    if let Some(password) = password {
+                    if let Some(user) = security.user() {
+                        asker.ask(&[b"AUTH", user.as_bytes(), password.unwrap_or_default().as_bytes()])?;
+                    } else if let Some(password) = password {
                         asker.ask(&[b"AUTH", password.as_bytes()])?;
                     }
                     return Ok(asker);

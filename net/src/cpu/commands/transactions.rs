@@ -8,11 +8,10 @@ pub(super) struct Transactions;
 
 static SPECS: &[CommandSpec] = &[
     control("multi", 1).docs("1.2.0", "O(1)", "Starts a transaction on the keys of one slot."),
-    CommandSpec::named("exec", 1, Group::Generic).flags(&[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE]).docs(
-        "1.2.0",
-        "That of the queued commands",
-        "Executes the queued commands atomically.",
-    ),
+    CommandSpec::named("exec", 1, Group::Generic)
+        .flags(&[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE])
+        .category(Categories::TRANSACTION)
+        .docs("1.2.0", "That of the queued commands", "Executes the queued commands atomically."),
     control("discard", 1).docs("2.0.0", "O(N) in the queued commands", "Discards a transaction."),
     control("watch", -2)
         .all_keys(&[KeyFlags::RO])
@@ -35,7 +34,9 @@ const CONDITION: Argument = Argument::one_of(
 .optional();
 
 const fn control(name: &'static str, arity: i16) -> CommandSpec {
-    CommandSpec::named(name, arity, Group::Generic).flags(&[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE, Flags::FAST])
+    CommandSpec::named(name, arity, Group::Generic)
+        .flags(&[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE, Flags::FAST])
+        .category(Categories::TRANSACTION)
 }
 
 const fn delete(name: &'static str, arity: i16) -> CommandSpec {

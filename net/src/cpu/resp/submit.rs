@@ -14,8 +14,10 @@ use crate::cpu::origin::Origin;
 use crate::cpu::replies::{Parts as ReplyParts, Waiting};
 use crate::cpu::server::Finish;
 use crate::cpu::sink::Outflow;
+use crate::cpu::timing::Started;
 use crate::resp::plan::{Parts, Plan};
 use crate::resp::render::{Filter, Shape};
+use crate::resp::table::Flags;
 use crate::transport::ConnId;
 
 /// How a request is ordered among those of its connection.
@@ -106,6 +108,8 @@ impl Cpu {
             is_lookup: wish.is_lookup,
             meta: Meta::begin(resp.has_meta),
             lease: wish.lease.map(Into::into),
+            started: (!wish.spec.flags.contains(Flags::BLOCKING))
+                .then(|| Started::new(self.front.now, wish.spec.name, wish.key)),
             ..Waiting::new(finish, ReplyParts::of(count))
         };
         let place = resp.add(waiting, parts);

@@ -1,15 +1,17 @@
-//! `ACL` and its subcommands, for the one user there is.
+//! `ACL` and its subcommands, as far as they concern this node or the user `default`.
 
 use super::hello::DEFAULT_USER;
 use super::{AclLogEntry, Password, Reply, Request, ServerView, Session, parse_integer};
-use crate::resp::Args;
 use crate::resp::table::{Categories, CommandId};
+use crate::resp::{Args, Encoder, ReplyBuffer};
 
 /// Answers one subcommand. `false`: it is not one of these.
 pub(super) fn answer(session: &mut Session, id: CommandId, request: Request<'_>, out: &mut Reply<'_>) -> bool {
     let Request { args, view } = request;
     match id {
-        CommandId::AclWhoami => out.bulk(DEFAULT_USER),
+        CommandId::AclList if view.has_users() => return false,
+        CommandId::AclGetuser | CommandId::AclSetuser if view.has_users() && &args[2] != DEFAULT_USER => return false,
+        CommandId::AclWhoami => out.bulk(session.user().map_or(DEFAULT_USER, str::as_bytes)),
         CommandId::AclCat => categories(session, args, out),
         CommandId::AclList => {
             out.array(1);
@@ -41,7 +43,7 @@ fn categories(session: &Session, args: Args<'_>, out: &mut Reply<'_>) {
 }
 
 /// The user in the words that would make it.
-fn described(password: Option<Password>) -> String {
+pub(crate) fn described(password: Option<Password>) -> String {
     match password {
         None => "user default on nopass sanitize-payload ~* &* +@all".to_owned(),
         Some(password) => format!("user default on sanitize-payload #{} ~* &* +@all", password.to_hex()),
@@ -53,26 +55,38 @@ fn user(args: Args<'_>, view: &dyn ServerView, out: &mut Reply<'_>) {
     if &args[2] != DEFAULT_USER {
         return out.null();
     }
-    let password = view.password();
+    let password = view.password().map(|password| password.to_hex());
+    let flags: &[&str] =
+        if password.is_none() { &["on", "nopass", "sanitize-payload"] } else { &["on", "sanitize-payload"] };
+    write_user(flags, password.as_slice(), ["~*", "&*", "+@all"], out);
+}
+
+/// Writes the reply to `ACL GETUSER`.
+pub(crate) fn write_user<B: ReplyBuffer + ?Sized>(
+    flags: &[&str],
+    passwords: &[String],
+    [keys, channels, commands]: [&str; 3],
+    out: &mut Encoder<'_, B>,
+) {
     out.map(6);
     out.text("flags");
-    out.set(if password.is_none() { 3 } else { 2 });
-    out.text("on");
-    if password.is_none() {
-        out.text("nopass");
-    }
-    out.text("sanitize-payload");
+    out.set(flags.len());
+    flags.iter().for_each(|flag| out.text(flag));
     out.text("passwords");
-    out.array(usize::from(password.is_some()));
-    if let Some(password) = password {
-        out.text(&password.to_hex());
-    }
-    for (field, rule) in [("commands", "+@all"), ("keys", "~*"), ("channels", "&*")] {
+    out.array(passwords.len());
+    passwords.iter().for_each(|digest| out.text(digest));
+    for (field, rule) in [("commands", commands), ("keys", keys), ("channels", channels)] {
         out.text(field);
         out.text(rule);
     }
     out.text("selectors");
     out.array(0);
+}
+
+/// Returns as much of a rule as an error may quote: none of a password or its hash.
+pub(crate) fn shown_rule(rule: &[u8]) -> &[u8] {
+    let is_secret = matches!(rule, [b'>' | b'<' | b'!' | b'#', ..]);
+    &rule[..if is_secret { 1 } else { rule.len().min(RULE_BYTES_SHOWN) }]
 }
 
 /// `ACL SETUSER username [rule ...]`: the password of the default user can change; rules that say what is the case anyway are
@@ -88,13 +102,10 @@ fn set_user(args: Args<'_>, view: &mut dyn ServerView, out: &mut Reply<'_>) {
             Some(Change::Password(new)) => password = Some(new),
             Some(Change::NoPassword) => password = None,
             None => {
-                // These rules carry a password or its hash.
-                let is_secret = matches!(rule, [b'<' | b'!' | b'#', ..]);
-                let shown = &rule[..if is_secret { 1 } else { rule.len().min(RULE_BYTES_SHOWN) }];
                 return out.error_bytes(&[
                     b"ERR Error in ACL SETUSER modifier '",
-                    shown,
-                    b"': Syntax error, or not supported: so far only the password of the default user can change",
+                    shown_rule(rule),
+                    b"': Syntax error, or not supported: only the password of the default user can change; to lock it, set one that nobody else knows",
                 ]);
             }
         }

@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use super::view::{ClientKind, Pause};
-use super::{Outcome, Reply, Request, SYNTAX_ERROR, ServerView, Session, parse_integer, tracking};
+use super::{DEFAULT_USER, Outcome, Reply, Request, SYNTAX_ERROR, ServerView, Session, parse_integer, tracking};
 use crate::resp::table::CommandId;
 use crate::resp::{Args, Protocol};
 
@@ -21,7 +21,7 @@ pub(super) fn answer(
         CommandId::ClientGetname => out.text(&session.record.name),
         CommandId::ClientSetname => set_name(session, args, view, out),
         CommandId::ClientSetinfo => set_info(session, args, view, out),
-        CommandId::ClientInfo => out.verbatim(&format!("{}\n", session.record.line(view.now_us()))),
+        CommandId::ClientInfo => out.verbatim(&format!("{}\n", session.record.line_as(session.user(), view.now_us()))),
         CommandId::ClientList => list(args, view, out),
         CommandId::ClientKill => return Some(kill(session, args, view, out)),
         CommandId::ClientMeta => meta(session, args, view, out),
@@ -119,7 +119,7 @@ fn list(args: Args<'_>, view: &dyn ServerView, out: &mut Reply<'_>) {
         let is_wanted =
             kind.is_none_or(|kind| record.kind() == kind) && ids.as_ref().is_none_or(|ids| ids.contains(&record.id));
         if is_wanted {
-            text.push_str(&format!("{}\n", record.line(now_us)));
+            text.push_str(&format!("{}\n", record.line_as(view.user_of(record.id).as_deref(), now_us)));
         }
     });
     out.verbatim(&text);
@@ -131,7 +131,7 @@ fn kill(session: &Session, args: Args<'_>, view: &mut dyn ServerView, out: &mut 
     let filter = if is_old_form {
         KillFilter { address: Some(&args[2]), is_me_spared: false, ..KillFilter::default() }
     } else {
-        match KillFilter::read(args, view.now_us()) {
+        match KillFilter::read(args, view) {
             Ok(filter) => filter,
             Err(error) => {
                 error.write(out);
@@ -157,17 +157,27 @@ struct KillFilter<'a> {
     local_address: Option<&'a [u8]>,
     /// `MAXAGE`: the latest connection time that matches.
     connected_by_us: u64,
+    /// `USER`: the connections of that user, ascending.
+    of_user: Option<Vec<u64>>,
     is_me_spared: bool,
 }
 
 impl Default for KillFilter<'_> {
     fn default() -> Self {
-        Self { id: None, kind: None, address: None, local_address: None, connected_by_us: u64::MAX, is_me_spared: true }
+        Self {
+            id: None,
+            kind: None,
+            address: None,
+            local_address: None,
+            connected_by_us: u64::MAX,
+            of_user: None,
+            is_me_spared: true,
+        }
     }
 }
 
 impl<'a> KillFilter<'a> {
-    fn read(args: Args<'a>, now_us: u64) -> Result<Self, KillError<'a>> {
+    fn read(args: Args<'a>, view: &dyn ServerView) -> Result<Self, KillError<'a>> {
         let mut filter = Self::default();
         let mut index = 2;
         while let Some(word) = args.get(index) {
@@ -177,11 +187,12 @@ impl<'a> KillFilter<'a> {
                 b"type" => filter.kind = Some(ClientKind::named(value).ok_or(KillError::Kind(value))?),
                 b"maxage" => {
                     let seconds = positive(value).ok_or(KillError::Age)?;
-                    filter.connected_by_us = now_us.saturating_sub(seconds.saturating_mul(1_000_000));
+                    filter.connected_by_us = view.now_us().saturating_sub(seconds.saturating_mul(1_000_000));
                 }
                 b"addr" => filter.address = Some(value),
                 b"laddr" => filter.local_address = Some(value),
-                b"user" if value == super::hello::DEFAULT_USER => {}
+                b"user" if view.has_users() => filter.of_user = Some(clients_of(value, view)),
+                b"user" if value == DEFAULT_USER => {}
                 b"user" => return Err(KillError::User(value)),
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.is_me_spared = true,
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.is_me_spared = false,
@@ -194,11 +205,20 @@ impl<'a> KillFilter<'a> {
 
     fn matches(&self, record: &super::ClientRecord) -> bool {
         self.id.is_none_or(|id| record.id == id)
+            && self.of_user.as_ref().is_none_or(|ids| ids.binary_search(&record.id).is_ok())
             && record.connected_at_us <= self.connected_by_us
             && self.kind.is_none_or(|kind| record.kind() == kind)
             && self.address.is_none_or(|address| record.address.as_bytes() == address)
             && self.local_address.is_none_or(|address| record.local_address.as_bytes() == address)
     }
+}
+
+fn clients_of(user: &[u8], view: &dyn ServerView) -> Vec<u64> {
+    let mut ids = Vec::new();
+    view.visit_clients(&mut |record| ids.push(record.id));
+    ids.retain(|id| view.user_of(*id).as_ref().map_or(DEFAULT_USER, String::as_bytes) == user);
+    ids.sort_unstable();
+    ids
 }
 
 /// What is wrong with such a filter.

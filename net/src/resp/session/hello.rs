@@ -19,9 +19,9 @@ pub(super) fn hello(session: &mut Session, args: Args<'_>, view: &mut dyn Server
         Err(GreetingError::Name(error)) => return error.write("Client names", out),
     };
     if let Some((username, password)) = greeting.credentials
-        && !authenticate(session, "HELLO", (username, password), view)
+        && let Err(error) = authenticate(session, "HELLO", (username, password), view)
     {
-        return out.error(WRONG_PASSWORD);
+        return out.error(error);
     }
     if !session.is_authenticated {
         return out.error(
@@ -56,16 +56,16 @@ pub(super) fn auth(session: &mut Session, args: Args<'_>, view: &mut dyn ServerV
              configuration is correct?",
         );
     }
-    if authenticate(session, "AUTH", (username, password), view) {
-        out.ok();
-    } else {
-        out.error(WRONG_PASSWORD);
+    match authenticate(session, "AUTH", (username, password), view) {
+        Ok(()) => out.ok(),
+        Err(error) => out.error(error),
     }
 }
 
 /// `RESET`: the state of a connection that has just been accepted. Its subscriptions are ended by the caller.
 pub(super) fn reset(session: &mut Session, view: &mut dyn ServerView, out: &mut Reply<'_>) {
     session.is_authenticated = view.password().is_none();
+    session.user = None;
     session.replies = super::Replies::Wanted;
     session.record.name.clear();
     session.record.protocol = Protocol::V2;
@@ -78,16 +78,23 @@ pub(super) fn reset(session: &mut Session, view: &mut dyn ServerView, out: &mut 
     out.simple("RESET");
 }
 
-/// Checks user and password, and notes who was refused. There is one user, `default`, who without a password may come with any.
+/// Checks user and password, and notes who was refused. If `default` has no password, it takes any.
 fn authenticate(
     session: &mut Session,
     command: &'static str,
     (username, password): (&[u8], &[u8]),
     view: &mut dyn ServerView,
-) -> bool {
-    let is_right = username == DEFAULT_USER && view.password().is_none_or(|known| known.is(password));
+) -> Result<(), &'static str> {
+    let is_default = username == DEFAULT_USER;
+    let is_right = match is_default {
+        true => view.password().is_none_or(|known| known.is(password)),
+        false => view.authenticate(username, password),
+    };
     if is_right {
         session.is_authenticated = true;
+        session.user = (!is_default).then(|| String::from_utf8_lossy(username).into_owned());
+    } else if !is_default && view.is_loading_users() {
+        return Err("LOADING this node has not loaded the users yet; retry");
     } else {
         let now_us = view.now_us();
         view.record_denial(AclLogEntry {
@@ -95,10 +102,10 @@ fn authenticate(
             object: command,
             username: String::from_utf8_lossy(&username[..username.len().min(USERNAME_BYTES_KEPT)]).into_owned(),
             at_us: now_us,
-            client: session.record.line(now_us).to_string(),
+            client: session.record.line_as(session.user(), now_us).to_string(),
         });
     }
-    is_right
+    if is_right { Ok(()) } else { Err(WRONG_PASSWORD) }
 }
 
 fn write_greeting(session: &Session, view: &dyn ServerView, out: &mut Reply<'_>) {
@@ -166,8 +173,8 @@ impl<'a> Greeting<'a> {
     }
 }
 
-/// The only user there is.
-pub(super) const DEFAULT_USER: &[u8] = b"default";
+/// The user of a connection that has named none.
+pub(crate) const DEFAULT_USER: &[u8] = b"default";
 
 /// The release of Redis whose commands clients may expect. From 7.4 on redis-py keeps copies.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";

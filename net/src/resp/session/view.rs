@@ -25,6 +25,26 @@ pub trait ServerView {
     /// Changes the password of the default user; connections that are open keep their rights.
     fn set_password(&mut self, password: Option<Password>);
 
+    /// Whether there can be users besides `default`. `ACL` commands about them are then forwarded.
+    fn has_users(&self) -> bool {
+        false
+    }
+
+    /// Whether a user other than `default` can log in with this password.
+    fn authenticate(&self, _user: &[u8], _password: &[u8]) -> bool {
+        false
+    }
+
+    /// Whether the node has yet to learn its users, after a start.
+    fn is_loading_users(&self) -> bool {
+        false
+    }
+
+    /// Returns the user of a connection, unless that is `default`.
+    fn user_of(&self, _client: u64) -> Option<String> {
+        None
+    }
+
     /// Calls `visit` for every connection of the node.
     fn visit_clients(&self, visit: &mut dyn FnMut(&ClientRecord));
 
@@ -132,7 +152,11 @@ impl ClientRecord {
     /// The line of `CLIENT LIST`, as of `now_us`, without its end.
     #[must_use]
     pub fn line(&self, now_us: u64) -> impl fmt::Display + '_ {
-        Line { record: self, now_us }
+        self.line_as(None, now_us)
+    }
+
+    pub(crate) fn line_as<'a>(&'a self, user: Option<&'a str>, now_us: u64) -> impl fmt::Display + 'a {
+        Line { record: self, user: user.unwrap_or("default"), now_us }
     }
 }
 
@@ -184,6 +208,7 @@ impl ClientKind {
 
 struct Line<'a> {
     record: &'a ClientRecord,
+    user: &'a str,
     now_us: u64,
 }
 
@@ -207,7 +232,7 @@ impl fmt::Display for Line<'_> {
         write!(f, "flags={flags} db=0 sub={} ", subscriptions.channels)?;
         write!(f, "psub={} ssub={} multi=-1 ", subscriptions.patterns, subscriptions.shard_channels)?;
         f.write_str("qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r ")?;
-        write!(f, "cmd={} user=default redir=-1 ", record.last_command.map_or("NULL", |id| id.spec().name))?;
+        write!(f, "cmd={} user={} redir=-1 ", record.last_command.map_or("NULL", |id| id.spec().name), self.user)?;
         write!(f, "resp={} lib-name={} ", record.protocol.number(), record.library_name)?;
         write!(f, "lib-ver={}", record.library_version)?;
         if record.has_meta { f.write_str(" meta=on") } else { Ok(()) }
@@ -292,7 +317,7 @@ pub enum ConfigError {
 /// One refusal: an entry of `ACL LOG`.
 #[derive(Clone, Debug)]
 pub struct AclLogEntry {
-    /// What was refused: so far always a login.
+    /// What was refused: `auth`, `command`, `key` or `channel`.
     pub reason: &'static str,
     /// The command that was used.
     pub object: &'static str,

@@ -135,6 +135,8 @@ named_bits! {
         CONNECTION = "connection",
         /// What other servers do not have.
         QUORATE = "quorate",
+        /// `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
+        TRANSACTION = "transaction",
     }
 }
 

@@ -36,8 +36,7 @@ pub(super) fn subcommand_advice(container: &str, verb: &[u8]) -> Option<&'static
 
 /// Container, subcommands and advice.
 const SUBCOMMANDS: &[(&str, &str, &str)] = &[
-    ("acl", "deluser dryrun users", "'default' is the only user; see ACL LIST"),
-    ("acl", "genpass load save", "set the password with security.requirepass"),
+    ("acl", "load save", "ACL SETUSER stores users durably in the consistent core"),
     ("client", "getredir", "tracking has no REDIRECT; use CLIENT TRACKINGINFO"),
     ("client", "unblock", "use a timeout, or CLIENT KILL"),
     ("cluster", "addslots addslotsrange delslots delslotsrange flushslots setslot", "slots are assigned automatically"),
@@ -236,10 +235,7 @@ pub const REFUSED: &[RefusedFamily] = &[
         instead: "nodes replicate by quorum among the peers of their configuration file",
     },
     RefusedFamily { names: &["asking"], instead: "any node answers for every slot, also while it moves" },
-    RefusedFamily {
-        names: &["monitor", "slowlog", "latency"],
-        instead: "use INFO stats, /metrics or `quorate status`",
-    },
+    RefusedFamily { names: &["monitor", "latency"], instead: "use SLOWLOG, /metrics or `quorate top`" },
     RefusedFamily { names: &["memory"], instead: "use INFO memory" },
     RefusedFamily { names: &["object"], instead: "use TYPE, STRLEN, HLEN and PTTL" },
     RefusedFamily { names: &["module"], instead: "there are no modules" },

@@ -102,7 +102,11 @@ static ACL: &[CommandSpec] = &[
         "Lists users as ACL rules.",
     ),
     row(CommandId::AclLog, "acl|log", -2, ADMINISTRATION)
-        .docs("6.0.0", "O(N) in the entries returned", "Lists authentication failures, newest first, or clears them.")
+        .docs(
+            "6.0.0",
+            "O(N) in the entries returned",
+            "Lists refused logins and commands, newest first, or clears them.",
+        )
         .args(&[
             Argument::one_of("operation", &[Argument::integer("count"), Argument::word("reset", "RESET")]).optional()
         ]),
@@ -110,7 +114,7 @@ static ACL: &[CommandSpec] = &[
         .docs(
             "6.0.0",
             "O(N) in the rules",
-            "Changes the default user's password; other users and rules are not supported.",
+            "Creates or changes a user of the whole cluster, or the password of this node's default user.",
         )
         .args(&[Argument::string("username"), Argument::string("rule").optional().multiple()])
         .tips(&[tips::ALL_NODES, tips::ALL_SUCCEEDED]),

@@ -10,7 +10,7 @@ use super::super::address::{Address, ListenerId};
 use super::super::outbox::{Delivery, Outbox, Phase};
 use super::super::settings::{ACCEPT_RETRY, PREFERRED_BYTES, TURN_BYTES};
 use super::super::socket;
-use super::super::{CloseReason, Handler};
+use super::super::{CloseReason, Handler, layer};
 use super::conn::Stage;
 use super::{ACCEPTS_PER_TURN, FIRST_LISTENER, MioTransport, WAKER, errno, index_of};
 use crate::clock;
@@ -131,7 +131,7 @@ impl MioTransport {
                     self.stats.events += 1;
                     self.stats.bytes += count as u64;
                     handler.fetched();
-                    handler.received(conn.id, &self.buffer[..count]);
+                    layer::deliver(handler, conn.id, &self.buffer[..count]);
                 }
                 return count == self.buffer.len() || conn.has_ended;
             }

@@ -61,6 +61,7 @@ impl MioTransport {
 
     /// Sends what is queued. Returns whether all of it is gone.
     fn send(&mut self, index: u32, outbox: &mut Outbox) -> bool {
+        outbox.encode(index);
         outbox.note_high(index);
         let conn = &mut self.conns[index as usize];
         let Some(socket) = &conn.socket else { return false };

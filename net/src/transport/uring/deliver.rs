@@ -10,7 +10,7 @@ use super::super::buffer::Sent;
 use super::super::outbox::{Delivery, Outbox, Phase};
 use super::super::settings::ACCEPT_RETRY;
 use super::super::socket;
-use super::super::{CloseReason, Handler};
+use super::super::{CloseReason, Handler, layer};
 use super::ring::Completion;
 use super::slot::{Held, Kind, Receive, Stage, Tag};
 use super::{Accept, UringTransport, index_of};
@@ -78,7 +78,7 @@ impl UringTransport {
         if !held.bytes.is_empty() {
             self.stats.events += 1;
             self.stats.bytes += held.bytes.len() as u64;
-            handler.received(id, &held.bytes);
+            layer::deliver(handler, id, &held.bytes);
             held.bytes.clear();
         }
         if held.has_ended {
@@ -139,7 +139,7 @@ impl UringTransport {
             Delivery::Deliver => {
                 self.stats.events += 1;
                 self.stats.bytes += len as u64;
-                handler.received(slot.id, self.receive.filled(buffer, len));
+                layer::deliver(handler, slot.id, self.receive.filled(buffer, len));
             }
             Delivery::Hold => {
                 let held = slot.held.get_or_insert_with(|| Box::new(Held::default()));

@@ -98,6 +98,7 @@ impl UringTransport {
     /// whole way faster than a submission, and no slower with 256 connections in a turn. What it leaves is lent to the
     /// kernel, which sends it when there is room again.
     fn review_output(&mut self, index: u32, outbox: &mut Outbox) {
+        outbox.encode(index);
         outbox.note_high(index);
         let slot = &mut self.slots[index as usize];
         if slot.send.is_free()

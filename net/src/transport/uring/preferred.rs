@@ -16,7 +16,7 @@ use rustix::net::{RecvFlags, recv};
 
 use super::super::outbox::Delivery;
 use super::super::settings::PREFERRED_BYTES;
-use super::super::{CloseReason, Handler};
+use super::super::{CloseReason, Handler, layer};
 use super::UringTransport;
 use super::slot::{Kind, Receive, Tag};
 
@@ -71,7 +71,7 @@ impl UringTransport {
                     self.stats.events += 1;
                     self.stats.bytes += len as u64;
                     handler.fetched();
-                    handler.received(slot.id, bytes);
+                    layer::deliver(handler, slot.id, bytes);
                 }
                 Err(errno) => return Err(CloseReason::Broken { errno: errno.raw_os_error() }),
             }

@@ -132,11 +132,16 @@ impl Ingest {
         self.wait_for(&format!("{key} is {value}"), |_| super::get(cluster, key) == Some(value));
     }
 
+    /// Sends SIGTERM.
+    pub(super) fn stop(self) -> Self {
+        self.process.terminate();
+        self
+    }
+
     /// Sends SIGTERM once `key` has `value`.
     pub(super) fn stop_at(mut self, cluster: &Cluster, key: &str, value: u64) -> Self {
         self.wait_for_key(cluster, key, value);
-        self.process.terminate();
-        self
+        self.stop()
     }
 
     /// Asserts the exit code and parts of the output, and returns the output.
@@ -170,7 +175,7 @@ impl Drop for Ingest {
     }
 }
 
-struct Process(Child);
+pub(super) struct Process(pub(super) Child);
 
 impl Process {
     fn terminate(&self) {
@@ -188,13 +193,14 @@ impl Drop for Process {
     }
 }
 
-fn program(name: &str) -> Option<Command> {
-    let paths = ["/usr/sbin", "/usr/bin", "/bin", "/usr/local/bin"].map(|folder| PathBuf::from(folder).join(name));
-    paths.iter().find(|path| path.is_file()).map(Command::new).or_else(|| skip(name))
+pub(crate) fn program(name: &str) -> Option<Command> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = ["/usr/sbin", "/usr/bin"].map(PathBuf::from).into_iter().chain(std::env::split_paths(&path));
+    folders.map(|folder| folder.join(name)).find(|path| path.is_file()).map(Command::new).or_else(|| skip(name))
 }
 
 /// Reports that a test lacks something, bypassing the capture of its output. In CI that is a failure.
-pub(super) fn skip<T>(missing: &str) -> Option<T> {
+pub(crate) fn skip<T>(missing: &str) -> Option<T> {
     assert!(std::env::var_os("CI").is_none(), "{missing} is missing, and CI must have it");
     std::io::stderr().write_all(format!("SKIPPED: {missing} is missing\n").as_bytes()).expect("standard error is open");
     None

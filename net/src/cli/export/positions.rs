@@ -1,0 +1,127 @@
+//! Which change streams an export reads, and from where.
+//!
+//! A group that is split or merged hands its keys to groups with higher ids in the same partition. To keep the order of each key,
+//! such a group is read only once no retired group with a lower id is left unfinished in its partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// The id before the first change of a stream.
+const START: &str = "0";
+
+/// Saved in the cluster as JSON, so fields may only be added.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Positions {
+    /// The id of the last change that was handled, by group.
+    ids: BTreeMap<u32, String>,
+    /// Fixed at the first start, so that no key changes its Kafka partition.
+    kafka_partitions: Option<usize>,
+    #[serde(skip)]
+    partitions: u32,
+    /// The highest group that any map has shown, by partition.
+    #[serde(skip)]
+    newest: BTreeMap<u32, u32>,
+    #[serde(skip)]
+    retired: BTreeSet<u32>,
+    #[serde(skip)]
+    unread: BTreeSet<u32>,
+}
+
+impl Positions {
+    pub(super) fn kafka_partitions(&mut self, available: usize) -> usize {
+        self.kafka_partitions.get_or_insert(available).to_owned().max(1)
+    }
+
+    /// Takes the live groups as some node knows them, which may be out of date. A new export starts with these.
+    pub(super) fn record_map(&mut self, partitions: u32, live: &BTreeSet<u32>) {
+        self.partitions = partitions;
+        if self.ids.is_empty() {
+            self.ids = live.iter().map(|group| (*group, START.to_owned())).collect();
+            self.unread.clone_from(live);
+        }
+        let newest: BTreeMap<u32, u32> = live.iter().map(|group| (group % partitions, *group)).collect();
+        let is_retired = |group: &&u32| !live.contains(group) && newest.get(&(*group % partitions)) > Some(group);
+        self.retired.extend(self.ids.keys().filter(is_retired));
+        for (partition, group) in newest {
+            self.newest.insert(partition, self.newest.get(&partition).map_or(group, |known| group.max(*known)));
+        }
+    }
+
+    /// Returns the groups that may be read now, each with its position.
+    pub(super) fn readable(&self) -> impl Iterator<Item = (u32, &str)> {
+        let is_readable = |group: u32| {
+            let partition = group % self.partitions;
+            let has_predecessor = self.retired.range(..group).any(|retired| retired % self.partitions == partition);
+            !has_predecessor && self.newest.get(&partition) >= Some(&group)
+        };
+        self.ids.iter().map(|(group, id)| (*group, id.as_str())).filter(move |(group, _)| is_readable(*group))
+    }
+
+    pub(super) fn is_retired(&self, group: u32) -> bool {
+        self.retired.contains(&group)
+    }
+
+    /// Whether changes missing from a group's log are a loss. They are not if it was never read, in an export that is new.
+    pub(super) fn is_following(&self, group: u32) -> bool {
+        !self.unread.contains(&group)
+    }
+
+    /// Notes that a group's log still holds what follows its position.
+    pub(super) fn record_read(&mut self, group: u32) {
+        self.unread.remove(&group);
+    }
+
+    pub(super) fn advance(&mut self, group: u32, id: String) {
+        self.ids.insert(group, id);
+        self.record_read(group);
+    }
+
+    /// Replaces a group by its successors. They wait for the next map, which shows whether they are retired too.
+    pub(super) fn finish(&mut self, group: u32, successors: impl IntoIterator<Item = u32>) {
+        self.ids.remove(&group);
+        self.retired.remove(&group);
+        for successor in successors {
+            self.ids.entry(successor).or_insert_with(|| START.to_owned());
+        }
+        self.newest.remove(&(group % self.partitions));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn readable(positions: &Positions) -> Vec<u32> {
+        positions.readable().map(|(group, _)| group).collect()
+    }
+
+    #[test]
+    fn a_merged_group_waits_for_both_sources_whatever_map_is_seen() {
+        let (mut positions, split, merged) = (Positions::default(), [1, 2, 4].into(), [1, 6].into());
+        positions.record_map(2, &split);
+        positions.finish(2, [6]);
+        positions.record_map(2, &split);
+        assert_eq!(readable(&positions), [1, 4]);
+        positions.record_map(2, &merged);
+        positions.record_map(2, &split);
+        assert_eq!(readable(&positions), [1, 4]);
+        positions.finish(4, [6]);
+        positions.record_map(2, &merged);
+        assert_eq!(readable(&positions), [1, 6]);
+    }
+
+    #[test]
+    fn an_export_that_was_away_for_a_split_and_a_merge_reads_them_in_turn() {
+        let (mut positions, merged) = (Positions::default(), [3].into());
+        positions.record_map(1, &[0].into());
+        for (group, successors) in [(0, &[1, 2][..]), (1, &[3]), (2, &[3])] {
+            positions.record_map(1, &merged);
+            assert_eq!(readable(&positions), [group]);
+            positions.finish(group, successors.iter().copied());
+            assert_eq!(readable(&positions), [0; 0]);
+        }
+        positions.record_map(1, &merged);
+        assert_eq!(readable(&positions), [3]);
+    }
+}

@@ -1,0 +1,168 @@
+//! Enforces the permissions of named users on the connections of one CPU. Connections of `default` pay one branch per request.
+//!
+//! A request is checked when it is received; one that is in flight finishes. A connection is closed when its user is deleted or
+//! disabled, and when it loses a right while it holds something that was granted earlier: a subscription, tracking, or an open
+//! transaction.
+
+use std::sync::Arc;
+
+use quorate_engine::machine::command::Command;
+use quorate_engine::router::leaders;
+
+use super::Cpu;
+use super::commands::{CATALOG, plan};
+use super::conns::Conn;
+use super::ending::{Ending, Failed};
+use super::front::Front;
+use super::resp::{Resp, Step};
+use super::view::View;
+use crate::access::needs::{self, Need};
+use crate::access::{Denial, User};
+use crate::clock;
+use crate::context::greeting::{self, Objection};
+use crate::resp::plan::Plan;
+use crate::resp::session::{AclLogEntry, DEFAULT_USER, ServerView as _};
+use crate::resp::{Args, CommandId, CommandSpec};
+use crate::transport::{Close, ConnId};
+use crate::wire::{Body, Frame, Hello, RefusalCode, RejectCode, Request, Role, split_login};
+
+impl Cpu {
+    /// Refuses a RESP request that `user` may not make; `None` if it is to be dispatched.
+    #[inline(never)]
+    pub(super) fn deny_request(&mut self, conn: ConnId, user: &User, args: Args<'_>) -> Option<Step> {
+        // The session refuses what is unknown.
+        let spec = CATALOG.resolve(args).ok()?;
+        let Denial { reason, text } = self.check_request(user, spec, args).err()?;
+        let resp = self.front.conns.resp_mut(conn)?;
+        resp.transaction.record_denial(spec, resp.is_pipelined);
+        // A write must not run without the id that its client has sent for it.
+        resp.brings.set_request((spec.id == CommandId::RequestId).then(Vec::new));
+        let session = resp.session_mut()?;
+        let client = session.record().line_as(Some(user.name()), clock::wall_clock_ns() / 1000).to_string();
+        if session.skip_request() {
+            self.front.reply_now(conn, |out| out.error_args(format_args!("NOPERM {text}")));
+        }
+        self.front.log_denial((reason, spec.name), user.name().as_bytes(), client);
+        Some(Step::Handled)
+    }
+
+    pub(super) fn check_request(
+        &mut self,
+        user: &User,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), Denial> {
+        if needs::of_request(spec, args, &CATALOG, &|need| user.check(need))? || user.has_all_keys() {
+            return Ok(());
+        }
+        let context = self.plan_context();
+        // A request that cannot be planned now fails the same way when it is dispatched.
+        if plan(spec, args, &context, &mut self.parts).is_ok_and(|plan| plan != Plan::Elsewhere) {
+            let check_key = |need: Need<'_>| if let Need::Command(_) = need { Ok(()) } else { user.check(need) };
+            for part in self.parts.iter() {
+                needs::of_command(&Command::decode(part.command).expect("planners encode commands"), &check_key)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Front {
+    /// Refuses a request of a native client that its user may not make. Returns whether it did.
+    #[inline(never)]
+    pub(super) fn deny_frame(&mut self, conn: ConnId, user: &User, frame: &Frame<'_>) -> bool {
+        let check = |need: Need<'_>| user.check(need);
+        let (number, checked) = match &frame.body {
+            // Every client may ask where the leaders are.
+            Body::Request(Request { head, command, .. }) if leaders::known_version(command).is_none() => {
+                (head.number, needs::of_command(command, &check).map_err(|denial| (needs::label(command), denial)))
+            }
+            Body::Status(status) => (status.number, check(Need::Command(STATUS)).map_err(|denial| (STATUS, denial))),
+            _ => return false,
+        };
+        let Err((name, Denial { reason, text })) = checked else { return false };
+        // The protocol has no code for this. Clients do not retry the one that is used.
+        let ending = Ending::Failed(Failed::never(RefusalCode::NotBuilt, [0; 2], format!("NOPERM {text}")));
+        self.send_frame(conn, |out| ending.encode(number, out));
+        self.log_denial((reason, name), user.name().as_bytes(), NATIVE_CLIENT.to_owned());
+        true
+    }
+
+    /// Returns the user of a native connection; `None` for `default` and for nodes.
+    pub(super) fn log_in(&self, hello: &Hello<'_>) -> Result<Option<Arc<User>>, Objection> {
+        let login = split_login(hello.password).filter(|_| hello.role == Role::Client);
+        let (name, password) = login.unwrap_or((DEFAULT_USER, hello.password));
+        if name == DEFAULT_USER {
+            return greeting::authenticate(&Hello { password, ..*hello }, *self.shared.password.read())
+                .map_or(Ok(None), Err);
+        }
+        match self.users.authenticate(name, password) {
+            Some(user) => Ok(Some(Arc::clone(user))),
+            None if self.run.is_none() => {
+                Err((RejectCode::NotRegistered, [0; 2], "this node has not loaded the users yet; retry".to_owned()))
+            }
+            None => {
+                self.log_denial(("auth", "HELLO"), name, NATIVE_CLIENT.to_owned());
+                Err((RejectCode::WrongPassword, [0; 2], "wrong user or password, or the user is disabled".to_owned()))
+            }
+        }
+    }
+
+    fn log_denial(&self, (reason, object): (&'static str, &'static str), user: &[u8], client: String) {
+        let (username, at_us) = (String::from_utf8_lossy(user).into_owned(), clock::wall_clock_ns() / 1000);
+        View::new(self).record_denial(AclLogEntry { reason, object, username, at_us, client });
+    }
+
+    /// Applies changes of users to the open connections.
+    #[inline]
+    pub(super) fn follow_users(&mut self) {
+        if let Some(users) = self.shared.users.newer_than(&self.users) {
+            self.users = users;
+            self.rebind_all();
+        }
+    }
+
+    #[cold]
+    fn rebind_all(&mut self) {
+        let named = self.conns.iter_mut().filter_map(|(conn, state)| Some((conn, state.user_mut().clone()?)));
+        for (conn, before) in named.collect::<Vec<_>>() {
+            match self.users.get(before.name().as_bytes()).filter(|user| user.rules().is_enabled) {
+                Some(user) => self.rebind(conn, Some(Arc::clone(user))),
+                None => self.outbox.close(conn, Close::Now),
+            }
+        }
+    }
+
+    /// Follows a RESP session that may have logged in as another user.
+    #[cold]
+    pub(super) fn follow_login(&mut self, conn: ConnId) {
+        let id = self.client_number(conn);
+        let Some(session) = self.conns.resp_mut(conn).and_then(Resp::session_mut) else { return };
+        // It was authenticated against this snapshot, and its connection is closed if a later one lacks the user.
+        let user = session.user().and_then(|name| self.users.get(name.as_bytes())).cloned();
+        match &user {
+            Some(user) => _ = self.shared.client_users.insert(id, user.name().to_owned()),
+            None => _ = self.shared.client_users.remove(&id),
+        }
+        self.rebind(conn, user);
+    }
+
+    fn rebind(&mut self, conn: ConnId, user: Option<Arc<User>>) {
+        let Some(state) = self.conns.get_mut(conn) else { return };
+        let before = core::mem::replace(state.user_mut(), user.clone());
+        let has_lost_rights = user.is_some_and(|user| before.is_none_or(|before| !user.includes(&before)));
+        let Conn::Resp(resp) = state else { return };
+        let holds_grant = !resp.subscriptions.is_empty()
+            || resp.is_tracking
+            || resp.transaction.is_open()
+            || resp.transaction.has_watches()
+            || self.watchers.contains(conn);
+        if has_lost_rights && holds_grant {
+            self.outbox.close(conn, Close::Now);
+        }
+    }
+}
+
+/// What `ACL LOG` shows in place of a row of `CLIENT LIST`.
+const NATIVE_CLIENT: &str = "protocol=native";
+const STATUS: &str = "node|status";

@@ -1,0 +1,167 @@
+//! Reads and checks certificates and keys.
+//!
+//! A node's certificate is verified at load as its peers will verify it, so that a bad one is an error at the node that has it.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_engine::ids::NodeId;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, CipherSuite, ClientConfig, Error, RootCertStore, ServerConfig};
+
+use super::tls::explain;
+use crate::config::security::TlsFiles;
+
+/// Several times a system's bundle of authorities.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// A certificate or key file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {why}", .path.display())]
+#[non_exhaustive]
+pub struct TlsError {
+    path: PathBuf,
+    why: String,
+}
+
+impl TlsError {
+    pub(crate) fn new(path: &Path, why: impl Display) -> Self {
+        Self { path: path.to_owned(), why: why.to_string() }
+    }
+}
+
+/// What a node presents and trusts.
+#[derive(Clone, Debug)]
+pub(crate) struct Credentials {
+    pub(crate) clients: Arc<ServerConfig>,
+    /// To accept and to dial nodes.
+    pub(super) peers: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
+    /// When the first certificate of the chain expires, in seconds since the Unix epoch.
+    pub(crate) expires_at: i64,
+}
+
+impl Credentials {
+    pub(crate) fn load(files: &TlsFiles, node: NodeId) -> Result<Self, TlsError> {
+        let identity = Arc::new(read_identity(&files.cert, &files.key)?);
+        let invalid = |error: Error| TlsError::new(&files.cert, explain(&error));
+        let expires_at = check_validity(&identity.cert).map_err(invalid)?;
+        let clients = server_config(&identity, WebPkiClientVerifier::no_client_auth());
+        let Some(ca) = &files.ca else { return Ok(Self { clients, peers: None, expires_at }) };
+
+        let (roots, now) = (Arc::new(read_roots(ca)?), UnixTime::now());
+        let unusable = |error| TlsError::new(ca, error);
+        let as_server = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider());
+        let as_client = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
+        let (as_server, as_client) = (as_server.build().map_err(unusable)?, as_client.build().map_err(unusable)?);
+        let (own, intermediates) = (&identity.cert[0], &identity.cert[1..]);
+        as_server.verify_server_cert(own, intermediates, &node_name(node), &[], now).map_err(invalid)?;
+        as_client.verify_client_cert(own, intermediates, now).map_err(invalid)?;
+        let peers = (server_config(&identity, as_client), client_config(roots, Some(identity)));
+        Ok(Self { clients, peers: Some(peers), expires_at })
+    }
+}
+
+/// Returns the DNS name that a certificate must carry to identify `node`. It is never resolved.
+pub(crate) fn node_name(node: NodeId) -> ServerName<'static> {
+    ServerName::try_from(format!("node-{node}.quorate")).expect("it is a valid DNS name")
+}
+
+pub(super) fn is_for_node(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
+    ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &node_name(node)).is_ok())
+}
+
+pub(crate) fn client_config(roots: Arc<RootCertStore>, identity: Option<Arc<CertifiedKey>>) -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.expect("the provider has both versions").with_root_certificates(roots);
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
+        None => builder.with_no_client_auth(),
+    };
+    config.resumption = Resumption::disabled();
+    Arc::new(config)
+}
+
+/// Sessions are not resumed, so that each connection is verified against the current files.
+fn server_config(identity: &Arc<CertifiedKey>, verifier: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {
+    let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.expect("the provider has both versions").with_client_cert_verifier(verifier);
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(identity))));
+    (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+    Arc::new(config)
+}
+
+/// Prefers AES-128, the fastest cipher where the processor has instructions for it.
+#[expect(deprecated, reason = "the post-quantum provider needs CMake to build")]
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = ring::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
+}
+
+pub(crate) fn read_roots(path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in read_certificates(path)? {
+        roots.add(certificate).map_err(|error| TlsError::new(path, format_args!("invalid CA certificate: {error}")))?;
+    }
+    Ok(roots)
+}
+
+pub(crate) fn read_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
+    let chain = read_certificates(cert)?;
+    // The parser's errors quote the file.
+    let private = PrivateKeyDer::from_pem_slice(read(key)?.as_bytes())
+        .map_err(|_| TlsError::new(key, "contains no private key; expected an unencrypted PEM key"))?;
+    CertifiedKey::from_der(chain, private, &provider()).map_err(|error| match error {
+        Error::InconsistentKeys(_) => TlsError::new(
+            key,
+            format_args!("is not the key of {}; use the pair that was issued together", cert.display()),
+        ),
+        Error::InvalidCertificate(_) => TlsError::new(cert, explain(&error)),
+        other => TlsError::new(key, other),
+    })
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(path)?.as_bytes()).collect();
+    match certificates {
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
+        Ok(_) => Err(TlsError::new(path, "contains no certificate; expected PEM, with BEGIN CERTIFICATE")),
+        Err(_) => Err(TlsError::new(path, "is damaged or cut off; expected PEM certificates")),
+    }
+}
+
+/// Reads a PEM file.
+pub(crate) fn read(path: &Path) -> Result<String, TlsError> {
+    let mut bytes = Vec::new();
+    let len = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let len = len.map_err(|error| TlsError::new(path, format_args!("cannot be read: {error}")))?;
+    if len as u64 > FILE_BYTES_MAX {
+        return Err(TlsError::new(path, "is too large for a PEM file"));
+    }
+    // Follows a byte order mark, which would hide the first BEGIN line.
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
+}
+
+/// Returns when the first certificate of a chain expires.
+fn check_validity(chain: &[CertificateDer<'_>]) -> Result<i64, Error> {
+    let now = UnixTime::now().as_secs().cast_signed();
+    chain.iter().try_fold(i64::MAX, |first, certificate| {
+        let (_, parsed) =
+            x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        match (parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp()) {
+            (from, _) if now < from => Err(CertificateError::NotValidYet.into()),
+            (_, until) if until < now => Err(CertificateError::Expired.into()),
+            (_, until) => Ok(first.min(until)),
+        }
+    })
+}

@@ -1,0 +1,119 @@
+//! Challenge and response with `cluster.secret`.
+//!
+//! ```text
+//!   dialer   ── MAGIC, nonce ──▶  listener
+//!            ◀── MAGIC, nonce ──
+//!            ─────── proof ────▶            so a stranger who connects learns nothing to test guesses against
+//!            ◀────── proof ─────
+//! ```
+//!
+//! A proof is the HMAC-SHA256 of the prover's role, the listener's node id and both challenges. So it cannot be replayed,
+//! reflected, or passed on to another node. Later bytes are not protected.
+
+use quorate_engine::ids::NodeId;
+use ring::hmac;
+use ring::rand::{SystemRandom, generate};
+
+/// Differs in its first byte from TLS and from a frame.
+pub(super) const MAGIC: [u8; 4] = [0xA8, b'Q', b'R', b'S'];
+/// Longer than a frame header, so that a node without a secret rejects it at once.
+const CHALLENGE_BYTES: usize = MAGIC.len() + 32;
+const PROOF_BYTES: usize = 32;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    Dialer,
+    Listener,
+}
+
+#[derive(Debug)]
+pub(super) struct Exchange {
+    key: hmac::Key,
+    side: Side,
+    listener: NodeId,
+    challenge: Vec<u8>,
+    /// The other end's challenge, then its proof.
+    received: Vec<u8>,
+    output: Vec<u8>,
+}
+
+impl Exchange {
+    pub(super) fn new(key: hmac::Key, side: Side, listener: NodeId) -> Result<Self, &'static str> {
+        let nonce: [u8; 32] =
+            generate(&SystemRandom::new()).map_err(|_| "the system gives no random numbers")?.expose();
+        let challenge = [&MAGIC[..], &nonce].concat();
+        Ok(Self { key, side, listener, output: challenge.clone(), challenge, received: Vec::new() })
+    }
+
+    pub(super) fn drain_output(&mut self, wire: &mut Vec<u8>) {
+        wire.append(&mut self.output);
+    }
+
+    /// Returns the bytes behind the exchange once the other end has proved the secret.
+    pub(super) fn receive<'a>(&mut self, bytes: &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
+        let before = self.received.len();
+        let (taken, rest) = bytes.split_at(bytes.len().min(CHALLENGE_BYTES + PROOF_BYTES - before));
+        self.received.extend_from_slice(taken);
+        if self.received.iter().zip(MAGIC).any(|(byte, expected)| *byte != expected) {
+            return Err("the other node does not use cluster.secret; set the same one on all nodes");
+        }
+        let Some((theirs, proof)) = self.received.split_at_checked(CHALLENGE_BYTES) else { return Ok(None) };
+        let (challenges, other) = match self.side {
+            Side::Dialer => ([&self.challenge[..], theirs], Side::Listener),
+            Side::Listener => ([theirs, &self.challenge[..]], Side::Dialer),
+        };
+        let signed =
+            |prover: Side| [&[prover as u8][..], &self.listener.0.to_le_bytes(), &challenges.concat()].concat();
+        let is_complete = proof.len() == PROOF_BYTES;
+        if is_complete && hmac::verify(&self.key, &signed(other), proof).is_err() {
+            return Err("wrong cluster.secret; set the same one on all nodes");
+        }
+        if if self.side == Side::Dialer { before < CHALLENGE_BYTES } else { is_complete } {
+            self.output.extend_from_slice(hmac::sign(&self.key, &signed(self.side)).as_ref());
+        }
+        Ok(is_complete.then_some(rest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn end(secret: &str, side: Side, listener: u16) -> Exchange {
+        Exchange::new(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), side, NodeId(listener)).unwrap()
+    }
+
+    /// Passes the output of `from` to `to` byte by byte. Returns it, and whether `to` has accepted.
+    fn pass(from: &mut Exchange, to: &mut Exchange) -> Result<(Vec<u8>, bool), &'static str> {
+        let mut wire = Vec::new();
+        from.drain_output(&mut wire);
+        let is_accepted = wire.iter().try_fold(false, |_, byte| to.receive(&[*byte]).map(|rest| rest.is_some()))?;
+        Ok((wire, is_accepted))
+    }
+
+    /// Returns what the dialer has sent.
+    fn run(mut dialer: Exchange, mut listener: Exchange) -> Result<Vec<u8>, &'static str> {
+        let (challenge, _) = pass(&mut dialer, &mut listener)?;
+        assert_eq!(pass(&mut listener, &mut dialer)?.0.len(), CHALLENGE_BYTES, "the listener proves nothing yet");
+        let (proof, is_accepted) = pass(&mut dialer, &mut listener)?;
+        assert!(is_accepted && pass(&mut listener, &mut dialer)?.1);
+        Ok([challenge, proof].concat())
+    }
+
+    #[test]
+    fn a_proof_holds_for_one_secret_one_listener_and_one_connection() {
+        let recorded = run(end("a", Side::Dialer, 2), end("a", Side::Listener, 2)).unwrap();
+        assert!(end("a", Side::Listener, 2).receive(&recorded).is_err());
+        assert!(run(end("b", Side::Dialer, 2), end("a", Side::Listener, 2)).is_err());
+        assert!(run(end("a", Side::Dialer, 3), end("a", Side::Listener, 2)).is_err());
+    }
+
+    #[test]
+    fn a_dialer_does_not_accept_its_own_proof() {
+        let (mut dialer, mut wire) = (end("a", Side::Dialer, 2), Vec::new());
+        dialer.drain_output(&mut wire);
+        assert_eq!(dialer.receive(&std::mem::take(&mut wire)), Ok(None));
+        dialer.drain_output(&mut wire);
+        assert!(dialer.receive(&wire).is_err());
+    }
+}

@@ -1,0 +1,272 @@
+//! Users: every command is checked, on both protocols and on all nodes, wherever it names a key.
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+use nix::sys::signal::Signal;
+use quorate::client::ClientOptions;
+use quorate::client::Security;
+use quorate::client::blocking::{Client, RequestError};
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::events::NewEvent;
+use quorate_engine::machine::extension::transaction::Transaction;
+
+use super::daemons::{Cluster, Shape, until};
+use super::resp::{Reply, Resp};
+
+const PASSWORD: &str = "hunter2";
+
+fn ask(resp: &mut Resp, line: &str) -> Reply {
+    resp.ask(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn create(cluster: &Cluster, user: &str, rules: &str) {
+    let line = format!("ACL SETUSER {user} on >{PASSWORD} {rules}");
+    assert_eq!(ask(&mut cluster.connect(1), &line), Reply::ok(), "{rules}");
+}
+
+fn log_in(cluster: &Cluster, node: u16, user: &str) -> Resp {
+    let mut resp = until("the node listens", || Resp::try_connect(&cluster.resp(node)));
+    until("the node knows the user", || (resp.ask(&["AUTH", user, PASSWORD]) == Reply::ok()).then_some(()));
+    resp
+}
+
+fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { panic!("expected an array, got {reply:?}") }
+}
+
+fn text(reply: &Reply) -> String {
+    match reply {
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Word(text) => text.clone(),
+        other => panic!("expected text, got {other:?}"),
+    }
+}
+
+/// Looks up a name in a RESP2 map.
+fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
+    items(map).chunks(2).find(|pair| text(&pair[0]) == name).map(|pair| &pair[1])
+}
+
+/// Appends a sample of an argument from `COMMAND DOCS`, if it is required. Every key and channel is [`FORBIDDEN`].
+fn sample(argument: &Reply, words: &mut Vec<String>) {
+    let get = |name| field(argument, name);
+    if get("flags").is_some_and(|flags| items(flags).iter().any(|flag| text(flag) == "optional")) {
+        return;
+    }
+    words.extend(get("token").map(text));
+    let (kind, name) = (text(get("type").unwrap()), text(get("name").unwrap()));
+    let names_data = ["key", "resource", "machine", "stream", "channel", "shardchannel", "pattern", "prefix"];
+    match kind.as_str() {
+        "pure-token" => {}
+        "oneof" => sample(&items(get("arguments").unwrap())[0], words),
+        "block" => items(get("arguments").unwrap()).iter().for_each(|inner| sample(inner, words)),
+        _ if kind == "key" || names_data.contains(&name.as_str()) => words.push(FORBIDDEN.to_owned()),
+        _ if name == "id" => words.push("1-1".to_owned()),
+        _ if name == "toml" => words.push("initial = 'a'\n[[rule]]\nfrom = 'a'\nevent = 'e'\nto = 'b'".to_owned()),
+        _ => words.push(if name.starts_with("vector") || name == "cursor" { "0" } else { "1" }.to_owned()),
+    }
+}
+
+const FORBIDDEN: &str = "secret";
+
+/// Returns a request for each command in the table of the node.
+fn all_requests(resp: &mut Resp) -> Vec<Vec<String>> {
+    let names: Vec<String> = items(&ask(resp, "COMMAND LIST")).iter().map(text).collect();
+    let is_container = |name: &&String| names.iter().any(|other| other.starts_with(&format!("{name}|")));
+    let request = |name: &String| {
+        let docs = resp.ask(&["COMMAND", "DOCS", name]);
+        let mut words: Vec<String> = name.split('|').map(str::to_owned).collect();
+        let arguments = field(&items(&docs)[1], "arguments").map_or(&[][..], items);
+        arguments.iter().for_each(|argument| sample(argument, &mut words));
+        words
+    };
+    names.iter().filter(|name| !is_container(name)).map(request).collect()
+}
+
+#[test]
+fn every_command_is_refused_to_a_user_without_the_right() {
+    let cluster = Cluster::start(&Shape::one());
+    create(&cluster, "no-commands", "~* &* -@all");
+    create(&cluster, "no-keys", "~own:* &own:* +@all");
+    let admin = &mut cluster.connect(1);
+    ask(admin, "SET secret 1");
+    let (requests, digest) = (all_requests(admin), ask(admin, "LOG DIGEST"));
+    assert!(requests.len() > 200);
+    // These read or write keys without naming one.
+    let keyless = [
+        "flushall",
+        "flushdb",
+        "randomkey",
+        "scan",
+        "log read",
+        "backup.read",
+        "backup.keys",
+        "lease list",
+        "lease keepalive",
+        "waitlist list",
+        "vv conflicts",
+        "sink load",
+        "sink overwrite",
+    ];
+    // These name a key and neither read nor write it.
+    let harmless = ["cluster keyslot", "partition of", "lease.use", "vv.compare"];
+    let mut allowed = Vec::new();
+    for request in &requests {
+        let (line, words) = (request.join(" "), request.iter().map(String::as_str).collect::<Vec<_>>());
+        let is_among = |names: &[&str]| names.iter().any(|name| format!("{line} ").starts_with(&format!("{name} ")));
+        let needs_key = (words.contains(&FORBIDDEN) || is_among(&keyless)) && !is_among(&harmless);
+        for (user, is_checked) in
+            [("no-commands", !is_among(&["auth", "hello", "quit", "reset"])), ("no-keys", needs_key)]
+        {
+            let reply = is_checked.then(|| log_in(&cluster, 1, user).ask(&words));
+            allowed.extend(
+                reply.filter(|reply| !reply.is_error("NOPERM")).map(|reply| format!("{user}: {line}: {reply:?}")),
+            );
+        }
+    }
+    assert!(allowed.is_empty(), "{allowed:#?}");
+    assert_eq!(ask(admin, "LOG DIGEST"), digest);
+}
+
+#[test]
+fn nested_writes_streams_and_scans_are_checked() {
+    let cluster = Cluster::start(&Shape::three());
+    create(&cluster, "app", "~{a}own:* %R~{a}ro:* %W~{a}wo:* &news.* +@all -del");
+    let resp = &mut log_in(&cluster, 2, "app");
+    for line in [
+        "SET {a}own:1 v",
+        "GET {a}ro:1",
+        "SET {a}wo:1 v",
+        "SCAN 0 MATCH {a}own:*",
+        "KEYS {a}ro:x*",
+        "XRANGE log:0:{a}own: - +",
+        "PUBLISH news.1 m",
+        "EVENT.ADD {a}own:s * p DO SET {a}wo:2 v",
+    ] {
+        assert!(!matches!(ask(resp, line), Reply::Error(_)), "{line}");
+    }
+    for line in [
+        "DEL {a}own:1",
+        "SET {a}ro:1 v",
+        "GET {a}wo:1",
+        "SET {a}wo:1 v GET",
+        "SET {a}wo:1 v IFEQ v",
+        "MGET {a}own:1 {a}other",
+        "MSET {a}own:1 w {a}other w",
+        "SCAN 0 MATCH {a}own:* MATCH *",
+        "KEYS {a}o*",
+        "XRANGE log:0:{a} - +",
+        "XREAD STREAMS log:0:{a}own: log:0 0 0",
+        "CLIENT TRACKING ON BCAST",
+        "PSUBSCRIBE n*",
+        "EVENT.ADD {a}own:s * p DO SET {a}ro:1 v",
+        "EVENT.ADD {a}own:s * p ID do DO DEL {a}own:1",
+    ] {
+        assert!(ask(resp, line).is_error("NOPERM"), "{line}");
+    }
+    let replies = resp.pipeline(
+        ["MULTI", "SET {a}own:1 w", "SET {a}ro:1 w", "EXEC"].map(|line| line.split(' ').collect()).into_iter(),
+    );
+    assert!(replies[2].is_error("NOPERM") && replies[3].is_error("EXECABORT"), "{replies:?}");
+    assert_eq!(ask(resp, "MGET {a}own:1 {a}ro:1"), Reply::Array(vec![Reply::bulk("v"), Reply::Nil]));
+    assert_eq!(field(&items(&ask(resp, "ACL LOG 1"))[0], "reason"), Some(&Reply::bulk("key")));
+
+    create(&cluster, "reader", "~* +@all -@write -@transaction");
+    let resp = &mut log_in(&cluster, 2, "reader");
+    assert!(ask(resp, "VV SYNC PAUSE").is_error("NOPERM") && ask(resp, "MULTI").is_error("NOPERM"));
+    assert_eq!(ask(resp, "GET {a}own:1"), Reply::bulk("v"));
+}
+
+#[test]
+fn key_events_name_only_readable_keys() {
+    let cluster = Cluster::start(&Shape::three());
+    create(&cluster, "app", "%R~own:* &* +@all");
+    let admin = &mut cluster.connect(1);
+    let subscriptions = ["PSUBSCRIBE __keyspace@0__:*", "SUBSCRIBE __keyevent@0__:set", "PSUBSCRIBE lease:*"];
+    let mut subscribers = subscriptions.map(|line| {
+        let mut resp = log_in(&cluster, 1, "app");
+        ask(&mut resp, line);
+        resp
+    });
+    for line in ["SET secret 1", "LEASE.GRANT secret me EX 100", "SET own:1 1", "LEASE.GRANT own:1 me EX 100"] {
+        assert!(!matches!(ask(admin, line), Reply::Error(_)), "{line}");
+    }
+    for subscriber in &mut subscribers {
+        let message = items(&subscriber.receive()).iter().map(text).collect::<String>();
+        assert!(message.contains("own:1"), "{message}");
+    }
+    assert_eq!(ask(admin, "ACL SETUSER app resetkeys"), Reply::ok());
+    for subscriber in &mut subscribers {
+        while subscriber.try_receive().is_ok() {}
+    }
+}
+
+#[test]
+fn the_native_protocol_has_the_same_rules() {
+    let cluster = Cluster::start(&Shape::three());
+    create(&cluster, "app", "~{a}own:* +@all -del");
+    (1..=3).for_each(|node| drop(log_in(&cluster, node, "app")));
+    let connect = |password: &str| {
+        let options = ClientOptions { password: password.to_owned(), ..cluster.client(2) };
+        Client::connect_with(options, &Security::default().with_user("app"))
+    };
+    assert!(connect("wrong").unwrap_err().to_string().contains("password"));
+    let mut client = connect(PASSWORD).unwrap();
+    client.set(b"{a}own:1", b"v").unwrap();
+    let write = |key| Command { value: b"w", ..Command::new(Op::Set, key) };
+    let mut transaction = Transaction::default();
+    transaction.push(&write(b"{a}own:1"));
+    transaction.push(&write(b"{a}other"));
+    for error in [
+        client.get(b"{a}other").unwrap_err(),
+        client.del(&[b"{a}own:1"]).unwrap_err(),
+        client.exists(&[b"{a}own:1", b"{a}other"]).unwrap_err(),
+        client.execute(&transaction.build().command()).unwrap_err(),
+        client.event_add(b"{a}own:s", &NewEvent::new(b"p").write(write(b"{a}other"))).unwrap_err(),
+    ] {
+        assert!(matches!(&error, RequestError::Refused { text, .. } if text.starts_with("NOPERM")), "{error}");
+    }
+    assert_eq!(client.get(b"{a}own:1").unwrap().unwrap(), b"v");
+}
+
+#[test]
+fn users_reach_all_nodes_and_survive_a_restart() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).joiners(1));
+    create(&cluster, "app", "~* +@read");
+    create(&cluster, "gone", "~* +@all");
+    cluster.node_mut(4).start_with(&[]);
+    let mut gone = log_in(&cluster, 4, "gone");
+    let admin = &mut cluster.connect(2);
+    assert_eq!(ask(admin, "ACL DELUSER gone nobody"), Reply::Int(1));
+    assert!(gone.is_closed());
+    let listed = ask(admin, "ACL LIST");
+    for rules in ["+nothing", "(~a +get)", "%X~a", "#123", "<never-set"] {
+        assert!(ask(admin, &format!("ACL SETUSER app off {rules}")).is_error("ERR"), "{rules}");
+    }
+    assert_eq!(ask(admin, "ACL LIST"), listed);
+    let hash = text(&items(&listed)[1]).split(' ').find_map(|rule| Some(rule.strip_prefix('#')?.to_owned())).unwrap();
+    let visible = ["CORE EVENTS COUNT 1000", "CORE STATUS JSON", "SLOWLOG GET"].map(|line| ask(admin, line));
+    let visible = format!("{:?}", visible.iter().flat_map(flatten).collect::<Vec<_>>());
+    assert!(!visible.contains(&hash) && !visible.contains(PASSWORD), "{visible}");
+
+    (1..=4).for_each(|node| cluster.node(node).signal(Signal::SIGKILL));
+    (1..=4).for_each(|node| _ = cluster.node_mut(node).end());
+    cluster.node_mut(4).start_with(&[]);
+    let mut early = until("the node listens", || Resp::try_connect(&cluster.resp(4)));
+    assert!(early.ask(&["AUTH", "app", PASSWORD]).is_error("LOADING"));
+    (1..=3).for_each(|node| cluster.node_mut(node).start_with(&[]));
+    for node in 1..=4 {
+        assert!(ask(&mut log_in(&cluster, node, "app"), "SET k v").is_error("NOPERM"));
+        until("it is refused", || {
+            cluster.connect(node).ask(&["AUTH", "gone", PASSWORD]).is_error("WRONGPASS").then_some(())
+        });
+        assert!(!cluster.node(node).log().contains(PASSWORD));
+    }
+}
+
+fn flatten(reply: &Reply) -> Vec<String> {
+    match reply {
+        Reply::Array(items) => items.iter().flat_map(flatten).collect(),
+        Reply::Int(_) => Vec::new(),
+        other => vec![text(other)],
+    }
+}

@@ -1,0 +1,232 @@
+//! `quorate ingest` and `quorate export` against librdkafka's mock cluster, with `kcat` as the other client.
+#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod gateway;
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::ops::RangeInclusive;
+use std::process::Stdio;
+
+use rskafka::chrono::DateTime;
+use rskafka::client::ClientBuilder;
+use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
+use rskafka::record::Record;
+use serde_json::Value;
+
+use super::processes::{Ingest, Process, Server, program};
+use super::{COUNT, assert_once, get, message, read_scores};
+use crate::daemons::{Cluster, Shape, quorate, until};
+use crate::membership::verb;
+use crate::resp::Reply;
+use crate::security::Authority;
+
+const TOPIC: &str = "scores";
+
+/// Brokers that have [`TOPIC`].
+struct Kafka {
+    brokers: String,
+    /// `None` for Tansu, which Debian's `kcat` cannot talk to.
+    mock: Option<Process>,
+}
+
+impl Kafka {
+    fn mock(brokers: u8) -> Option<Self> {
+        let mut command = program("kcat")?;
+        command.args(["-P", "-b", "127.0.0.1:1", "-t", TOPIC, "-X", &format!("test.mock.num.brokers={brokers}")]);
+        let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let brokers = lines.find_map(|line| Some(line.split_once("replaced with ")?.1.to_owned())).unwrap();
+        std::thread::spawn(move || lines.for_each(drop));
+        let kafka = Self { brokers, mock: Some(Process(child)) };
+        kafka.kcat("-L", "");
+        Some(kafka)
+    }
+
+    fn url(&self) -> String {
+        format!("kafka://{}/{TOPIC}", self.brokers)
+    }
+
+    fn kcat(&self, arguments: &str, input: &str) -> String {
+        let mut command = program("kcat").unwrap();
+        command.args(["-b", &self.brokers, "-t", TOPIC]).args(arguments.split(' '));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        let output = child.wait_with_output().unwrap();
+        assert!(output.status.success(), "kcat {arguments}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Runs `work` on each of the three partitions at Tansu.
+    fn each_partition<T>(&self, work: impl AsyncFn(PartitionClient) -> T) -> [T; 3] {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let client = runtime.block_on(ClientBuilder::new(vec![self.brokers.clone()]).build()).unwrap();
+        let open = |number| runtime.block_on(client.partition_client(TOPIC, number, UnknownTopicHandling::Error));
+        [0, 1, 2].map(|number| runtime.block_on(work(open(number).unwrap())))
+    }
+
+    fn produce_scores(&self, numbers: RangeInclusive<u64>, (name, codec): (&str, Compression)) {
+        if self.mock.is_some() {
+            let lines: String = numbers.map(|number| format!("{}|{}\n", number % 7, message(number))).collect();
+            self.kcat(&format!("-P -K | -z {name} -X batch.num.messages=50"), &lines);
+            return;
+        }
+        let timestamp = DateTime::from_timestamp_millis(jiff::Timestamp::now().as_millisecond()).unwrap();
+        let record =
+            |number| Record { key: None, value: Some(message(number).into()), headers: BTreeMap::new(), timestamp };
+        self.each_partition(async |client| {
+            let own = numbers.clone().filter(|number| i32::try_from(number % 7 % 3) == Ok(client.partition()));
+            client.produce(own.map(record).collect(), codec).await.unwrap()
+        });
+    }
+
+    /// Returns all records, in order within each partition.
+    fn consume(&self) -> Vec<Value> {
+        if self.mock.is_some() {
+            let records = self.kcat("-C -e -q -X fetch.wait.max.ms=50", "");
+            return records.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        }
+        let fetched = self.each_partition(async |client| client.fetch_records(0, 1..1 << 24, 200).await.unwrap().0);
+        fetched.iter().flatten().map(|it| serde_json::from_slice(it.record.value.as_ref().unwrap()).unwrap()).collect()
+    }
+
+    fn export(&self, cluster: &Cluster) -> Ingest {
+        Ingest::spawn(quorate().args(["export", &self.url(), "--prefix", "m:", "--connect", &cluster.resp(2)]))
+    }
+
+    fn assert_ingested_once(&self) {
+        let mut cluster = Cluster::start(&Shape::three().suspicion("500 ms"));
+        let produced = std::cell::Cell::new(0);
+        let codecs = [
+            ("gzip", Compression::Gzip),
+            ("zstd", Compression::Zstd),
+            ("lz4", Compression::Lz4),
+            ("none", Compression::NoCompression),
+        ];
+        assert_once(&mut cluster, |cluster| {
+            // Half a part more than the reader gets to finish, so that it is killed in mid-stream.
+            let part = produced.replace(produced.get() + 1);
+            let end = |part: u64| if part == 0 { 0 } else { COUNT.min(COUNT * part / 4 + COUNT / 8) };
+            self.produce_scores(end(part) + 1..=end(part + 1), codecs[usize::try_from(part).unwrap()]);
+            read_scores(cluster, &[&self.url()])
+        });
+    }
+
+    /// Exports while the exporter is killed, a group is split and merged, and a node is killed.
+    fn assert_exported_in_order(&self) {
+        let mut cluster = Cluster::start(&Shape::three().partitions(2).suspicion("1 s"));
+        let keys: Vec<String> = (0..40).map(|number| format!("m:{number}")).collect();
+        let write = |cluster: &Cluster, round: u64| {
+            let (mut resp, value) = (cluster.connect(2), round.to_string());
+            for key in keys.iter().map(String::as_str).chain(["other"]) {
+                until("the write succeeds", || (resp.ask(&["SET", key, &value]) == Reply::ok()).then_some(()));
+            }
+        };
+        let wait_for = |round: u64| {
+            until(&format!("round {round} is exported"), || {
+                let mut newest: BTreeMap<String, u64> = BTreeMap::new();
+                for record in self.consume() {
+                    let key = record["key"].as_str().unwrap_or_else(|| panic!("{record}"));
+                    let (value, known) =
+                        (record["value"].as_str().unwrap().parse().unwrap(), newest.entry(key.to_owned()).or_default());
+                    assert!(value <= *known + 1 && key != "other", "{record} after {known}");
+                    *known = value;
+                }
+                (newest.len() == keys.len() && newest.values().all(|value| *value == round)).then_some(())
+            });
+        };
+        let reshape = |cluster: &Cluster, order: &[&str]| {
+            until("the order is accepted", || (verb(cluster, order, 2).0 == 0).then_some(()));
+            assert_eq!(verb(cluster, &["partition", "plan", "--wait"], 2).0, 0);
+        };
+        write(&cluster, 1);
+        let exporter = self.export(&cluster);
+        wait_for(1);
+        write(&cluster, 2);
+        drop(exporter);
+        reshape(&cluster, &["partition", "split", "0"]);
+        write(&cluster, 3);
+        let exporter = self.export(&cluster);
+        reshape(&cluster, &["partition", "merge", "2", "4"]);
+        write(&cluster, 4);
+        wait_for(4);
+        cluster.node_mut(1).kill();
+        write(&cluster, 5);
+        wait_for(5);
+        exporter.stop().exits(0, &["gaps: 0"]);
+        let exporter = self.export(&cluster);
+        write(&cluster, 6);
+        wait_for(6);
+        exporter.stop().exits(0, &["changes exported: 40, gaps: 0"]);
+    }
+}
+
+#[test]
+fn ingest_killed_in_mid_stream_loses_and_doubles_nothing() {
+    Kafka::mock(3).inspect(|kafka| kafka.assert_ingested_once());
+}
+
+#[test]
+fn export_keeps_the_order_of_each_key_and_resumes() {
+    Kafka::mock(3).inspect(|kafka| kafka.assert_exported_in_order());
+}
+
+#[test]
+fn an_offset_out_of_range_or_a_missing_topic_is_an_error() {
+    let (Some(kafka), Some(recreated)) = (Kafka::mock(1), Kafka::mock(1)) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    kafka.kcat("-P -p 0", &(super::set("a", 1) + &super::set("a", 2)));
+    Ingest::start(&cluster, &kafka.url()).stop_at(&cluster, "a", 2).exits(0, &["errors: 0"]);
+    recreated.kcat("-P -p 0", &super::set("a", 9));
+    Ingest::start(&cluster, &recreated.url()).exits(1, &["out of range", "recreated"]);
+    assert_eq!(get(&cluster, "a"), Some(2));
+
+    // The mock keeps 5 MiB of a partition.
+    let padded = |number| format!("{{\"k\": \"a\", \"n\": {number}, \"pad\": \"{}\"}}\n", "x".repeat(100_000));
+    kafka.kcat("-P -p 0", &(3..=80).map(padded).collect::<String>());
+    Ingest::start(&cluster, &kafka.url()).stop_at(&cluster, "a", 80).exits(1, &["lost offsets 2 to", "retention"]);
+
+    let absent = kafka.url().replace(TOPIC, "absent");
+    Ingest::start(&cluster, &absent).exits(1, &["topic does not exist"]);
+    assert!(verb(&cluster, &["export", &absent], 1).1.contains("topic does not exist"));
+}
+
+#[test]
+fn ingest_logs_in_with_sasl_over_tls() {
+    let Some(kafka) = Kafka::mock(1) else { return };
+    let cluster = Cluster::start(&Shape::one());
+    let [own, foreign] = ["own", "foreign"].map(|name| Authority::create(cluster.folder().join(name)));
+    let url = format!("kafka+tls://{}/{TOPIC}", gateway::start(&kafka.brokers, &own, b"\0me\0hunter2"));
+    let ingest = |authority: &Authority, password| {
+        let variables = [("KAFKA_CA", &*authority.path("ca.crt")), ("KAFKA_USER", "me"), ("KAFKA_PASSWORD", password)];
+        Ingest::start_with(&cluster, &url, &variables)
+    };
+    kafka.kcat("-P", &super::set("a", 1));
+    for (authority, password, why) in [(&own, "hunter3", "authentication"), (&foreign, "hunter2", "certificate")] {
+        assert!(!ingest(authority, password).exits(1, &[why]).contains("hunter"));
+    }
+    ingest(&own, "hunter2").stop_at(&cluster, "a", 1).exits(0, &["errors: 0"]);
+}
+
+#[test]
+#[ignore = "needs the tansu broker; run by `.ci/run kafka`"]
+fn with_a_real_broker() {
+    let listener = |port| format!("tcp://127.0.0.1:{port}");
+    let arguments = |port, _: &_| format!("broker --listener-url {0} --advertised-listener-url {0}", listener(port));
+    let server =
+        Server::start("tansu", |port, folder| arguments(port, folder).split(' ').map(str::to_owned).collect()).unwrap();
+    let topic = |action: &str| server.run(&format!("tansu topic {action} --broker {} {TOPIC}", listener(server.port)));
+    let kafka = Kafka { brokers: format!("127.0.0.1:{}", server.port), mock: None };
+    topic("create --partitions 3");
+    kafka.assert_ingested_once();
+
+    let cluster = Cluster::start(&Shape::three());
+    let (ingest, export) = (read_scores(&cluster, &[&kafka.url()]), kafka.export(&cluster));
+    until("ingest has begun", || (cluster.connect(1).ask(&["EXISTS", "match:1"]) == Reply::Int(1)).then_some(()));
+    topic("delete");
+    ingest.exits(1, &["was deleted"]);
+    export.exits(1, &["was deleted"]);
+
+    topic("create --partitions 3");
+    kafka.assert_exported_in_order();
+}

@@ -1,0 +1,62 @@
+//! Latency histograms, `SLOWLOG`, `quorate top` and the alert rules.
+
+use super::admin::{get, scrape};
+use super::daemons::{Cluster, Shape, until};
+use super::ingest::processes::program;
+use super::membership::verb;
+use super::resp::Reply;
+
+#[test]
+fn requests_are_counted_by_latency_and_slow_ones_are_logged() {
+    let cluster = Cluster::start(&Shape::three().set_text("clients", "slowlog_after", "3600 s"));
+    let resp = &mut cluster.connect(2);
+    resp.pipeline((0..300).map(|number| if number % 3 == 0 { vec!["SET", "k", "v"] } else { vec!["GET", "k"] }));
+    assert_eq!(resp.ask(&["SLOWLOG", "LEN"]), Reply::Int(0));
+    let samples = scrape(&cluster.admin(2));
+    let count = |kind| samples[&format!("quorate_request_duration_seconds_count{{kind=\"{kind}\"}}")];
+    assert_eq!([count("write"), count("read")], [100.0, 200.0]);
+
+    assert_eq!(resp.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), Reply::ok());
+    resp.ask(&["HSET", "slow", "field", "private"]);
+    let Reply::Array(entries) = resp.ask(&["SLOWLOG", "GET"]) else { panic!("expected entries") };
+    let [Reply::Array(entry)] = &entries[..] else { panic!("{entries:?}") };
+    assert_eq!((entry.len(), &entry[3]), (6, &Reply::Array(vec![Reply::bulk("HSET"), Reply::bulk("slow")])));
+    resp.pipeline((0..1_000).map(|_| vec!["GET", "k"]));
+    assert_eq!(resp.ask(&["SLOWLOG", "LEN"]), Reply::Int(128));
+    assert_eq!([resp.ask(&["SLOWLOG", "RESET"]), resp.ask(&["SLOWLOG", "LEN"])], [Reply::ok(), Reply::Int(0)]);
+}
+
+#[test]
+fn top_shows_the_nodes_and_a_failover() {
+    let mut cluster = Cluster::start(&Shape::three().suspicion("500 ms"));
+    let resp = &mut cluster.connect(2);
+    resp.ask(&["SET", "k", "v"]);
+    resp.ask(&["LEASE.GRANT", "k", "me", "EX", "1000"]);
+    resp.ask(&["EVENT.ADD", "s", "*", "p", "AFTER", "never"]);
+    let (code, text) = verb(&cluster, &["top", "--once"], 2);
+    let headline = "3 of 3 nodes up   keys 1   leases 1   held events 1   conflicts 0";
+    assert!(code == 0 && text.contains(headline) && text.contains(&cluster.resp(3)), "{text}");
+    cluster.node_mut(1).kill();
+    until("the group is served again", || (resp.ask(&["GET", "k"]) == Reply::bulk("v")).then_some(()));
+    let (_, text) = verb(&cluster, &["top", "--once"], 2);
+    assert!(text.contains("2 of 3 nodes up") && text.contains("node 1"), "{text}");
+    assert!(verb(&cluster, &["top"], 2).1.contains("use --once"));
+}
+
+#[test]
+fn the_alert_rules_pass_promtool_and_use_existing_metrics() {
+    let packaging = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging");
+    let rules = std::fs::read_to_string(format!("{packaging}/alerts.yml")).unwrap();
+    let cluster = Cluster::start(&Shape::three());
+    let metrics = get(&cluster.admin(1), "/metrics").body;
+    let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    for name in words.filter(|word| word.starts_with("quorate_") && !word.starts_with("quorate_tls_")) {
+        let family = name.trim_end_matches("_total").trim_end_matches("_bucket");
+        assert!(metrics.contains(&format!("# TYPE {family} ")), "{name}");
+    }
+    for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts.test.yml"]] {
+        let Some(mut promtool) = program("promtool") else { return };
+        let output = promtool.args(arguments).current_dir(packaging).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}

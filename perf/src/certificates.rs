@@ -1,0 +1,35 @@
+//! Certificates for the nodes of a benchmark, made by `quorate cert create`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use quorate::client::Security;
+
+#[derive(Debug)]
+pub(crate) struct Certificates {
+    dir: PathBuf,
+}
+
+impl Certificates {
+    /// Each of `nodes` is `ID[=HOST]`.
+    pub(crate) fn create(daemon: &Path, dir: &Path, nodes: impl Iterator<Item = String>) -> Result<Self> {
+        let output = Command::new(daemon).args(["cert", "create", "--dir"]).arg(dir).args(nodes).output()?;
+        ensure!(output.status.success(), "cannot create certificates: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(Self { dir: dir.to_owned() })
+    }
+
+    pub(crate) fn ca(&self) -> PathBuf {
+        self.dir.join("ca.crt")
+    }
+
+    pub(crate) fn client(&self) -> Result<Security> {
+        Ok(Security::default().with_tls_ca(self.ca())?)
+    }
+
+    /// Returns the `[tls]` section of a node's configuration.
+    pub(crate) fn section(&self, id: u16) -> String {
+        let [cert, key] = ["crt", "key"].map(|extension| self.dir.join(format!("node-{id}.{extension}")));
+        format!("[tls]\ncert = {cert:?}\nkey = {key:?}\nca = {:?}", self.ca())
+    }
+}
