@@ -1,0 +1,56 @@
+# Prometheus alert rules. Scrape each cluster as a job of its own.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateNodeDown
+        expr: min by (job, node) (quorate_node_up) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.node }} is down. Start it again, or replace it."
+      - alert: QuorateCoreWithoutMajority
+        expr: quorate_core_majority_heard == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no majority of the consistent core, so no failover can complete."
+      - alert: QuorateCoreStoreUnusable
+        expr: quorate_core_part{part=~"suspended|joining"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write, or has lost, its core store."
+      - alert: QuorateFrequentFailovers
+        expr: max by (job) (sum by (job, instance) (increase(quorate_takeovers_total{reason!="leader_moved"}[10m]))) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Leaders keep failing over. See quorate events."
+      - alert: QuorateReplicaLagging
+        expr: quorate_replica_lag_entries > 100000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.peer }} is falling behind {{ $labels.instance }}."
+      - alert: QuorateDataLossAccepted
+        expr: delta(quorate_loss_gen[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "An operator has accepted a loss of data."
+      - alert: QuorateSlowWrites
+        expr: histogram_quantile(0.99, rate(quorate_request_duration_seconds_bucket{kind="write"}[5m])) > 0.01
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The 99th percentile of writes at {{ $labels.instance }} is above 10 ms. See SLOWLOG GET."
+      - alert: QuorateHandshakesFailing
+        expr: rate(quorate_handshake_failures_total{port="peer"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Handshakes with {{ $labels.instance }} fail. Its log has the cause."
+      - alert: QuorateCertificateExpiring
+        expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days. Renew it and send SIGHUP."
