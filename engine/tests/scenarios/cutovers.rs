@@ -2,8 +2,13 @@
 
 mod rules;
 
-use quorate_engine::ids::{NodeId, Slot};
+use quorate_engine::control::balance::Order;
+use quorate_engine::ids::{GroupId, NodeId, Slot};
+use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::lease::LeaseVerb;
+use quorate_engine::router::GroupNews;
 use quorate_engine::slots::slot_of;
+use quorate_engine::testing::cluster::Cluster;
 use rules::{G, three};
 
 #[test]
@@ -44,4 +49,68 @@ fn no_acknowledged_write_is_lost_whenever_a_node_crashes_during_a_split() {
         outcomes.insert(cluster.group_of(slot_of(b"a")) == G);
     }
     assert_eq!(outcomes.len(), 2, "some splits are cancelled and some are not");
+}
+
+/// Asks for a lease of two seconds, and returns the epoch and index of its token.
+fn grant(cluster: &mut Cluster, resource: &[u8], holder: &[u8]) -> Option<(u64, u64)> {
+    let (flags, number) = (Flags(LeaseVerb::Grant as u8), 2_000_000_000);
+    let asked = cluster.submit(Command { flags, number, value: holder, ..Command::new(Op::Lease, resource) });
+    cluster.settle();
+    let told = cluster.told(asked);
+    let (epoch, index) = told.strip_prefix("{token: ")?.split(',').next()?.split_once('-')?;
+    epoch.parse().ok().zip(index.parse().ok())
+}
+
+#[test]
+fn a_merge_of_groups_with_distant_clocks_ends_no_lease_early_and_tokens_grow() {
+    for behind in [1, 2].map(GroupId) {
+        let (mut cluster, slow, late) = (three(), NodeId(2), NodeId(3));
+        cluster.split(G, Slot(8192));
+        cluster.run_for(200);
+        cluster.take_over(behind, slow);
+        cluster.run_for(200);
+        cluster.stop_clock(Some(slow));
+        cluster.run_for(10_000);
+        let before = [b"a", b"b"].map(|resource| grant(&mut cluster, resource, b"first").unwrap());
+        cluster.take_over(behind, NodeId(1));
+        cluster.settle();
+        cluster.stop_clock(None);
+        cluster.run_for(300);
+
+        cluster.pause(late);
+        cluster.merge(GroupId(1), GroupId(2));
+        cluster.run_for(10);
+        assert_eq!(cluster.group_of(Slot(0)), GroupId(1), "one member holds neither freeze");
+        cluster.resume(late);
+        cluster.run_for(1_000);
+        assert_eq!(cluster.group_of(Slot(0)), GroupId(3));
+        assert_eq!([b"a", b"b"].map(|resource| grant(&mut cluster, resource, b"second")), [None; 2]);
+        cluster.run_for(4_000);
+        for (resource, before) in [b"a", b"b"].into_iter().zip(before) {
+            assert!(grant(&mut cluster, resource, b"second") > Some(before));
+        }
+    }
+}
+
+#[test]
+fn a_core_that_is_restored_from_before_a_cutover_does_not_revive_the_source() {
+    let (mut cluster, keys) = (three(), [b"a", b"b"]);
+    let before = cluster.core().clone();
+    cluster.split(G, Slot(8192));
+    cluster.run_for(200);
+    let writes = keys.map(|key| cluster.set(key, b"1"));
+    cluster.settle();
+    writes.into_iter().for_each(|write| cluster.assert_done(write));
+
+    let map = GroupNews::of(cluster.core(), cluster.core().news(GroupId(1)).unwrap()).map.unwrap();
+    cluster.restore_core(&before);
+    cluster.order(&Order::Adopt((*map).clone()));
+    [1, 2].into_iter().for_each(|group| cluster.accept_loss(GroupId(group), &[1, 2, 3].map(NodeId)));
+    cluster.run_for(400);
+    for key in keys {
+        let read = cluster.get(key);
+        cluster.settle();
+        assert_eq!((cluster.group_of(slot_of(key)) == G, &*cluster.told(read)), (false, "1"));
+    }
+    cluster.check();
 }

@@ -27,3 +27,37 @@ fn a_removed_replica_is_freed_and_shows_the_sink_no_empty_state() {
     assert_eq!((cluster.peek(C, b"k"), cluster.engine(C).applied(G)), (held, cluster.engine(A).applied(G)));
     cluster.check();
 }
+
+#[test]
+fn late_news_of_its_removal_does_not_erase_a_replica_that_was_added_again() {
+    for has_heard_since in [false, true] {
+        let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
+        cluster.settle();
+        cluster.keep_news_from(C);
+        cluster.change_members(G, &[A, B]);
+        cluster.run_for(50);
+        let removed = cluster.core().clone();
+        if has_heard_since {
+            cluster.tell_news(C);
+        }
+        cluster.place(G, &[A, B, C]);
+        cluster.run_for(500);
+        cluster.change_members(G, &[A, B, C]);
+        cluster.run_for(50);
+
+        cluster.isolate(B);
+        let write = cluster.set(b"k", b"1");
+        cluster.run_for(50);
+        cluster.assert_done(write);
+        cluster.tell_late(C, &removed);
+        cluster.crash(A);
+        cluster.heal();
+        cluster.tell_news(C);
+        cluster.take_over(G, B);
+        cluster.run_for(500);
+        let read = cluster.get(b"k");
+        cluster.settle();
+        assert_eq!(cluster.told(read), "1", "has heard since: {has_heard_since}");
+        cluster.check();
+    }
+}

@@ -4,7 +4,9 @@ use super::Cluster;
 use crate::control::balance::{Order, Reshape};
 use crate::control::operation::{Decision, Operation, Outcome};
 use crate::control::state::Command;
+use crate::control::state::State;
 use crate::ids::{GroupId, NodeId, Slot};
+use crate::router::GroupNews;
 
 impl Cluster {
     /// Has the core begin to split a group in two; the second part begins with the slot `at`.
@@ -12,7 +14,7 @@ impl Cluster {
     /// # Panics
     /// If there is no core, or it refuses.
     pub fn split(&mut self, group: GroupId, at: Slot) {
-        self.reshape(Reshape::Split { group, at: vec![at], leaders: Vec::new() });
+        self.order(&Order::Reshape(Reshape::Split { group, at: vec![at], leaders: Vec::new() }));
     }
 
     /// Has the core begin to merge two groups that have the same members and leader.
@@ -20,7 +22,19 @@ impl Cluster {
     /// # Panics
     /// If there is no core, or it refuses.
     pub fn merge(&mut self, first: GroupId, second: GroupId) {
-        self.reshape(Reshape::Merge { first, second });
+        self.order(&Order::Reshape(Reshape::Merge { first, second }));
+    }
+
+    /// Delivers to a node the news of an earlier state of the core, as a slow core node would.
+    ///
+    /// # Panics
+    /// If the node is down.
+    pub fn tell_late(&mut self, place: NodeId, earlier: &State) {
+        for news in earlier.groups().filter_map(|record| earlier.news(record.active().group)) {
+            let (update, now) = (GroupNews::of(earlier, news), self.clock(place));
+            let (me, engine) = self.nodes.get_mut(&place).expect("the node is up");
+            self.stage.perform((place, *me), engine.handle_group_news(now, update.news.active.group, &update));
+        }
     }
 
     /// Returns the group that owns a slot, as the core knows.
@@ -37,10 +51,14 @@ impl Cluster {
         heard.unwrap_or_else(|| self.group_of(slot))
     }
 
-    fn reshape(&mut self, reshape: Reshape) {
+    /// Gives the core an order.
+    ///
+    /// # Panics
+    /// If there is no core, or it refuses.
+    pub fn order(&mut self, order: &Order) {
         self.next_token += 1;
         let core = self.core.as_mut().expect("there is a core");
-        let Operation::Set { key, value, version } = Order::Reshape(reshape).operation() else {
+        let Operation::Set { key, value, version } = order.operation() else {
             unreachable!("an order is a write to a key of the core")
         };
         let (caller, decision) =
