@@ -340,16 +340,16 @@ impl Client {
         self.is_blocked = false;
         let (Some(seed), Some(map)) = (self.connection.as_mut().filter(|seed| seed.is_up()), self.map) else { return };
         while let Some(next) = self.window.peek(map) {
-            let link = self.routes.choose(next, self.window.lanes(), &self.options, now);
-            let out = link.and_then(|link| match self.routes.target(link) {
+            let lane = self.routes.choose(next, self.window.lanes(), &self.options, now);
+            let out = lane.and_then(|lane| match self.routes.target(lane.link) {
                 Some(target) => target.output(),
                 None => seed.output(),
             });
-            let Some((link, out)) = link.zip(out) else {
-                self.is_blocked = link != Some(Link::SEED);
+            let Some((lane, out)) = lane.zip(out) else {
+                self.is_blocked = lane.is_none_or(|lane| lane.link != Link::SEED);
                 break;
             };
-            self.window.send(next, link, out, map, now);
+            self.window.send(lane, out, map, now);
         }
         if let Some(out) = seed.output() {
             self.routes.query(now, self.window.lanes(), out);

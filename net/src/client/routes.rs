@@ -7,14 +7,15 @@
 
 use std::time::Duration;
 
-use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::ids::{GroupId, NodeId, Slot};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::router::leaders::{self, Leader};
+use quorate_engine::slots::{SLOT_COUNT, SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
 use super::connection::Connection;
 use super::door::{Door, Doors};
-use super::lanes::{Lanes, Link};
+use super::lanes::{Lane, Lanes, Link};
 use super::window::Next;
 use super::{ClientOptions, Cluster, Outcome};
 use crate::wire::{About, Frame, RequestHead};
@@ -45,7 +46,10 @@ pub(super) struct Routes {
     /// `routable_count` and the time at the last query.
     queried: (u64, Instant),
     version: u64,
+    /// By partition.
     by_group: Vec<Link>,
+    /// The parts of split partitions, in slot order.
+    parts: Vec<(SlotRange, Link)>,
     /// `Link(n)` is at `n - 1`.
     targets: Vec<Target>,
 }
@@ -83,6 +87,7 @@ impl Routes {
     fn forget_map(&mut self) {
         (self.version, self.queried) = (0, (0, Instant(0)));
         self.by_group.clear();
+        self.parts.clear();
         self.targets.iter_mut().for_each(|target| target.is_leader = false);
     }
 
@@ -111,14 +116,19 @@ impl Routes {
         self.forget_map();
         let Some((version, leaders)) = leaders::decode(answer) else { return self.is_offered = false };
         (self.version, self.queried) = (version, queried);
-        let mut known = Vec::new();
-        for leader in leaders {
+        let Some(map) = SlotMap::new(cluster.partitions) else { return };
+        let (mut known, mut leaders) = (Vec::new(), leaders.peekable());
+        while let Some((first, leader)) = leaders.next_if(|(first, _)| first.0 < SLOT_COUNT) {
             let link = known.iter().find(|(other, _)| *other == leader).map(|(_, link)| *link).unwrap_or_else(|| {
                 let link = self.add_leader(leader, cluster, doors).unwrap_or(Link::SEED);
                 known.push((leader, link));
                 link
             });
-            self.by_group.push(link);
+            let whole = map.slots_of(map.group_of(first));
+            let next = leaders.peek().map(|(next, _)| *next).filter(|next| first < *next && whole.contains(*next));
+            let slots = SlotRange { first, last: next.map_or(whole.last, |next| Slot(next.0 - 1)) };
+            self.by_group.extend((first == whole.first).then_some(link));
+            self.parts.extend((slots != whole).then_some((slots, link)));
         }
     }
 
@@ -150,25 +160,40 @@ impl Routes {
         Some(Link(position? + 1))
     }
 
-    /// Returns the connection for a command, or `None` if it has to wait: for earlier ones of its group, or after a break.
+    /// Returns the lane for a command, or `None` if it has to wait: for earlier ones of its group, or after a break.
     #[inline]
-    pub(super) fn choose(&mut self, next: Next, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Link> {
-        let Some(group) = next.group else { return Some(Link::SEED) };
+    pub(super) fn choose(&mut self, next: Next, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Lane> {
+        let Some(group) = next.group else { return Some(Lane::default()) };
         let busy = lanes.link_of(group);
-        if !next.is_routable {
-            return busy.is_none_or(|link| link == Link::SEED).then_some(Link::SEED);
-        }
-        let leader = self.by_group.get(group.0 as usize).copied();
-        if leader.and_then(|link| self.target(link)).is_some_and(|target| now < target.held_until) {
-            return None;
-        }
-        self.routable_count += 1;
-        busy.or_else(|| self.leader_link(group, lanes, options, now)).or(Some(Link::SEED))
+        let (link, part) = match next.routable {
+            None => (busy.is_none_or(|link| link == Link::SEED).then_some(Link::SEED)?, None),
+            Some(slot) => {
+                let (leader, part) = self.leader_of(group, slot);
+                if leader.and_then(|link| self.target(link)).is_some_and(|target| now < target.held_until) {
+                    return None;
+                }
+                self.routable_count += 1;
+                // A part is split off because it is never idle. So it waits to change to its leader, which takes a round trip.
+                let direct = busy.or_else(|| self.usable(leader?, lanes, options, now));
+                (direct.or_else(|| lanes.links_of_parts(group, part).next()).unwrap_or(Link::SEED), part)
+            }
+        };
+        lanes.links_of_parts(group, part).all(|other| other == link).then_some(Lane { link, group: Some(group), part })
     }
 
-    /// Returns the connection to a group's leader if it is up, and otherwise starts to open it.
-    fn leader_link(&mut self, group: GroupId, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Link> {
-        let link = *self.by_group.get(group.0 as usize)?;
+    /// Returns the connection to the leader of a slot, and the part that it lies in if its partition is split.
+    #[inline]
+    fn leader_of(&self, group: GroupId, slot: Slot) -> (Option<Link>, Option<SlotRange>) {
+        let nearest = self.parts.get(self.parts.partition_point(|(slots, _)| slots.last < slot));
+        let part = nearest.filter(|(slots, _)| slots.contains(slot));
+        (part.map(|(_, link)| link).or(self.by_group.get(group.0 as usize)).copied(), part.map(|(slots, _)| *slots))
+    }
+
+    /// Returns `link` if it is up, and otherwise starts to open it.
+    fn usable(&mut self, link: Link, lanes: &Lanes, options: &ClientOptions, now: Instant) -> Option<Link> {
+        if link == Link::SEED {
+            return Some(link);
+        }
         let target = self.target(link)?;
         if target.connection.is_none() && now >= target.connect_at {
             target.connection = Connection::open(&target.door, options, options.connect_timeout, now).ok();

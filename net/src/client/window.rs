@@ -17,7 +17,7 @@ use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::slots::{SlotMap, slot_of};
 use quorate_engine::time::{Instant, nanos};
 
-use super::lanes::{Lanes, Link};
+use super::lanes::{Lane, Lanes, Link};
 use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
 use crate::wire::{Level, RequestHead, StatusRequest, encode_request_bytes};
 
@@ -61,7 +61,7 @@ struct Place {
     deadline: Instant,
     sent: Instant,
     /// Where it was sent.
-    lane: (Link, Option<GroupId>),
+    lane: Lane,
     /// Times it was refused and may be tried again.
     attempts: u32,
 }
@@ -109,8 +109,8 @@ impl Route {
 pub(super) struct Next {
     /// Its group, if the cluster has such a group.
     pub(super) group: Option<GroupId>,
-    /// Whether it may go straight to the leader.
-    pub(super) is_routable: bool,
+    /// Its slot, if it may go straight to the leader.
+    pub(super) routable: Option<Slot>,
 }
 
 impl Window {
@@ -186,7 +186,7 @@ impl Window {
             timeout,
             deadline: Instant(u64::MAX),
             sent: Instant(0),
-            lane: (Link::SEED, None),
+            lane: Lane::default(),
             attempts: 0,
         };
         Ok((Ticket(number), place))
@@ -198,19 +198,20 @@ impl Window {
             match self.find(number).filter(|place| place.phase == Phase::Queued).map(|place| place.task) {
                 Some(Task::Command { route, is_routable, .. }) => {
                     let group = Some(route.group(map)).filter(|group| group.0 < map.group_count());
-                    return Some(Next { group, is_routable });
+                    let slot = if let Route::Slot(slot) = route { Some(slot) } else { None };
+                    return Some(Next { group, routable: slot.filter(|_| is_routable) });
                 }
-                Some(Task::Status) => return Some(Next { group: None, is_routable: false }),
+                Some(Task::Status) => return Some(Next { group: None, routable: None }),
                 None => self.queue.pop_front(),
             };
         }
     }
 
     /// Writes the frame of the command that [`Window::peek`] has just returned.
-    pub(super) fn send(&mut self, next: Next, link: Link, out: &mut Vec<u8>, map: SlotMap, now: Instant) {
+    pub(super) fn send(&mut self, lane: Lane, out: &mut Vec<u8>, map: SlotMap, now: Instant) {
         let place = &mut self.places[index_of(self.queue.pop_front().expect("it was peeked at"))];
-        (place.phase, place.sent, place.lane) = (Phase::Sent, now, (link, next.group));
-        self.lanes.enter(link, next.group);
+        (place.phase, place.sent, place.lane) = (Phase::Sent, now, lane);
+        self.lanes.enter(lane);
         place.encode(out, map, now);
     }
 
@@ -233,8 +234,8 @@ impl Window {
         let until = now.saturating_add(pause(number, place.attempts)).min(place.deadline);
         place.attempts += 1;
         place.phase = Phase::Pausing;
-        let (link, group) = place.lane;
-        self.lanes.leave(link, group);
+        let lane = place.lane;
+        self.lanes.leave(lane);
         self.pauses.push(Reverse((until, number)));
     }
 
@@ -242,7 +243,7 @@ impl Window {
     pub(super) fn lose_connection(&mut self, link: Link, completions: Completions<'_>) {
         for index in 0..self.places.len() {
             let place = &mut self.places[index];
-            if place.phase != Phase::Sent || place.lane.0 != link {
+            if place.phase != Phase::Sent || place.lane.link != link {
                 continue;
             }
             let number = place.number;
@@ -252,7 +253,7 @@ impl Window {
                 completions(Completion { ticket: Ticket(number), outcome });
             } else {
                 place.phase = Phase::Queued;
-                self.lanes.leave(link, place.lane.1);
+                self.lanes.leave(place.lane);
                 self.queue.push_back(number);
             }
         }
@@ -290,7 +291,7 @@ impl Window {
             let is_write = matches!(place.task, Task::Command { is_write: true, .. });
             queue_has_stale |= phase == Phase::Queued;
             if phase == Phase::Sent {
-                let sent = self.unanswered.entry(place.lane.0.0).or_insert(place.sent);
+                let sent = self.unanswered.entry(place.lane.link.0).or_insert(place.sent);
                 *sent = place.sent.max(*sent);
             }
             self.release(number);
@@ -327,7 +328,7 @@ impl Window {
         let place = &mut self.places[index];
         debug_assert!(place.phase != Phase::Free && place.number == number, "W1: {number} released twice");
         if place.phase == Phase::Sent {
-            self.lanes.leave(place.lane.0, place.lane.1);
+            self.lanes.leave(place.lane);
         }
         place.phase = Phase::Free;
         place.number = 0;

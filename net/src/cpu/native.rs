@@ -373,7 +373,7 @@ impl Cpu {
 }
 
 impl Front {
-    /// Answers a client that asks which CPU of which node leads each partition.
+    /// Answers a client that asks which CPU of which node leads each group.
     fn leader_map(&self, known_version: u64) -> Vec<u8> {
         // A node that answers reads from its own memory is where its clients want to be.
         if !self.facts.settings.reads_any().is_empty() {
@@ -383,13 +383,15 @@ impl Front {
         let cpu_counts: BTreeMap<NodeId, u16> =
             self.peers.cpu_counts().chain([(own.0, self.facts.cpu_count)]).collect();
         let leader_of = |group| {
-            // The leader of its largest group gets the commands of a split partition, and forwards the others.
-            let (largest, _) = table.groups_of(group).max_by_key(|(_, slots)| slots.len())?;
-            let node = table.leader(largest)?;
-            let leader = (node, Facts::cpu_of(group, *cpu_counts.get(&node)?));
+            let node = table.leader(group)?;
+            let leader = (node, Facts::cpu_of(table.first_group(group), *cpu_counts.get(&node)?));
             Some(if leader == own { Leader::Here } else { Leader::At(leader.0, leader.1) })
         };
-        leaders::encode(table.version(), known_version, self.facts.groups().map(leader_of))
+        leaders::encode(
+            table.version(),
+            known_version,
+            table.ranges().map(|(group, slots)| (slots.first, leader_of(group))),
+        )
     }
 }
 

@@ -7,6 +7,7 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 
 use super::daemons::{Cluster, DEADLINE, Shape, until};
+use super::membership::verb;
 
 fn through(cluster: &Cluster, address: String) -> ClientOptions {
     ClientOptions { addresses: vec![address], password: "secret".into(), ..cluster.client(1) }
@@ -42,31 +43,64 @@ fn a_busy_client_connects_to_the_cpu_of_every_leader() {
 fn the_commands_of_a_key_stay_in_order_while_they_change_connections() {
     let cluster = Cluster::start(&Shape::three().partitions(3).password("secret"));
     let mut client = polling::Client::connect(through(&cluster, cluster.native(1))).unwrap();
-    let mut counts = [0; 12];
-    let mut direct_rounds = 0;
-    until("writes have gone both ways", || {
-        let mut expected = std::collections::HashMap::new();
-        for step in 0..240 {
-            let key = format!("count:{}", step % counts.len());
-            let command = Command { number: 1, ..Command::new(Op::Increment, key.as_bytes()) };
-            // These cannot be routed, and must wait for the direct ones before them.
-            let level = if step % 50 == 49 { Level::Coherent } else { Level::Commit };
-            counts[step % 12] += 1;
-            expected.insert(
-                client.submit_with(&Submission { level, ..Submission::new(command) }).unwrap(),
-                counts[step % 12],
-            );
-        }
-        while !expected.is_empty() {
-            client.wait(DEADLINE);
-            client.poll(|completion| {
-                let Outcome::Done { answer, .. } = completion.outcome else { panic!("{completion:?}") };
-                assert_eq!(answer, Answer::Int(expected.remove(&completion.ticket).unwrap()));
+    count_until_direct(&mut client, &mut [0; 12], 2);
+}
+
+#[test]
+fn a_client_follows_the_parts_of_a_split_partition() {
+    let cluster = Cluster::start(&Shape::three().set("balance", "auto", false));
+    let (mut client, mut counts) = (polling::Client::connect(cluster.client(1)).unwrap(), [0; 12]);
+    let orders = [
+        ("split 0 --into 3", 0),
+        ("move 2 --leader 2", 1),
+        ("move 3 --leader 3", 2),
+        ("merge 1 2", 1),
+        ("merge 4 3", 0),
+    ];
+    for (order, direct_count) in orders {
+        std::thread::scope(|scope| {
+            let ordered = scope.spawn(|| {
+                let order: Vec<&str> = ["partition"].into_iter().chain(order.split(' ')).collect();
+                [verb(&cluster, &order, 1), verb(&cluster, &["partition", "plan", "--wait"], 1)]
             });
-        }
-        direct_rounds += usize::from(client.direct_connection_count() == 2);
+            while !ordered.is_finished() {
+                count(&mut client, &mut counts);
+            }
+            ordered.join().unwrap().into_iter().for_each(|(code, text)| assert_eq!(code, 0, "{text}"));
+        });
+        count_until_direct(&mut client, &mut counts, direct_count);
+    }
+}
+
+fn count_until_direct(client: &mut polling::Client, counts: &mut [i64; 12], direct_count: usize) {
+    let mut direct_rounds = 0;
+    until("writes go to each leader", || {
+        count(client, counts);
+        direct_rounds += usize::from(client.direct_connection_count() == direct_count);
         (direct_rounds > 5).then_some(())
     });
+}
+
+/// Pipelines increments; each must return the next number of its key.
+fn count(client: &mut polling::Client, counts: &mut [i64; 12]) {
+    let mut expected = std::collections::HashMap::new();
+    for step in 0..240 {
+        let key = format!("count:{}", step % counts.len());
+        let command = Command { number: 1, ..Command::new(Op::Increment, key.as_bytes()) };
+        // These cannot be routed, and must wait for the direct ones before them.
+        let level = if step % 50 == 49 { Level::Coherent } else { Level::Commit };
+        counts[step % 12] += 1;
+        let ticket =
+            client.submit_with(&Submission { level, ..Submission::new(command) }).expect("the window has room");
+        expected.insert(ticket, counts[step % 12]);
+    }
+    while !expected.is_empty() {
+        client.wait(DEADLINE);
+        client.poll(|completion| {
+            let Outcome::Done { answer, .. } = completion.outcome else { panic!("{completion:?}") };
+            assert_eq!(Some(answer), expected.remove(&completion.ticket).map(Answer::Int));
+        });
+    }
 }
 
 #[test]
