@@ -87,6 +87,8 @@ enum Verb {
     Core(CoreArgs),
     /// Measure a restarted node's catch-up time and its effect on write latency
     Rejoin(RejoinArgs),
+    /// Measure the latency of writes at a steady rate during a split and two moves
+    Moves(crate::moves::Trial),
     /// Measure the latency of fenced writes, lease grants and lease notifications
     Leases(LeasesArgs),
     /// Measure the throughput and memory of the delay buffer
@@ -370,6 +372,11 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Rejoin(arguments) => run_rejoin(&output, &arguments),
         Verb::Leases(arguments) => run_leases(&output, &arguments),
         Verb::Throughput(trial) => {
+            let mut report = output.begin()?;
+            trial.run(&find_harness()?, &mut report)?;
+            report.finish()
+        }
+        Verb::Moves(trial) => {
             let mut report = output.begin()?;
             trial.run(&find_harness()?, &mut report)?;
             report.finish()

@@ -32,6 +32,7 @@ pub mod leases;
 pub mod load;
 pub mod machine;
 pub mod measure;
+mod moves;
 pub mod native;
 pub mod nodes;
 pub mod peers;

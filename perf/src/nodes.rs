@@ -111,6 +111,12 @@ impl Nodes {
         Self::start_with(Shape::three(harness, daemon), flags, cpus, folder, None)?.ready()
     }
 
+    /// As [`Nodes::start_ready`], with so many nodes and these flags of `quorate start`.
+    pub(crate) fn start_many(nodes: u16, (harness, daemon): (&Path, &Path), flags: String) -> Result<Self> {
+        Self::start_with(Shape { nodes, ..Shape::three(harness, daemon) }, flags, 1, TempFolder::in_memory()?, None)?
+            .ready()
+    }
+
     fn ready(mut self) -> Result<Self> {
         self.wait_ready()?;
         Ok(self)

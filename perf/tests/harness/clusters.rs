@@ -140,6 +140,15 @@ fn latency_is_compared_with_the_floor() -> Result<()> {
 }
 
 #[test]
+fn writes_are_measured_during_a_split_and_moves() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    let flags = "--json moves --partitions 2 --keys 2000 --rate 500 --count 200 --rounds 1".split(' ');
+    let output = std::process::Command::new(harness).args(flags).output()?;
+    assert!(output.status.success() && String::from_utf8(output.stdout.clone())?.contains("longest us"), "{output:?}");
+    Ok(())
+}
+
+#[test]
 fn durability_modes_are_compared_and_a_recovery_is_timed() -> Result<()> {
     let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
     for (flag, baseline) in [("--seconds=0.1", "fdatasync + memory"), ("--recovery", "a tenth of the keys")] {
