@@ -255,9 +255,7 @@ impl Control {
         self.report_load();
         self.expire_probes();
         self.pass_on_asks();
-        if self.manifest.is_some() {
-            self.pass_on_wishes();
-        }
+        self.pass_on_wishes();
         if let Part::Core(core, _) = &mut self.part
             && core.wake_at() <= now
         {

@@ -52,8 +52,8 @@ impl Known {
         }
     }
 
-    pub(super) fn maps(&self) -> Vec<PartitionMap> {
-        self.maps.values().map(|map| PartitionMap::clone(map)).collect()
+    pub(super) fn maps(&self) -> impl Iterator<Item = &PartitionMap> {
+        self.maps.values().map(|map| &**map)
     }
 
     /// Adds the maps that were known before a clean stop.

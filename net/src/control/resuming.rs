@@ -64,9 +64,8 @@ impl Control {
 
     /// Keeps the maps of split partitions for a core that may be restored while this node is down.
     pub(super) fn record_maps(&mut self) {
-        let maps = self.known.maps();
-        if let Some(manifest) = self.manifest.as_mut().filter(|manifest| manifest.maps != maps) {
-            manifest.maps = maps;
+        if let Some(manifest) = self.manifest.as_mut().filter(|manifest| self.known.maps().ne(&manifest.maps)) {
+            manifest.maps = self.known.maps().cloned().collect();
             self.update_manifest();
         }
     }

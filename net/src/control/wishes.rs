@@ -27,9 +27,9 @@ fn own(operation: Operation) -> Wanted {
 }
 
 impl Control {
-    /// Says what is wanted of the core, one operation after another.
+    /// Sends the queued operations to the core, one at a time, once this node is registered and admitted.
     pub(super) fn pass_on_wishes(&mut self) {
-        let Some(from) = self.run else { return };
+        let Some(from) = self.run.filter(|_| self.manifest.is_some()) else { return };
         self.wish.take_if(|wish| wish.wanted.until <= self.now);
         if self.wish.is_none() {
             let wanted = self
