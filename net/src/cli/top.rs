@@ -4,15 +4,16 @@ mod sample;
 mod view;
 
 use std::io::{self, IsTerminal as _};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use clap::Args;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use signal_hook::consts::{SIGINT, SIGTERM};
 
-use super::dev::stop_flag;
 use super::door::Door;
 use super::status::failure;
 use super::terminal::write_output;
@@ -45,7 +46,11 @@ pub(super) fn run(Arguments { interval, once, door }: &Arguments) -> Result<Exit
         write_output(&view::to_text(sampler.overview()))?;
         return Ok(Exit::Done);
     }
-    let is_interrupted = stop_flag()?;
+    // SIGHUP must end the process: crossterm never returns from reading a terminal that has hung up.
+    let is_interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
+    }
     let shown = ratatui::try_init().and_then(|mut terminal| {
         show(&mut terminal, &mut sampler, interval, &|| is_interrupted.load(Ordering::Relaxed))
     });

@@ -44,6 +44,29 @@ fn top_shows_the_nodes_and_a_failover() {
 }
 
 #[test]
+fn top_ends_on_q_and_when_its_terminal_hangs_up() {
+    let (cluster, Some(mut python)) = (Cluster::start(&Shape::one()), program("python3")) else { return };
+    let script = "import os, pty, signal, sys, termios
+signal.alarm(60)
+for key in b'q', None:
+    pid, terminal = pty.fork()
+    if pid == 0:
+        signal.alarm(60)
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+        termios.tcsetwinsize(0, (24, 120))
+        os.execv(sys.argv[1], sys.argv[1:])
+    screen = b''
+    while b'failovers' not in screen:
+        screen += os.read(terminal, 65536)
+    os.write(terminal, key) if key else os.close(terminal)
+    print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))";
+    python.args(["-c", script, env!("CARGO_BIN_EXE_quorate"), "top", "--connect", &cluster.resp(1)]);
+    let output = python.output().unwrap();
+    assert!(output.stdout.starts_with(b"0\n") && output.status.success(), "{output:?}");
+    assert!(!output.stdout.ends_with(b"-14\n"), "it was still running after a minute");
+}
+
+#[test]
 fn the_alert_rules_pass_promtool_and_use_existing_metrics() {
     let packaging = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging");
     let rules = std::fs::read_to_string(format!("{packaging}/alerts.yml")).unwrap();
