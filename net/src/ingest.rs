@@ -26,6 +26,7 @@ mod nats;
 mod rows;
 mod writer;
 
+use std::borrow::Cow;
 use std::sync::mpsc;
 use std::time::Duration;
 use std::{fmt, thread};
@@ -210,8 +211,8 @@ impl Link {
     }
 
     /// Returns the name under which the cluster deduplicates a partition. Clusters store it, so it must never change.
-    fn source_of(&self, partition: Option<i32>) -> String {
-        partition.map_or_else(|| self.source.clone(), |partition| format!("{}.{partition}", self.source))
+    fn source_of(&self, partition: Option<i32>) -> Cow<'_, str> {
+        partition.map_or(Cow::Borrowed(&self.source), |partition| format!("{}.{partition}", self.source).into())
     }
 
     /// Gives the reader a moment to send the last acknowledgements.

@@ -115,7 +115,9 @@ impl Security {
     /// Counts and logs a failed handshake. `why` must not depend on the other end's address.
     pub(crate) fn record_failure(&self, listener: Door, from: &dyn std::fmt::Display, why: &str) {
         let counts = Door::ALL.iter().zip(&self.failure_counts);
-        counts.filter(|(door, _)| **door == listener).for_each(|(_, count)| _ = count.fetch_add(1, Ordering::Relaxed));
+        counts
+            .filter(|(known, _)| **known == listener)
+            .for_each(|(_, count)| _ = count.fetch_add(1, Ordering::Relaxed));
         let (now, mut warned) = (clock::now(), self.warned.lock());
         warned.retain(|_, at| now.since(*at) < WARN_EVERY);
         let text = format!("handshake failed on the {} port: {why}", listener.name());

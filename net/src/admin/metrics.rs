@@ -114,7 +114,7 @@ impl Page {
 
     fn security(&mut self, shared: &Shared) {
         let failures =
-            shared.security.failure_counts().map(|(door, count)| (labelled("port", door.name()), whole(count)));
+            shared.security.failure_counts().map(|(listener, count)| (labelled("port", listener.name()), whole(count)));
         self.counter("handshake_failures", "Connections that failed TLS or the cluster secret", failures);
         if let Some(credentials) = shared.security.credentials() {
             let help = "When this node's certificate expires, in seconds since the Unix epoch";

@@ -30,7 +30,7 @@ pub(super) struct Node<'a> {
 impl<'a> Nodes<'a> {
     /// Learns the nodes from the one that `door` names.
     pub(super) fn open(door: &'a Door, timeout: Duration) -> Result<Self, AskError> {
-        let mut first = Node { address: door.address().to_owned(), asker: None, timed_out_at: None, door, timeout };
+        let mut first = Node::new(door.address(), door, timeout);
         let report = first.ask(ask_node)?;
         let mut nodes = Self { by_id: [(report.node, first)].into(), turn: 0, door, timeout };
         nodes.follow(&report);
@@ -46,13 +46,7 @@ impl<'a> Nodes<'a> {
         let (door, timeout) = (self.door, self.timeout);
         self.by_id.retain(|id, _| report.nodes.iter().any(|node| node.id == *id));
         for node in &report.nodes {
-            self.by_id.entry(node.id).or_insert_with(|| Node {
-                address: node.address.clone(),
-                asker: None,
-                timed_out_at: None,
-                door,
-                timeout,
-            });
+            self.by_id.entry(node.id).or_insert_with(|| Node::new(&node.address, door, timeout));
         }
     }
 
@@ -87,7 +81,11 @@ impl<'a> Nodes<'a> {
     }
 }
 
-impl Node<'_> {
+impl<'a> Node<'a> {
+    fn new(address: &str, door: &'a Door, timeout: Duration) -> Self {
+        Self { address: address.to_owned(), asker: None, timed_out_at: None, door, timeout }
+    }
+
     pub(super) fn address(&self) -> &str {
         &self.address
     }

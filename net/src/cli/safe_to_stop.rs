@@ -9,6 +9,7 @@ use clap::Args;
 use serde_json::Value;
 
 use super::door::Door;
+use super::nodes::ask_json;
 use super::status::ask::Asker;
 use super::status::{TIMEOUT, ask_cluster, failure};
 use super::terminal::write_output;
@@ -91,5 +92,5 @@ fn core_risk(report: &Report, node: u16, core: &[u16], door: &Door) -> Option<St
 }
 
 fn core_status(asker: &mut Asker) -> Option<Value> {
-    serde_json::from_str(&asker.ask_text(&[b"CORE", b"STATUS", b"JSON"]).ok()?).ok()
+    ask_json(asker, &[b"CORE", b"STATUS", b"JSON"]).ok()
 }

@@ -13,7 +13,7 @@ use quorate_engine::slots::SLOT_COUNT;
 
 use super::door::Door;
 use super::status::ask::AskError;
-use super::status::{ask_node, failure};
+use super::status::{ask_expected_node, failure};
 use super::terminal::write_output;
 use super::{Exit, Failure};
 use crate::clock;
@@ -178,10 +178,7 @@ fn poll(
     })?;
     let progress: RestoreProgress =
         serde_json::from_str(&progress).map_err(|error| refused(format!("unreadable progress: {error}")))?;
-    let report = ask_node(&mut asker)?;
-    if expected.is_some_and(|expected| expected != (&report.cluster, report.node)) {
-        return Err(refused(format!("this address belongs to node {} of cluster {}", report.node, report.cluster)));
-    }
+    let report = ask_expected_node(&mut asker, expected)?;
     if action == Action::Load || (action == Action::Continue && progress.error.is_none()) {
         asker.ask(&[b"SINK", b"LOAD"])?;
     }

@@ -65,6 +65,16 @@ pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
     })
 }
 
+/// As [`ask_node`], but fails unless the node has the `expected` cluster and id.
+pub(super) fn ask_expected_node(asker: &mut Asker, expected: Option<(&str, u16)>) -> Result<Report, AskError> {
+    let report = ask_node(asker)?;
+    if expected.is_some_and(|expected| expected != (&report.cluster, report.node)) {
+        let text = format!("this address belongs to node {} of cluster {}", report.node, report.cluster);
+        return Err(AskError::Refused { address: asker.address().to_owned(), text });
+    }
+    Ok(report)
+}
+
 /// Asks one node, then at the same time all the nodes it knows, and puts the answers together.
 pub(super) fn ask_cluster(door: &Door) -> Result<Report, AskError> {
     let mut report = ask_node(&mut door.open()?)?;

@@ -9,7 +9,7 @@ use clap::Args;
 
 use super::door::Door;
 use super::status::ask::{AskError, Asker, Reply};
-use super::status::{TIMEOUT, ask_node, failure};
+use super::status::{TIMEOUT, ask_expected_node, ask_node, failure};
 use super::terminal::write_output;
 use super::{Exit, Failure};
 
@@ -71,12 +71,8 @@ pub(super) fn run(Arguments { cluster, timeout, door }: &Arguments) -> Result<Ex
 }
 
 fn check(address: &str, door: &Door, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
-    let refused = |text: String| AskError::Refused { address: address.to_owned(), text };
     let mut asker = door.open_at(address, ANSWER_WITHIN)?;
-    let report = ask_node(&mut asker)?;
-    if (&*report.cluster, report.node) != (cluster, node) {
-        return Err(refused(format!("this address belongs to node {} of cluster {}", report.node, report.cluster)));
-    }
+    ask_expected_node(&mut asker, Some((cluster, node)))?;
     let port =
         if let Reply::Int(port) = asker.ask(&[b"NODE.STOP", b"CHECK"])? { u16::try_from(port).ok() } else { None };
     let hosts = address.to_socket_addrs().into_iter().flatten();

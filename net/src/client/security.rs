@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 
 use crate::security::certificates::{TlsError, client_config, read_roots};
-use crate::security::tls::{Session, explain, server_name};
+use crate::security::tls::{Session, explained, server_name};
 
 /// How a client secures its connections. The default is plaintext, as the user `default`.
 ///
@@ -85,8 +85,4 @@ impl Tunnel {
         self.session.receive(bytes, &mut self.decrypted, wire).map_err(explained)?;
         Ok(&self.decrypted)
     }
-}
-
-fn explained(error: rustls::Error) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, explain(&error))
 }

@@ -174,11 +174,11 @@ impl<'a> Writer<'a> {
 
     fn begin(&mut self, Message { label, number, position, retained, writes }: Message) {
         let partition = position.and_then(|position| position.partition);
-        let (live, source) =
-            (number.filter(|_| retained.is_none() && partition.is_none()), self.link.source_of(partition));
+        let live = number.filter(|_| retained.is_none() && partition.is_none());
         let disorder = live.and_then(|number| Some((number, self.history.record(number, &writes)?)));
         self.link.record_received(position);
         self.pending.insert(self.next_id, Pending { label, position, writes_left: writes.len(), disorder });
+        let source = self.link.source_of(partition);
         for (index, write) in (0..).zip(&writes) {
             let number = number.map(|number| u128::from(number) * WRITES_MAX as u128 + index);
             let job = self.job(write, (&source, number), retained);

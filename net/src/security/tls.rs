@@ -1,6 +1,6 @@
 //! One TLS connection, without I/O.
 
-use std::io::{BufRead as _, Write as _};
+use std::io::{self, BufRead as _, Write as _};
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -90,6 +90,11 @@ impl Session {
 pub(crate) fn server_name(address: &str) -> Result<ServerName<'static>, Error> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     ServerName::try_from(host.to_owned()).map_err(|error| Error::General(error.to_string()))
+}
+
+/// As [`explain`], for a client.
+pub(crate) fn explained(error: Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, explain(&error))
 }
 
 /// Returns the cause of a TLS error and its remedy.

@@ -47,7 +47,7 @@ pub(super) fn deliver<H: Handler>(handler: &mut H, conn: ConnId, bytes: &[u8]) {
     }
     handler.outbox().recycle(plain);
     // Some clients wait for the answer to this before they close the socket.
-    if progress == Progress::End && handler.outbox().is_live(conn) {
+    if progress == Progress::End && handler.outbox().is_open(conn) {
         handler.ended(conn);
     }
 }

@@ -10,13 +10,10 @@ use quorate_engine::machine::events::NewEvent;
 use quorate_engine::machine::extension::transaction::Transaction;
 
 use super::daemons::{Cluster, Shape, until};
+use super::redis_tools::{ask, items};
 use super::resp::{Reply, Resp};
 
 const PASSWORD: &str = "hunter2";
-
-fn ask(resp: &mut Resp, line: &str) -> Reply {
-    resp.ask(&line.split(' ').collect::<Vec<_>>())
-}
 
 fn create(cluster: &Cluster, user: &str, rules: &str) {
     let line = format!("ACL SETUSER {user} on >{PASSWORD} {rules}");
@@ -27,10 +24,6 @@ fn log_in(cluster: &Cluster, node: u16, user: &str) -> Resp {
     let mut resp = until("the node listens", || Resp::try_connect(&cluster.resp(node)));
     until("the node knows the user", || (resp.ask(&["AUTH", user, PASSWORD]) == Reply::ok()).then_some(()));
     resp
-}
-
-fn items(reply: &Reply) -> &[Reply] {
-    if let Reply::Array(items) = reply { items } else { panic!("expected an array, got {reply:?}") }
 }
 
 fn text(reply: &Reply) -> String {

@@ -9,7 +9,7 @@ use quorate::client::blocking::Client;
 use super::daemons::{Cluster, DEADLINE, Shape, until};
 use super::resp::{Reply, Resp};
 
-fn ask(resp: &mut Resp, line: &str) -> Reply {
+pub(crate) fn ask(resp: &mut Resp, line: &str) -> Reply {
     resp.ask(&line.split(' ').collect::<Vec<_>>())
 }
 
@@ -21,7 +21,7 @@ fn text(reply: &Reply) -> String {
     }
 }
 
-fn items(reply: &Reply) -> &[Reply] {
+pub(crate) fn items(reply: &Reply) -> &[Reply] {
     let Reply::Array(items) = reply else { panic!("expected an array, got {reply:?}") };
     items
 }

@@ -7,7 +7,7 @@ use std::panic::AssertUnwindSafe;
 use rustls::{ClientConnection, StreamOwned};
 
 use crate::client::Security;
-use crate::security::tls::{explain, server_name};
+use crate::security::tls::{explained, server_name};
 
 #[derive(Debug)]
 pub(super) enum Stream {
@@ -19,7 +19,6 @@ impl Stream {
     /// Completes the handshake, if there is one. `address` is `HOST:PORT`.
     pub(super) fn open(mut socket: TcpStream, address: &str, security: &Security) -> io::Result<Self> {
         let Some(config) = security.tls() else { return Ok(Self::Plain(socket)) };
-        let explained = |error: rustls::Error| io::Error::other(explain(&error));
         let mut connection =
             server_name(address).and_then(|name| ClientConnection::new(config, name)).map_err(explained)?;
         while connection.is_handshaking() {

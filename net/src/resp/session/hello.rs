@@ -93,8 +93,9 @@ fn authenticate(
     if is_right {
         session.is_authenticated = true;
         session.user = (!is_default).then(|| String::from_utf8_lossy(username).into_owned());
+        Ok(())
     } else if !is_default && view.is_loading_users() {
-        return Err("LOADING this node has not loaded the users yet; retry");
+        Err("LOADING this node has not loaded the users yet; retry")
     } else {
         let now_us = view.now_us();
         view.record_denial(AclLogEntry {
@@ -104,8 +105,8 @@ fn authenticate(
             at_us: now_us,
             client: session.record.line_as(session.user(), now_us).to_string(),
         });
+        Err(WRONG_PASSWORD)
     }
-    if is_right { Ok(()) } else { Err(WRONG_PASSWORD) }
 }
 
 fn write_greeting(session: &Session, view: &dyn ServerView, out: &mut Reply<'_>) {

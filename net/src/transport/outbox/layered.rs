@@ -33,10 +33,6 @@ impl Outbox {
         self.layer(conn).is_none_or(|layer| layer.permits(node))
     }
 
-    pub(in super::super) fn is_live(&mut self, conn: ConnId) -> bool {
-        self.named(conn).is_some_and(|entry| entry.phase == Phase::Live)
-    }
-
     fn layer(&self, conn: ConnId) -> Option<&dyn Layer> {
         let entry = self.entries.get(conn.index()).filter(|entry| entry.generation == conn.generation)?;
         Some(&**entry.layered.as_ref()?.layer)
