@@ -263,12 +263,12 @@ impl Front {
                 .resp_mut(conn)
                 .map_or(Retry::Never, |resp| if resp.replies.len() == 1 { Retry::Always } else { Retry::InOrder }),
             Origin::Cpu { .. } | Origin::Gather { .. } => Retry::InOrder,
+            // The client would retry each request of a pipeline by itself, in any order.
+            Origin::Native { conn, .. } => self.conns.native_mut(conn).map_or(Retry::Never, |_| Retry::InOrder),
             Origin::Listing => Retry::Always,
-            Origin::Native { .. }
-            | Origin::Handle { .. }
-            | Origin::Settled { .. }
-            | Origin::Loaded { .. }
-            | Origin::Poll { .. } => Retry::Never,
+            Origin::Handle { .. } | Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } => {
+                Retry::Never
+            }
         };
         match self.router.handle_not_leader(self.now, token, retry_of) {
             Some((request, Failure::Refused)) => self.finish(request.origin, refusal),

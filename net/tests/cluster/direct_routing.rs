@@ -58,18 +58,38 @@ fn a_client_follows_the_parts_of_a_split_partition() {
         ("merge 4 3", 0),
     ];
     for (order, direct_count) in orders {
-        std::thread::scope(|scope| {
-            let ordered = scope.spawn(|| {
-                let order: Vec<&str> = ["partition"].into_iter().chain(order.split(' ')).collect();
-                [verb(&cluster, &order, 1), verb(&cluster, &["partition", "plan", "--wait"], 1)]
-            });
-            while !ordered.is_finished() {
-                count(&mut client, &mut counts);
-            }
-            ordered.join().unwrap().into_iter().for_each(|(code, text)| assert_eq!(code, 0, "{text}"));
-        });
+        count_during(&cluster, order, &mut client, &mut counts);
         count_until_direct(&mut client, &mut counts, direct_count);
     }
+}
+
+#[test]
+fn forwarded_commands_stay_in_order_through_moves_splits_and_merges() {
+    let cluster = Cluster::start(&Shape::three().set("balance", "auto", false));
+    let (mut client, mut counts) = (polling::Client::connect(cluster.client(3)).unwrap(), [0; 12]);
+    client.set_direct_routing(false);
+    for first in (0..18).step_by(3) {
+        let orders = [
+            format!("move {first} --leader {}", 2 - first % 2),
+            format!("split {first}"),
+            format!("merge {} {}", first + 1, first + 2),
+        ];
+        orders.iter().for_each(|order| count_during(&cluster, order, &mut client, &mut counts));
+    }
+}
+
+/// Counts until `quorate partition ORDER` has taken effect.
+fn count_during(cluster: &Cluster, order: &str, client: &mut polling::Client, counts: &mut [i64; 12]) {
+    std::thread::scope(|scope| {
+        let ordered = scope.spawn(|| {
+            let order: Vec<&str> = ["partition"].into_iter().chain(order.split(' ')).collect();
+            [verb(cluster, &order, 1), verb(cluster, &["partition", "plan", "--wait"], 1)]
+        });
+        while !ordered.is_finished() {
+            count(client, counts);
+        }
+        ordered.join().expect("no panic").into_iter().for_each(|(code, text)| assert_eq!(code, 0, "{text}"));
+    });
 }
 
 fn count_until_direct(client: &mut polling::Client, counts: &mut [i64; 12], direct_count: usize) {
