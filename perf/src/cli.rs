@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -89,6 +89,8 @@ enum Verb {
     Rejoin(RejoinArgs),
     /// Measure the latency of writes at a steady rate during a split and two moves
     Moves(crate::moves::Trial),
+    /// Measure how the reads of one key scale from one node to three
+    HotKey(crate::hot_key::Trial),
     /// Measure the latency of fenced writes, lease grants and lease notifications
     Leases(LeasesArgs),
     /// Measure the throughput and memory of the delay buffer
@@ -371,26 +373,11 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Core(arguments) => run_core(&output, &arguments),
         Verb::Rejoin(arguments) => run_rejoin(&output, &arguments),
         Verb::Leases(arguments) => run_leases(&output, &arguments),
-        Verb::Throughput(trial) => {
-            let mut report = output.begin()?;
-            trial.run(&find_harness()?, &mut report)?;
-            report.finish()
-        }
-        Verb::Moves(trial) => {
-            let mut report = output.begin()?;
-            trial.run(&find_harness()?, &mut report)?;
-            report.finish()
-        }
-        Verb::Latency(trial) => {
-            let mut report = output.begin()?;
-            trial.run(&find_harness()?, output.seed, &mut report)?;
-            report.finish()
-        }
-        Verb::Durability(trial) => {
-            let mut report = output.begin()?;
-            trial.run(&find_harness()?, &mut report)?;
-            report.finish()
-        }
+        Verb::Throughput(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
+        Verb::Moves(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
+        Verb::HotKey(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
+        Verb::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
+        Verb::Durability(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::Events(trial) => run_events(&output, &trial),
         Verb::QuorumReads(arguments) => run_quorum_reads(&output, &arguments),
         Verb::Coherence(arguments) => run_coherence(&output, &arguments),
@@ -536,6 +523,12 @@ fn run_leases(output: &OutputArgs, arguments: &LeasesArgs) -> Result<bool> {
     let trial = leases::Trial { leases, held, rounds, harness, daemon };
     let mut report = output.begin()?;
     trial.run(&mut report)?;
+    report.finish()
+}
+
+fn run_trial(output: &OutputArgs, run: impl FnOnce(&Path, &mut Report) -> Result<()>) -> Result<bool> {
+    let mut report = output.begin()?;
+    run(&find_harness()?, &mut report)?;
     report.finish()
 }
 

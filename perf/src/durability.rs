@@ -19,7 +19,7 @@ use crate::peers::{etcd, redis};
 use crate::process::{Program, TempFolder, find_program};
 use crate::quorum::DaemonArgs;
 use crate::report::{Report, ResultLine, Subject};
-use crate::rounds::{Comparison, Row};
+use crate::rounds::{Comparison, Row, Valkey};
 use crate::system::{Setup, Transport};
 use crate::throughput::load_keys;
 
@@ -37,6 +37,8 @@ pub(crate) struct Trial {
     recovery: bool,
     #[command(flatten)]
     comparison: Comparison,
+    #[command(flatten)]
+    valkey: Valkey,
 }
 
 const WINDOW: u32 = 512;
@@ -74,7 +76,7 @@ impl Trial {
             let theirs = self.measure(&mut running.generator, WINDOW)?.per_second;
             rows.push(("sync, window 512, writes/s", sync_rate, "etcd", theirs));
         }
-        if let Some(server) = self.comparison.valkey() {
+        if let Some(server) = self.valkey.find().map(Program::new) {
             let mut running = redis::start_durable(self.folder()?, &server, &setup)?;
             let theirs = self.measure(&mut running.generator, WINDOW)?.per_second;
             rows.push(("sync, window 512, writes/s", sync_rate, "Valkey WAITAOF", theirs));

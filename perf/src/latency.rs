@@ -12,9 +12,10 @@ use crate::measure::measure_with;
 use crate::native::NativeDriver;
 use crate::nodes::{Nodes, VALUE};
 use crate::peers::redis::{self, Way};
+use crate::process::Program;
 use crate::quorum::DaemonArgs;
 use crate::report::Report;
-use crate::rounds::{Comparison, Row};
+use crate::rounds::{Comparison, Row, Valkey};
 use crate::system::{Setup, System, Transport};
 use crate::throughput::load_keys;
 
@@ -32,6 +33,8 @@ pub(crate) struct Trial {
     rate: u64,
     #[command(flatten)]
     comparison: Comparison,
+    #[command(flatten)]
+    valkey: Valkey,
 }
 
 const WINDOW: u32 = 512;
@@ -77,7 +80,7 @@ impl Trial {
             ("open loop, p99 us", open.p99_us, "floor", floor_open.p99_us),
             ("open loop, p99.9 us", open.p999_us, "floor", floor_open.p999_us),
         ];
-        if let Some(server) = self.comparison.valkey() {
+        if let Some(server) = self.valkey.find().map(Program::new) {
             for (way, name) in [(Way::Wait, "SET + WAIT"), (Way::WaitWindow, "one WAIT per window")] {
                 let mut running = redis::start(&server, &setup(Some(WINDOW)), way)?;
                 let theirs = measure(System::RedisWait, &mut running.generator, Arrival::Window(WINDOW))?;

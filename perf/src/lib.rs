@@ -27,6 +27,7 @@ pub mod fanout;
 pub mod faults;
 pub mod floor;
 pub mod histogram;
+mod hot_key;
 mod latency;
 pub mod leases;
 pub mod load;

@@ -241,6 +241,13 @@ impl Nodes {
         Ok(logs.filter_map(|file| Some(file.metadata().ok()?.len())).collect())
     }
 
+    /// Returns for how long the data threads of a node have had work.
+    pub(crate) fn busy_seconds(&self, id: u16) -> Result<f64> {
+        let metrics = http::get(self.door(ADMIN, id), "/metrics")?;
+        let lines = metrics.lines().filter(|line| line.starts_with("quorate_busy_seconds_total"));
+        lines.filter_map(|line| line.rsplit(' ').next()).map(|value| Ok(value.parse::<f64>()?)).sum()
+    }
+
     /// Returns the resident memory of each node.
     pub(crate) fn resident_bytes(&self) -> Result<Vec<u64>> {
         self.processes.iter().map(Process::resident_bytes).collect()

@@ -9,7 +9,7 @@ use crate::load::{Arrival, Figures, Plan};
 use crate::measure::LimitArgs;
 use crate::nodes::VALUE;
 use crate::peers::ratios::{Ratio, Sample};
-use crate::process::{Program, find_program};
+use crate::process::find_program;
 use crate::quorum::find_daemon;
 use crate::report::{Report, ResultLine, Subject};
 
@@ -65,9 +65,6 @@ pub(crate) struct Comparison {
     /// The daemon's binary [default: quorate beside this program]
     #[arg(long, value_name = "PATH")]
     quorate: Option<PathBuf>,
-    /// The Valkey or Redis server to compare with [default: valkey-server, if it is installed]
-    #[arg(long, value_name = "PATH")]
-    valkey: Option<PathBuf>,
 }
 
 impl Comparison {
@@ -88,9 +85,19 @@ impl Comparison {
     pub(crate) fn daemon(&self, harness: &Path) -> Result<PathBuf> {
         find_daemon(harness, self.quorate.as_ref())
     }
+}
 
-    pub(crate) fn valkey(&self) -> Option<Program> {
-        self.valkey.clone().or_else(|| find_program("valkey-server")).map(Program::new)
+/// The flag of a command that has Valkey among its baselines.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Valkey {
+    /// The Valkey or Redis server to compare with [default: valkey-server, if it is installed]
+    #[arg(long, value_name = "PATH")]
+    valkey: Option<PathBuf>,
+}
+
+impl Valkey {
+    pub(crate) fn find(&self) -> Option<PathBuf> {
+        self.valkey.clone().or_else(|| find_program("valkey-server"))
     }
 }
 

@@ -17,6 +17,7 @@ use crate::peers::redis;
 use crate::process::{Process, find_program};
 use crate::quorum::find_daemon;
 use crate::report::Report;
+use crate::rounds::Valkey;
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
@@ -48,9 +49,8 @@ pub(crate) struct Trial {
     /// The daemon's binary; repeat to compare builds [default: quorate beside this program]
     #[arg(long, value_name = "PATH")]
     quorate: Vec<PathBuf>,
-    /// The Valkey or Redis server to compare with [default: valkey-server, if it is installed]
-    #[arg(long, value_name = "PATH")]
-    valkey: Option<PathBuf>,
+    #[command(flatten)]
+    valkey: Valkey,
 }
 
 enum System {
@@ -74,8 +74,7 @@ impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
         let benchmark =
             find_program("redis-benchmark").context("redis-benchmark is not installed; install redis-tools")?;
-        let valkey = self.valkey.clone().or_else(|| find_program("valkey-server"));
-        let mut systems: Vec<System> = valkey.into_iter().map(System::Valkey).collect();
+        let mut systems: Vec<System> = self.valkey.find().into_iter().map(System::Valkey).collect();
         for index in 0..self.quorate.len().max(1) {
             let daemon = find_daemon(harness, self.quorate.get(index))?;
             systems.extend(self.partitions.iter().map(|&partitions| System::Quorate {

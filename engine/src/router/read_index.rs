@@ -71,6 +71,12 @@ impl ReadIndexes {
         self.wanted.retain(|wanted| *wanted != group);
     }
 
+    /// Whether a group is in the next round.
+    #[inline]
+    pub(super) fn is_wanted(&self, group: GroupId) -> bool {
+        self.has_wanted() && self.rows.get(group).is_some_and(|row| row.wanted == self.round)
+    }
+
     pub(super) fn has_wanted(&self) -> bool {
         !self.wanted.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Pipelined reads. They wait in their connection's queue for a read index and are then answered, in order, from this
+//! Pipelined reads, and reads of a busy group. They wait in their connection's queue for a read index and are then answered, in order, from this
 //! node's replica. So a whole pipeline costs one small exchange with each leader, its keys are prefetched together, and
 //! no answer is made before the client has room for it. A read that the replica cannot answer takes the ordinary route.
 //!
@@ -101,6 +101,14 @@ impl<O> ReadQueue<O> {
 }
 
 impl<O: Copy> Router<O> {
+    /// Whether even a lone read should be queued: this node follows `group`, and is waiting for its leader already. The reads of
+    /// many connections then share one query, which spreads those of a hot key over the members.
+    #[inline]
+    #[must_use]
+    pub fn shares_reads(&self, group: GroupId) -> bool {
+        (self.read_indexes.is_wanted(group) || !self.requests.lanes().is_idle(group)) && self.table.is_member(group)
+    }
+
     /// Queues a read that [`ReadQueue::takes`]. `may_ask`: every node understands read index queries.
     #[inline]
     pub fn queue_read(&mut self, now: Instant, queue: &mut ReadQueue<O>, origin: O, task: &Task<'_>, may_ask: bool) {

@@ -4,12 +4,14 @@ pub(crate) mod cutovers;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_engine::slots::{SLOT_COUNT, slot_of};
 use serde_json::Value;
 
 use super::daemons::{Cluster, Shape, until};
 use super::load::Load;
 use super::membership::verb;
-use super::resp::Reply;
+use super::redis_tools::info;
+use super::resp::{Reply, Resp};
 
 const GROUPS: usize = 8;
 
@@ -199,4 +201,46 @@ fn a_hot_key_is_reported() {
         rows(&cluster, "EXPLAIN").iter().any(is_it).then_some(())
     });
     assert!(succeed(&cluster, "partition load").starts_with("NODE  CPU  BUSY"));
+}
+
+#[test]
+fn followers_answer_the_reads_of_a_hot_key_and_miss_no_write() {
+    let cluster = Cluster::start(&Shape::three());
+    let (mut leader, mut count) = (cluster.connect(1), 0);
+    for node in [2, 3] {
+        let mut readers: Vec<Resp> = (0..40).map(|_| cluster.connect(node)).collect();
+        readers.iter_mut().for_each(|reader| drop(reader.ask(&["PING"])));
+        until("the leader answers few of the reads", || {
+            count += 1;
+            assert_eq!(leader.ask(&["INCR", "score"]), Reply::Int(count));
+            leader.ask(&["CONFIG", "RESETSTAT"]);
+            // So they arrive together, as those of a hot key do.
+            cluster.node(node).pause();
+            readers.iter_mut().for_each(|reader| reader.send(&["GET", "score"]));
+            cluster.node(node).resume();
+            readers.iter_mut().for_each(|reader| assert_eq!(reader.receive(), Reply::bulk(count.to_string())));
+            (info(&mut leader, "quorate_engine_replies").parse::<u32>().unwrap() <= 4).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_client_that_computes_the_location_of_a_key_is_never_redirected_or_forwarded() {
+    let cluster = Cluster::start(&three_and(0).set("balance", "auto", false));
+    let keys: Vec<String> = (0..100_000).map(|number| format!("account:{number}")).collect();
+    let mut leaders = vec![0; SLOT_COUNT.into()];
+    for group in rows(&cluster, "MAP") {
+        let [first, last]: [usize; 2] = serde_json::from_value(group["slots"].clone()).unwrap();
+        leaders[first..=last].fill(serde_json::from_value(group["leader"].clone()).unwrap());
+    }
+    for node in 1..=3 {
+        let mut resp = Resp::connect(&cluster.resp_of_cpu(node, 0));
+        let own: Vec<&String> =
+            keys.iter().filter(|key| leaders[usize::from(slot_of(key.as_bytes()).0)] == node).collect();
+        resp.ask(&["CONFIG", "RESETSTAT"]);
+        for batch in own.chunks(500) {
+            assert_eq!(resp.pipeline(batch.iter().map(|key| vec!["SET", key, "1"])), vec![Reply::ok(); batch.len()]);
+        }
+        assert_eq!(info(&mut resp, "quorate_engine_replies"), own.len().to_string());
+    }
 }

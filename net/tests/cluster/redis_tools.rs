@@ -26,7 +26,7 @@ pub(crate) fn items(reply: &Reply) -> &[Reply] {
     items
 }
 
-fn info(resp: &mut Resp, field: &str) -> String {
+pub(crate) fn info(resp: &mut Resp, field: &str) -> String {
     let all = text(&ask(resp, "INFO"));
     all.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().to_owned()
 }

@@ -149,6 +149,18 @@ fn writes_are_measured_during_a_split_and_moves() -> Result<()> {
 }
 
 #[test]
+fn the_reads_of_a_hot_key_are_measured_at_one_node_and_at_three() -> Result<()> {
+    let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
+    let output =
+        std::process::Command::new(harness).args("--json hot-key --requests 200 --rounds 1".split(' ')).output()?;
+    assert!(
+        output.status.success() && String::from_utf8(output.stdout.clone())?.contains("pipelined GET/s"),
+        "{output:?}"
+    );
+    Ok(())
+}
+
+#[test]
 fn durability_modes_are_compared_and_a_recovery_is_timed() -> Result<()> {
     let Some((_turn, harness, _)) = find_programs() else { return Ok(()) };
     for (flag, baseline) in [("--seconds=0.1", "fdatasync + memory"), ("--recovery", "a tenth of the keys")] {

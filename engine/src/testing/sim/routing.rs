@@ -188,7 +188,8 @@ impl Turn<'_, '_> {
         let task = Task { level: operation.level, ..Task::new(router.table().group_of(slot), slot, &operation.bytes) };
         let floor = session.floor(task.effect(), false, !in_flight.is_empty());
         let task = Task { after: session.read_after(floor, router.table(), task.group), ..task };
-        let is_queued = ReadQueue::<Origin>::takes(&task) && (input.len() > 1 || !in_flight.is_empty());
+        let is_batched = input.len() > 1 || !in_flight.is_empty() || router.shares_reads(task.group);
+        let is_queued = ReadQueue::<Origin>::takes(&task) && is_batched;
         if !is_queued && (!reads.is_empty() || session.must_wait(task.effect(), false)) {
             return false;
         }

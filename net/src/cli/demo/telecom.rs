@@ -92,7 +92,7 @@ fn play(cluster: &mut LocalCluster, options: &LocalOptions, traffic: &Traffic) -
     }
     network.connect_new(cluster)?;
     network.operator.ask(&[b"PARTITION", b"RESUME"])?;
-    let mut owner = None;
+    let (mut owner, resumed_at) = (None, Instant::now());
     while let Some(urban) = network.map.iter().find(|group| group.group == URBAN.0) {
         owner = urban.leader;
         network.step(cluster, true)?;
@@ -103,7 +103,8 @@ fn play(cluster: &mut LocalCluster, options: &LocalOptions, traffic: &Traffic) -
     let split =
         decisions.iter().find(|decision| decision["split_at"].is_array()).context("no decision explains the split")?;
     write_output(&format!(
-        "\n  the balancer splits group {URBAN}: {}\n",
+        "\n  within {:.1} s the balancer splits group {URBAN}: {}\n",
+        resumed_at.elapsed().as_secs_f64(),
         escaped(split["reason"].as_str().unwrap_or_default())
     ))?;
     while !query::<Progress>(&mut network.operator, "PLAN")?.moving.is_empty() {
@@ -205,8 +206,12 @@ impl<'a> Network<'a> {
         let bar = |(node, load): (u16, u64)| {
             format!("  node {node}  {load:>3}%  {}\n", "#".repeat(usize::try_from(load / 2).unwrap_or(0)))
         };
-        let bars: String = self.loads()?.into_iter().map(bar).collect();
+        let loads = self.loads()?;
+        let (peak, sum) = (loads.values().max().unwrap_or(&0), loads.values().sum::<u64>().max(1));
+        let peak_percent = 100 * peak * loads.len() as u64 / sum;
+        let bars: String = loads.into_iter().map(bar).collect();
         let map = map_table(&self.map).replace('\n', "\n  ");
-        Ok(write_output(&format!("\n  {title}, at {} events/s\n{bars}\n  {map}\n", self.rate))?)
+        let heading = format!("{title}, at {} events/s; the peak is {peak_percent}% of the mean", self.rate);
+        Ok(write_output(&format!("\n  {heading}\n{bars}\n  {map}\n"))?)
     }
 }

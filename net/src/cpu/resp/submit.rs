@@ -56,8 +56,9 @@ impl Cpu {
         let has_earlier = has_earlier_replies || resp.transaction.has_watches();
         let floor = session.floor(effect, resp.reads_here || may_read_here, has_earlier);
         let queued = queued.filter(|_| floor == Floor::None && !resp.is_tracking && !resp.brings.has_request());
-        // A lone read goes to the leader, which takes no longer.
-        if let Some(task) = queued.filter(|_| is_home && (resp.is_pipelined || has_earlier)) {
+        // A lone read of a quiet group goes to the leader, which takes no longer.
+        let is_batched = || resp.is_pipelined || has_earlier || self.front.router.shares_reads(group);
+        if let Some(task) = queued.filter(|_| is_home && is_batched()) {
             return Order::Queue(task);
         }
         // A read for another CPU concerns none of the queued groups.
