@@ -59,6 +59,7 @@ mod followers;
 mod handle;
 mod idle;
 mod link;
+mod multicast;
 mod pipeline;
 mod port;
 mod reader;

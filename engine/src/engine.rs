@@ -248,11 +248,12 @@ impl Engine {
     ///
     /// # Panics
     /// If the command of a request was not checked, or an invariant of the engine does not hold.
+    #[inline(always)]
     pub fn handle(&mut self, now: Instant, input: Input<'_>) -> Outputs<'_> {
         self.shared.outputs.recycle();
         match input {
-            Input::Request(request) => self.handle_request(now, &request),
-            Input::Message(envelope) => self.handle_message(now, &envelope),
+            Input::Request(ref request) => self.handle_request(now, request),
+            Input::Message(ref envelope) => self.handle_message(now, envelope),
             Input::PeerConnected(peer) => self.on_peer_connected(now, peer),
             Input::PeerLost(peer) => self.on_peer_lost(peer),
             Input::PeerBusy(peer) => {
@@ -455,6 +456,7 @@ impl Engine {
         }
     }
 
+    #[inline(never)]
     fn handle_request(&mut self, now: Instant, request: &Request<'_>) {
         let Some(position) = self.position(request.group) else {
             let refusal = Refusal::NotHere { group: request.group };
@@ -474,6 +476,7 @@ impl Engine {
         }
     }
 
+    #[inline(never)]
     fn handle_message(&mut self, now: Instant, envelope: &Envelope<'_>) {
         let Some(position) = self.position(envelope.group) else { return };
         if self.is_for_cache(now, position, envelope) {

@@ -326,6 +326,12 @@ impl<'a> StoredEntries<'a> {
     pub(crate) const fn rest(&self) -> &'a [u8] {
         self.rest
     }
+
+    /// Returns the slot of the next entry.
+    #[inline]
+    pub(crate) fn next_slot(&self) -> Option<Slot> {
+        self.rest.first_chunk::<HEADER_BYTES>().map(|head| Slot(u16::from_le_bytes([head[34], head[35]])))
+    }
 }
 
 impl<'a> Iterator for StoredEntries<'a> {
@@ -396,6 +402,7 @@ pub enum EntryError {
 }
 
 /// Returns the checksum of an entry, given as header and body; what the header says about the checksum does not matter.
+#[inline(always)]
 pub(crate) fn checksum(header_and_body: &[u8]) -> u32 {
     crate::sync::hardware::crc32c(&header_and_body[4..])
 }

@@ -277,6 +277,7 @@ impl Group {
 
     // ---- inputs ----
 
+    #[inline(always)]
     pub(crate) fn submit(
         &mut self,
         shared: &mut Shared,

@@ -129,6 +129,7 @@ impl Log {
     ///
     /// # Panics
     /// If the epoch is below the last entry's (L2), or the body longer than [`BODY_BYTES_MAX`].
+    #[inline(always)]
     pub fn append(&mut self, pool: &mut Pool, stamp: EntryStamp, body: &[&[u8]]) -> Result<EntryId, LogFull> {
         let body_len = body.iter().map(|part| part.len()).sum::<usize>();
         assert!(body_len <= BODY_BYTES_MAX, "a body of {body_len} bytes is above {BODY_BYTES_MAX}");
@@ -518,6 +519,7 @@ impl Log {
     }
 
     /// Makes room for the next entry, `id`, of `len` bytes and counts it in. Returns where its bytes go.
+    #[inline(always)]
     fn place(&mut self, pool: &mut Pool, id: EntryId, len: usize) -> Result<(Run, usize), LogFull> {
         assert!(id.epoch >= self.last.epoch, "L2: entry {id} behind {}", self.last);
         self.make_room(pool, len)?;
@@ -532,7 +534,7 @@ impl Log {
     }
 
     /// Sees to it that an entry of `len` bytes fits into the last page.
-    #[inline]
+    #[inline(always)]
     fn make_room(&mut self, pool: &mut Pool, len: usize) -> Result<(), LogFull> {
         let has_room = self.pages.back().is_some_and(|page| page.has_room(pool, len));
         if has_room { Ok(()) } else { self.add_page(pool, len) }

@@ -603,7 +603,24 @@ impl<'a> Outputs<'a> {
 impl<'a> Iterator for Outputs<'a> {
     type Item = Output<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Output<'a>> {
+        // Most inputs have no output.
+        if self.queue.is_empty() { None } else { self.take_any() }
+    }
+}
+
+impl<'a> Outputs<'a> {
+    /// Takes the next output if it is an answer. Cheaper than an [`Output`], which passes through memory.
+    #[cfg(feature = "embed")]
+    #[inline(always)]
+    pub(crate) fn take_answer(&mut self) -> Option<(Token, EntryId, &'a [u8])> {
+        let Queued::Done { token, id, answer } = *self.queue.front()? else { return None };
+        self.queue.pop_front();
+        Some((token, id, &self.arena[answer.start..answer.end]))
+    }
+
+    fn take_any(&mut self) -> Option<Output<'a>> {
         loop {
             return Some(match self.queue.pop_front()? {
                 Queued::Append { to, position, epoch, stream, frame } => {

@@ -198,7 +198,9 @@ impl Replica {
         }
         self.state.forget_news();
         for slice in self.log.slices(pool, first..=through, usize::MAX) {
-            for entry in StoredEntries::new(slice) {
+            let mut entries = StoredEntries::new(slice);
+            while let Some(entry) = entries.next() {
+                entries.next_slot().inspect(|slot| self.state.keys().prefetch_table(*slot));
                 debug_assert_eq!(entry.id().index, self.applied.index.next(), "L2: entries follow each other");
                 let before = self.state.change_count();
                 apply(&mut self.state, &entry);

@@ -122,6 +122,7 @@ impl WaitingList {
     ///
     /// # Panics
     /// If `index` is not behind those that wait.
+    #[inline(always)]
     pub fn add_write(&mut self, index: LogIndex, token: Token, deadline: Instant) {
         if let Some(last) = self.writes.back() {
             assert!(last.index < index, "I8: {index:?} behind {:?}", last.index);
@@ -284,7 +285,7 @@ impl WaitingList {
 }
 
 /// Returns the earlier of two points in time, if there is one.
-pub(crate) fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+pub(crate) fn earlier<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
     match (one, other) {
         (Some(one), Some(other)) => Some(one.min(other)),
         (one, None) => one,

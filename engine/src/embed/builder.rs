@@ -141,7 +141,7 @@ impl Builder {
     }
 
     /// Sets the size of the rings between threads, in bytes: 4 KiB to 1 GiB, rounded up to a power of two, by default
-    /// 1 MiB. Small enough for the cache is best; longer records go another way.
+    /// 1 MiB. The followers share one of twice the size. Small enough for the cache is best; longer records go another way.
     #[must_use]
     pub fn ring_bytes(self, ring_bytes: usize) -> Self {
         Self { ring_bytes, ..self }
@@ -247,12 +247,13 @@ impl Builder {
         let leader = ReplicaId { node: me, incarnation: INCARNATION };
         let (mut peers, mut ends) = (Vec::new(), Vec::new());
         for node in &NODES[1..] {
-            let (outlet, follower_inlet) = link(connector.ring_bytes);
             let (follower_outlet, inlet) = link(connector.ring_bytes);
             let replica = ReplicaId { node: *node, incarnation: INCARNATION };
-            peers.push(Peer { replica, outlet, inlet, is_busy: false });
-            ends.push((replica, follower_inlet, follower_outlet));
+            peers.push(Peer { replica, inlet });
+            ends.push((replica, follower_outlet));
         }
+        // The followers may be sent different entries.
+        let (outlet, inlet) = link(connector.ring_bytes * peers.len());
         let groups = groups(connector.map);
         let bed = Arc::clone(&connector.leader);
         let followers_bed = Arc::new(Bed::new(self.poll));
@@ -262,13 +263,13 @@ impl Builder {
         let (groups_inside, settings_inside) = (groups.clone(), settings.clone());
         // The engines are made on the threads that use them: their memory is then near.
         let work = move || -> Vec<NodeStatus> {
-            let replicas = ends.into_iter().map(|(replica, inlet, outlet)| {
+            let replicas = ends.into_iter().map(|(replica, outlet)| {
                 let mut engine = Engine::new(settings_inside.clone(), replica, groups_inside.clone());
                 let _ = engine.handle(Instant(0), Input::PeerConnected(leader));
-                Follower { node: replica.node, leader, engine, inlet, outlet, now: Instant(0) }
+                Follower { node: replica.node, engine, outlet, now: Instant(0) }
             });
             let replicas = replicas.collect();
-            Followers { replicas, inbox: inbox_inside, bed: bed_inside, leader_bed }.run()
+            Followers { replicas, leader, inlet, inbox: inbox_inside, bed: bed_inside, leader_bed }.run()
         };
         let thread = spawn(format!("{}-follow", self.name), self.cpus.map(|cpus| cpus[1]), work)?;
         let followers = Worker { inbox: followers_inbox, stop: || followers::Ask::Stop, thread: Some(thread) };
@@ -276,7 +277,18 @@ impl Builder {
         let lines = (0..connector.map.group_count()).map(GroupId).filter(|_| self.lines_max > 0);
         let lines: Vec<LineReader> = lines.filter_map(|group| engine.share(group, self.lines_max)).collect();
         let reader = Reader::new(connector.map, lines);
-        Ok(Driver::new(driver::Parts { reader, engine, me, peers, followers, followers_bed, inbox, bed, connector }))
+        Ok(Driver::new(driver::Parts {
+            reader,
+            engine,
+            me,
+            peers,
+            outlet,
+            followers,
+            followers_bed,
+            inbox,
+            bed,
+            connector,
+        }))
     }
 }
 

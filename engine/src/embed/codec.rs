@@ -4,8 +4,8 @@
 //! both ends are the same program. Who sends is known from the link.
 //!
 //! ```text
-//!  word 0                words 1 ..                                              bytes
-//!  kind | group << 32    epoch, then the fields in the order of their struct     entries or body
+//!  word 0                                  words 1 ..                         bytes
+//!  kind | receivers << 16 | group << 32    epoch, then the fields in order    entries or body
 //! ```
 
 use super::link::{Full, Outlet};
@@ -31,10 +31,18 @@ const RECEIVED: u64 = 0;
 const INSTALLED: u64 = 1;
 const BROKEN: u64 = 2;
 
+/// The replicas at the other end of a link that a record is for, one bit each.
+pub(super) type Receivers = u16;
+
 /// Sends a message.
 #[inline]
-pub(super) fn push(outlet: &mut Outlet, group: GroupId, epoch: Epoch, message: &Message<'_>) -> Result<(), Full> {
-    let first = |kind: u32| u64::from(kind) | u64::from(group.0) << 32;
+pub(super) fn push(
+    outlet: &mut Outlet,
+    to: Receivers,
+    (group, epoch): (GroupId, Epoch),
+    message: &Message<'_>,
+) -> Result<(), Full> {
+    let first = |kind: u32| u64::from(kind) | u64::from(to) << 16 | u64::from(group.0) << 32;
     match message {
         Message::Append(append) => {
             let Append { stream, prev, commit, sent, entries } = append;
@@ -87,11 +95,11 @@ pub(super) fn push(outlet: &mut Outlet, group: GroupId, epoch: Epoch, message: &
 
 /// Reads a record that [`push`] has written at the other end of a link to `from`; `None` if it is none.
 #[inline]
-pub(super) fn read(record: &[u8], from: ReplicaId) -> Option<Envelope<'_>> {
+pub(super) fn read(record: &[u8], from: ReplicaId) -> Option<(Receivers, Envelope<'_>)> {
     let mut words = Words { rest: record };
     let (kind, group) = halves(words.next()?);
     let epoch = Epoch(words.next()?);
-    let message = match kind {
+    let message = match kind & 0xFFFF {
         APPEND => Message::Append(Append {
             stream: StreamId(words.next()?),
             prev: words.entry_id()?,
@@ -138,7 +146,7 @@ pub(super) fn read(record: &[u8], from: ReplicaId) -> Option<Envelope<'_>> {
         RENEWED => Message::Renewed { through: words.next()? },
         _ => return None,
     };
-    Some(Envelope { from, group: GroupId(group), epoch, message })
+    Some((Receivers::try_from(kind >> 16).ok()?, Envelope { from, group: GroupId(group), epoch, message }))
 }
 
 /// Returns words as the bytes of a record.
@@ -227,11 +235,11 @@ mod tests {
         ];
         for message in messages {
             let (mut outlet, mut inlet) = link(1024);
-            push(&mut outlet, GroupId(u32::MAX), Epoch(6), &message).unwrap();
+            push(&mut outlet, 3, (GroupId(u32::MAX), Epoch(6)), &message).unwrap();
             let mut cuts = 0;
             inlet.poll(1, |record| {
                 let envelope = read(record, from).unwrap();
-                assert_eq!(envelope, Envelope { from, group: GroupId(u32::MAX), epoch: Epoch(6), message });
+                assert_eq!(envelope, (3, Envelope { from, group: GroupId(u32::MAX), epoch: Epoch(6), message }));
                 cuts = (0..8).filter(|len| read(&record[..*len], from).is_none()).count();
             });
             assert_eq!(cuts, 8, "a cut record is none");

@@ -31,6 +31,7 @@ use super::followers;
 use super::handle::Handle;
 use super::idle::Bed;
 use super::link::{Inlet, Outlet};
+use super::multicast::Multicast;
 use super::pipeline::{Answered, Completion, Pipeline, RequestError, SubmitError, of_now, slot_for, time_left};
 use super::port::{Incoming, Port, Taken, read_requests};
 use super::reader::Reader;
@@ -46,7 +47,7 @@ const BATCHES_PER_TURN: usize = 2;
 /// Messages of one follower that a turn takes.
 const ANSWERS_PER_TURN: usize = 256;
 /// Submitted writes that are sent together, so that the followers store one batch while the leader appends the next.
-const WRITES_PER_BATCH: u32 = 32;
+const WRITES_PER_BATCH: u32 = 64;
 /// Turns between two looks at what rarely changes: the inbox, clients that are gone.
 const TURNS_PER_LOOK: u32 = 64;
 /// Empty turns between two looks at the clock.
@@ -94,6 +95,7 @@ pub struct Driver {
     reader: Reader,
     me: NodeId,
     peers: Vec<Peer>,
+    outlet: Multicast,
     /// Position in it is the number of the port in tokens.
     ports: Vec<Option<Port>>,
     host: Host,
@@ -128,6 +130,7 @@ pub(super) struct Parts {
     pub(super) reader: Reader,
     pub(super) me: NodeId,
     pub(super) peers: Vec<Peer>,
+    pub(super) outlet: Outlet,
     pub(super) followers: Worker<followers::Ask, Vec<NodeStatus>>,
     pub(super) followers_bed: Arc<Bed>,
     pub(super) inbox: Arc<Inbox<Ask>>,
@@ -139,10 +142,7 @@ pub(super) struct Parts {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) replica: ReplicaId,
-    pub(super) outlet: Outlet,
     pub(super) inlet: Inlet,
-    /// Its link was found full and has not been drained since.
-    pub(super) is_busy: bool,
 }
 
 /// What is left of a cluster that has stopped.
@@ -169,11 +169,12 @@ impl Stopped {
 
 impl Driver {
     pub(super) fn new(parts: Parts) -> Self {
-        let Parts { engine, reader, me, peers, followers, followers_bed, inbox, bed, connector } = parts;
+        let Parts { engine, reader, me, peers, outlet, followers, followers_bed, inbox, bed, connector } = parts;
         let mut driver = Self {
             engine,
             reader,
             me,
+            outlet: Multicast::new(outlet, peers.iter().map(|peer| peer.replica).collect()),
             peers,
             ports: Vec::new(),
             host: Host::default(),
@@ -404,22 +405,23 @@ impl Driver {
                 self.perform(now, |engine| Some(engine.flush()), &mut complete);
             }
         }
+        if self.outlet.take_drained() {
+            for peer in &self.peers {
+                let _ = self.engine.handle(now, Input::PeerReady(peer.replica));
+            }
+        }
         self.take_requests(now);
         self.end_turn(now, complete);
     }
 
     /// Returns whether the peer had any.
     fn take_answers(&mut self, now: Instant, peer: usize) -> bool {
-        let (engine, Peer { replica, inlet, outlet, is_busy }) = (&mut self.engine, &mut self.peers[peer]);
+        let (engine, Peer { replica, inlet }) = (&mut self.engine, &mut self.peers[peer]);
         let count = inlet.poll(ANSWERS_PER_TURN, |record| {
-            let envelope = codec::read(record, *replica).expect("links carry what the codec wrote");
+            let (_, envelope) = codec::read(record, *replica).expect("links carry what the codec wrote");
             // Here and below: the outputs stay queued until they are performed.
             let _ = engine.handle(now, Input::Message(envelope));
         });
-        if *is_busy && outlet.is_drained() {
-            *is_busy = false;
-            let _ = engine.handle(now, Input::PeerReady(*replica));
-        }
         count > 0
     }
 
@@ -461,39 +463,31 @@ impl Driver {
         outputs: impl FnOnce(&mut Engine) -> Option<Outputs<'_>>,
         mut complete: impl FnMut(Completion<'_>),
     ) {
-        let Self { engine, peers, ports, host, followers_bed, .. } = self;
+        let Self { engine, peers, outlet, ports, host, followers_bed, .. } = self;
         let mut sent = None;
-        let mut has_lost = false;
-        let Some(outputs) = outputs(engine) else { return };
+        let Some(mut outputs) = outputs(engine) else { return };
+        while let Some((token, id, answer)) = outputs.take_answer() {
+            deliver((host, ports), token, &Outcome::Done { id, answer }, &mut complete);
+        }
+        let mut batch = outlet.batch();
         for output in outputs {
             match output {
                 Output::Send { to, group, epoch, message } => {
-                    let Some(peer) = peers.iter_mut().find(|peer| peer.replica == to) else { continue };
-                    let is_lost = codec::push(&mut peer.outlet, group, epoch, &message).is_err();
-                    peer.is_busy |= is_lost;
-                    has_lost |= is_lost;
                     sent = Some(group);
+                    batch.send(to, (group, epoch), message);
                 }
-                Output::Reply { token, outcome } => {
-                    let (number, is_write, tag) = parts_of(token);
-                    if number == HOST {
-                        host.taken.remove(is_write);
-                        complete(Completion { tag, result: result_of(&outcome) });
-                        continue;
-                    }
-                    let port = ports[number].as_mut().expect("a port stays until its requests are completed");
-                    port.complete(tag, is_write, &outcome);
-                }
+                Output::Reply { token, outcome } => deliver((host, ports), token, &outcome, &mut complete),
                 // An operator of one process learns from `status` what he may want to know, and there is no core in it.
                 Output::Notify(_) | Output::Ask { .. } | Output::Publish { .. } => {}
             }
         }
+        let has_lost = batch.finish();
         if let Some(group) = sent {
             followers_bed.wake();
             engine.prefetch_next_entries(group);
         }
         if has_lost {
-            for peer in peers.iter().filter(|peer| peer.is_busy) {
+            for peer in peers {
                 let _ = engine.handle(now, Input::PeerBusy(peer.replica));
             }
         }
@@ -562,6 +556,22 @@ impl Drop for Driver {
             self.end_requests();
         }
     }
+}
+
+/// Passes an outcome to the port that its request came from, or to the host.
+#[inline(always)]
+fn deliver(
+    (host, ports): (&mut Host, &mut [Option<Port>]),
+    token: Token,
+    outcome: &Outcome<'_>,
+    complete: &mut impl FnMut(Completion<'_>),
+) {
+    let (number, is_write, tag) = parts_of(token);
+    if number == HOST {
+        host.taken.remove(is_write);
+        return complete(Completion { tag, result: result_of(outcome) });
+    }
+    ports[number].as_mut().expect("a port stays until its requests are completed").complete(tag, is_write, outcome);
 }
 
 const TAG_BITS: u32 = 32;

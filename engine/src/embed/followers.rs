@@ -9,7 +9,7 @@ use super::idle::Bed;
 use super::link::{Inlet, Outlet};
 use crate::engine::{Engine, Input};
 use crate::ids::{NodeId, ReplicaId};
-use crate::message::Message;
+use crate::message::{Envelope, Message};
 use crate::output::{Output, Outputs};
 use crate::time::Instant;
 
@@ -29,13 +29,11 @@ impl From<Query> for Ask {
     }
 }
 
-/// One follower and its two links with the leader.
+/// One follower and its link to the leader.
 #[derive(Debug)]
 pub(super) struct Follower {
     pub(super) node: NodeId,
-    pub(super) leader: ReplicaId,
     pub(super) engine: Engine,
-    pub(super) inlet: Inlet,
     pub(super) outlet: Outlet,
     /// The leader's clock when it sent what came last. It is this machine's clock too, and a follower decides nothing
     /// by time, so it does not read one of its own.
@@ -43,24 +41,16 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Handles the oldest record that the leader has sent, and answers it at once: with those behind it, the leader would wait
-    /// longer, and then have all of them to commit. Returns whether there was one.
-    fn answer(&mut self) -> bool {
-        let Self { leader, engine, inlet, outlet, now, .. } = self;
-        let mut group = None;
-        inlet.poll(1, |record| {
-            let envelope = codec::read(record, *leader).expect("links carry what the codec wrote");
-            group = Some(envelope.group);
-            if let Message::Append(append) = &envelope.message {
-                *now = append.sent.max(*now);
-            }
-            // What comes of it is taken below: it stays queued.
-            let _ = engine.handle(*now, Input::Message(envelope));
-        });
-        let Some(group) = group else { return false };
-        perform(engine.flush(), outlet);
-        engine.prefetch_next_entries(group);
-        true
+    /// Handles a message and answers it at once: with those behind it, the leader would wait longer, and then have all of them to
+    /// commit.
+    fn answer(&mut self, envelope: Envelope<'_>) {
+        if let Message::Append(append) = &envelope.message {
+            self.now = append.sent.max(self.now);
+        }
+        // What comes of it is taken below: it stays queued.
+        let _ = self.engine.handle(self.now, Input::Message(envelope));
+        perform(self.engine.flush(), &mut self.outlet);
+        self.engine.prefetch_next_entries(envelope.group);
     }
 
     /// Applies what is committed; returns whether there was anything to do.
@@ -77,7 +67,7 @@ fn perform(outputs: Outputs<'_>, outlet: &mut Outlet) {
     for output in outputs {
         if let Output::Send { group, epoch, message, .. } = output {
             // If there is no room it is lost: the leader asks again.
-            let _ = codec::push(outlet, group, epoch, &message);
+            let _ = codec::push(outlet, 1, (group, epoch), &message);
         }
     }
 }
@@ -86,6 +76,8 @@ fn perform(outputs: Outputs<'_>, outlet: &mut Outlet) {
 #[derive(Debug)]
 pub(super) struct Followers {
     pub(super) replicas: Vec<Follower>,
+    pub(super) leader: ReplicaId,
+    pub(super) inlet: Inlet,
     pub(super) inbox: Arc<Inbox<Ask>>,
     pub(super) bed: Arc<Bed>,
     pub(super) leader_bed: Arc<Bed>,
@@ -102,8 +94,8 @@ impl Followers {
                 empty_turns = 0;
             } else {
                 empty_turns += 1;
-                let Self { replicas, inbox, bed, .. } = &self;
-                let has_work = || !inbox.is_empty() || replicas.iter().any(|replica| !replica.inlet.is_empty());
+                let Self { inlet, inbox, bed, .. } = &self;
+                let has_work = || !inbox.is_empty() || !inlet.is_empty();
                 has_slept = bed.rest(empty_turns, || None, has_work);
             }
             if (has_slept || turns.is_multiple_of(TURNS_PER_LOOK)) && self.answer_asks() {
@@ -117,13 +109,15 @@ impl Followers {
     }
 
     fn turn(&mut self) -> bool {
-        let mut has_worked = false;
-        for replica in &mut self.replicas {
-            if replica.answer() {
-                self.leader_bed.wake();
-                has_worked = true;
+        let Self { replicas, leader, inlet, leader_bed, .. } = self;
+        let record_count = inlet.poll(1, |record| {
+            let (to, envelope) = codec::read(record, *leader).expect("links carry what the codec wrote");
+            for (_, replica) in replicas.iter_mut().enumerate().filter(|(position, _)| to >> position & 1 != 0) {
+                replica.answer(envelope);
+                leader_bed.wake();
             }
-        }
+        });
+        let mut has_worked = record_count > 0;
         for replica in &mut self.replicas {
             has_worked |= replica.apply();
         }

@@ -126,8 +126,12 @@ pub enum SubmitError {
 }
 
 /// Turns the Unix time at which a command has its key end into how long that is from now: replicas know no other time than that of the log.
-#[inline]
+#[inline(always)]
 pub(super) fn of_now(command: Command<'_>) -> Command<'_> {
+    if command.is_plain_set() { command } else { resolve_time(command) }
+}
+
+fn resolve_time(command: Command<'_>) -> Command<'_> {
     if command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE) {
         command.as_of(clock::wall_ns())
     } else if command.lacks_wall_clock() {
@@ -138,7 +142,12 @@ pub(super) fn of_now(command: Command<'_>) -> Command<'_> {
 }
 
 /// Returns the slot of a command, if it can be submitted.
+#[inline(always)]
 pub(super) fn slot_for(command: &Command<'_>) -> Result<Slot, SubmitError> {
+    if command.is_plain_set() { Ok(slot_of(command.key)) } else { checked_slot(*command) }
+}
+
+fn checked_slot(command: Command<'_>) -> Result<Slot, SubmitError> {
     command.validate().map_err(SubmitError::Malformed)?;
     if command.is_absolute() {
         return Err(SubmitError::Absolute);

@@ -25,8 +25,14 @@ use super::{Leading, Request, Shared};
 pub(super) const RETRY_AFTER: Duration = Duration::from_micros(500);
 
 /// Returns the first limit that a command breaks.
-#[expect(clippy::wildcard_enum_match_arm, reason = "most commands have a key and at most one value")]
+#[inline(always)]
 pub(super) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
+    let fits = command.key.len() <= settings.key_bytes_max && command.value.len() <= settings.value_bytes_max;
+    if command.is_plain_set() && fits { None } else { find_broken_limit(settings, command) }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "most commands have a key and at most one value")]
+fn find_broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
     let (key_max, value_max) = (settings.key_bytes_max, settings.value_bytes_max);
     let key = |key: &[u8]| (key.len() > key_max).then_some(Refusal::KeyTooLong { len: key.len(), max: key_max });
     let value = |len: usize| (len > value_max).then_some(Refusal::ValueTooLarge { len, max: value_max });
@@ -54,6 +60,7 @@ pub(super) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option
 
 impl Leading<'_> {
     /// Whether there is room for a write: returns how many bytes are to be reserved for it.
+    #[inline(always)]
     pub(super) fn check_room(
         &self,
         shared: &Shared,

@@ -109,7 +109,7 @@ impl Expiry {
 
 impl Leading<'_> {
     /// Whether anything in the group may be overdue.
-    #[inline]
+    #[inline(always)]
     pub(super) fn may_have_overdue(&self, now: Instant) -> bool {
         let is_overdue = |due: LogTime| due <= self.leader.log_time(now);
         self.leader.expiry.earliest().is_some_and(is_overdue)

@@ -63,18 +63,18 @@ impl Leader {
 
     /// Returns how many voters can be reached, the leader included.
     pub(super) fn reachable(&self, links: &Links) -> usize {
-        1 + self.heard(links).count()
+        1 + self.peers.iter().filter(|peer| self.hears(peer, links)).count()
     }
 
-    /// Iterates over the other voters that can be reached: those that are connected, or, once it hears no write quorum, those
-    /// that have echoed something since; without those that answer no group at all.
-    fn heard(&self, links: &Links) -> impl Iterator<Item = &Peer> {
-        let is_heard = |peer: &&Peer| match self.hearing {
+    /// Whether a peer is a voter that can be reached: it is connected and answers some group, and, once this leader hears no write
+    /// quorum, it has echoed something since.
+    #[inline(always)]
+    fn hears(&self, peer: &Peer, links: &Links) -> bool {
+        let has_echoed = || match self.hearing {
             Hearing::Heard | Hearing::Asked { .. } => true,
             Hearing::Silent { at, .. } => peer.echo_of(peer.voter) >= at,
         };
-        let voters = self.peers.iter().filter(|peer| peer.is_voter_present() && !links.is_silent(peer.node));
-        voters.filter(is_heard)
+        peer.is_voter_present() && !links.is_silent(peer.node) && has_echoed()
     }
 
     /// Returns when it next has to listen; nothing if that is certainly not before `set`.
@@ -113,13 +113,21 @@ impl Leading<'_> {
     ///
     /// # Errors
     /// [`Refusal::NoQuorum`]: what is asked for is not begun.
+    #[inline(always)]
     pub(super) fn check_quorum(&self, shared: &Shared) -> Result<(), Refusal> {
         let need = self.config.write_quorum;
         // Whoever has enough of them does not count the others.
-        if need < 2 || self.leader.heard(&shared.links).nth(need - 2).is_some() {
+        let mut have = 1;
+        for peer in &self.leader.peers {
+            have += usize::from(self.leader.hears(peer, &shared.links));
+            if have >= need {
+                break;
+            }
+        }
+        if have >= need {
             return Ok(());
         }
-        Err(Refusal::NoQuorum { group: self.config.group, have: self.leader.reachable(&shared.links), need })
+        Err(Refusal::NoQuorum { group: self.config.group, have, need })
     }
 
     /// Notes that a write quorum is heard, if it is.

@@ -125,6 +125,7 @@ pub(super) struct Uncommitted {
 
 impl Uncommitted {
     /// Notes an entry of `bytes` in the log that may make the state grow by `growth`.
+    #[inline(always)]
     pub(super) fn add(&mut self, bytes: usize, growth: usize) {
         self.bytes += bytes;
         self.reserved.push_back(growth);
@@ -274,6 +275,7 @@ impl Leader {
     }
 
     /// Returns whether it may serve, as far as other runs of this node are concerned.
+    #[inline]
     pub(super) fn verdict(&self, links: &Links, config: &GroupConfig) -> Verdict {
         let (count, write_quorum) = (config.members.len(), config.write_quorum);
         match &self.status {
@@ -344,7 +346,7 @@ impl Leader {
 
     /// Returns the logged time at `now`.
     pub(super) fn log_time(&self, now: Instant) -> LogTime {
-        let time = self.began.map_or(0, |(began, base)| base.0.saturating_add(nanos(now.since(began))));
+        let time = self.began.map_or(0, |(began, base)| base.0.saturating_add(now.0.saturating_sub(began.0)));
         self.stamped.max(LogTime(time))
     }
 
@@ -687,6 +689,7 @@ impl Leading<'_> {
 
     // ---- commit ----
 
+    #[inline(always)]
     pub(super) fn append(
         &mut self,
         shared: &mut Shared,

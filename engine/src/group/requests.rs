@@ -7,7 +7,8 @@ use core::time::Duration;
 
 use crate::config::MEMBERS_MAX;
 use crate::entry::EntryKind;
-use crate::ids::{LogIndex, ReplicaId};
+use crate::ids::{EntryId, LogIndex, ReplicaId};
+use crate::log::LogFull;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, limit_at};
 use crate::machine::extension::quorum::QuorumCommand;
@@ -29,6 +30,7 @@ use super::lines::gives_up_lease;
 use super::{Leading, Level, Request, Shared, Submitted, Timer, caches};
 
 impl Leading<'_> {
+    #[inline(always)]
     pub(super) fn submit(
         &mut self,
         shared: &mut Shared,
@@ -47,6 +49,23 @@ impl Leading<'_> {
         if let Some(refusal) = broken_limit(&shared.settings, &command) {
             return Err(refusal);
         }
+        if !command.is_plain_set() || request.level == Level::Decided || self.may_have_overdue(now) {
+            return self.submit_other(shared, now, request, command);
+        }
+        let growth = self.check_room(shared, request, &command)?;
+        Ok(self
+            .append_write(shared, now, request, (&[request.command], growth))
+            .map_or(Submitted::LogFull, |_| Submitted::Taken))
+    }
+
+    /// Submits a request that may need more than to be appended.
+    fn submit_other(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+    ) -> Result<Submitted, Refusal> {
         if command.op == Op::WaitAcks {
             return self.submit_wait(shared, now, request.token, &command);
         }
@@ -105,7 +124,6 @@ impl Leading<'_> {
         self.submit_write(shared, now, &Request { command: &decided, ..*request }, command)
     }
 
-    #[inline(always)]
     pub(super) fn submit_write(
         &mut self,
         shared: &mut Shared,
@@ -128,12 +146,27 @@ impl Leading<'_> {
             None => &[request.command],
             Some(at) => &[&request.command[..at.start], &limit, &request.command[at.end..]],
         };
-        let entry = NewEntry { kind: EntryKind::Command, slot: request.slot, body, growth };
-        let Ok(id) = self.append(shared, now, &entry) else { return Ok(Submitted::LogFull) };
+        let Ok(id) = self.append_write(shared, now, request, (body, growth)) else { return Ok(Submitted::LogFull) };
         if Expiry::may_set_deadline(&command) {
             let at = (request.slot, self.leader.log_time(now));
             self.leader.expiry.record_write(&self.replica.state, id.index, at, &command);
         }
+        if gives_up_lease(&command) {
+            self.call_next(shared, now, request.slot, command.routing_key());
+        }
+        Ok(Submitted::Taken)
+    }
+
+    /// Appends the entry of a write, and answers the request or has it wait, as its level asks.
+    #[inline(always)]
+    fn append_write(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        (body, growth): (&[&[u8]], usize),
+    ) -> Result<EntryId, LogFull> {
+        let id = self.append(shared, now, &NewEntry { kind: EntryKind::Command, slot: request.slot, body, growth })?;
         match request.level {
             Level::Accepted => shared.outputs.reply(request.token, Ended::Accepted { id }),
             Level::Commit | Level::Coherent | Level::Sink | Level::Restored | Level::Decided => {
@@ -145,10 +178,7 @@ impl Leading<'_> {
                 shared.waiter_count += 1;
             }
         }
-        if gives_up_lease(&command) {
-            self.call_next(shared, now, request.slot, command.routing_key());
-        }
-        Ok(Submitted::Taken)
+        Ok(id)
     }
 
     /// Submits, in the place of a write, the command that proposes it: it takes effect later, once it is settled.
@@ -169,6 +199,7 @@ impl Leading<'_> {
         self.submit(shared, now, &Request { command: &proposal, ..*request })
     }
 
+    #[inline(always)]
     fn check_serving(&self, shared: &Shared) -> Result<(), Refusal> {
         let group = self.config.group;
         match self.leader.verdict(&shared.links, self.config) {

@@ -69,7 +69,7 @@ impl Page {
     }
 
     /// Counts an entry of `len` bytes in and returns at which offset its bytes go. There must be room.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, pool: &mut Pool, len: usize) -> usize {
         debug_assert!(self.has_room(pool, len));
         let offset = self.used;

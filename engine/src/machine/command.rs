@@ -179,6 +179,7 @@ impl<'a> Command<'a> {
     /// # Panics
     /// If key or value is longer than 32 bits say; limits are checked long before.
     #[must_use]
+    #[inline(always)]
     pub fn head(&self) -> [u8; HEAD_BYTES] {
         let head = Head {
             op: self.op,
@@ -197,6 +198,7 @@ impl<'a> Command<'a> {
     }
 
     /// Appends the encoded command to `out`.
+    #[inline]
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         out.reserve(self.encoded_len());
         out.extend_from_slice(&self.head());
@@ -267,6 +269,12 @@ impl<'a> Command<'a> {
             Op::Propose | Op::Settle => proposed::is_valid(self),
             _ => module_of(self).is_some_and(|module| module.is_valid(self)),
         }
+    }
+
+    /// Whether it is a `SET` without options: the most frequent write, and valid with any key and value.
+    #[inline]
+    pub(crate) fn is_plain_set(&self) -> bool {
+        self.op == Op::Set && self.flags == Flags(0)
     }
 
     /// Whether it is an [extension envelope](extension).

@@ -17,11 +17,21 @@ use super::strings::{FLOAT_TEXT_BYTES_MAX, INTEGER_TEXT_BYTES_MAX};
 use super::table::RECORD_OVERHEAD_BYTES;
 
 /// Returns the most bytes by which applying `command` can raise [`Kv::used_bytes`](super::kv::Kv::used_bytes).
-#[expect(clippy::too_many_lines, reason = "a line for each operation")]
+#[inline(always)]
 pub(crate) fn growth_max(command: &Command<'_>) -> usize {
+    if command.op == Op::Set { size_of_text(command) } else { growth_of_any(command) }
+}
+
+#[inline]
+fn size_of_text(command: &Command<'_>) -> usize {
+    KEY_OVERHEAD_BYTES + command.key.len() + command.value.len()
+}
+
+#[expect(clippy::too_many_lines, reason = "a line for each operation")]
+fn growth_of_any(command: &Command<'_>) -> usize {
     let (key, value) = (KEY_OVERHEAD_BYTES + command.key.len(), command.value.len());
     match command.op {
-        Op::Set | Op::Append => key + value,
+        Op::Set | Op::Append => size_of_text(command),
         Op::SetMany => pairs_bytes(command.value, KEY_OVERHEAD_BYTES),
         Op::SetRange => range_end(command).map_or(0, |end| key.saturating_add(end)),
         Op::Increment => key + INTEGER_TEXT_BYTES_MAX,

@@ -30,7 +30,7 @@ mod slot;
 use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, BTreeSet};
 
-use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
+use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline, rapidhash_v3_seeded};
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, Op, items};
@@ -214,8 +214,17 @@ impl Kv {
     }
 
     /// Applies a committed write whose keys are in `slot`.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are reads, or not about keys")]
+    #[inline]
     pub(crate) fn apply_in(&mut self, slot: Slot, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if command.is_plain_set() {
+            strings::set_plain(self, slot, command, answer);
+        } else {
+            self.apply_other(slot, moment, command, answer);
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are reads, or not about keys")]
+    fn apply_other(&mut self, slot: Slot, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         match command.op {
             Op::Set => strings::set(self, slot, moment, command, answer),
             Op::SetMany => strings::set_many(self, command, answer),
@@ -405,6 +414,7 @@ impl Kv {
     }
 
     /// As [`Kv::put_text`], for a key that is known to be in `slot`.
+    #[inline(always)]
     pub(crate) fn put_text_in(&mut self, slot: Slot, key: &[u8], text: &[u8], deadline: Option<LogTime>) {
         debug_assert_eq!(slot, slot_of(key), "the leader's host computed another slot");
         if !self.covers(key) {
@@ -414,9 +424,13 @@ impl Kv {
         let Some(item) = self.tables[position].get_mut(key_digest, key) else {
             return self.insert_in(slot, key, Item::text(key, text, deadline));
         };
-        let (before, digest) =
-            (item.deadline(), digest_of_parts(key_digest, Value::Text(text), Fields::digest, deadline));
-        let change = digest.wrapping_sub(item.digest());
+        let digest = digest_of_parts(key_digest, Value::Text(text), Fields::digest, deadline);
+        if deadline.is_none()
+            && let Some(before) = item.try_swap_text(text, digest, self.history.current())
+        {
+            return self.add_to_digest(position, key, digest.wrapping_sub(before));
+        }
+        let (before, change) = (item.deadline(), digest.wrapping_sub(item.digest()));
         self.used_bytes = self.used_bytes - item.value().len_bytes() + text.len();
         self.garbage.take_fields(item);
         item.set_text(text, deadline);
@@ -717,7 +731,7 @@ fn digest_of(key_digest: u64, item: &Item) -> u64 {
     digest_of_parts(key_digest, item.value(), Fields::digest, item.deadline())
 }
 
-#[inline]
+#[inline(always)]
 fn digest_of_parts<'a>(
     key_digest: u64,
     value: Value<'a>,
@@ -725,6 +739,8 @@ fn digest_of_parts<'a>(
     deadline: Option<LogTime>,
 ) -> u64 {
     let content = match value {
+        // The same hash up to this length, in a form that is small enough to be inlined.
+        Value::Text(text) if text.len() <= 80 => rapidhash_v3_micro_inline::<true, false>(text, &DIGEST_SECRETS),
         Value::Text(text) => rapidhash_v3_seeded(text, &DIGEST_SECRETS),
         Value::Hash(fields) => !digest_of_fields(fields),
     };

@@ -41,6 +41,7 @@ use crate::lazy_box::LazyBox;
 use crate::slots::{SlotRange, slot_of};
 use crate::sync::lines::{LineReader, LineWriter};
 use crate::time::LogTime;
+use crate::waiting::earlier;
 
 pub(crate) use access::key_end;
 use access::lease_end;
@@ -187,10 +188,10 @@ impl State {
 
     /// Returns when the next thing is due to end.
     #[must_use]
+    #[inline]
     pub fn next_deadline(&self) -> Option<LogTime> {
-        let due =
-            [self.kv.next_deadline(), self.leases.next_due(), self.answered.next_due(), self.modules.totals().next_due];
-        due.into_iter().flatten().min()
+        let of_records = earlier(self.leases.next_due(), self.answered.next_due());
+        earlier(earlier(self.kv.next_deadline(), self.modules.totals().next_due), of_records)
     }
 
     /// Returns for how long the log may be silent about the time. What a successor does not know of that, everything that runs is

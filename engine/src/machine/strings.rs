@@ -127,12 +127,14 @@ pub(super) fn get_range(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<
     }
 }
 
+/// A `SET` without options needs no look at what is there.
+#[inline(never)]
+pub(super) fn set_plain(kv: &mut Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    kv.put_text_in(slot, command.key, command.value, None);
+    answer.ok();
+}
+
 pub(super) fn set(kv: &mut Kv, slot: Slot, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    // By far the most writes are these; they need no look at what is there.
-    if command.flags == Flags::default() {
-        kv.put_text_in(slot, command.key, command.value, None);
-        return answer.ok();
-    }
     let item = kv.item(command.key);
     let wants_old = command.flags.has(Flags::GET);
     if wants_old && text_of(item).is_err() {

@@ -81,7 +81,7 @@ fn touch_at<T: ?Sized>(value: &T, offset: usize) {
 /// Returns the CRC-32C of `bytes`.
 ///
 /// Most frames and entries are a few dozen bytes, for which the crate's alignment and interleaving cost more than the sum.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]

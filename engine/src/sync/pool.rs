@@ -227,7 +227,7 @@ impl Pool {
     }
 
     /// Returns a word of `run`, counted from its beginning.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn word(&self, run: Run, index: usize) -> u64 {
         debug_assert!(index < self.run_bytes(run) / WORD_BYTES);
         // Relaxed: only the owner stores.
@@ -249,14 +249,14 @@ impl Pool {
     }
 
     /// Returns a writer for `len` bytes of `run` from `offset` on; both multiples of 8.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn writer(&mut self, run: Run, offset: usize, len: usize) -> WordWriter<'_> {
         debug_assert!(offset + len <= self.run_bytes(run));
         self.memory.words.writer(self.memory.start(run.head) + offset / WORD_BYTES, len / WORD_BYTES)
     }
 
     /// Returns `len` bytes of `run` from `offset` on, a multiple of 8. For the owner, in place.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bytes(&self, run: Run, offset: usize, len: usize) -> &[u8] {
         assert!(offset + len <= self.run_bytes(run), "{len} bytes at {offset} are outside {run:?}");
         let start = self.memory.start(run.head) + offset / WORD_BYTES;

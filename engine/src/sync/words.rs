@@ -89,7 +89,10 @@ impl Words {
     /// Returns word `index`, counted from 0.
     #[inline]
     pub(super) fn word(&self, index: usize) -> &AtomicU64 {
-        &self.lines[index / LINE_WORDS].0[index % LINE_WORDS]
+        #[cfg(loom)]
+        return &self.lines[index / LINE_WORDS].0[index % LINE_WORDS];
+        #[cfg(not(loom))]
+        &self.as_slice()[index]
     }
 
     /// Stores to word `index`, counted from 0.
@@ -151,7 +154,7 @@ impl Words {
     /// # Safety
     /// 1. While the slice lives, no thread stores to a word that it touches.
     /// 2. Each store to these words happened before this call (by this thread, or published by it to this thread).
-    #[inline]
+    #[inline(always)]
     pub(super) unsafe fn bytes(&self, start: usize, len: usize) -> &[u8] {
         let words = self.range(start, len.div_ceil(WORD_BYTES));
         // SAFETY: `from_raw_parts` asks for `len` initialised bytes inside one allocation that nobody mutates while the
@@ -267,7 +270,7 @@ impl WordWriter<'_> {
     ///
     /// # Panics
     /// If the range is full.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         let (chunks, rest) = bytes.as_chunks::<WORD_BYTES>();
         if self.joined_bytes == 0 {
@@ -291,7 +294,7 @@ impl WordWriter<'_> {
     }
 
     /// Fills the rest of the range with zeros.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn finish(mut self) {
         if self.joined_bytes > 0 {
             self.store(self.joined);

@@ -42,6 +42,19 @@ struct Large {
 /// The digest, and the low bits of the index of the last change.
 type Stamp = [u8; KEY_LEN_AT];
 
+#[inline]
+fn stamp_of(digest: u64, changed_at: LogIndex) -> Stamp {
+    let mut stamp = Stamp::default();
+    stamp[..CHANGED_AT].copy_from_slice(&digest.to_le_bytes());
+    stamp[CHANGED_AT..].copy_from_slice(&changed_at.0.to_le_bytes()[..KEY_LEN_AT - CHANGED_AT]);
+    stamp
+}
+
+#[inline]
+fn digest_in(stamp: &Stamp) -> u64 {
+    u64::from_le_bytes(*stamp.first_chunk().expect("8 of 12 bytes"))
+}
+
 /// The value of an item.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Value<'a> {
@@ -124,7 +137,7 @@ impl Item {
         Some(Self(Thin::concat([&head, key, deadline.as_slice().as_flattened(), value])))
     }
 
-    // ---- changes; none of them updates the digest ----
+    // ---- changes; none of them computes the digest ----
 
     /// Sets a text and the deadline. Allocates nothing if the lengths stay the same.
     #[inline]
@@ -138,6 +151,24 @@ impl Item {
         } else if !self.try_overwrite(Value::Text(text), deadline) {
             self.replace(Self::text(self.key(), text, deadline));
         }
+    }
+
+    /// Returns the stamp and the text of a flat item without a deadline.
+    #[inline]
+    fn plain_parts(&mut self) -> Option<(&mut Stamp, &mut [u8])> {
+        let Pointee::Bytes(flat) = self.0.get_mut() else { return None };
+        let (stamp, [key_len, 0, rest @ ..]) = flat.split_first_chunk_mut()? else { return None };
+        Some((stamp, rest.get_mut(usize::from(*key_len)..)?))
+    }
+
+    /// Replaces a short text without a deadline by one of the same length, and the stamp. Returns the former digest; `None` if the
+    /// item is of another kind, and unchanged.
+    #[inline]
+    pub(super) fn try_swap_text(&mut self, text: &[u8], digest: u64, changed_at: LogIndex) -> Option<u64> {
+        let (stamp, old) = self.plain_parts().filter(|(_, old)| old.len() == text.len())?;
+        let before = core::mem::replace(stamp, stamp_of(digest, changed_at));
+        old.copy_from_slice(text);
+        Some(digest_in(&before))
     }
 
     pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>) {
@@ -191,9 +222,7 @@ impl Item {
     /// Records what the item adds to the digest, and the entry that changed it.
     #[inline]
     pub(super) fn set_stamp(&mut self, digest: u64, changed_at: LogIndex) {
-        let stamp = self.stamp_mut();
-        stamp[..CHANGED_AT].copy_from_slice(&digest.to_le_bytes());
-        stamp[CHANGED_AT..].copy_from_slice(&changed_at.0.to_le_bytes()[..KEY_LEN_AT - CHANGED_AT]);
+        *self.stamp_mut() = stamp_of(digest, changed_at);
     }
 
     #[inline]
@@ -244,7 +273,7 @@ impl Item {
     /// Returns the digest as of the last [`Item::set_stamp`].
     #[inline]
     pub(super) fn digest(&self) -> u64 {
-        u64::from_le_bytes(*self.stamp().first_chunk().expect("8 of 12 bytes"))
+        digest_in(self.stamp())
     }
 
     /// Returns the entry of the last change, or a later one if that was 2^32 entries before `current`.

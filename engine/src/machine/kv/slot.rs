@@ -33,6 +33,11 @@ fn hash_of(item: &Item) -> u64 {
     digest_of_key(item.key())
 }
 
+#[inline(never)]
+fn get_sorted_mut<'a>(tree: &'a mut BTreeMap<Key, Item>, key: &[u8]) -> Option<&'a mut Item> {
+    tree.get_mut(key)
+}
+
 impl SlotKeys {
     #[inline]
     pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<&Item> {
@@ -42,11 +47,11 @@ impl SlotKeys {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut Item> {
         match self {
             Self::Hashed(table) => table.find_mut(hash, |item| item.key() == key),
-            Self::Sorted(tree) => tree.get_mut(key),
+            Self::Sorted(tree) => get_sorted_mut(tree, key),
         }
     }
 

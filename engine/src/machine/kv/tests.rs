@@ -412,3 +412,12 @@ fn the_index_of_a_change_is_never_too_early() {
         assert_eq!((item.changed_at(LogIndex(current)), item.digest()), (LogIndex(expected), u64::MAX));
     }
 }
+
+#[test]
+fn the_digest_of_a_text_is_the_same_hash_at_every_length() {
+    let bytes: Vec<u8> = (0..=u8::MAX).collect();
+    for text in (0..bytes.len()).map(|len| &bytes[..len]) {
+        let expected = mix(mix(1, rapidhash_v3_seeded(text, &DIGEST_SECRETS)), 0);
+        assert_eq!(digest_of_parts(1, Value::Text(text), Fields::digest, None), expected, "{} bytes", text.len());
+    }
+}
