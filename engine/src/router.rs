@@ -70,6 +70,8 @@ const NEVER: Instant = Instant(u64::MAX);
 pub struct Router<O> {
     node: NodeId,
     request_timeout: Duration,
+    /// That of the last request that was routed. Each gets a later one, so deadlines tell the order of arrival.
+    last_deadline: Instant,
     table: RoutingTable,
     requests: Requests<O>,
     parked: Parked<O>,
@@ -141,6 +143,7 @@ impl<O: Copy> Router<O> {
         Self {
             node,
             request_timeout,
+            last_deadline: Instant(0),
             table: RoutingTable::new(slots),
             requests: Requests::new(requests_max, slots.partition_count()),
             parked: Parked::new(),
@@ -195,13 +198,15 @@ impl<O: Copy> Router<O> {
             let is_here = matches!(path_to(self.node), Some(Path::Local));
             return Some(if is_here { Action::Execute } else { Action::Fail(Failure::NotLeader(leader)) });
         }
-        let deadline = now.saturating_add(self.request_timeout);
+        let deadline = now.saturating_add(self.request_timeout).max(Instant(self.last_deadline.0.saturating_add(1)));
+        self.last_deadline = deadline;
         let is_next = self.parked.first(task.group).is_none() && self.is_open(task.group, leader, now);
         match path_to(leader).filter(|_| is_next) {
             Some(path) => Some(self.dispatch((now, deadline), origin, task, (leader, path))),
             None => {
                 let parked = ParkedTask { origin, task: StoredTask::of(task), deadline, resend: None };
-                (!self.parked.insert(task.group, parked)).then_some(Action::Fail(Failure::Unreachable))
+                let failure = if self.table.is_closing(task.group) { Failure::Full } else { Failure::Unreachable };
+                (!self.parked.insert(task.group, parked)).then_some(Action::Fail(failure))
             }
         }
     }
@@ -235,11 +240,10 @@ impl<O: Copy> Router<O> {
     ) -> Vec<(O, StoredTask, Action<L>)> {
         let mut unparked = Vec::new();
         self.news_due.retain(|_, due| now < *due);
-        for group in self.parked.groups() {
-            if self.table.is_retired(group) {
-                self.unpark_retired(now, group, &mut unparked);
-                continue;
-            }
+        let (retired, live): (Vec<_>, _) =
+            self.parked.groups().into_iter().partition(|group| self.table.is_retired(*group));
+        self.unpark_retired(now, &retired, &mut unparked);
+        for group in live {
             let (leader, lanes) = (self.table.leader(group), self.requests.lanes());
             // A request at its deadline skips the backoff for one last attempt.
             let at = if self.parked.first(group).is_some_and(|first| first.deadline <= now) { NEVER } else { now };
@@ -361,7 +365,7 @@ impl<O: Copy> Router<O> {
         if !patience(&task.task()).is_zero() {
             task.set_patience(until.since(now).saturating_sub(self.request_timeout));
         }
-        (task, until.min(now.saturating_add(self.request_timeout)))
+        (task, until.min(now.saturating_add(self.request_timeout).max(self.last_deadline)))
     }
 
     /// Returns a forwarded request or a local read, if its copy was kept.

@@ -15,7 +15,7 @@ use super::control::{Inbox, NodeStatus, Worker};
 use super::driver::{self, Driver, Peer};
 use super::followers::{self, Follower, Followers};
 use super::idle::{Bed, PollPolicy};
-use super::link::link;
+use super::link::{link, shared_link};
 use super::reader::Reader;
 use crate::config::{Config, ConfigError, GroupConfig, Member, Settings};
 use crate::engine::{Engine, Input};
@@ -253,7 +253,7 @@ impl Builder {
             ends.push((replica, follower_outlet));
         }
         // The followers may be sent different entries.
-        let (outlet, inlet) = link(connector.ring_bytes * peers.len());
+        let (outlet, inlet) = shared_link(connector.ring_bytes, peers.len());
         let groups = groups(connector.map);
         let bed = Arc::clone(&connector.leader);
         let followers_bed = Arc::new(Bed::new(self.poll));

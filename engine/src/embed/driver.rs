@@ -255,6 +255,12 @@ impl Driver {
         if self.turns.is_multiple_of(TURNS_PER_LOOK) {
             self.look_around();
         }
+        if self.outlet.take_drained() {
+            let now = self.host.now.unwrap_or_else(clock::now);
+            for peer in &self.peers {
+                let _ = self.engine.handle(now, Input::PeerReady(peer.replica));
+            }
+        }
         if let Some(now) = self.host.now.take() {
             // The followers start on what was submitted while the leader looks at its inputs.
             self.host.unsent = 0;
@@ -384,7 +390,11 @@ impl Driver {
         };
         let has_work = || {
             let is_owing = |port: &Port| port.is_owing() || port.requests.is_abandoned();
-            self.has_input() || !self.inbox.is_empty() || self.ports.iter().flatten().any(is_owing)
+            // Nobody wakes this thread when the link has drained.
+            self.has_input()
+                || self.outlet.is_busy()
+                || !self.inbox.is_empty()
+                || self.ports.iter().flatten().any(is_owing)
         };
         self.bed.rest(empty_turns, timeout, has_work)
     }
@@ -403,11 +413,6 @@ impl Driver {
             if self.take_answers(now, peer) {
                 // One acknowledgement commits a write: its completion need not wait for the rest of the turn.
                 self.perform(now, |engine| Some(engine.flush()), &mut complete);
-            }
-        }
-        if self.outlet.take_drained() {
-            for peer in &self.peers {
-                let _ = self.engine.handle(now, Input::PeerReady(peer.replica));
             }
         }
         self.take_requests(now);

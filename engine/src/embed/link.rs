@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::sync::mailbox::{self, Consumer, Producer, PushError};
+use crate::sync::mailbox::{self, Consumer, Producer};
 
 /// Most records on the heap at one time.
 const ASIDE_MAX: usize = 64;
@@ -20,9 +20,15 @@ type Aside = Arc<Mutex<VecDeque<Vec<u8>>>>;
 
 /// Returns the two ends of a link with a ring of `ring_bytes`, a power of two.
 pub(super) fn link(ring_bytes: usize) -> (Outlet, Inlet) {
-    let (producer, consumer) = mailbox::channel(ring_bytes);
-    let aside = Aside::default();
-    (Outlet { producer, aside: Arc::clone(&aside) }, Inlet { consumer, aside, current: None })
+    shared_link(ring_bytes, 1)
+}
+
+/// Returns a link that takes as much as `ways` links with a ring of `ring_bytes` each. `ways` is a power of two.
+pub(super) fn shared_link(ring_bytes: usize, ways: usize) -> (Outlet, Inlet) {
+    let (producer, consumer) = mailbox::channel(ring_bytes * ways);
+    let (aside, record_bytes_max) = (Aside::default(), producer.record_bytes_max() / ways);
+    let outlet = Outlet { producer, record_bytes_max, aside: Arc::clone(&aside), aside_max: ASIDE_MAX * ways };
+    (outlet, Inlet { consumer, aside, current: None })
 }
 
 /// The link has no room for a record now.
@@ -33,7 +39,10 @@ pub(super) struct Full;
 #[derive(Debug)]
 pub(super) struct Outlet {
     producer: Producer,
+    /// Longer records go aside.
+    record_bytes_max: usize,
     aside: Aside,
+    aside_max: usize,
 }
 
 impl Outlet {
@@ -42,18 +51,17 @@ impl Outlet {
     /// Cost: no allocation, unless the record is longer than a quarter of the ring.
     #[inline]
     pub(super) fn push(&mut self, parts: &[&[u8]]) -> Result<(), Full> {
-        match self.producer.try_push(parts) {
-            Ok(()) => Ok(()),
-            Err(PushError::Full { .. }) => Err(Full),
-            Err(PushError::TooLong { .. }) => self.push_aside(parts),
+        if parts.iter().map(|part| part.len()).sum::<usize>() > self.record_bytes_max {
+            return self.push_aside(parts);
         }
+        self.producer.try_push(parts).map_err(|_| Full)
     }
 
     #[cold]
     fn push_aside(&mut self, parts: &[&[u8]]) -> Result<(), Full> {
         {
             let mut aside = self.aside.lock();
-            if aside.len() == ASIDE_MAX {
+            if aside.len() == self.aside_max {
                 return Err(Full);
             }
             aside.push_back(parts.concat());
@@ -163,6 +171,12 @@ mod tests {
         assert_eq!(inlet.peek(), Some(&b"b"[..]));
         inlet.advance();
         assert_eq!(inlet.peek(), None);
+    }
+
+    #[test]
+    fn a_shared_link_takes_as_many_long_records_as_separate_ones() {
+        let (mut outlet, _inlet) = shared_link(4096, 2);
+        assert_eq!((0..).take_while(|_| outlet.push(&[&[0; 1500]]).is_ok()).count(), 127, "the ring has 128 lines");
     }
 
     #[test]

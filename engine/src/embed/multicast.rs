@@ -32,6 +32,11 @@ impl Multicast {
         Batch { link: self, held: None, has_lost: false }
     }
 
+    /// Whether the link has lost a message, and [`Multicast::take_drained`] has not been true since.
+    pub(super) fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
     /// Whether the link has drained after losing a message. True once for each such time.
     #[inline]
     pub(super) fn take_drained(&mut self) -> bool {

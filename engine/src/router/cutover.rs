@@ -64,7 +64,7 @@ impl<O: Copy> Router<O> {
         };
         let deadline = now.saturating_add(self.request_timeout);
         let held = ParkedTask { origin, task: StoredTask::of(task), deadline, resend: None };
-        if self.held.insert(queue, held) { Admission::Held } else { Admission::Fail(Failure::Unreachable) }
+        if self.held.insert(queue, held) { Admission::Held } else { Admission::Fail(Failure::Full) }
     }
 
     /// Whether a new request for the partition of `group` has to wait for the end of a cutover, or comes too late for `group`.
@@ -109,19 +109,25 @@ impl<O: Copy> Router<O> {
         retired
     }
 
-    /// Takes the requests for a retired group, once nothing would hold them again, behind newer ones.
-    pub(super) fn unpark_retired<L>(&mut self, now: Instant, group: GroupId, unparked: &mut Unparked<O, L>) {
-        let (first, lanes) = (self.table.first_group(group), self.requests.lanes());
-        let is_idle = self.draining_in(first).all(|source| lanes.is_idle(source)) && !self.awaits_news(first);
-        let executed = lanes.executed(group);
-        while let Some(parked) = self.parked.pop_until(group, if is_idle { NEVER } else { now }) {
-            let action = match is_idle {
-                false => Action::Fail(Failure::Unreachable),
-                true if parked.is_overtaken(executed) => Action::Fail(Failure::Overtaken),
-                true => Action::Reroute,
-            };
-            unparked.push((parked.origin, parked.task, action));
+    /// Takes the requests for retired groups, once nothing would hold them again, behind newer ones. They go on in the order of their
+    /// arrival, so the parts of a flush for the two sources of a merge have no write between them.
+    pub(super) fn unpark_retired<L>(&mut self, now: Instant, groups: &[GroupId], unparked: &mut Unparked<O, L>) {
+        let mut taken = Vec::new();
+        for &group in groups {
+            let (first, lanes) = (self.table.first_group(group), self.requests.lanes());
+            let is_idle = self.draining_in(first).all(|source| lanes.is_idle(source)) && !self.awaits_news(first);
+            let executed = lanes.executed(group);
+            while let Some(parked) = self.parked.pop_until(group, if is_idle { NEVER } else { now }) {
+                let action = match is_idle {
+                    false => Action::Fail(Failure::Unreachable),
+                    true if parked.is_overtaken(executed) => Action::Fail(Failure::Overtaken),
+                    true => Action::Reroute,
+                };
+                taken.push((parked, action));
+            }
         }
+        taken.sort_by_key(|(parked, _)| parked.deadline);
+        unparked.extend(taken.into_iter().map(|(parked, action)| (parked.origin, parked.task, action)));
     }
 
     /// Takes the held requests that need wait no longer, or have waited too long.
@@ -165,26 +171,36 @@ mod tests {
         }
 
         fn hear(&mut self, group: u32) {
+            self.hear_of(group, group == 0);
+        }
+
+        /// Group 3 is the merge of 1 and 2.
+        fn hear_of(&mut self, group: u32, is_closing: bool) {
             let range = |(first, last)| SlotRange { first: Slot(first), last: Slot(last) };
-            let slots = [(0, 16383), (0, 99), (100, 16383)].map(range);
-            let origin = Origin { sources: vec![(GroupId(0), Epoch(2))], loss_gen: 0 };
+            let slots = [(0, 16383), (0, 99), (100, 16383), (0, 16383)].map(range);
+            let (live, sources): (&[u32], &[u32]) = if group == 3 { (&[3], &[1, 2]) } else { (&[1, 2], &[0]) };
+            let origin = Origin { sources: sources.iter().map(|id| (GroupId(*id), Epoch(2))).collect(), loss_gen: 0 };
             let successor =
-                |id: u32| Successor { group: GroupId(id), slots: slots[id as usize], origin: origin.clone() };
-            let map = (group > 0).then(|| Arc::new(vec![successor(1), successor(2)].try_into().unwrap()));
+                |id: &u32| Successor { group: GroupId(*id), slots: slots[*id as usize], origin: origin.clone() };
+            let map = (group > 0).then(|| Arc::new(live.iter().map(successor).collect::<Vec<_>>().try_into().unwrap()));
             let (members, undecided) = (
                 vec![Member { node: HERE, incarnation: None }],
                 GroupConfig::undecided(GroupId(group), slots[group as usize]),
             );
             let active = GroupConfig { epoch: Epoch(1 + u64::from(group)), leader: HERE, members, ..undecided };
             let news = Arc::new(News { version: 1 + u64::from(group), active, pending: None, learners: Vec::new() });
-            let update = GroupNews { news, missing: Arc::new([]), is_closing: group == 0, map };
+            let update = GroupNews { news, missing: Arc::new([]), is_closing, map };
             self.0.update(START, GroupId(group), update, None);
         }
 
         fn write(&mut self, number: u8) {
+            self.write_to(number, Slot(7));
+        }
+
+        fn write_to(&mut self, number: u8, slot: Slot) {
             let mut bytes = Vec::new();
             Command::new(Op::Set, b"k").encode_into(&mut bytes);
-            self.submit(number, &Task::new(GroupId(0), Slot(7), &bytes));
+            self.submit(number, &Task::new(GroupId(0), slot, &bytes));
         }
 
         fn submit(&mut self, number: u8, task: &Task<'_>) {
@@ -228,6 +244,18 @@ mod tests {
         host.write(2);
         host.unpark(START);
         assert_eq!(host.1, [(1, true), (2, true)]);
+    }
+
+    /// Otherwise the parts of a flush would not meet, and it would delete a later write or spare an earlier one.
+    #[test]
+    fn the_requests_for_the_sources_of_a_merge_go_on_in_the_order_of_their_arrival() {
+        let mut host = Host::closing();
+        [1, 2].into_iter().for_each(|group| host.hear_of(group, true));
+        host.unpark(START);
+        (1..).zip([200, 7, 200, 7]).for_each(|(number, slot)| host.write_to(number, Slot(slot)));
+        host.hear(3);
+        host.unpark(START);
+        assert_eq!(host.1, [(1, true), (2, true), (3, true), (4, true)]);
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub struct Client {
     map: Option<SlotMap>,
     window: Window,
     routes: Routes,
-    /// Whether the next command waits because of a direct connection.
+    /// Whether the next command waits for others to end, or because of a direct connection.
     is_blocked: bool,
     overload_count: u64,
     reports_sink_refusals: bool,
@@ -340,7 +340,8 @@ impl Client {
         self.is_blocked = false;
         let (Some(seed), Some(map)) = (self.connection.as_mut().filter(|seed| seed.is_up()), self.map) else { return };
         while let Some(next) = self.window.peek(map) {
-            let lane = self.routes.choose(next, self.window.lanes(), &self.options, now);
+            let may_send = !self.window.is_congested();
+            let lane = may_send.then(|| self.routes.choose(next, self.window.lanes(), &self.options, now)).flatten();
             let out = lane.and_then(|lane| match self.routes.target(lane.link) {
                 Some(target) => target.output(),
                 None => seed.output(),

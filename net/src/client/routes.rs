@@ -30,6 +30,8 @@ const REFRESH_EVERY: Duration = Duration::from_secs(1);
 const SUSPECT_AFTER: Duration = Duration::from_millis(50);
 /// One that has been replaced or has let a command time out, and is silent for so long, is given up.
 const ABANDON_AFTER: Duration = Duration::from_millis(500);
+/// A leader that was replaced by a planned move has this long to pass on the commands that it held meanwhile.
+const REPLACED_GRACE: Duration = Duration::from_millis(100);
 /// After a connection breaks under commands, those of its groups wait this long. The seed node may not have noticed yet that the
 /// leader is dead, and would forward a second window of writes whose outcome is then unknown.
 const HOLD_AFTER_BREAK: Duration = Duration::from_millis(50);
@@ -61,6 +63,8 @@ pub(super) struct Target {
     door: Door,
     /// Whether the map names it.
     is_leader: bool,
+    /// When it was last seen to be named.
+    led_at: Instant,
     connection: Option<Connection>,
     connect_at: Instant,
     held_until: Instant,
@@ -147,6 +151,7 @@ impl Routes {
                 node,
                 door: doors.direct(name, address),
                 is_leader: true,
+                led_at: never,
                 connection,
                 connect_at: never,
                 held_until: never,
@@ -262,11 +267,14 @@ impl Target {
     pub(super) fn is_spent(&mut self, now: Instant, is_busy: bool, unanswered: Option<Instant>) -> bool {
         let Some(connection) = &self.connection else { return false };
         self.unanswered = self.unanswered.or(unanswered).filter(|sent| connection.heard() <= *sent);
-        let is_unwanted = !self.is_leader || self.unanswered.is_some();
+        if self.is_leader {
+            self.led_at = now;
+        }
         if is_busy {
-            is_unwanted && self.silence(now) >= ABANDON_AFTER
+            (now.since(self.led_at) >= REPLACED_GRACE || self.unanswered.is_some())
+                && self.silence(now) >= ABANDON_AFTER
         } else {
-            is_unwanted || connection.farewell().is_some()
+            !self.is_leader || self.unanswered.is_some() || connection.farewell().is_some()
         }
     }
 

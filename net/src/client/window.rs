@@ -23,6 +23,9 @@ use crate::wire::{Level, RequestHead, StatusRequest, encode_request_bytes};
 
 /// Capacity that a place keeps for the next command, in bytes: larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
+/// No command is sent while so many bytes of writes are in flight. A node holds 16 MiB during a move, and a group takes 8 MiB
+/// uncommitted by default; what they refuse is retried out of order.
+const SENT_BYTES_MAX: usize = 2 << 20;
 /// How often deadlines are looked at.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(1);
 /// Longest time that the node gets less than there is, so that its word on a timeout still arrives in time.
@@ -44,6 +47,8 @@ pub(super) struct Window {
     /// When which number is to be queued again.
     pauses: BinaryHeap<Reverse<(Instant, u64)>>,
     lanes: Lanes,
+    /// The `counted_bytes` of the commands in phase `Sent`.
+    sent_bytes: usize,
     sweep_at: Instant,
     /// By connection: when the last command was sent that has timed out since this was taken.
     unanswered: BTreeMap<usize, Instant>,
@@ -56,6 +61,8 @@ struct Place {
     task: Task,
     /// The encoded command.
     command: Vec<u8>,
+    /// Its length if it is a write, unless it blocks: it may then wait for a later command.
+    counted_bytes: usize,
     /// How long it may take; counted from the first poll, which turns it into the deadline.
     timeout: Duration,
     deadline: Instant,
@@ -125,6 +132,7 @@ impl Window {
             queue: VecDeque::with_capacity(window),
             pauses: BinaryHeap::new(),
             lanes: Lanes::default(),
+            sent_bytes: 0,
             sweep_at: Instant(0),
             unanswered: BTreeMap::new(),
         }
@@ -145,6 +153,11 @@ impl Window {
         !self.queue.is_empty()
     }
 
+    /// Whether so many bytes are in flight that the next command must wait.
+    pub(super) fn is_congested(&self) -> bool {
+        self.sent_bytes >= SENT_BYTES_MAX
+    }
+
     pub(super) fn lanes(&self) -> &Lanes {
         &self.lanes
     }
@@ -162,6 +175,9 @@ impl Window {
         };
         let (ticket, place) = self.take_place(task, timeout)?;
         submission.command.encode_into(&mut place.command);
+        if submission.command.op.is_write() && submission.command.patience_ns() == 0 {
+            place.counted_bytes = place.command.len();
+        }
         Ok(ticket)
     }
 
@@ -183,6 +199,7 @@ impl Window {
             phase: Phase::Queued,
             task,
             command: std::mem::take(&mut place.command),
+            counted_bytes: 0,
             timeout,
             deadline: Instant(u64::MAX),
             sent: Instant(0),
@@ -212,6 +229,7 @@ impl Window {
         let place = &mut self.places[index_of(self.queue.pop_front().expect("it was peeked at"))];
         (place.phase, place.sent, place.lane) = (Phase::Sent, now, lane);
         self.lanes.enter(lane);
+        self.sent_bytes += place.counted_bytes;
         place.encode(out, map, now);
     }
 
@@ -234,8 +252,7 @@ impl Window {
         let until = now.saturating_add(pause(number, place.attempts)).min(place.deadline);
         place.attempts += 1;
         place.phase = Phase::Pausing;
-        let lane = place.lane;
-        self.lanes.leave(lane);
+        self.leave_lane(index_of(number));
         self.pauses.push(Reverse((until, number)));
     }
 
@@ -253,7 +270,7 @@ impl Window {
                 completions(Completion { ticket: Ticket(number), outcome });
             } else {
                 place.phase = Phase::Queued;
-                self.lanes.leave(place.lane);
+                self.leave_lane(index);
                 self.queue.push_back(number);
             }
         }
@@ -323,13 +340,20 @@ impl Window {
         self.places.get_mut(index_of(number)).filter(|place| place.number == number && place.phase != Phase::Free)
     }
 
+    /// Notes that a command that was sent is in flight no more.
+    fn leave_lane(&mut self, index: usize) {
+        let place = &self.places[index];
+        self.lanes.leave(place.lane);
+        self.sent_bytes -= place.counted_bytes;
+    }
+
     fn release(&mut self, number: u64) {
         let index = index_of(number);
+        if self.places[index].phase == Phase::Sent {
+            self.leave_lane(index);
+        }
         let place = &mut self.places[index];
         debug_assert!(place.phase != Phase::Free && place.number == number, "W1: {number} released twice");
-        if place.phase == Phase::Sent {
-            self.lanes.leave(place.lane);
-        }
         place.phase = Phase::Free;
         place.number = 0;
         place.command.clear();

@@ -1,5 +1,7 @@
 //! The native client sends each command to its leader's CPU.
 
+use std::collections::HashMap;
+
 use quorate::client::blocking::{self, RequestError};
 use quorate::client::{ClientOptions, Outcome, Submission, polling};
 use quorate::wire::Level;
@@ -58,7 +60,7 @@ fn a_client_follows_the_parts_of_a_split_partition() {
         ("merge 4 3", 0),
     ];
     for (order, direct_count) in orders {
-        count_during(&cluster, order, &mut client, &mut counts);
+        during(&cluster, order, || count(&mut client, &mut counts));
         count_until_direct(&mut client, &mut counts, direct_count);
     }
 }
@@ -74,19 +76,44 @@ fn forwarded_commands_stay_in_order_through_moves_splits_and_merges() {
             format!("split {first}"),
             format!("merge {} {}", first + 1, first + 2),
         ];
-        orders.iter().for_each(|order| count_during(&cluster, order, &mut client, &mut counts));
+        orders.iter().for_each(|order| during(&cluster, order, || count(&mut client, &mut counts)));
     }
 }
 
-/// Counts until `quorate partition ORDER` has taken effect.
-fn count_during(cluster: &Cluster, order: &str, client: &mut polling::Client, counts: &mut [i64; 12]) {
+/// A node holds fewer bytes during a move than the window of commands may have.
+#[test]
+fn large_writes_stay_in_order_through_a_move() {
+    let shape = Shape::three().set("balance", "auto", false).set_text("limits", "request_timeout", "30 s");
+    let cluster = Cluster::start(&shape);
+    let options = ClientOptions { request_timeout: DEADLINE, ..cluster.client(3) };
+    let (mut client, value) = (polling::Client::connect(options).unwrap(), vec![b'v'; 256 << 10]);
+    client.set_direct_routing(false);
+    let mut last = (0, 0);
+    for leader in [2, 1] {
+        during(&cluster, &format!("move 0 --leader {leader}"), || {
+            let mut submit = |_| client.submit(&Command { value: &value, ..Command::new(Op::Set, b"k") }).unwrap();
+            let (tickets, mut entries): (Vec<_>, _) = ((0..100).map(&mut submit).collect(), HashMap::new());
+            while entries.len() < tickets.len() {
+                client.wait(DEADLINE);
+                client.poll(|completion| {
+                    let Outcome::Done { token, .. } = completion.outcome else { panic!("{completion:?}") };
+                    entries.insert(completion.ticket, (token.epoch.0, token.index.0));
+                });
+            }
+            tickets.iter().for_each(|ticket| assert!(std::mem::replace(&mut last, entries[ticket]) < last));
+        });
+    }
+}
+
+/// Repeats `work` until `quorate partition ORDER` has taken effect.
+fn during(cluster: &Cluster, order: &str, mut work: impl FnMut()) {
     std::thread::scope(|scope| {
         let ordered = scope.spawn(|| {
             let order: Vec<&str> = ["partition"].into_iter().chain(order.split(' ')).collect();
             [verb(cluster, &order, 1), verb(cluster, &["partition", "plan", "--wait"], 1)]
         });
         while !ordered.is_finished() {
-            count(client, counts);
+            work();
         }
         ordered.join().expect("no panic").into_iter().for_each(|(code, text)| assert_eq!(code, 0, "{text}"));
     });
@@ -103,7 +130,7 @@ fn count_until_direct(client: &mut polling::Client, counts: &mut [i64; 12], dire
 
 /// Pipelines increments; each must return the next number of its key.
 fn count(client: &mut polling::Client, counts: &mut [i64; 12]) {
-    let mut expected = std::collections::HashMap::new();
+    let mut expected = HashMap::new();
     for step in 0..240 {
         let key = format!("count:{}", step % counts.len());
         let command = Command { number: 1, ..Command::new(Op::Increment, key.as_bytes()) };

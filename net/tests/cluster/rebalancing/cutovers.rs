@@ -232,3 +232,20 @@ fn a_bad_split_or_merge_is_refused_with_its_reason() {
     }
     assert_eq!(report(&cluster, "MAP"), before);
 }
+
+#[test]
+fn a_flush_keeps_its_place_in_a_pipeline_through_merges() {
+    let cluster = Cluster::start(&one_partition());
+    let mut resp = cluster.connect(2);
+    std::thread::scope(|scope| {
+        let operator = scope.spawn(|| split_spread_and_merge(&cluster, || ()));
+        // One key in each third of the slots.
+        let writes = || ["a", "b", "c"].map(|key| vec!["INCR", key]);
+        while !operator.is_finished() {
+            let rounds = (0..20).flat_map(|_| [vec!["FLUSHALL"]].into_iter().chain(writes()));
+            for replies in resp.pipeline(rounds).chunks(4).filter(|replies| !replies[0].is_error("UNKNOWN")) {
+                assert_eq!(replies, [Reply::ok(), Reply::Int(1), Reply::Int(1), Reply::Int(1)]);
+            }
+        }
+    });
+}
