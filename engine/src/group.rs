@@ -202,7 +202,7 @@ pub(crate) struct Group {
     seeded_at: Option<LogIndex>,
     /// Whether the news ask for something that was not done yet.
     has_news: bool,
-    /// When it is looked at again, because the log had no room or a handover was awaited.
+    /// When it is looked at again, because the log had no room, a handover was awaited, or the news do not name its copy.
     news_retry_at: Option<Instant>,
     /// The last epoch that this replica has begun to take over, or to lead: it never begins one twice.
     begun: Epoch,

@@ -224,6 +224,7 @@ impl Group {
             self.refuse(shared, from, epoch);
             return Ok(());
         }
+        self.recheck_unnamed_copy(shared, now);
         self.granted_until = self.granted_until.max(now.saturating_add(shared.settings.read_lease));
         match &envelope.message {
             Message::Append(append) => self.handle_append(shared, now, (from, epoch), append),

@@ -9,8 +9,18 @@ use super::{Group, Role, Shared};
 use crate::ids::LogIndex;
 use crate::planted::{self, moves};
 use crate::replica::Replica;
+use crate::time::Instant;
 
 impl Group {
+    /// Has the news looked at again later, if a leader sends a copy that they do not name. They may be late; but if the move was
+    /// cancelled, no others will come.
+    #[inline]
+    pub(super) fn recheck_unnamed_copy(&mut self, shared: &Shared, now: Instant) {
+        if self.tenure == Tenure::Never && self.news.is_some() && !self.has_news {
+            (self.has_news, self.news_retry_at) = (true, Some(now.saturating_add(shared.settings.request_timeout)));
+        }
+    }
+
     /// Frees the replica if it is not needed. Its keys are left as garbage, for the engine to free in slices.
     pub(super) fn release_if_removed(&mut self, shared: &mut Shared) {
         let Some(news) = &self.news else { return };

@@ -61,3 +61,27 @@ fn late_news_of_its_removal_does_not_erase_a_replica_that_was_added_again() {
         cluster.check();
     }
 }
+
+#[test]
+fn a_copy_that_arrives_after_the_last_news_of_a_cancelled_move_is_freed() {
+    const D: NodeId = NodeId(4);
+    let mut cluster = Cluster::start_with_core(4, 1, 3, 2, Config::default());
+    cluster.settle();
+    cluster.set(b"k", b"1");
+    cluster.keep_learners();
+    cluster.isolate(D);
+    cluster.keep_news_from(D);
+    cluster.place(G, &[A, B, C, D]);
+    cluster.run_for(50);
+    cluster.keep_news_from(A);
+    cluster.place(G, &[A, B, C]);
+    cluster.tell_news(D);
+    cluster.heal();
+    cluster.run_for(500);
+    assert!(cluster.engine(D).used_bytes() > 0, "the leader has not heard of the end of the move");
+
+    cluster.tell_news(A);
+    cluster.run_for(6_000);
+    assert_eq!(cluster.engine(D).used_bytes(), 0);
+    cluster.check();
+}
