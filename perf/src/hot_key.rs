@@ -35,7 +35,9 @@ impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
         let benchmark =
             find_program("redis-benchmark").context("redis-benchmark is not installed; install redis-tools")?;
-        let nodes = Nodes::start_ready(harness, &self.comparison.daemon(harness)?, None)?;
+        // Without polling, busy time is processor time, and excludes the time that a node is preempted.
+        let flags = "--set node.poll=park".to_owned();
+        let nodes = Nodes::start_many(CORE_NODES, (harness, &self.comparison.daemon(harness)?), flags)?;
         let mut asker = Asker::connect(&nodes.resp(1), None, Duration::from_secs(30))?;
         asker.ask(&[b"SET", KEY, VALUE])?;
         let place: serde_json::Value = serde_json::from_str(&asker.ask_text(&[b"PARTITION", b"OF", KEY, b"JSON"])?)?;
