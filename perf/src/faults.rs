@@ -320,7 +320,8 @@ fn find(nodes: &Nodes, victim: Victim) -> Option<u16> {
         Victim::Node(node) => Some(node),
         Victim::Leader(group) => {
             let reports = nodes.ids().into_iter().filter(|id| nodes.is_well(*id)).find_map(|id| Nodes::status(id).ok());
-            reports?.groups.get(group as usize).map(|known| known.leader)
+            // 0 stands for none.
+            reports?.groups.get(group as usize).map(|known| known.leader).filter(|leader| *leader != 0)
         }
     }
 }
