@@ -25,7 +25,8 @@ pub(super) struct Retired {
 impl Engine {
     /// As [`Input::News`], for a cluster whose groups may be split and merged.
     ///
-    /// Cost: a cutover looks once at each key of a group that is split, except those of its last part, and at each record and deadline of any source.
+    /// Cost: a cutover looks once at each key of a group that is split, except those of its last part, and at each record
+    /// and deadline of any source.
     #[doc(hidden)]
     pub fn handle_group_news(&mut self, now: Instant, group: GroupId, update: &GroupNews) -> Outputs<'_> {
         self.shared.outputs.recycle();

@@ -12,11 +12,12 @@ use crate::replica::Replica;
 use crate::time::Instant;
 
 impl Group {
-    /// Has the news looked at again later, if a leader sends a copy that they do not name. They may be late; but if the move was
-    /// cancelled, no others will come.
+    /// Has the news looked at again later, if a leader sends a copy to a node that they do not name. They may be late; but if the
+    /// move was cancelled, no others will come.
     #[inline]
     pub(super) fn recheck_unnamed_copy(&mut self, shared: &Shared, now: Instant) {
-        if self.tenure == Tenure::Never && self.news.is_some() && !self.has_news {
+        let is_unnamed = || self.news.as_ref().is_some_and(|news| !news.names_node(shared.me.node));
+        if self.tenure == Tenure::Never && !self.has_news && is_unnamed() {
             (self.has_news, self.news_retry_at) = (true, Some(now.saturating_add(shared.settings.request_timeout)));
         }
     }
