@@ -74,7 +74,7 @@ pub struct Config {
     /// read lease, so that whoever is far away is heard in time.
     pub quorum_silence: Duration,
     /// How long after it rose the commit index is sent by itself, if nothing else carried it. A CPU that is busy with many
-    /// groups waits up to 220 times as long, and sends their notices together.
+    /// groups waits up to 220 times as long, and sends their notices together; one with more than 128 up to 40 ms in any case.
     pub commit_notice: Duration,
     /// How long a peer may owe an acknowledgement before the leader probes it.
     pub probe_after: Duration,

@@ -48,6 +48,7 @@ use crate::machine::scrub::Scrubbed;
 use crate::message::{Envelope, Message};
 use crate::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
 use crate::partition::ByGroup;
+use crate::replication::batching::{BUSY_WAITERS, Batching};
 use crate::replication::notices::Notices;
 use crate::replication::pace::Pace;
 use crate::sync::pool::Pool;
@@ -175,7 +176,10 @@ impl Engine {
         let size = settings.pool_size(groups.len());
         let timers = Wheel::new(settings.timer_tick, settings.timer_lists.trailing_zeros(), Instant(0));
         let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
+        // A batch keeps a segment of the log in use.
+        let batches = groups.len() > prefetch::CACHED_GROUPS_MAX && size.segments as usize >= 4 * groups.len();
         let shared = Shared {
+            batching: if batches { Batching::with_threshold(BUSY_WAITERS) } else { Batching::default() },
             successors_from,
             pool: Pool::new(size),
             links: Links::new(&settings),
@@ -299,8 +303,10 @@ impl Engine {
     /// that a turn touches costs anew: with all of it in between, a write took up to a tenth longer.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
+        self.shared.batching.record_waiters(now, self.shared.waiter_count);
         self.shared.notices.begin_turn(self.dirty.len());
         self.reschedule_applying(now);
+        self.prefetch_committed();
         if self.queue.peek().is_some_and(|Reverse((at, _))| *at <= now) {
             self.ring_due(now);
         }
@@ -559,7 +565,7 @@ impl Engine {
 
     #[inline(never)]
     fn handle_timer(&mut self, now: Instant, timer: Timer) {
-        let (Timer::Acks(group, _) | Timer::Line(group, _) | Timer::Chunk(group)) = timer;
+        let (Timer::Acks(group, _) | Timer::Line(group, _) | Timer::Chunk(group) | Timer::Hedge(group)) = timer;
         if let Some(position) = self.position(group) {
             self.groups[position].on_timer(&mut self.shared, now, timer);
             self.mark_dirty(position);
@@ -582,13 +588,23 @@ impl Engine {
     /// Has the groups whose alarms are due do what the time asks for.
     #[inline(never)]
     fn ring_due(&mut self, now: Instant) {
-        while let Some(&Reverse((at, position))) = self.queue.peek()
-            && at <= now
-        {
-            self.queue.pop();
-            if self.alarms[position] == Some(at) {
-                self.prefetch(&[Upcoming::visit(self.groups[position].id())]);
-                self.alarms[position] = None;
+        loop {
+            let (mut due, mut len) = ([0; Self::PREFETCH_LEN], 0);
+            while len < due.len()
+                && let Some(&Reverse((at, position))) = self.queue.peek()
+                && at <= now
+            {
+                self.queue.pop();
+                if self.alarms[position].take_if(|set| *set == at).is_some() {
+                    due[len] = position;
+                    len += 1;
+                }
+            }
+            if len == 0 {
+                return;
+            }
+            self.prefetch_groups(&due[..len]);
+            for &position in &due[..len] {
                 while self.groups[position].on_alarm(&mut self.shared, now).is_err() && self.release_oldest() {}
                 self.mark_dirty(position);
             }

@@ -7,6 +7,7 @@
 mod admission;
 mod applying;
 mod backup;
+mod batch;
 mod caches;
 mod candidate;
 mod change;
@@ -45,6 +46,7 @@ use crate::message::{Envelope, Message};
 use crate::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
 use crate::planted::{self, coherence, rule};
 use crate::replica::Replica;
+use crate::replication::batching::Batching;
 use crate::replication::pace::Pace;
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
@@ -97,6 +99,7 @@ pub(crate) struct Shared {
     pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
     pub(crate) notices: crate::replication::notices::Notices,
+    pub(crate) batching: Batching,
     /// Every group that the engine was created with has a lower id, and no successor has.
     pub(crate) successors_from: GroupId,
     /// Whether a leader counts its own copy only when the write-ahead log has it.
@@ -116,6 +119,8 @@ pub(crate) enum Timer {
     Line(GroupId, u64),
     /// The next chunk of a snapshot may leave.
     Chunk(GroupId),
+    /// Writes have been in flight for so long that the spare followers are sent them too.
+    Hedge(GroupId),
 }
 
 impl Shared {
@@ -572,6 +577,7 @@ impl Group {
             Timer::Line(_, number) => leading.end_line(shared, now, number),
             // The end of the turn sends it.
             Timer::Chunk(_) => {}
+            Timer::Hedge(_) => leading.leader.wants_lease = true,
         }
     }
 
@@ -612,13 +618,13 @@ impl Group {
 
     /// Whether its oldest segment can go.
     pub(crate) fn can_release(&self) -> bool {
-        self.replica.log.can_release_oldest(self.replica.releasable())
+        self.replica.log.can_release_oldest(self.releasable())
             || self.installing().is_some_and(|copy| copy.log.can_release_oldest(copy.applied.index))
     }
 
     /// Gives up its oldest segment.
     pub(crate) fn release_oldest(&mut self, pool: &mut Pool) {
-        if self.replica.log.release_oldest(pool, self.replica.releasable()) > 0 {
+        if self.replica.log.release_oldest(pool, self.releasable()) > 0 {
             return;
         }
         if let Role::Follower(follower) = &mut self.role {
@@ -628,7 +634,7 @@ impl Group {
 
     /// Whether its log is there, and could go as a whole.
     pub(crate) fn is_all_applied(&self) -> bool {
-        self.replica.log.len_bytes() > 0 && self.replica.log.last() == self.replica.releasable()
+        self.replica.log.len_bytes() > 0 && self.replica.log.last() == self.releasable()
     }
 
     /// Gives up its log, all of which is applied.

@@ -187,6 +187,7 @@ impl Log {
             self.make_room(pool, Entry::stored(rest).raw().len())?;
             let page = self.pages.back_mut().expect("a page with room was found or added");
             let (run, offset) = (page.run(), page.used_bytes());
+            page.prefetch_free(pool, rest.len());
             let mut len = 0;
             for entry in StoredEntries::new(rest) {
                 let entry_len = entry.raw().len();

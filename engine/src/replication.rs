@@ -4,6 +4,7 @@
 //! long a lease lasts, `progress` what a peer is sent next, `pace` how fast it is sent what others have
 //! long held, `founding` whether a leader may begin at all, and [`comparison`] whose state is wrong if two of them differ.
 
+pub(crate) mod batching;
 pub mod comparison;
 pub(crate) mod founding;
 pub(crate) mod notices;

@@ -83,15 +83,12 @@ impl Engine {
             }
             !is_deferred
         });
-        let first_due = self.resume_applying(now);
-        self.prefetch_committed(first_due);
+        self.resume_applying(now);
     }
 
-    /// Makes the groups dirty that are due at `now`; returns where they begin in the list.
-    pub(super) fn resume_applying(&mut self, now: Instant) -> usize {
-        let first_due = self.dirty.len();
+    /// Makes the groups dirty that are due at `now`.
+    pub(super) fn resume_applying(&mut self, now: Instant) {
         let due = self.deferred.iter_mut().flat_map(|deferred| deferred.take_due(now));
         self.dirty.extend(due.filter(|position| self.groups[*position].mark_dirty()));
-        first_due
     }
 }

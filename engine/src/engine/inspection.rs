@@ -5,10 +5,22 @@ use core::hash::{Hash, Hasher};
 use crate::entry::Entry;
 use crate::group::{Group, Shared};
 use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
+use crate::replication::batching::Batching;
 
 use super::Engine;
 
 impl Engine {
+    /// Has leaders batch for spare followers whenever a request waits, however few the groups.
+    #[doc(hidden)]
+    pub fn batch_always(&mut self) {
+        self.shared.batching = Batching::with_threshold(1);
+    }
+
+    /// Whether a leader holds entries back from spare followers.
+    pub(crate) fn has_batch(&self) -> bool {
+        self.groups.iter().any(|group| group.batch().is_some())
+    }
+
     /// Calls `visit` for each group with its commit index, the last entry applied and the digest of the state there.
     pub(crate) fn visit_positions(&self, mut visit: impl FnMut(GroupId, LogIndex, EntryId, u64)) {
         for group in self.live_groups() {
@@ -47,6 +59,7 @@ impl Engine {
         // What has a timer says until when it waits.
         let Shared {
             notices: _,
+            batching: _,
             successors_from: _,
             settings: _,
             me,

@@ -9,11 +9,12 @@ use crate::group::Group;
 use crate::ids::{GroupId, LogIndex, Slot};
 use crate::machine::kv::KeyPrefetcher;
 use crate::message::Message;
+use crate::sync::hardware::touch;
 
 /// A smaller store stays cached.
 const CACHED_BYTES_MAX: usize = 1 << 20;
 /// So do this many groups.
-const CACHED_GROUPS_MAX: usize = 128;
+pub(super) const CACHED_GROUPS_MAX: usize = 128;
 
 /// What an input is likely to touch. It need not be true.
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,58 +70,68 @@ impl Engine {
     /// Loads what the read indexes of up to [`Engine::PREFETCH_LEN`] groups depend on.
     pub(crate) fn prefetch_leaders(&self, groups: impl Iterator<Item = GroupId> + Clone) {
         if self.has_many_groups() {
-            let groups = groups.filter_map(|group| Some(&self.groups[self.position(group)?]));
-            groups.clone().for_each(Group::prefetch_fields);
-            groups.clone().for_each(Group::prefetch_role);
-            groups.for_each(Group::prefetch_peers);
+            self.load_groups(groups.filter_map(|group| self.position(group)));
         }
+    }
+
+    /// Loads up to [`Engine::PREFETCH_LEN`] groups, by position.
+    pub(super) fn prefetch_groups(&self, positions: &[usize]) {
+        if self.has_many_groups() {
+            self.load_groups(positions.iter().copied());
+        }
+    }
+
+    #[inline(always)]
+    fn load_groups(&self, positions: impl Iterator<Item = usize> + Clone) {
+        for position in positions.clone() {
+            self.groups[position].prefetch_fields();
+            touch(&self.alarms[position]);
+            touch(&self.prefetched[position]);
+        }
+        positions.clone().for_each(|position| self.groups[position].prefetch_role());
+        positions.for_each(|position| self.groups[position].prefetch_peers());
     }
 
     #[inline(never)]
     fn load(&mut self, upcoming: &[Upcoming]) {
         let mut batch = [(0, Upcoming::default()); Self::PREFETCH_LEN];
-        let is_deferred = |input: &Upcoming| input.appends && self.deferred.is_some();
-        let known = upcoming.iter().filter_map(|input| {
-            let commit = if is_deferred(input) { LogIndex(0) } else { input.commit };
-            Some((self.position(input.group)?, Upcoming { commit, ..*input }))
-        });
+        let known = upcoming.iter().filter_map(|input| Some((self.position(input.group)?, *input)));
         let len = batch.iter_mut().zip(known).map(|(slot, input)| *slot = input).count();
         let (batch, pool) = (&batch[..len], &self.shared.pool);
         let groups = || batch.iter().map(|(position, input)| (&self.groups[*position], input));
         let has_many_groups = self.has_many_groups();
         if has_many_groups {
-            groups().for_each(|(group, _)| group.prefetch_fields());
-            groups().for_each(|(group, _)| group.prefetch_role());
-            groups().for_each(|(group, _)| group.prefetch_peers());
+            self.load_groups(batch.iter().map(|(position, _)| *position));
         }
-        groups().for_each(|(group, input)| group.prefetch_log(pool, input.appends, input.commit));
+        for (group, input) in groups() {
+            let is_deferred = input.appends && self.deferred.is_some();
+            group.prefetch_log(pool, input.appends, if is_deferred { LogIndex(0) } else { input.commit });
+        }
         if has_many_groups {
             groups().for_each(|(group, _)| group.prefetch_windows());
         }
-        self.load_keys(batch.iter().map(|(position, input)| (*position, Some(input.commit))));
+        // A follower applies at the end of a turn, and its keys are loaded then.
+        let acks = batch.iter().filter(|(_, input)| !input.appends);
+        self.load_keys(acks.map(|(position, input)| (*position, Some(input.commit))));
     }
 
-    /// Loads the keys that a message is about to write, unless the host has announced it.
+    /// Loads the keys that an acknowledgement is about to commit, unless the host has announced it.
     #[inline]
     pub(super) fn prefetch_applied_by(&mut self, position: usize, message: &Message<'_>) {
-        let commit = if let Message::Ack(ack) = message {
-            ack.matched
-        } else if let (Message::Append(append), None) = (message, &self.deferred) {
-            append.commit
-        } else {
-            return;
-        };
-        if self.has_large_store() && commit > self.prefetched[position].next() {
-            self.load_keys([(position, Some(commit))].into_iter());
+        if let Message::Ack(ack) = message
+            && self.has_large_store()
+            && ack.matched > self.prefetched[position].next()
+        {
+            self.load_keys([(position, Some(ack.matched))].into_iter());
         }
     }
 
-    /// Loads the keys that the dirty groups from `first` on are about to write.
+    /// Loads the keys that the dirty groups are about to write.
     #[inline]
-    pub(super) fn prefetch_committed(&mut self, first: usize) {
-        if first < self.dirty.len() && self.has_large_store() {
+    pub(super) fn prefetch_committed(&mut self) {
+        if !self.dirty.is_empty() && self.has_large_store() {
             let dirty = core::mem::take(&mut self.dirty);
-            self.load_keys(dirty[first..].iter().map(|position| (*position, None)));
+            self.load_keys(dirty.iter().map(|position| (*position, None)));
             self.dirty = dirty;
         }
     }

@@ -19,6 +19,11 @@ impl Engine {
         index
     }
 
+    /// Records that a follower has asked for read indexes.
+    pub(crate) fn record_follower_read(&mut self, now: Instant) {
+        self.shared.batching.record_follower_read(now);
+    }
+
     /// Appends to `answer` the answer to a read of keys that began before `index` was given. `None`: the leader has to.
     #[inline]
     pub(crate) fn read_at(

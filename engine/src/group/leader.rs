@@ -13,15 +13,13 @@
 //! `docs/replication.md`, "Leaders".
 
 mod alarm;
-
-use std::collections::VecDeque;
+mod append;
 
 use crate::config::{GroupConfig, Settings};
-use crate::entry::EntryKind;
-use crate::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
+use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::lazy_box::LazyBox;
 use crate::links::Links;
-use crate::log::{EntryStamp, LogFull};
+use crate::log::LogFull;
 use crate::machine::snapshot::SnapshotCursor;
 use crate::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, StreamId};
 use crate::output::{Ended, Event, Refusal, Stuck};
@@ -30,11 +28,11 @@ use crate::replica::Replica;
 use crate::replication::founding::{Founding, Verdict, view_quorum};
 use crate::replication::progress::{Peer, Progress, SnapshotSend, Tally};
 use crate::replication::quorum::nth_largest;
-use crate::sync::hardware::touch_front;
 use crate::time::{Instant, LogTime, nanos};
 use crate::waiting::{WaitingList, earlier};
 
 use super::admission::RETRY_AFTER;
+use super::batch::Batch;
 use super::change::LiveChange;
 use super::divergence::{Dispute, OwnFault};
 use super::expiry::Expiry;
@@ -45,6 +43,9 @@ use super::readers::Coherence;
 use super::renewals::Spread;
 use super::sending::next_chunk_at;
 use super::{Leading, Shared};
+
+pub(super) use append::NewEntry;
+use append::Uncommitted;
 
 /// The state of a leader beside its replica.
 #[derive(Debug, Hash)]
@@ -87,6 +88,7 @@ pub(super) struct Leader {
     pub(super) expiry: LazyBox<Expiry>,
     /// When peers that do not know the commit index yet must be told.
     notice_due: Option<Instant>,
+    pub(super) batch: Option<Batch>,
     /// Whether the read lease is to be renewed at the end of the turn.
     pub(super) wants_lease: bool,
     /// How the states of the members compare.
@@ -112,45 +114,6 @@ impl Synced {
         let all = Self { last: LogIndex(u64::MAX), renewals: u64::MAX };
         (!is_sync || planted::is(planted::durability::LEADER_NOT_SYNCED)).then_some(all)
     }
-}
-
-/// What was appended and is not committed.
-#[derive(Debug, Hash, Default)]
-pub(super) struct Uncommitted {
-    /// Bytes of the entries.
-    pub(super) bytes: usize,
-    /// How many bytes are reserved for each of them, in their order.
-    reserved: VecDeque<usize>,
-}
-
-impl Uncommitted {
-    /// Notes an entry of `bytes` in the log that may make the state grow by `growth`.
-    #[inline(always)]
-    pub(super) fn add(&mut self, bytes: usize, growth: usize) {
-        self.bytes += bytes;
-        self.reserved.push_back(growth);
-    }
-
-    /// Loads the oldest reservation.
-    pub(super) fn prefetch(&self) {
-        touch_front(&self.reserved);
-    }
-
-    /// Forgets the oldest entry, as it is applied; returns what was reserved for it.
-    pub(super) fn take(&mut self, bytes: usize) -> usize {
-        self.bytes -= bytes;
-        self.reserved.pop_front().expect("noted when it was appended")
-    }
-}
-
-/// An entry to be appended.
-pub(super) struct NewEntry<'a> {
-    pub(super) kind: EntryKind,
-    pub(super) slot: Slot,
-    /// In parts.
-    pub(super) body: &'a [&'a [u8]],
-    /// The most bytes by which applying it can raise the used bytes.
-    pub(super) growth: usize,
 }
 
 /// How far a leader is.
@@ -202,6 +165,7 @@ impl Leader {
             expiry: LazyBox::default(),
             expire_from: Instant(0),
             notice_due: None,
+            batch: None,
             wants_lease: false,
             dispute: Dispute::None,
             own_fault: None,
@@ -294,14 +258,14 @@ impl Leader {
         }
     }
 
-    /// Whether a peer has not been told yet how far the log is committed.
+    /// Whether a peer has not been told yet how far the log is committed, or waits for a batch.
     pub(super) fn owes_notice(&self) -> bool {
-        self.notice_due.is_some()
+        self.notice_due.is_some() || self.batch.is_some()
     }
 
     /// Returns how many bytes are reserved for what is not applied.
     pub(super) fn reserved_bytes(&self) -> usize {
-        self.uncommitted.reserved.iter().sum()
+        self.uncommitted.reserved_bytes()
     }
 
     /// Returns since when there has been something to wait for without a break.
@@ -425,7 +389,8 @@ impl Leader {
         let waiting = earlier(waiting, self.next_listening(config, replica, settings, set));
         let waiting = earlier(waiting, earlier(self.lines.next_alarm(), self.spread.next_alarm()));
         let waiting = earlier(waiting, self.quorums.next_alarm(settings));
-        earlier(earlier(waiting, expiry), earlier(self.notice_due, probe))
+        let sending = earlier(self.notice_due, self.batch.as_ref().map(Batch::due));
+        earlier(earlier(waiting, expiry), earlier(sending, probe))
     }
 }
 
@@ -689,31 +654,6 @@ impl Leading<'_> {
 
     // ---- commit ----
 
-    #[inline(always)]
-    pub(super) fn append(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        entry: &NewEntry<'_>,
-    ) -> Result<EntryId, LogFull> {
-        let NewEntry { kind, slot, body, growth } = *entry;
-        self.replica.state.keys().prefetch_table(slot);
-        let time = self.leader.log_time(now);
-        let stamp = EntryStamp { epoch: self.epoch(), time, kind, slot };
-        let id = self.replica.log.append(&mut shared.pool, stamp, body)?;
-        self.leader.stamped = time;
-        let body_len = body.iter().map(|part| part.len()).sum();
-        self.leader.uncommitted.add(crate::entry::padded_len(body_len), growth);
-        shared.reserved_bytes += growth;
-        Ok(id)
-    }
-
-    /// Appends the first entry of an epoch.
-    pub(super) fn append_view(&mut self, shared: &mut Shared, now: Instant) -> Result<EntryId, LogFull> {
-        let view = NewEntry { kind: EntryKind::View, slot: self.config.slots.first, body: &[], growth: 0 };
-        self.append(shared, now, &view)
-    }
-
     /// Returns the epoch of what it appends and sends: that of the change under way, if there is one.
     pub(super) fn epoch(&self) -> Epoch {
         self.leader.change.as_ref().map_or(self.config.epoch, |change| change.config.epoch)
@@ -755,6 +695,7 @@ impl Leading<'_> {
             return;
         }
         self.replica.advance_commit(held);
+        self.mark_spare_followers(shared);
         if let Status::Proposing { .. } = self.leader.status {
             self.leader.status = Status::Serving { view };
         }
@@ -789,9 +730,12 @@ impl Leading<'_> {
         self.serve_reads(shared, now);
         let awaits_confirmation = self.advance_quorums(shared, now);
         let wants_lease = core::mem::take(&mut self.leader.wants_lease);
+        let has_batch = self.review_batch(shared, now, wants_lease || has_readers);
         let mut is_behind = false;
         for peer in 0..self.leader.peers.len() {
-            self.send_to(shared, now, position, peer, wants_lease);
+            if !(has_batch && self.leader.peers[peer].is_batched()) {
+                self.send_to(shared, now, position, peer, wants_lease);
+            }
             let peer = &self.leader.peers[peer];
             is_behind |= matches!(peer.progress, Progress::Replicate { .. }) && peer.told_commit < self.replica.commit;
         }
@@ -804,7 +748,7 @@ impl Leading<'_> {
         if !is_behind {
             self.leader.notice_due = None;
         } else if self.leader.notice_due.is_none() {
-            self.leader.notice_due = Some(shared.notices.schedule(now));
+            self.leader.notice_due = Some(self.schedule_notice(shared, now, has_readers));
         }
         // A leader that reaches too few members refuses what it is asked, and yet is waited for.
         let is_waiting = self.replica.commit < self.replica.log.last()

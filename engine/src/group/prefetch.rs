@@ -6,6 +6,7 @@ use crate::ids::{LogIndex, Slot};
 use crate::machine::command::Command;
 use crate::machine::kv::KeyPrefetcher;
 use crate::replica::Replica;
+use crate::replication::progress::Peer;
 use crate::sync::hardware::touch_all;
 use crate::sync::pool::Pool;
 
@@ -53,7 +54,8 @@ impl Group {
     #[inline(always)]
     pub(crate) fn prefetch_windows(&self) {
         if let Role::Leader(leader) = &self.role {
-            leader.peers.iter().for_each(|peer| peer.prefetch());
+            let is_sent_to = |peer: &&Peer| !peer.is_spare || leader.batch.is_none();
+            leader.peers.iter().filter(is_sent_to).for_each(Peer::prefetch);
         }
     }
 

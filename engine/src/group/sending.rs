@@ -107,7 +107,7 @@ impl Leading<'_> {
             Progress::Snapshot(send) => send.stream,
             Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => StreamId::LIVE,
         };
-        let message_epoch = self.epoch();
+        let (message_epoch, commit) = (self.epoch(), self.commit_to_tell());
         let (mut next, mut sent_bytes) = (next, 0);
         let last = self.replica.log.last();
         while next <= last {
@@ -121,9 +121,9 @@ impl Leading<'_> {
             let (Some(to), true) = (peer.replica(), window > 0) else { break };
             let (through, bytes) = self.replica.log.piece(&shared.pool, next..=last, window);
             let prev = EntryId { epoch, index: next.previous() };
-            let frame = AppendFrame { prev, commit: self.replica.commit, sent: now, last: through };
+            let frame = AppendFrame { prev, commit, sent: now, last: through };
             shared.outputs.append(to, position, message_epoch, stream, frame);
-            peer.told_commit = self.replica.commit;
+            peer.told_commit = commit;
             peer.on_sent(through, bytes, now);
             sent_bytes += bytes;
             next = through.next();

@@ -11,6 +11,7 @@ use core::hash::{Hash, Hasher};
 
 use crate::ids::{Epoch, LogIndex};
 use crate::sync::AtomicU64;
+use crate::sync::hardware::prefetch_for_write;
 use crate::sync::pool::{Pool, Run};
 
 /// Bytes of a word.
@@ -153,6 +154,13 @@ impl Page {
     pub(super) fn free_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 5] {
         let (end, (offsets, _)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
         [end, end + 6, end + 12, end + 18, offsets].map(|word| pool.word_near(self.run, word))
+    }
+
+    /// Starts loading where up to a kibibyte of the next `len` bytes go.
+    #[inline]
+    pub(super) fn prefetch_free(&self, pool: &Pool, len: usize) {
+        let words = self.used_bytes() / WORD_BYTES..(self.used_bytes() + len.min(1024)) / WORD_BYTES;
+        words.step_by(8).skip(3).for_each(|word| prefetch_for_write(pool.word_near(self.run, word)));
     }
 
     /// Returns the place of `index` in the page, from 0.

@@ -33,6 +33,8 @@ pub(crate) struct Peer {
     pub(crate) node: NodeId,
     /// Whether a run of it is a member of the epoch that is led. If not, it is a learner, or a member of a change under way.
     pub(crate) is_member: bool,
+    /// Whether the latest commit came without it. Kept only where [`batching`](super::batching) is enabled.
+    pub(crate) is_spare: bool,
     /// The incarnation that counts in quorums, once it is fixed. Another one of the same node is a learner.
     pub(crate) voter: Option<Incarnation>,
     /// The incarnation at the other end of the connection.
@@ -142,6 +144,7 @@ impl Peer {
         Self {
             node,
             is_member: true,
+            is_spare: false,
             voter: None,
             present: None,
             voted: LogIndex(0),

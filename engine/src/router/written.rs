@@ -1,17 +1,23 @@
 //! How far a connection has written each group. Answers come in any order: some wait for readers, or for a database, and others do not.
 //!
 //! # Bounds
-//! One entry for each group. A connection that writes one group only allocates nothing.
+//! One entry for each group, and [`RECENT_MAX`] more. A connection that writes one group only allocates nothing.
 
 use hashbrown::HashTable;
 
 use crate::ids::{Epoch, GroupId, LogIndex};
+use crate::sync::hardware::touch;
+
+/// The tables of many connections do not fit the processor's cache, so this many writes are entered together.
+const RECENT_MAX: usize = 16;
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// The place among the connection's requests of the write that was sent last, its group, and how far that is written.
     last: Option<(u64, GroupId, Written)>,
+    /// Earlier writes that are not in `others` yet.
+    recent: Vec<(GroupId, Written)>,
     others: HashTable<(GroupId, Written)>,
 }
 
@@ -32,19 +38,37 @@ impl Writes {
             core::mem::swap(last, &mut noted);
         }
         let (_, group, written) = noted;
-        let known = if last.1 == group {
-            &mut last.2
-        } else {
+        if last.1 == group {
+            last.2 = written.max(last.2);
+            return;
+        }
+        self.recent.push((group, written));
+        if self.recent.len() == RECENT_MAX {
+            self.enter_recent();
+        }
+    }
+
+    #[inline(never)]
+    fn enter_recent(&mut self) {
+        for (group, _) in &self.recent {
+            #[expect(clippy::cast_possible_truncation, reason = "the table uses the low bits")]
+            let index = hash_of(*group) as usize & (self.others.num_buckets() - 1);
+            self.others.get_bucket(index).inspect(|bucket| touch(&bucket.1));
+        }
+        for (group, written) in self.recent.drain(..) {
             let entry = self.others.entry(hash_of(group), |(of, _)| *of == group, |(of, _)| hash_of(*of));
-            &mut entry.or_insert((group, written)).into_mut().1
-        };
-        *known = written.max(*known);
+            let (_, known) = entry.or_insert((group, written)).into_mut();
+            *known = written.max(*known);
+        }
     }
 
     /// Returns the furthest write to a group.
     pub(super) fn of(&self, group: GroupId) -> Option<Written> {
         let last = self.last.filter(|(_, of, _)| *of == group).map(|(_, _, written)| written);
-        last.max(self.others.find(hash_of(group), |(of, _)| *of == group).map(|(_, written)| *written))
+        let is_of_group = |(of, _): &(GroupId, Written)| *of == group;
+        let earlier =
+            self.recent.iter().filter(|it| is_of_group(it)).chain(self.others.find(hash_of(group), is_of_group));
+        last.max(earlier.map(|(_, written)| *written).max())
     }
 
     /// Returns the group of the write that was sent last, and the furthest write to it.
@@ -74,6 +98,18 @@ mod tests {
                 writes.note(place, group, written);
             }
             assert_eq!((writes.last(), writes.of(GroupId(1))), (Some((GroupId(0), at(12))), Some(at(5))), "{order:?}");
+        }
+    }
+
+    #[test]
+    fn the_furthest_write_of_each_of_many_groups_is_known_after_every_answer() {
+        let (mut writes, mut expected) = (Writes::default(), [None; 40]);
+        for place in 0..500_u64 {
+            let group = usize::try_from(place * place % 37).unwrap();
+            let written = Written { loss_gen: 0, epoch: Epoch(1), index: LogIndex(place * 31 % 101) };
+            writes.note(place, GroupId(u32::try_from(group).unwrap()), written);
+            expected[group] = expected[group].max(Some(written));
+            assert!((0..).zip(expected).all(|(group, expected)| writes.of(GroupId(group)) == expected), "{place}");
         }
     }
 }

@@ -728,6 +728,7 @@ impl Sim {
             &cutovers::SOMETIMES,
             &stops::SOMETIMES,
             &wal::SOMETIMES,
+            &[node::BATCHED],
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

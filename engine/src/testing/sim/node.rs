@@ -272,6 +272,9 @@ impl Sim {
             // As the daemon does.
             engine.defer_applying();
         }
+        if self.plan.is_batching {
+            engine.batch_always();
+        }
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         let loaded = self.resume(me, &mut engine, number);
         let nonce = FeatureVersion::LATEST.nonce(number);
@@ -331,6 +334,8 @@ pub(super) enum Sent {
     },
 }
 
+pub(super) const BATCHED: &str = "a leader held entries back from a spare follower";
+
 /// Hands inputs to an engine and performs its outputs.
 pub(super) struct Performer<'a> {
     pub(super) links: &'a mut Links,
@@ -369,6 +374,9 @@ impl Performer<'_> {
             self.perform(engine.flush(), notices);
         }
         self.perform(engine.end_turn(now), notices);
+        if engine.has_batch() {
+            self.sent.push(Sent::Note(BATCHED));
+        }
         if let Some(host) = host {
             Turn { host, engine, now, performer: self, notices }.collect_replies();
         }

@@ -1,0 +1,163 @@
+//! The entries that a leader holds back from its spare followers: see [`batching`](crate::replication::batching).
+//!
+//! A follower is spare if the latest commit came without it. Whenever all followers are sent an entry together, the quickest ones
+//! take over.
+//!
+//! # Bounds
+//! A batch is at most a quarter of a log segment, and lies in the last page of the log. That page stays at the leader until the batch
+//! is sent, and at the other followers until it is applied.
+
+use core::hash::{Hash, Hasher};
+use core::time::Duration;
+
+use super::divergence::Dispute;
+use super::hearing::Hearing;
+use super::{Group, Leading, Role, Shared, Timer};
+use crate::ids::LogIndex;
+use crate::replication::progress::{Peer, Progress};
+use crate::time::{Instant, nanos};
+use crate::wheel::TimerId;
+
+/// A batch of this age leaves with the group's next turn.
+const RIPE_AFTER: Duration = Duration::from_millis(20);
+/// It gets a turn within this time, at a multiple of [`DUE_STEP`] so that the groups of a CPU share one.
+const DUE_WITHIN: Duration = Duration::from_millis(40);
+const DUE_STEP: Duration = Duration::from_millis(2);
+/// A batch leaves once writes have been in flight for this long without a break, rounded up to a tick of the timers. The followers
+/// that were sent them may have stopped answering.
+const HEDGE_AFTER: Duration = Duration::from_millis(2);
+
+fn due_after(began: Instant) -> Instant {
+    let Instant(latest) = began.saturating_add(DUE_WITHIN);
+    Instant(latest - latest % nanos(DUE_STEP))
+}
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Batch {
+    began: Instant,
+    /// The entry before its first one.
+    after: LogIndex,
+    hedge: Option<TimerId>,
+}
+
+/// A timer does what the time says.
+impl Hash for Batch {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.began, self.after).hash(state);
+    }
+}
+
+impl Batch {
+    pub(super) fn due(&self) -> Instant {
+        due_after(self.began)
+    }
+}
+
+impl Group {
+    pub(crate) fn batch(&self) -> Option<&Batch> {
+        if let Role::Leader(leader) = &self.role { leader.batch.as_ref() } else { None }
+    }
+
+    /// Returns the last entry that may leave the log.
+    pub(super) fn releasable(&self) -> LogIndex {
+        self.replica.releasable().min(self.batch().map_or(LogIndex(u64::MAX), |batch| batch.after))
+    }
+}
+
+impl Peer {
+    /// Returns the last entry sent, if this is a voter that is sent entries as they come.
+    #[inline]
+    fn streamed(&self) -> Option<LogIndex> {
+        let Progress::Replicate { next } = self.progress else { return None };
+        (self.is_member && self.is_voter_present()).then(|| next.previous())
+    }
+
+    /// Whether it is sent nothing while its leader has a batch.
+    #[inline]
+    pub(super) fn is_batched(&self) -> bool {
+        self.is_spare && self.streamed().is_some()
+    }
+}
+
+impl Leading<'_> {
+    /// Records which followers were not needed for the entries that have just been committed.
+    #[inline]
+    pub(super) fn mark_spare_followers(&mut self, shared: &Shared) {
+        if shared.batching.is_enabled() {
+            self.leader.peers.iter_mut().for_each(|peer| peer.is_spare = peer.voted < self.replica.commit);
+        }
+    }
+
+    /// Returns the commit index for an append. It stands still during a batch, so that all followers apply its entries together.
+    #[inline]
+    pub(super) fn commit_to_tell(&self) -> LogIndex {
+        self.leader.batch.map_or(self.replica.commit, |batch| batch.after.min(self.replica.commit))
+    }
+
+    /// Begins, keeps or ends the batch, before the appends of a turn are sent. Returns whether there is one.
+    #[inline]
+    pub(super) fn review_batch(&mut self, shared: &mut Shared, now: Instant, is_urgent: bool) -> bool {
+        let may_batch = shared.batching.is_active(now) && !is_urgent;
+        (may_batch || self.leader.batch.is_some()) && self.renew_batch(shared, now, may_batch)
+    }
+
+    #[inline(never)]
+    fn renew_batch(&mut self, shared: &mut Shared, now: Instant, may_batch: bool) -> bool {
+        let (began, mut hedge) = self.leader.batch.map_or((now, None), |batch| (batch.began, batch.hedge));
+        let may_batch = may_batch && now.since(began) < RIPE_AFTER && self.needs_only_a_quorum(shared);
+        let after = may_batch.then(|| self.batch_start(shared)).flatten();
+        if after.is_some() && self.replica.commit < self.replica.log.last() {
+            let timer = Timer::Hedge(self.config.group);
+            hedge.get_or_insert_with(|| shared.timers.arm(now.saturating_add(HEDGE_AFTER), timer));
+        } else if let Some(timer) = hedge.take() {
+            shared.timers.cancel(timer);
+        }
+        self.leader.batch = after.map(|after| Batch { began, after, hedge });
+        after.is_some()
+    }
+
+    /// Returns when to announce a commit index that no append has carried. The next batch may, if the group is likely to have one.
+    #[inline]
+    pub(super) fn schedule_notice(&self, shared: &mut Shared, now: Instant, has_readers: bool) -> Instant {
+        let untold_fits = || {
+            let told = self.leader.peers.iter().map(|peer| peer.told_commit).min();
+            told.is_some_and(|told| self.fits_batch(shared, told))
+        };
+        let may_batch = shared.batching.is_active(now) && !has_readers && self.needs_only_a_quorum(shared);
+        if may_batch && untold_fits() { due_after(now) } else { shared.notices.schedule(now) }
+    }
+
+    /// Whether nothing waits for the spare followers, and the others can commit.
+    fn needs_only_a_quorum(&self, shared: &Shared) -> bool {
+        let (leader, write_quorum) = (&*self.leader, self.config.write_quorum);
+        let commits = |peer: &&Peer| !peer.is_spare && peer.streamed().is_some() && !shared.busy.contains(&peer.node);
+        // With a quorum of one, a batch would be the only copy of acknowledged writes. A disk takes longer than the hedge.
+        (2..self.config.members.len()).contains(&write_quorum)
+            && !shared.is_sync
+            && 1 + leader.peers.iter().filter(commits).count() >= write_quorum
+            && leader.is_serving(self.replica.commit)
+            && leader.change.is_none()
+            && !leader.is_closing
+            && leader.hearing == Hearing::Heard
+            && matches!(leader.dispute, Dispute::None)
+            && !leader.waiting.has_acks()
+            && leader.quorums.len() == 0
+            && shared.quorums.timer.sent_by(self.config.group).is_none()
+    }
+
+    /// Returns the last entry that all spare followers were sent, if others follow it that fit into a batch.
+    fn batch_start(&self, shared: &Shared) -> Option<LogIndex> {
+        let after = self.leader.peers.iter().filter(|peer| peer.is_spare).filter_map(Peer::streamed).min()?;
+        self.fits_batch(shared, after).then_some(after)
+    }
+
+    /// Whether there are entries after this one, and all of them make one batch.
+    fn fits_batch(&self, shared: &Shared, after: LogIndex) -> bool {
+        let (log, bytes_max) = (&self.replica.log, shared.pool.size().segment_bytes as usize / 4);
+        (log.base().index..log.last()).contains(&after) && {
+            let (through, bytes) = log.piece(&shared.pool, after.next()..=log.last(), bytes_max);
+            through == log.last() && bytes <= bytes_max
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! How a leader appends an entry, and reserves memory for it until it is applied.
+
+use std::collections::VecDeque;
+
+use crate::entry::EntryKind;
+use crate::group::{Leading, Shared};
+use crate::ids::{EntryId, Slot};
+use crate::log::{EntryStamp, LogFull};
+use crate::sync::hardware::touch_front;
+use crate::time::Instant;
+
+/// What was appended and is not committed.
+#[derive(Debug, Hash, Default)]
+pub(in crate::group) struct Uncommitted {
+    /// Bytes of the entries.
+    pub(in crate::group) bytes: usize,
+    /// How many bytes are reserved for each of them, in their order.
+    reserved: VecDeque<usize>,
+}
+
+impl Uncommitted {
+    /// Notes an entry of `bytes` in the log that may make the state grow by `growth`.
+    #[inline(always)]
+    pub(in crate::group) fn add(&mut self, bytes: usize, growth: usize) {
+        self.bytes += bytes;
+        self.reserved.push_back(growth);
+    }
+
+    pub(super) fn reserved_bytes(&self) -> usize {
+        self.reserved.iter().sum()
+    }
+
+    /// Loads the oldest reservation.
+    pub(in crate::group) fn prefetch(&self) {
+        touch_front(&self.reserved);
+    }
+
+    /// Forgets the oldest entry, as it is applied; returns what was reserved for it.
+    pub(in crate::group) fn take(&mut self, bytes: usize) -> usize {
+        self.bytes -= bytes;
+        self.reserved.pop_front().expect("noted when it was appended")
+    }
+}
+
+/// An entry to be appended.
+pub(in crate::group) struct NewEntry<'a> {
+    pub(in crate::group) kind: EntryKind,
+    pub(in crate::group) slot: Slot,
+    /// In parts.
+    pub(in crate::group) body: &'a [&'a [u8]],
+    /// The most bytes by which applying it can raise the used bytes.
+    pub(in crate::group) growth: usize,
+}
+
+impl Leading<'_> {
+    #[inline(always)]
+    pub(in crate::group) fn append(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        entry: &NewEntry<'_>,
+    ) -> Result<EntryId, LogFull> {
+        let NewEntry { kind, slot, body, growth } = *entry;
+        self.replica.state.keys().prefetch_table(slot);
+        let time = self.leader.log_time(now);
+        let stamp = EntryStamp { epoch: self.epoch(), time, kind, slot };
+        let id = self.replica.log.append(&mut shared.pool, stamp, body)?;
+        self.leader.stamped = time;
+        let body_len = body.iter().map(|part| part.len()).sum();
+        self.leader.uncommitted.add(crate::entry::padded_len(body_len), growth);
+        shared.reserved_bytes += growth;
+        Ok(id)
+    }
+
+    /// Appends the first entry of an epoch.
+    pub(in crate::group) fn append_view(&mut self, shared: &mut Shared, now: Instant) -> Result<EntryId, LogFull> {
+        let view = NewEntry { kind: EntryKind::View, slot: self.config.slots.first, body: &[], growth: 0 };
+        self.append(shared, now, &view)
+    }
+}

@@ -1,0 +1,161 @@
+//! Leaders that send entries in batches to the followers that their write quorum does not need.
+
+use quorate_engine::config::Config;
+use quorate_engine::ids::{GroupId, LogIndex, NodeId};
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::testing::cluster::Cluster;
+
+const A: NodeId = NodeId(1);
+const B: NodeId = NodeId(2);
+const C: NodeId = NodeId(3);
+const G: GroupId = GroupId(0);
+
+fn config() -> Config {
+    Config {
+        log_bytes: 256 << 10,
+        segment_bytes: 8 << 10,
+        value_bytes_max: 2 << 10,
+        key_bytes_max: 64,
+        ..Config::default()
+    }
+}
+
+/// Three nodes, of which A leads. B has been quicker than C.
+fn three(write_quorum: usize) -> Cluster {
+    let mut cluster = Cluster::start(3, 1, 3, write_quorum, config());
+    cluster.settle();
+    cluster.engine_mut(A).batch_always();
+    write(&mut cluster, b"0");
+    assert_eq!(lag(&cluster, C), 0);
+    cluster
+}
+
+fn write(cluster: &mut Cluster, value: &[u8]) {
+    let write = cluster.set(b"x", value);
+    cluster.settle();
+    cluster.assert_done(write);
+}
+
+/// How many entries a follower lacks.
+fn lag(cluster: &Cluster, node: NodeId) -> u64 {
+    cluster.status(A, G).last.0 - cluster.status(node, G).last.0
+}
+
+#[test]
+fn a_spare_follower_gets_its_batch_soon_though_nothing_more_is_written() {
+    let mut cluster = three(2);
+    (0..5).for_each(|_| write(&mut cluster, b"1"));
+    assert_eq!((lag(&cluster, B), lag(&cluster, C)), (0, 5));
+    assert!(cluster.engine(A).owes_notices(), "a node that stops waits for it");
+    cluster.run_for(40);
+    assert_eq!(lag(&cluster, C), 0);
+    cluster.run_for(45);
+    assert_eq!(cluster.status(C, G).applied, cluster.status(A, G).applied);
+    cluster.check();
+}
+
+#[test]
+fn a_stream_of_writes_never_leaves_a_spare_follower_far_behind() {
+    let mut cluster = three(2);
+    let mut lags = Vec::new();
+    for _ in 0..100 {
+        write(&mut cluster, b"1");
+        lags.push(lag(&cluster, B) + lag(&cluster, C));
+        cluster.run_for(1);
+    }
+    assert_eq!(lags.iter().max(), Some(&20), "{lags:?}");
+    for _ in 0..10 {
+        write(&mut cluster, &[0; 1200]);
+        assert!(lag(&cluster, B) + lag(&cluster, C) <= 1, "two of these are more than a quarter of a segment");
+    }
+}
+
+#[test]
+fn a_large_write_is_not_batched_and_is_soon_applied_everywhere() {
+    let mut cluster = three(2);
+    write(&mut cluster, &[0; 2 << 10]);
+    assert_eq!(lag(&cluster, C), 0);
+    cluster.run_for(45);
+    write(&mut cluster, &[1; 2 << 10]);
+    cluster.run_for(1);
+    assert_eq!([B, C].map(|node| cluster.status(node, G).applied), [cluster.status(A, G).applied; 2]);
+}
+
+#[test]
+fn a_spare_follower_takes_over_from_one_that_stops_answering() {
+    let mut cluster = three(2);
+    cluster.pause(B);
+    let delayed = cluster.set(b"x", b"1");
+    cluster.settle();
+    assert_eq!(cluster.end(delayed), None);
+    cluster.run_for(3);
+    cluster.assert_done(delayed);
+    write(&mut cluster, b"2");
+}
+
+#[test]
+fn a_spare_follower_takes_over_at_once_from_one_that_is_lost_or_congested() {
+    let faults: [fn(&mut Cluster); 2] = [|cluster| cluster.crash(B), |cluster| cluster.set_busy(A, B, true)];
+    for fault in faults {
+        let mut cluster = three(2);
+        write(&mut cluster, b"1");
+        fault(&mut cluster);
+        write(&mut cluster, b"2");
+        assert_eq!(lag(&cluster, C), 0);
+    }
+}
+
+#[test]
+fn waiting_for_all_replicas_sends_the_batch() {
+    let mut cluster = three(2);
+    write(&mut cluster, b"1");
+    let LogIndex(last) = cluster.status(A, G).last;
+    let wait = cluster.submit(Command { number: 2, time: last.cast_signed(), ..Command::new(Op::WaitAcks, b"x") });
+    cluster.settle();
+    assert_eq!(cluster.answer(wait), Answer::Int(2));
+}
+
+#[test]
+fn nothing_is_batched_if_the_quorum_is_one_replica_or_all() {
+    for write_quorum in [1, 3] {
+        let mut cluster = three(write_quorum);
+        (0..3).for_each(|_| write(&mut cluster, b"1"));
+        assert_eq!((lag(&cluster, B), lag(&cluster, C)), (0, 0), "W = {write_quorum}");
+        cluster.run_for(1);
+        assert_eq!(cluster.status(C, G).applied, cluster.status(A, G).applied, "W = {write_quorum}");
+    }
+}
+
+#[test]
+fn a_batched_write_survives_its_leader() {
+    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config());
+    cluster.settle();
+    cluster.engine_mut(A).batch_always();
+    [b"0", b"1"].into_iter().for_each(|value| write(&mut cluster, value));
+    assert_eq!(lag(&cluster, C), 1);
+    cluster.crash(A);
+    cluster.take_over(G, C);
+    cluster.run_for(300);
+    let read = cluster.get(b"x");
+    cluster.settle();
+    assert_eq!(cluster.answer(read), Answer::Bulk(b"1"));
+}
+
+#[test]
+fn only_a_busy_cpu_with_many_groups_batches() {
+    for (partitions, writes, is_batched) in [(256, 600, true), (256, 30, false), (64, 600, false)] {
+        let config = Config { log_bytes: 8 << 20, ..config() };
+        let mut cluster = Cluster::start(3, partitions, 3, 2, config);
+        cluster.settle();
+        for _ in 0..2 {
+            let tokens: Vec<_> = (0..writes).map(|key| cluster.set(format!("{key}").as_bytes(), b"1")).collect();
+            cluster.settle();
+            tokens.into_iter().for_each(|token| cluster.assert_done(token));
+        }
+        let lasts = |node| cluster.engine(node).status().iter().map(|group| group.last.0).sum::<u64>();
+        let lacks_some =
+            [A, B, C].into_iter().any(|node| lasts(node) < [A, B, C].map(lasts).into_iter().max().unwrap());
+        assert_eq!(lacks_some, is_batched, "{partitions} partitions, {writes} writes");
+    }
+}
