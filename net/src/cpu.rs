@@ -243,6 +243,11 @@ impl Cpu {
         }
     }
 
+    /// Whether requests wait for other replicas.
+    pub(crate) fn awaits_replicas(&self) -> bool {
+        self.engine.has_waiters()
+    }
+
     /// Returns when the last turn ended.
     pub(crate) fn now(&self) -> Instant {
         self.front.now
@@ -532,12 +537,16 @@ impl Cpu {
     }
 
     /// Handles a message of a replica.
-    fn on_message(&mut self, envelope: quorate_engine::message::Envelope<'_>) {
+    fn on_message(&mut self, conn: ConnId, envelope: quorate_engine::message::Envelope<'_>) {
         let is_chunk = matches!(envelope.message, Message::Chunk(_));
         if is_chunk || matches!(envelope.message, Message::ChunkAck(_)) {
             self.front.shared.huge_pages.avoid(self.front.now);
         }
         for output in self.engine.handle(self.front.now, Input::Message(envelope)) {
+            if let (Message::Ack(_), Output::Reply { .. }) = (&envelope.message, &output) {
+                // This follower completed a quorum, so its next append should not wait behind the send to a slower one.
+                self.front.outbox.flush_first(conn);
+            }
             self.front.perform(output);
         }
         if is_chunk {

@@ -1,8 +1,8 @@
 //! The loop on one CPU, and what it does when there is nothing to do.
 //!
 //! A turn of the transport, then the rest of the turn of the CPU, again and again. An empty turn gives the processor
-//! away (`sched_yield`) whatever the policy: where several processes share a processor, spinning on keeps the very
-//! process from running that would bring the next message, and twenty such turns double the latency. The policies differ
+//! away (`sched_yield`) whatever the policy, unless an acknowledgement is imminent ([`ACK_SPIN`]): where several processes share
+//! a processor, spinning on keeps the very process from running that would bring the next message. The policies differ
 //! in when the thread goes to sleep: `spin` never, `park` at once, `adaptive` when nothing has happened for
 //! [`AWAKE_FOR`], or somebody else has work for its processor ([`AWAY_MAX`]).
 
@@ -26,6 +26,9 @@ const AWAKE_FOR: Duration = Duration::from_millis(1);
 /// is put behind all who have work, for a whole slice each time; who sleeps comes first when it wakes (`yield_task_fair` of Linux
 /// 6.18).
 const AWAY_MAX: Duration = Duration::from_micros(200);
+/// How long a leader whose requests wait keeps its processor. That is about what a follower on another processor of the machine
+/// takes to answer. If a process that shares this one got it meanwhile, the answer would wait for all of that one's turn.
+const ACK_SPIN: Duration = Duration::from_micros(12);
 /// How much longer a node may take to stop while its database catches up.
 const SINK_GRACE: Duration = Duration::from_secs(15);
 
@@ -87,7 +90,8 @@ impl Driver {
 
     fn turn(&mut self, is_stopping: bool) -> bool {
         let wait = if is_stopping { Wait::No } else { self.wait() };
-        if wait == Wait::No && self.idle.is_some() {
+        let expects_ack = |idle: Idle| idle.until.since(idle.since) < ACK_SPIN && self.cpu.awaits_replicas();
+        if wait == Wait::No && self.idle.is_some_and(|idle| !expects_ack(idle)) {
             std::thread::yield_now();
         }
         let mut began = self.cpu.now();

@@ -10,6 +10,7 @@ use quorate::client::polling::Client;
 use quorate::client::{ClientOptions, Outcome as Ending, SubmitError, Ticket};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
+use rapidhash::fast::RandomState;
 
 use crate::connection::Address;
 use crate::load::{Admission, Completion, Driver, DriverError, Outcome, RequestId};
@@ -22,7 +23,8 @@ pub struct NativeDriver {
     value: Vec<u8>,
     /// Keys written in turn.
     keys: u64,
-    in_flight: HashMap<Ticket, RequestId>,
+    /// The default hasher would take a fifth of the client's time.
+    in_flight: HashMap<Ticket, RequestId, RandomState>,
     refusal: Option<String>,
 }
 
@@ -39,7 +41,13 @@ impl NativeDriver {
     pub(crate) fn with_keys(options: ClientOptions, window: u32, value: Vec<u8>, keys: u64) -> Result<Self> {
         let window = usize::try_from(window).context("a window fits into memory")?;
         let client = Client::connect(ClientOptions { window, ..options })?;
-        Ok(Self { client, value, keys, in_flight: HashMap::with_capacity(window), refusal: None })
+        Ok(Self {
+            client,
+            value,
+            keys,
+            in_flight: HashMap::with_capacity_and_hasher(window, RandomState::default()),
+            refusal: None,
+        })
     }
 }
 

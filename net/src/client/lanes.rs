@@ -78,6 +78,11 @@ impl Lanes {
         self.by_group.get(group.0 as usize).filter(|(_, len)| *len > 0).map(|(link, _)| *link)
     }
 
+    /// Whether commands are in flight, and none on the seed connection.
+    pub(super) fn are_all_direct(&self) -> bool {
+        !self.is_busy(Link::SEED) && self.by_link.iter().any(|len| *len > 0)
+    }
+
     pub(super) fn is_busy(&self, link: Link) -> bool {
         self.by_link.get(link.0).is_some_and(|len| *len > 0)
     }

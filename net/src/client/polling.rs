@@ -1,6 +1,7 @@
 //! The client that never waits: the caller's own loop submits, polls, and does something else when nothing came.
 
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -12,7 +13,7 @@ use quorate_engine::time::Instant;
 use super::connection::Connection;
 use super::door::Doors;
 use super::lanes::Link;
-use super::routes::{QUERY_NUMBER, Routes};
+use super::routes::{CHECK_IDLE_EVERY, QUERY_NUMBER, Routes};
 use super::verdict::Verdict;
 use super::window::{Completions, Window};
 use super::{
@@ -48,6 +49,9 @@ pub struct Client {
     options: ClientOptions,
     doors: Doors,
     connection: Option<Connection>,
+    seed_read_at: Instant,
+    /// Set by [`Client::wait`], which the seed connection may have ended.
+    has_waited: AtomicBool,
     cluster: Option<Cluster>,
     map: Option<SlotMap>,
     window: Window,
@@ -81,6 +85,8 @@ impl Client {
         Ok(Self {
             doors: Doors::resolve(&options.addresses, security)?,
             connection: None,
+            seed_read_at: Instant(0),
+            has_waited: AtomicBool::new(false),
             cluster: None,
             map: None,
             window: Window::new(options.window),
@@ -156,7 +162,7 @@ impl Client {
 
     /// Sends what is queued, takes what has come, and passes on what ended. Never waits. Returns how many commands ended.
     ///
-    /// Cost: a write and a read for the seed connection and for each direct one in use; no allocation in steady state.
+    /// Cost: a write and a read for each connection in use; no allocation in steady state.
     pub fn poll(&mut self, mut on_completion: impl FnMut(Completion<'_>)) -> usize {
         let mut count = 0;
         let mut completions = |completion: Completion<'_>| {
@@ -203,6 +209,7 @@ impl Client {
             .collect();
         // An error can only be a signal: then we are merely early.
         let _ = poll(&mut fds, until);
+        self.has_waited.store(true, Ordering::Relaxed);
     }
 
     /// Turns direct routing on or off. It is on by default.
@@ -307,6 +314,12 @@ impl Client {
         let Some(connection) = &mut self.connection else { return Ok(()) };
         self.window.take_unanswered(Link::SEED).into_iter().for_each(|sent| connection.note_unanswered(sent));
         connection.flush()?;
+        // Like an idle direct connection, it is not read in every poll: that would delay the commands on the others.
+        let is_due = core::mem::take(self.has_waited.get_mut()) || now.since(self.seed_read_at) >= CHECK_IDLE_EVERY;
+        if !is_due && connection.is_up() && self.window.lanes().are_all_direct() {
+            return Ok(());
+        }
+        self.seed_read_at = now;
         let greeted = connection.receive(now, &self.options, |frame| {
             match (Verdict::of(&frame, self.reports_sink_refusals), &self.cluster) {
                 (Some((QUERY_NUMBER, Verdict::Ended(outcome))), Some(cluster)) => {

@@ -37,7 +37,7 @@ const REPLACED_GRACE: Duration = Duration::from_millis(100);
 const HOLD_AFTER_BREAK: Duration = Duration::from_millis(50);
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 /// An idle connection is read this often, so that a command is not sent to a node that has closed it.
-const CHECK_IDLE_EVERY: Duration = Duration::from_millis(1);
+pub(super) const CHECK_IDLE_EVERY: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Routes {

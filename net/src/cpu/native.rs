@@ -197,7 +197,7 @@ impl Cpu {
                     epoch: frame.about.epoch,
                     message: *message,
                 };
-                self.on_message(envelope);
+                self.on_message(conn, envelope);
                 Next::Stay
             }
             (Body::Request(request), Party::Client) => {

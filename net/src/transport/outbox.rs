@@ -101,6 +101,8 @@ pub struct Outbox {
     vacant: Vec<u32>,
     /// Indexes that need a look at the next flush (O2).
     touched: Vec<u32>,
+    /// See [`Outbox::flush_first`].
+    first: Option<u32>,
     pool: BufferPool,
     limits: Limits,
     /// Bytes queued on all connections (O3).
@@ -115,6 +117,7 @@ impl Outbox {
             entries: Vec::new(),
             vacant: Vec::new(),
             touched: Vec::new(),
+            first: None,
             pool: BufferPool::default(),
             limits: Limits {
                 connections: settings.connections_max,
@@ -153,6 +156,12 @@ impl Outbox {
             entry.output = SendBuffer::from_vec(self.pool.take());
         }
         Ok(&mut entry.output)
+    }
+
+    /// Has `conn` come first in every flush, until another connection is named.
+    #[inline]
+    pub(crate) fn flush_first(&mut self, conn: ConnId) {
+        self.first = Some(conn.index);
     }
 
     /// Has others not hold up `conn` from now on. It is read in every turn, however much they have sent (T4), and only `send_bytes_max`
@@ -294,10 +303,13 @@ impl Outbox {
         Some(ConnId { index, generation: entry.generation })
     }
 
-    /// Moves the indexes that need a look into `into`, which must be empty, in the order in which they came up.
+    /// Moves the indexes that need a look into `into`, which must be empty, in the order in which to flush them.
     pub(super) fn take_touched(&mut self, into: &mut Vec<u32>) {
         debug_assert!(into.is_empty());
         std::mem::swap(&mut self.touched, into);
+        if let Some(at) = into.iter().position(|index| Some(*index) == self.first) {
+            into[..=at].rotate_right(1);
+        }
         for &index in &*into {
             self.entries[index as usize].touched = false;
         }
