@@ -372,6 +372,13 @@ impl Engine {
         self.shared.waiter_count + self.shared.parked_count > 0
     }
 
+    /// Returns how many requests wait for other replicas.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiter_count(&self) -> usize {
+        self.shared.waiter_count
+    }
+
     /// Whether a group that is led here has peers that were not told yet how far it is committed; they will be, within
     /// the time of a notice.
     #[must_use]

@@ -59,6 +59,7 @@ use divergence::Diverged;
 use follower::Follower;
 use leader::Leader;
 use left::LeftWrites;
+use news::LatestNews;
 use readers::Readers;
 use release::Tenure;
 
@@ -187,6 +188,7 @@ pub(crate) enum Submitted {
 
 /// One group.
 #[derive(Debug, Hash)]
+#[repr(align(64))]
 pub(crate) struct Group {
     config: GroupConfig,
     /// Where it stands among the groups of its CPU; owns the segments of its logs under this number.
@@ -199,7 +201,7 @@ pub(crate) struct Group {
     /// Who may answer reads because it has said so as a leader.
     readers: Readers,
     /// What the core has said last.
-    news: Option<News>,
+    news: LatestNews,
     /// Whether the leader drains for its pending change, which is a cutover or a handover.
     is_closing: bool,
     handover: handover::Handover,
@@ -256,7 +258,7 @@ impl Group {
             promise: Epoch(0),
             granted_until: Instant(0),
             readers: Readers::default(),
-            news: None,
+            news: LatestNews::default(),
             is_closing: false,
             handover: handover::Handover::default(),
             seeded_at: None,
@@ -409,8 +411,8 @@ impl Group {
         news: &News,
         is_closing: bool,
     ) -> Result<(), LogFull> {
-        if self.news.as_ref().is_none_or(|known| known.version < news.version) {
-            (self.news, self.is_closing, self.has_news) = (Some(news.clone()), is_closing, true);
+        if self.news.get().is_none_or(|known| known.version < news.version) {
+            (self.news, self.is_closing, self.has_news) = (Some(news.clone()).into(), is_closing, true);
         }
         self.follow_news(shared, now)
     }
@@ -449,7 +451,7 @@ impl Group {
                 follower.follow(leader);
             }
         }
-        if let Some(news) = &self.news {
+        if let Some(news) = self.news.get() {
             self.config = news.active.clone();
         }
         self.give_up_left(shared);
@@ -458,7 +460,7 @@ impl Group {
     /// Waits no longer for what was appended while this replica led, if it may be the last to hear of it: a greater loss
     /// generation is named, or its own state is wrong.
     fn give_up_left(&mut self, shared: &mut Shared) {
-        let is_lost = self.news.as_ref().is_some_and(|News { active, pending, .. }| {
+        let is_lost = self.news.get().is_some_and(|News { active, pending, .. }| {
             let pending = pending.as_ref().map(|change| &change.config);
             [Some(active), pending].into_iter().flatten().any(|config| config.loss_gen > self.loss_gen)
         });
@@ -474,13 +476,13 @@ impl Group {
 
     /// Returns the configuration that is active, if the core has said so, and this run is not to hold the group.
     pub(crate) fn held_by_others(&self, me: ReplicaId) -> Option<&GroupConfig> {
-        self.news.as_ref().map(|news| &news.active).filter(|_| !self.is_named(me))
+        self.news.get().map(|news| &news.active).filter(|_| !self.is_named(me))
     }
 
     /// Whether the core has said that this run holds the group, or is to: what others ask for is not promised. One that the
     /// news do not name yet asks again, and is named by then.
     fn is_named(&self, run: ReplicaId) -> bool {
-        self.news.as_ref().is_some_and(|news| {
+        self.news.get().is_some_and(|news| {
             let pending = news.pending.as_ref().is_some_and(|change| change.config.counts(run));
             pending || news.active.counts(run) || news.learners.contains(&run)
         })
@@ -489,7 +491,7 @@ impl Group {
     /// Whether a consistent core decides who holds the group. Usually answered without reading the members.
     #[inline]
     fn has_core(&self) -> bool {
-        self.news.is_some() || self.config.is_assigned()
+        self.news.get().is_some() || self.config.is_assigned()
     }
 
     /// Whether this replica has promised `epoch` to `from`, and does not lead itself.
@@ -651,7 +653,7 @@ impl Group {
 
     /// See [`Engine::unled`](crate::engine::Engine::unled).
     pub(crate) fn is_unled(&self, shared: &Shared, now: Instant) -> bool {
-        let Some(news) = &self.news else { return false };
+        let Some(news) = self.news.get() else { return false };
         if self.diverged.is_some() || shared.is_disk_stalled {
             return true;
         }
@@ -668,7 +670,7 @@ impl Group {
 
     /// Whether `me` is an active member whose state is not known to be wrong.
     pub(crate) fn is_sound_member(&self, me: ReplicaId) -> bool {
-        self.diverged.is_none() && self.news.as_ref().is_none_or(|news| news.active.counts(me))
+        self.diverged.is_none() && self.news.get().is_none_or(|news| news.active.counts(me))
     }
 
     pub(crate) fn is_corrupt(&self) -> bool {

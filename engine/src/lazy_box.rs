@@ -5,6 +5,7 @@
 
 use core::hash::{Hash, Hasher};
 use core::ops::{Deref, DerefMut};
+use std::collections::{BTreeMap, VecDeque};
 
 /// A type whose default value needs no allocation.
 pub(crate) trait Empty: Default + 'static {
@@ -44,4 +45,16 @@ impl<T: Empty + Hash> Hash for LazyBox<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (**self).hash(state);
     }
+}
+
+impl<T: 'static> Empty for Vec<T> {
+    const EMPTY: &'static Self = &Self::new();
+}
+
+impl<T: 'static> Empty for VecDeque<T> {
+    const EMPTY: &'static Self = &Self::new();
+}
+
+impl<K: 'static, V: 'static> Empty for BTreeMap<K, V> {
+    const EMPTY: &'static Self = &Self::new();
 }

@@ -25,7 +25,6 @@
 //! One owner. What readers on other threads see is described in [`reader`].
 
 use core::hash::{Hash, Hasher};
-use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -35,11 +34,12 @@ use crate::entry::{
     BODY_BYTES_MAX, ENTRY_ALIGN, Entry, EntryHeader, EntryKind, HEADER_BYTES, StoredEntries, checksum, padded_len,
 };
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::sync::hardware::{touch, touch_all};
+use crate::sync::hardware::{prefetch_for_write, touch};
 use crate::sync::pool::{Link, Pool, Run};
 use crate::time::LogTime;
 
 mod page;
+mod pages;
 mod published;
 pub mod reader;
 mod slices;
@@ -48,10 +48,8 @@ pub use reader::{LogReader, Read};
 pub use slices::Slices;
 
 use page::Page;
+use pages::Pages;
 use published::{Anchor, Published};
-
-/// Pages that a chain has room for before it has to grow; a group that keeps more grows once.
-const PAGES_RESERVED: usize = 8;
 
 /// Entries of one group, from `first` to `last`. Dropping it leaves its memory with the pool; [`Log::clear`] gives it back.
 ///
@@ -78,7 +76,7 @@ pub struct Log {
     same_epoch_from: LogIndex,
     published_last: LogIndex,
     bytes: usize,
-    pages: VecDeque<Page>,
+    pages: Pages,
     published: Arc<Published>,
 }
 
@@ -115,7 +113,7 @@ impl Log {
             same_epoch_from: base.index,
             published_last: base.index,
             bytes: 0,
-            pages: VecDeque::with_capacity(PAGES_RESERVED),
+            pages: Pages::new(),
             published: Arc::new(Published::new(base.index)),
         }
     }
@@ -185,7 +183,7 @@ impl Log {
         let mut rest = bytes;
         while !rest.is_empty() {
             self.make_room(pool, Entry::stored(rest).raw().len())?;
-            let page = self.pages.back_mut().expect("a page with room was found or added");
+            let page = self.pages.last_mut().expect("a page with room was found or added");
             let (run, offset) = (page.run(), page.used_bytes());
             page.prefetch_free(pool, rest.len());
             let mut len = 0;
@@ -226,11 +224,11 @@ impl Log {
         }
         let last = from.previous();
         let epoch = self.epoch_at(pool, last).expect("the entry before a cut is in the log or its base");
-        while let Some(page) = self.pages.pop_back_if(|page| page.first() >= from) {
+        while let Some(page) = self.pages.pop_last_if(|page| page.first() >= from) {
             self.bytes -= page.used_bytes();
             pool.free(page.run());
         }
-        match self.pages.back_mut() {
+        match self.pages.last_mut() {
             Some(page) => {
                 let before = page.used_bytes();
                 page.truncate(pool, last);
@@ -253,7 +251,7 @@ impl Log {
         if !self.can_release_oldest(through) {
             return 0;
         }
-        let page = self.pages.pop_front().expect("a page can be released");
+        let page = self.pages.pop_oldest().expect("a page can be released");
         let last = page.last();
         assert!(last <= self.published_last, "L3: release through {last}, published {}", self.published_last);
         self.base_checksum = Some(Entry::stored(page.bytes_from(pool, last)).header().crc32c);
@@ -290,7 +288,7 @@ impl Log {
     pub fn restart_after(&mut self, pool: &mut Pool, base: EntryId) {
         // Oldest first, see case 2 in `sync::pool`. Then the index, then the beginning: a reader that knows the new
         // beginning knows the new index, and one that knows the new index finds the old pages gone.
-        for page in self.pages.drain(..) {
+        for page in self.pages.drain() {
             pool.free(page.run());
         }
         self.bytes = 0;
@@ -367,7 +365,7 @@ impl Log {
     /// Returns whether the log holds no entry, and no memory.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.pages.is_empty()
+        self.pages.last().is_none()
     }
 
     /// Returns the bytes of all entries, headers and padding included.
@@ -394,7 +392,7 @@ impl Log {
     /// Returns whether [`Log::release_oldest`] would give something back.
     #[must_use]
     pub fn can_release_oldest(&self, through: LogIndex) -> bool {
-        self.pages.len() > 1 && self.pages[0].last() <= through
+        self.pages.oldest().is_some_and(|page| page.last() <= through)
     }
 
     /// Returns the entry at `index`, in place.
@@ -402,7 +400,7 @@ impl Log {
     /// Cost: O(1) in the last page, O(log pages) before it; no allocation.
     #[must_use]
     pub fn entry<'a>(&self, pool: &'a Pool, index: LogIndex) -> Option<Entry<'a>> {
-        let page = &self.pages[self.page_of(index)?];
+        let page = self.page_of(index)?;
         let entry = Entry::stored(page.bytes_from(pool, index));
         debug_assert_eq!(entry.id().index, index, "L2: another entry lies at this index");
         Some(entry)
@@ -419,7 +417,7 @@ impl Log {
         if index == self.base.index {
             return Some(self.base.epoch);
         }
-        Some(self.pages[self.page_of(index)?].epoch_at(pool, index))
+        Some(self.page_of(index)?.epoch_at(pool, index))
     }
 
     /// Returns the bytes of whole entries of `range`, one slice per page, as many entries as fit into `max_bytes` but at
@@ -434,8 +432,8 @@ impl Log {
         let (first, last) = range.into_inner();
         assert!(first <= last, "slices of nothing, {first} through {last}");
         assert!(last <= self.last.index, "slices through {last} of a log through {}", self.last);
-        let page = self.page_of(first).expect("the range begins inside the log");
-        Slices::new(pool, self.pages.range(page..), first..=last, max_bytes)
+        assert!(first > self.base.index, "the range begins inside the log");
+        Slices::new(pool, self.pages.iter_from(first), first..=last, max_bytes)
     }
 
     /// Returns the last of the entries `first ..= last` that lie in the page of `first` and together take at most
@@ -446,11 +444,12 @@ impl Log {
     /// # Panics
     /// If the range is empty or not all of it is in the log.
     #[must_use]
+    #[inline]
     pub(crate) fn piece(&self, pool: &Pool, range: RangeInclusive<LogIndex>, max_bytes: usize) -> (LogIndex, usize) {
         let (first, last) = range.into_inner();
         assert!(first <= last, "a piece of nothing, {first} through {last}");
         assert!(last <= self.last.index, "a piece through {last} of a log through {}", self.last);
-        let page = &self.pages[self.page_of(first).expect("the range begins inside the log")];
+        let page = self.page_of(first).expect("the range begins inside the log");
         let through = page.last_within(pool, first, max_bytes).max(first).min(last);
         (through, page.offset(pool, through.next()) - page.offset(pool, first))
     }
@@ -459,9 +458,10 @@ impl Log {
     ///
     /// Cost: O(1) in the last page.
     #[must_use]
+    #[inline]
     pub(crate) fn bytes<'a>(&self, pool: &'a Pool, range: RangeInclusive<LogIndex>) -> Option<&'a [u8]> {
         let (first, last) = range.into_inner();
-        let page = &self.pages[self.page_of(first)?];
+        let page = self.page_of(first)?;
         (first <= last && last <= page.last()).then(|| page.bytes_between(pool, first, last))
     }
 
@@ -472,7 +472,7 @@ impl Log {
     pub fn check(&self, pool: &Pool) {
         let mut previous = self.base;
         let mut bytes = 0;
-        for page in &self.pages {
+        for page in self.pages.iter() {
             assert_eq!(page.first(), previous.index.next(), "L1: a gap between pages");
             assert!(page.last() >= page.first(), "L1: a page without entries");
             for index in page.first().0..=page.last().0 {
@@ -492,31 +492,18 @@ impl Log {
         assert!(self.published_last <= self.last.index, "L3: published {} last {}", self.published_last, self.last);
     }
 
-    /// Loads the description of the last page.
-    #[inline]
-    pub(crate) fn prefetch_page(&self) {
-        self.pages.back().inspect(|page| touch_all(*page));
-        self.published.prefetch();
-    }
-
     /// Loads about the last entry.
     #[inline]
     pub(crate) fn prefetch_last(&self, pool: &Pool) {
-        self.pages.back().inspect(|page| page.last_words(pool).into_iter().for_each(touch));
+        self.published.prefetch();
+        self.pages.last().inspect(|page| page.last_words(pool).into_iter().for_each(touch));
     }
 
-    /// Loads the memory of about the next entry.
-    #[inline]
-    pub(crate) fn prefetch_free(&self, pool: &Pool) {
-        self.pages.back().inspect(|page| page.free_words(pool).into_iter().for_each(touch));
-    }
-
-    /// As [`Log::prefetch_free`], without waiting for it.
-    #[cfg(feature = "embed")]
+    /// Starts loading the memory of about the next entry.
     #[inline]
     pub(crate) fn prefetch_for_append(&self, pool: &Pool) {
-        let words = self.pages.back().into_iter().flat_map(|page| page.free_words(pool));
-        words.for_each(|word| crate::sync::hardware::prefetch_for_write(word));
+        let words = self.pages.last().into_iter().flat_map(|page| page.free_words(pool));
+        words.for_each(|word| prefetch_for_write(word));
     }
 
     /// Makes room for the next entry, `id`, of `len` bytes and counts it in. Returns where its bytes go.
@@ -524,7 +511,7 @@ impl Log {
     fn place(&mut self, pool: &mut Pool, id: EntryId, len: usize) -> Result<(Run, usize), LogFull> {
         assert!(id.epoch >= self.last.epoch, "L2: entry {id} behind {}", self.last);
         self.make_room(pool, len)?;
-        let page = self.pages.back_mut().expect("a page with room was found or added");
+        let page = self.pages.last_mut().expect("a page with room was found or added");
         let offset = page.add(pool, len);
         if id.epoch != self.last.epoch {
             self.same_epoch_from = id.index;
@@ -537,7 +524,7 @@ impl Log {
     /// Sees to it that an entry of `len` bytes fits into the last page.
     #[inline(always)]
     fn make_room(&mut self, pool: &mut Pool, len: usize) -> Result<(), LogFull> {
-        let has_room = self.pages.back().is_some_and(|page| page.has_room(pool, len));
+        let has_room = self.pages.last().is_some_and(|page| page.has_room(pool, len));
         if has_room { Ok(()) } else { self.add_page(pool, len) }
     }
 
@@ -548,11 +535,11 @@ impl Log {
         let Some(run) = pool.allocate(self.owner, segments) else {
             return Err(LogFull { segments_needed: segments, segments_free: pool.free_segments() });
         };
-        if let Some(before) = self.pages.back() {
+        if let Some(before) = self.pages.last() {
             pool.set_link(before.run(), Some(Link { next: run.head, count: before.count() }));
         }
-        self.pages.push_back(Page::new(run, self.last.index.next()));
-        if self.pages.len() == 1 {
+        self.pages.push(Page::new(run, self.last.index.next()));
+        if self.pages.oldest().is_none() {
             self.publish_anchor(pool);
         }
         Ok(())
@@ -560,20 +547,14 @@ impl Log {
 
     /// Tells readers where the log begins.
     fn publish_anchor(&self, pool: &Pool) {
-        let segment = self.pages.front().map(|page| (page.run().head, pool.generation(page.run())));
+        let segment = self.pages.iter().next().map(|page| (page.run().head, pool.generation(page.run())));
         self.published.set_anchor(Anchor { first: self.first(), segment });
     }
 
-    /// Returns which page holds `index`.
-    fn page_of(&self, index: LogIndex) -> Option<usize> {
-        if index <= self.base.index || index > self.last.index {
-            return None;
-        }
-        let last = self.pages.len() - 1;
-        if index >= self.pages[last].first() {
-            return Some(last);
-        }
-        Some(self.pages.partition_point(|page| page.first() <= index) - 1)
+    /// Returns the page that holds `index`.
+    #[inline(always)]
+    fn page_of(&self, index: LogIndex) -> Option<&Page> {
+        (self.base.index < index && index <= self.last.index).then(|| self.pages.holding(index))
     }
 }
 

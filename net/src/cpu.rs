@@ -243,9 +243,9 @@ impl Cpu {
         }
     }
 
-    /// Whether requests wait for other replicas.
-    pub(crate) fn awaits_replicas(&self) -> bool {
-        self.engine.has_waiters()
+    /// Whether only a request or two wait for other replicas. With more, other processes have work for the processor.
+    pub(crate) fn awaits_lone_ack(&self) -> bool {
+        (1..=2).contains(&self.engine.waiter_count())
     }
 
     /// Returns when the last turn ended.

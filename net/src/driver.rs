@@ -26,7 +26,7 @@ const AWAKE_FOR: Duration = Duration::from_millis(1);
 /// is put behind all who have work, for a whole slice each time; who sleeps comes first when it wakes (`yield_task_fair` of Linux
 /// 6.18).
 const AWAY_MAX: Duration = Duration::from_micros(200);
-/// How long a leader whose requests wait keeps its processor. That is about what a follower on another processor of the machine
+/// How long a leader with a lone write in flight keeps its processor. That is about what a follower on another processor of the machine
 /// takes to answer. If a process that shares this one got it meanwhile, the answer would wait for all of that one's turn.
 const ACK_SPIN: Duration = Duration::from_micros(12);
 /// How much longer a node may take to stop while its database catches up.
@@ -90,7 +90,7 @@ impl Driver {
 
     fn turn(&mut self, is_stopping: bool) -> bool {
         let wait = if is_stopping { Wait::No } else { self.wait() };
-        let expects_ack = |idle: Idle| idle.until.since(idle.since) < ACK_SPIN && self.cpu.awaits_replicas();
+        let expects_ack = |idle: Idle| idle.until.since(idle.since) < ACK_SPIN && self.cpu.awaits_lone_ack();
         if wait == Wait::No && self.idle.is_some_and(|idle| !expects_ack(idle)) {
             std::thread::yield_now();
         }

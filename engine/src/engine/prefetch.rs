@@ -50,6 +50,18 @@ impl Engine {
     #[doc(hidden)]
     pub const PREFETCH_LEN: usize = 16;
 
+    /// How many inputs ahead the host calls [`Engine::prefetch_log`]. [`Engine::prefetch`] covers the first ones.
+    #[doc(hidden)]
+    pub const LOG_PREFETCH_LEAD: usize = 3;
+
+    /// Starts loading the memory that an announced input appends to. That is never cached, and arrives while other inputs are handled.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prefetch_log(&self, input: Upcoming) {
+        let position = input.appends.then(|| self.position(input.group)).flatten();
+        position.inspect(|position| self.groups[*position].prefetch_for_append(&self.shared.pool));
+    }
+
     /// Loads what the next inputs touch.
     #[doc(hidden)]
     #[inline]
@@ -104,12 +116,14 @@ impl Engine {
             self.load_groups(batch.iter().map(|(position, _)| *position));
         }
         for (group, input) in groups() {
-            let is_deferred = input.appends && self.deferred.is_some();
-            group.prefetch_log(pool, input.appends, if is_deferred { LogIndex(0) } else { input.commit });
+            if !(input.appends && self.deferred.is_some()) {
+                group.prefetch_unapplied(pool, input.commit);
+            }
         }
         if has_many_groups {
             groups().for_each(|(group, _)| group.prefetch_windows());
         }
+        upcoming.iter().take(Self::LOG_PREFETCH_LEAD).for_each(|input| self.prefetch_log(*input));
         // A follower applies at the end of a turn, and its keys are loaded then.
         let acks = batch.iter().filter(|(_, input)| !input.appends);
         self.load_keys(acks.map(|(position, input)| (*position, Some(input.commit))));
@@ -129,7 +143,7 @@ impl Engine {
     /// Loads the keys that the dirty groups are about to write.
     #[inline]
     pub(super) fn prefetch_committed(&mut self) {
-        if !self.dirty.is_empty() && self.has_large_store() {
+        if self.has_large_store() && self.dirty.iter().any(|position| self.groups[*position].has_unapplied()) {
             let dirty = core::mem::take(&mut self.dirty);
             self.load_keys(dirty.iter().map(|position| (*position, None)));
             self.dirty = dirty;

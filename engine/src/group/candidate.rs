@@ -446,7 +446,7 @@ impl Group {
             candidate.wants_room = true;
             return Err(full);
         }
-        if let Some(news) = &self.news {
+        if let Some(news) = self.news.get() {
             leading.set_peers(shared, now, news);
         }
         let (group, epoch) = (leading.config.group, leading.config.epoch);

@@ -92,7 +92,7 @@ impl Group {
 
     /// See [`Engine::hears`](crate::engine::Engine::hears).
     pub(crate) fn hears(&self, shared: &Shared) -> bool {
-        let is_learner = self.news.as_ref().is_some_and(|news| news.learners.contains(&shared.me));
+        let is_learner = self.news.get().is_some_and(|news| news.learners.contains(&shared.me));
         let is_heard = match &self.role {
             Role::Leader(leader) => leader.reachable(&shared.links) >= self.config.write_quorum,
             // It finds out.

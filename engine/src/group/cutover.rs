@@ -132,7 +132,7 @@ impl Group {
             self.forget_log(shared);
         }
         (self.tenure, self.news, self.has_news, self.is_closing) =
-            (Tenure::Retired { is_complete }, None, false, false);
+            (Tenure::Retired { is_complete }, None.into(), false, false);
         (self.news_retry_at, self.replica.recorded) = (None, None);
         let (granted_until, readers) = (self.granted_until, core::mem::take(&mut self.readers));
         Source { group: self.id(), end, state, is_sound, time, granted_until, readers }

@@ -17,7 +17,6 @@
 //! `docs/replication.md`, "Followers" and "Accepted loss". `replication::founding` decides which incarnation of a
 //! leader is accepted.
 
-use crate::control::record::News;
 use crate::entry::StoredEntries;
 use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::log::LogFull;
@@ -337,15 +336,17 @@ impl Group {
     /// Returns the loss generation of an epoch, if the core has told of it last.
     fn loss_gen_of(&self, epoch: Epoch) -> Option<u64> {
         // Without a core nothing is ever given up.
-        let Some(News { active, pending, .. }) = &self.news else { return Some(self.loss_gen) };
-        let pending = pending.as_ref().map(|change| &change.config);
-        let config = [Some(active), pending].into_iter().flatten().find(|config| config.epoch == epoch)?;
-        Some(config.loss_gen)
+        let Some((active, loss_gen)) = self.news.active() else { return Some(self.loss_gen) };
+        if active == epoch {
+            return Some(loss_gen);
+        }
+        let pending = &self.news.get()?.pending.as_ref()?.config;
+        (pending.epoch == epoch).then_some(pending.loss_gen)
     }
 
     /// As [`Group::loss_gen_of`], if no other loss can be accepted instead.
     fn active_gen(&self, epoch: Epoch) -> Option<u64> {
-        let active = self.news.as_ref().map_or(self.loss_gen, |news| news.active.loss_gen);
+        let active = self.news.get().map_or(self.loss_gen, |news| news.active.loss_gen);
         self.loss_gen_of(epoch).filter(|loss_gen| *loss_gen <= active)
     }
 

@@ -12,6 +12,32 @@ use super::readers::Coherence;
 use super::renewals::Spread;
 use super::{Group, Leading, Role, Shared};
 
+/// What the core has said last about a group. It is large, so what appends and reads need of it is repeated in place.
+#[derive(Debug, Default, Hash)]
+pub(super) struct LatestNews(Option<(Box<News>, Epoch, u64)>);
+
+impl LatestNews {
+    #[inline]
+    pub(super) fn get(&self) -> Option<&News> {
+        self.0.as_ref().map(|(news, ..)| &**news)
+    }
+
+    /// Returns the active epoch and its loss generation.
+    #[inline]
+    pub(super) fn active(&self) -> Option<(Epoch, u64)> {
+        self.0.as_ref().map(|(_, epoch, loss_gen)| (*epoch, *loss_gen))
+    }
+}
+
+impl From<Option<News>> for LatestNews {
+    fn from(news: Option<News>) -> Self {
+        Self(news.map(|news| {
+            let (epoch, loss_gen) = (news.active.epoch, news.active.loss_gen);
+            (Box::new(news), epoch, loss_gen)
+        }))
+    }
+}
+
 impl Group {
     /// Does what the last news ask for and was not done yet. If the log has no room for it, an alarm comes back to it.
     pub(super) fn follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
@@ -23,7 +49,7 @@ impl Group {
     }
 
     fn try_follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let Some(news) = self.news.clone() else { return Ok(()) };
+        let Some(news) = self.news.get().cloned() else { return Ok(()) };
         let News { active, pending, .. } = &news;
         let pending_epoch = pending.as_ref().map(|change| change.config.epoch);
         // What follows may be a change of what it leads only now.

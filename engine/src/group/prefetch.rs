@@ -22,7 +22,6 @@ impl Group {
 
     #[inline(always)]
     pub(crate) fn prefetch_role(&self) {
-        self.replica.log.prefetch_page();
         match &self.role {
             Role::Leader(leader) => touch_all(&**leader),
             Role::Follower(follower) => touch_all(&**follower),
@@ -39,16 +38,24 @@ impl Group {
         }
     }
 
+    /// Loads the last entry, if `commit` applies it.
     #[inline(always)]
-    pub(crate) fn prefetch_log(&self, pool: &Pool, appends: bool, commit: LogIndex) {
+    pub(crate) fn prefetch_unapplied(&self, pool: &Pool, commit: LogIndex) {
         let Replica { log, applied, notes, .. } = &self.replica;
-        if appends {
-            log.prefetch_free(pool);
-        }
         if commit > applied.index {
             log.prefetch_last(pool);
             notes.prefetch(applied.index.next());
         }
+    }
+
+    #[inline(always)]
+    pub(crate) fn prefetch_for_append(&self, pool: &Pool) {
+        self.replica.log.prefetch_for_append(pool);
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_unapplied(&self) -> bool {
+        self.replica.applied.index < self.replica.commit
     }
 
     #[inline(always)]
@@ -73,7 +80,7 @@ impl Group {
     }
 
     /// Passes on the keys of the unapplied entries after `done` through `commit`; returns the last entry that is done.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_writes<'a>(
         &'a self,
         pool: &Pool,

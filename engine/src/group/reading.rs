@@ -113,7 +113,7 @@ impl Group {
 
     /// Whether the epoch that it follows is known to be active: an answer names the loss generation, which only the core's news tell.
     pub(super) fn knows_epoch(&self) -> bool {
-        self.news.as_ref().is_none_or(|news| news.active.epoch == self.promise) || planted::is(coherence::ACTIVE_FIRST)
+        self.news.active().is_none_or(|(epoch, _)| epoch == self.promise) || planted::is(coherence::ACTIVE_FIRST)
     }
 
     /// See [`Engine::read`](crate::engine::Engine::read).

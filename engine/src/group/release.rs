@@ -16,7 +16,7 @@ impl Group {
     /// move was cancelled, no others will come.
     #[inline]
     pub(super) fn recheck_unnamed_copy(&mut self, shared: &Shared, now: Instant) {
-        let is_unnamed = || self.news.as_ref().is_some_and(|news| !news.names_node(shared.me.node));
+        let is_unnamed = || self.news.get().is_some_and(|news| !news.names_node(shared.me.node));
         if self.tenure == Tenure::Never && !self.has_news && is_unnamed() {
             (self.has_news, self.news_retry_at) = (true, Some(now.saturating_add(shared.settings.request_timeout)));
         }
@@ -24,7 +24,7 @@ impl Group {
 
     /// Frees the replica if it is not needed. Its keys are left as garbage, for the engine to free in slices.
     pub(super) fn release_if_removed(&mut self, shared: &mut Shared) {
-        let Some(news) = &self.news else { return };
+        let Some(news) = self.news.get() else { return };
         let is_leaving = || news.pending.as_ref().is_some_and(|change| !change.config.counts(shared.me));
         if self.is_named(shared.me) && !(planted::is(moves::RELEASED_EARLY) && is_leaving()) {
             self.tenure = Tenure::Holds;

@@ -112,7 +112,7 @@ impl Group {
             Role::Candidate(_) => 0,
             Role::Follower(follower) => follower.renewals(),
         };
-        let terms = (self.terms(), self.news.as_ref().map(|news| news.version), self.leads());
+        let terms = (self.terms(), self.news.get().map(|news| news.version), self.leads());
         Marks { terms, renewals, last: self.replica.log.last(), commit: self.replica.commit }
     }
 
@@ -144,7 +144,7 @@ impl Group {
 
     pub(crate) fn record_description(&self, shared: &Shared, now: Instant, batch: &mut Batch) {
         let granted = self.granted_until().since(now).max(shared.settings.read_lease);
-        let description = Description { terms: self.terms(), news: self.news.clone(), granted };
+        let description = Description { terms: self.terms(), news: self.news.get().cloned(), granted };
         batch.push(&Head::Description(self.id()), |out| serde_json::to_writer(out, &description).expect("plain data"));
     }
 
@@ -206,7 +206,7 @@ impl Group {
             if let Some(news) = &news {
                 self.config = news.active.clone();
             }
-            (self.news, self.is_closing, self.has_news) = (news, terms.is_closing, true);
+            (self.news, self.is_closing, self.has_news) = (news.into(), terms.is_closing, true);
         }
         self.tenure = if heir.is_same_incarnation && terms.is_released { Tenure::Released } else { Tenure::Inherited };
         if !planted::is(resuming::PROMISE_NOT_SAVED) {

@@ -14,7 +14,7 @@ impl Group {
         Some(Site {
             me: shared.me,
             settings: &shared.settings,
-            news: self.news.as_ref()?,
+            news: self.news.get()?,
             store: self.whole_state().map(|(state, _)| state.module()),
             applied: self.replica.applied,
             last: self.replica.log.last(),

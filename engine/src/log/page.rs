@@ -110,6 +110,7 @@ impl Page {
     }
 
     /// Returns the bytes of the entries from `first` through `last`.
+    #[inline]
     pub(super) fn bytes_between<'a>(&self, pool: &'a Pool, first: LogIndex, last: LogIndex) -> &'a [u8] {
         let start = self.offset(pool, first);
         pool.bytes(self.run, start, self.offset(pool, last.next()) - start)
@@ -123,6 +124,7 @@ impl Page {
 
     /// Returns the last index through which the entries from `first` on take at most `max_bytes`; the one before `first`
     /// if that one alone takes more.
+    #[inline]
     pub(super) fn last_within(&self, pool: &Pool, first: LogIndex, max_bytes: usize) -> LogIndex {
         let start = self.offset(pool, first);
         if self.used_bytes() - start <= max_bytes {

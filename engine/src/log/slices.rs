@@ -1,10 +1,9 @@
 //! The bytes of a range of entries, page by page, for sending.
 
-use std::collections::vec_deque;
 use std::iter::FusedIterator;
 use std::ops::RangeInclusive;
 
-use super::page::Page;
+use super::pages;
 use crate::ids::LogIndex;
 use crate::sync::pool::Pool;
 
@@ -12,7 +11,7 @@ use crate::sync::pool::Pool;
 #[derive(Clone, Debug)]
 pub struct Slices<'a> {
     pool: &'a Pool,
-    pages: vec_deque::Iter<'a, Page>,
+    pages: pages::Iter<'a>,
     next: LogIndex,
     last: LogIndex,
 }
@@ -21,7 +20,7 @@ impl<'a> Slices<'a> {
     /// `pages` begin with the one that holds the first of `range`.
     pub(super) fn new(
         pool: &'a Pool,
-        pages: vec_deque::Iter<'a, Page>,
+        pages: pages::Iter<'a>,
         range: RangeInclusive<LogIndex>,
         max_bytes: usize,
     ) -> Self {

@@ -6,6 +6,7 @@
 //! Deleted keys share [`BUCKETS`] indexes by hash, so a missing key may look more recently changed than it is.
 
 use crate::ids::LogIndex;
+use crate::lazy_box::LazyBox;
 
 /// 8 KiB per group, from its first deletion on.
 const BUCKETS: usize = 1024;
@@ -16,7 +17,7 @@ pub(super) struct History {
     current: LogIndex,
     /// Positions of the writes in the current transaction that changed nothing.
     idle_writes: Vec<usize>,
-    deleted: Vec<LogIndex>,
+    deleted: LazyBox<Vec<LogIndex>>,
     flushed: LogIndex,
 }
 

@@ -58,6 +58,7 @@ use super::kv::digest_of_record;
 use super::lease::At;
 use super::table::{AnyTable, Changed, Push};
 use crate::ids::{EntryId, Slot};
+use crate::lazy_box::LazyBox;
 use crate::time::LogTime;
 
 /// See the module.
@@ -121,9 +122,9 @@ impl Eq for Maker {}
 pub(super) struct Hosted {
     machine: Option<Box<dyn StateMachine>>,
     /// By slot: a digest of all replies that were given.
-    sums: BTreeMap<Slot, u64>,
+    sums: LazyBox<BTreeMap<Slot, u64>>,
     digest: u64,
-    reply: Vec<u8>,
+    reply: LazyBox<Vec<u8>>,
 }
 
 impl Hosted {

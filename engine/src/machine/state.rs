@@ -69,11 +69,11 @@ pub struct State {
     /// So many tables the present pass of the scrub has gone through.
     scrubbed: usize,
     /// Where other threads read the keys, if any do.
-    lines: Option<LineWriter>,
+    lines: Option<Box<LineWriter>>,
     /// What those who wait have to know of the entries applied last.
     news: Vec<News>,
     notices: Vec<Notice>,
-    scratch: Vec<u8>,
+    scratch: LazyBox<Vec<u8>>,
 }
 
 /// What has happened to something that others may wait for.
@@ -128,7 +128,7 @@ impl State {
             lines: None,
             news: Vec::new(),
             notices: Vec::new(),
-            scratch: Vec::new(),
+            scratch: LazyBox::default(),
         }
     }
 
@@ -330,7 +330,7 @@ impl State {
 
     /// Has other threads read the keys from now on: up to `lines_max` of them, and short strings only.
     pub(crate) fn share(&mut self, id: EntryId, lines_max: usize) -> LineReader {
-        let lines = self.lines.insert(LineWriter::new(lines_max));
+        let lines = self.lines.insert(Box::new(LineWriter::new(lines_max)));
         let reader = lines.reader();
         self.kv.publish_all(id, lines);
         reader
@@ -371,7 +371,7 @@ impl State {
             Verdict::NoSession => request::refuse_unknown(answer),
             Verdict::New if self.answered.is_full(slot) => request::refuse_full(answer),
             Verdict::New => {
-                let mut given = core::mem::take(&mut self.scratch);
+                let mut given = core::mem::take(&mut *self.scratch);
                 given.clear();
                 self.execute(at, carried.fence, &inner, &mut AnswerSink::into(&mut given));
                 answer.whole(&given);
@@ -379,7 +379,7 @@ impl State {
                 // A transaction may have answered with megabytes.
                 given.clear();
                 given.shrink_to(SCRATCH_BYTES_MAX);
-                self.scratch = given;
+                *self.scratch = given;
             }
         }
     }
@@ -398,7 +398,7 @@ impl State {
         if self.brought.is_full(at.slot) {
             return request::refuse_full(answer);
         }
-        let mut given = core::mem::take(&mut self.scratch);
+        let mut given = core::mem::take(&mut *self.scratch);
         given.clear();
         self.execute(at, fence, command, &mut AnswerSink::into(&mut given));
         answer.whole(&given);
@@ -407,7 +407,7 @@ impl State {
         }
         given.clear();
         given.shrink_to(SCRATCH_BYTES_MAX);
-        self.scratch = given;
+        *self.scratch = given;
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are about keys")]
@@ -552,7 +552,7 @@ impl State {
 
     /// Executes staged writes; returns how many were refused, and why the first of them was.
     fn write_staged(&mut self, slot: Slot, writes: &[Staged]) -> Option<(usize, Vec<u8>)> {
-        let (mut refused, mut given) = (None, core::mem::take(&mut self.scratch));
+        let (mut refused, mut given) = (None, core::mem::take(&mut *self.scratch));
         for write in writes {
             given.clear();
             let moment = Moment { time: write.time };
@@ -561,7 +561,7 @@ impl State {
                 refused.get_or_insert_with(|| (0, text.to_vec())).0 += 1;
             }
         }
-        self.scratch = given;
+        *self.scratch = given;
         refused
     }
 

@@ -10,6 +10,7 @@ use core::hash::{Hash, Hasher};
 use std::collections::VecDeque;
 
 use crate::ids::LogIndex;
+use crate::lazy_box::LazyBox;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -17,9 +18,9 @@ pub(crate) struct Effects {
     /// Up to here nothing is known.
     unknown: LogIndex,
     /// Those behind that have changed no key, in their order.
-    idle: VecDeque<LogIndex>,
+    idle: LazyBox<VecDeque<LogIndex>>,
     /// Entry and position of the writes that changed nothing, in transactions that changed something.
-    idle_writes: VecDeque<(LogIndex, usize)>,
+    idle_writes: LazyBox<VecDeque<(LogIndex, usize)>>,
 }
 
 /// Equal logs have equal effects.

@@ -139,17 +139,19 @@ impl Cpu {
             return;
         };
         let mut frames = reader.frames(bytes);
-        let mut announced = 0;
+        let (mut announced, mut ahead) = (0, 0..0);
+        let mut upcoming = [Upcoming::default(); Engine::PREFETCH_LEN];
         loop {
             if announced == 0 {
                 self.end_full_batch();
-                let mut upcoming = [Upcoming::default(); Engine::PREFETCH_LEN];
                 let (frames_len, len) = frames.peek(&mut upcoming);
                 self.engine.prefetch(&upcoming[..len]);
+                ahead = Engine::LOG_PREFETCH_LEAD..len;
                 // A frame that began in the previous read is not announced.
                 announced = frames_len.max(1);
             }
             announced -= 1;
+            ahead.next().inspect(|at| self.engine.prefetch_log(upcoming[*at]));
             let Some(frame) = frames.next() else { break };
             let next = match frame {
                 Ok(frame) => self.handle_frame(conn, &frame),

@@ -3,6 +3,7 @@
 
 use super::fields::FieldTree;
 use super::{Deadlines, Item, SlotKeys};
+use crate::lazy_box::LazyBox;
 
 /// A slice is at least so many items, or this fraction of all: freeing outpaces any rate of writes and flushes.
 const SLICE_LEN_MIN: usize = 1024;
@@ -12,9 +13,9 @@ const HASHES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Garbage {
-    tables: Vec<SlotKeys>,
-    deadlines: Vec<Deadlines>,
-    hashes: Vec<FieldTree>,
+    tables: LazyBox<Vec<SlotKeys>>,
+    deadlines: LazyBox<Vec<Deadlines>>,
+    hashes: LazyBox<Vec<FieldTree>>,
     /// Keys, deadlines and fields.
     len: usize,
 }
@@ -24,7 +25,9 @@ impl Garbage {
     pub(super) fn of(tables: &mut [SlotKeys], deadlines: Deadlines) -> Self {
         let tables: Vec<SlotKeys> = tables.iter_mut().map(core::mem::take).filter(|table| table.len() > 0).collect();
         let len = deadlines.len() + tables.iter().map(SlotKeys::len).sum::<usize>();
-        let mut garbage = Self { tables, deadlines: vec![deadlines], hashes: Vec::new(), len };
+        let mut garbage = Self { len, ..Self::default() };
+        *garbage.tables = tables;
+        garbage.deadlines.push(deadlines);
         if len < 64 {
             garbage.free(len);
         }
