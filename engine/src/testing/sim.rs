@@ -26,6 +26,7 @@
 mod client;
 mod control;
 mod counts;
+mod coverage;
 mod cutovers;
 mod faults;
 mod guest;
@@ -77,6 +78,7 @@ use plan::{MS, Plan};
 use sink::Outlet;
 use watchers::Watcher;
 
+pub use coverage::sometimes;
 pub use cutovers::CUTOVER_SEEDS;
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
 pub use moves::MOVE_SEEDS;
@@ -120,61 +122,6 @@ pub struct Report {
     /// A digest of all events.
     pub trace: u64,
 }
-
-/// What a good number of seeds of each mode must have reached together.
-pub fn sometimes(mode: Mode) -> Vec<&'static str> {
-    let with_core = SOMETIMES_WITH_CORE.iter().filter(|_| mode == Mode::Core);
-    let without = SOMETIMES_WITHOUT_CORE.iter().filter(|_| mode == Mode::Static);
-    SOMETIMES.iter().chain(with_core).chain(without).copied().collect()
-}
-
-const SOMETIMES_WITH_CORE: [&str; 23] = [
-    "a byte flipped",
-    "a cache answered a read",
-    "a database had what the cluster has lost",
-    "a database refused whoever led before",
-    "a candidate asked for entries",
-    "a candidate asked whoever has the log to take over",
-    "a leader asked for a new epoch",
-    "a leader asked to count a learner",
-    "a leader was deposed",
-    "a loss was accepted with nobody left",
-    "a loss was accepted with somebody left",
-    "a member was dropped",
-    "a node joined",
-    "a node was to give up what it held",
-    "a replica copied the state of its leader",
-    "a replica gave up what was lost",
-    "a replica took over",
-    "a replica was found to be wrong",
-    "a run that lives was said to be over",
-    "a run was said to be over",
-    "a value was read that had waited for the database",
-    "another thread answered a read",
-    "the core had no answer",
-];
-
-const SOMETIMES_WITHOUT_CORE: [&str; 1] = ["a request found the group unavailable"];
-
-const SOMETIMES: [&str; 17] = [
-    "a follower answered a read",
-    "a lease, a repeated request or one that waits was asked for",
-    "a database has decided on a write",
-    "a follower restarted without memory",
-    "a leader restarted without memory",
-    "a learner copied a group",
-    "a message was lost",
-    "a node stood still longer than a lease",
-    "a read waited for its lease in vain",
-    "a reader of changes could not go on",
-    "a request found no quorum",
-    "a request found the log, the group or the waiting list full",
-    "a request found the memory full",
-    "a snapshot was installed",
-    "a write was accepted and not waited for",
-    "an outcome was unknown",
-    "five nodes",
-];
 
 /// Who decides which replicas lead and count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -713,25 +660,6 @@ impl Sim {
     fn true_time(&self, id: NodeId, at: Instant) -> u64 {
         let (rate, start) = self.plan.clocks[usize::from(id.0) - 1];
         scale(at.0.saturating_sub(start).min(u64::MAX >> 24), 1_000_000, 1_000_000 + rate) + 2
-    }
-
-    fn note(&mut self, what: &'static str) {
-        let lists = [
-            &SOMETIMES[..],
-            &SOMETIMES_WITH_CORE,
-            &SOMETIMES_WITHOUT_CORE,
-            &transactor::SOMETIMES,
-            &producer::SOMETIMES,
-            &quorums::SOMETIMES,
-            &pipelines::SOMETIMES,
-            &moves::SOMETIMES,
-            &cutovers::SOMETIMES,
-            &stops::SOMETIMES,
-            &wal::SOMETIMES,
-            &[node::BATCHED],
-        ];
-        debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
-        self.report.sometimes.insert(what);
     }
 
     fn note_refusal(&mut self, refusal: &Refusal) {
