@@ -58,6 +58,9 @@ enum System {
     Quorate { daemon: PathBuf, partitions: u32, has_tls: bool },
 }
 
+/// Enough to fill the replication backlog of Valkey.
+const WARM_UP_WRITES: u64 = 200_000;
+
 const FIGURES: [&str; 4] = ["SET/s", "GET/s", "SET p50 us", "bytes per key"];
 
 /// One figure of one system over all rounds.
@@ -152,8 +155,9 @@ impl Trial {
                 .with_context(|| format!("cannot read the result of redis-benchmark: {text}"))
         };
         let window = (self.clients, self.pipeline);
-        // Buffers and logs become resident before the keys are counted.
-        run("set", self.keys.min(1000), window, self.requests)?;
+        // Buffers and logs become resident before the keys are counted. Under a heavier load than the one that writes the keys,
+        // Valkey's replication buffers would grow, and keys that reuse their memory would not be counted.
+        write_keys(address, self.keys.min(1000), self.requests.min(WARM_UP_WRITES))?;
         let before = server.resident_bytes()?;
         load_keys(address, self.keys)?;
         let bytes_per_key = server.resident_bytes()?.saturating_sub(before) as f64 / self.keys as f64;
@@ -165,10 +169,15 @@ impl Trial {
 
 /// Sets every key that `redis-benchmark -r` can draw.
 pub(crate) fn load_keys(address: &str, keys: u64) -> Result<()> {
+    write_keys(address, keys, keys)
+}
+
+/// Makes `count` writes to that many `keys` in turn.
+fn write_keys(address: &str, keys: u64, count: u64) -> Result<()> {
     const BATCH_LEN: u64 = 512;
     let mut asker = Asker::connect(address, None, Duration::from_secs(30))?;
-    for batch in (0..keys.div_ceil(BATCH_LEN)).map(|batch| batch * BATCH_LEN..keys.min((batch + 1) * BATCH_LEN)) {
-        batch.clone().for_each(|number| asker.push(&[b"SET", format!("key:{number:012}").as_bytes(), VALUE]));
+    for batch in (0..count.div_ceil(BATCH_LEN)).map(|batch| batch * BATCH_LEN..count.min((batch + 1) * BATCH_LEN)) {
+        batch.clone().for_each(|number| asker.push(&[b"SET", format!("key:{:012}", number % keys).as_bytes(), VALUE]));
         for _ in batch {
             let reply = asker.receive()?;
             ensure!(matches!(&reply, Reply::Word(word) if word == "OK"), "SET was answered {reply:?}");
