@@ -2,7 +2,7 @@
 
 use super::Engine;
 use crate::group::ReadIndex;
-use crate::ids::{EntryId, GroupId};
+use crate::ids::{EntryId, GroupId, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::time::Instant;
@@ -29,7 +29,7 @@ impl Engine {
     pub(crate) fn read_at(
         &mut self,
         (group, index): (GroupId, ReadIndex),
-        command: &Command<'_>,
+        (slot, command): (Slot, &Command<'_>),
         answer: &mut Vec<u8>,
     ) -> Option<EntryId> {
         let position = self.position(group)?;
@@ -39,7 +39,7 @@ impl Engine {
         self.meter.record(position, || command.key);
         let mut id = None;
         AnswerSink::bounded(answer, self.shared.settings.answer_bytes_max, |answer| {
-            id = self.groups[position].read_at(index, command, answer);
+            id = self.groups[position].read_at(index, (slot, command), answer);
         });
         id
     }

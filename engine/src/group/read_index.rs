@@ -8,7 +8,7 @@
 //! Ongaro, "Consensus: Bridging Theory and Practice", section 6.4, with the lease of 6.4.1 in place of a heartbeat round.
 
 use super::{Group, Role, Shared};
-use crate::ids::{EntryId, Epoch, LogIndex};
+use crate::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::planted;
@@ -67,7 +67,7 @@ impl Group {
     pub(crate) fn read_at(
         &self,
         index: ReadIndex,
-        command: &Command<'_>,
+        (slot, command): (Slot, &Command<'_>),
         answer: &mut AnswerSink<'_>,
     ) -> Option<EntryId> {
         let is_own = self.leads() && self.promise <= index.epoch && self.replica.applied.index >= index.commit;
@@ -76,7 +76,7 @@ impl Group {
         let is_expired =
             || state.has_overdue_keys(time) && command.read_keys().any(|key| state.overdue_key(key, time).is_some());
         ((is_own || self.shares(index)) && !is_expired()).then(|| {
-            state.read(time, command, answer);
+            state.read_in(slot, time, command, answer);
             self.replica.applied
         })
     }

@@ -192,7 +192,7 @@ impl<'a> Command<'a> {
             time: self.time,
         };
         let mut bytes = [0; HEAD_BYTES];
-        rkyv::api::high::to_bytes_in::<_, rkyv::rancor::Failure>(&head, rkyv::ser::writer::Buffer::from(&mut bytes))
+        rkyv::api::serialize_using::<_, rkyv::rancor::Failure>(&head, &mut rkyv::ser::writer::Buffer::from(&mut bytes))
             .expect("the buffer has the size of the archived head");
         bytes
     }

@@ -375,7 +375,13 @@ impl Kv {
 
     #[inline]
     pub(crate) fn item(&self, key: &[u8]) -> Option<&Item> {
-        self.table(slot_of(key)).get(digest_of_key(key), key)
+        self.item_in(slot_of(key), key)
+    }
+
+    #[inline]
+    pub(super) fn item_in(&self, slot: Slot, key: &[u8]) -> Option<&Item> {
+        debug_assert_eq!(slot, slot_of(key), "the host computed another slot");
+        self.table(slot).get(digest_of_key(key), key)
     }
 
     /// Returns the item of `key` to be changed; [`Kv::settle`] must follow.

@@ -35,6 +35,7 @@ use super::snapshot::{Coverage, Damaged};
 use super::source::{self, Brought, Turn};
 use super::staged::{self, Staged};
 use super::stored::Stored;
+use super::strings;
 use super::table::{AnyTable, Changed, Table};
 use crate::ids::{EntryId, Slot};
 use crate::lazy_box::LazyBox;
@@ -563,6 +564,16 @@ impl State {
         }
         *self.scratch = given;
         refused
+    }
+
+    /// As [`State::read`], for a command whose keys are in `slot`.
+    #[inline]
+    pub(crate) fn read_in(&self, slot: Slot, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if command.op == Op::Get {
+            strings::get_in(&self.kv, slot, command, answer);
+        } else {
+            self.read(time, command, answer);
+        }
     }
 
     /// Answers a read from the applied state.

@@ -93,6 +93,12 @@ pub(super) fn get(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     answer_text(kv.item(command.key), answer);
 }
 
+/// As [`get`], for a key in `slot`.
+#[inline]
+pub(super) fn get_in(kv: &Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer_text(kv.item_in(slot, command.key), answer);
+}
+
 pub(super) fn get_many(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     answer.array(items(command.value).count());
     for key in items(command.value) {

@@ -147,7 +147,7 @@ impl<O: Copy> Router<O> {
         }
         let task = Task::new(group, slot, &queue.bytes[queue.start..queue.start + len]);
         answer.clear();
-        let read = match index.and_then(|index| engine.read_at((group, index), &task.command, answer)) {
+        let read = match index.and_then(|index| engine.read_at((group, index), (slot, &task.command), answer)) {
             Some(id) => Read::Answered(origin, group, id),
             None if may_route => {
                 queue.forwarded = self.read_indexes.record_forwarded(self.table.group_of(slot));

@@ -46,7 +46,14 @@ impl Catalog {
     #[inline]
     pub(crate) fn resolve(&'static self, args: Args<'_>) -> Result<&'static CommandSpec, Reject> {
         let name = args.first().expect("an empty request is not looked up");
-        if let Some(spec) = table::find(name).and_then(|command| table::resolve_in(command, args).ok()) {
+        let frequent = match name {
+            b"GET" | b"get" => Some(CommandId::Get.spec()),
+            b"SET" | b"set" => Some(CommandId::Set.spec()),
+            _ => None,
+        };
+        if let Some(spec) =
+            frequent.or_else(|| table::find(name)).and_then(|command| table::resolve_in(command, args).ok())
+        {
             return Ok(spec);
         }
         // Explaining an unknown name is slow, so it comes last.

@@ -253,7 +253,12 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
     }
 
     fn length(&mut self, kind: u8, len: usize) {
-        self.header(kind, i64::try_from(len).expect("a length in memory fits 63 bits"));
+        // Most are short, and a line of a fixed size is appended without a call.
+        match u8::try_from(len) {
+            Ok(len @ 0..10) => self.out.extend_from_slice(&[kind, b'0' + len, b'\r', b'\n']),
+            Ok(len @ 10..100) => self.out.extend_from_slice(&[kind, b'0' + len / 10, b'0' + len % 10, b'\r', b'\n']),
+            _ => self.header(kind, i64::try_from(len).expect("a length in memory fits 63 bits")),
+        }
     }
 
     /// Writes `kind`, the number and the end of line in one append.

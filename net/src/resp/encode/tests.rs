@@ -15,6 +15,13 @@ fn pair(v2: &str, v3: &str) -> (String, String) {
 }
 
 #[test]
+fn lengths_of_one_to_three_digits_are_decimal() {
+    for len in 0..300 {
+        assert_eq!(encoded(Protocol::V2, |e| e.array(len)), format!("*{len}|"));
+    }
+}
+
+#[test]
 fn what_both_versions_share_is_the_same() {
     assert_eq!(both(|e| e.ok()), pair("+OK|", "+OK|"));
     assert_eq!(both(|e| e.integer(i64::MIN)), pair(":-9223372036854775808|", ":-9223372036854775808|"));
