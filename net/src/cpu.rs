@@ -127,6 +127,7 @@ pub(crate) struct Cpu {
     /// When to look again at what can wait a little.
     chores_at: Instant,
     busy_time: BusyTime,
+    has_answered_query: bool,
     wal: saving::Wal,
 }
 
@@ -164,6 +165,7 @@ impl Cpu {
             spare: Vec::new(),
             chores_at: Instant(0),
             busy_time: BusyTime::default(),
+            has_answered_query: false,
             wal: saving::Wal::None,
         }
     }
@@ -246,6 +248,11 @@ impl Cpu {
     /// Whether only a request or two wait for other replicas. With more, other processes have work for the processor.
     pub(crate) fn awaits_lone_ack(&self) -> bool {
         (1..=2).contains(&self.engine.waiter_count())
+    }
+
+    /// Whether a read index query was answered since the last call.
+    pub(crate) fn take_has_answered_query(&mut self) -> bool {
+        core::mem::take(&mut self.has_answered_query)
     }
 
     /// Returns when the last turn ended.

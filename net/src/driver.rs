@@ -4,7 +4,7 @@
 //! away (`sched_yield`) whatever the policy, unless an acknowledgement is imminent ([`ACK_SPIN`]): where several processes share
 //! a processor, spinning on keeps the very process from running that would bring the next message. The policies differ
 //! in when the thread goes to sleep: `spin` never, `park` at once, `adaptive` when nothing has happened for
-//! [`AWAKE_FOR`], or somebody else has work for its processor ([`AWAY_MAX`]).
+//! [`AWAKE_FOR`], or somebody else has work for its processor ([`AWAY_MAX`], [`CONTENDED_FOR`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,6 +26,10 @@ const AWAKE_FOR: Duration = Duration::from_millis(1);
 /// is put behind all who have work, for a whole slice each time; who sleeps comes first when it wakes (`yield_task_fair` of Linux
 /// 6.18).
 const AWAY_MAX: Duration = Duration::from_micros(200);
+/// For so long after a yield has taken [`CONTENDED_AWAY`], `adaptive` sleeps at once when it has answered a read index query. The
+/// node that asked has a batch of reads to work through, and may need this processor for them.
+const CONTENDED_FOR: Duration = Duration::from_secs(1);
+const CONTENDED_AWAY: Duration = Duration::from_micros(100);
 /// How long a leader with a lone write in flight keeps its processor. That is about what a follower on another processor of the machine
 /// takes to answer. If a process that shares this one got it meanwhile, the answer would wait for all of that one's turn.
 const ACK_SPIN: Duration = Duration::from_micros(12);
@@ -41,6 +45,9 @@ pub(crate) struct Driver {
     poll: Poll,
     /// What is known of the turns in a row in which nothing happened; `None` after one with work.
     idle: Option<Idle>,
+    contended_until: Instant,
+    /// Whether the last turn with work answered a read index query.
+    has_answered_query: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -54,7 +61,7 @@ struct Idle {
 
 impl Driver {
     pub(crate) fn new(cpu: Cpu, transport: AnyTransport, bell: Arc<Bell>, shared: Arc<Shared>, poll: Poll) -> Self {
-        Self { cpu, transport, bell, shared, poll, idle: None }
+        Self { cpu, transport, bell, shared, poll, idle: None, contended_until: Instant(0), has_answered_query: false }
     }
 
     pub(crate) fn cpu_mut(&mut self) -> &mut Cpu {
@@ -93,6 +100,10 @@ impl Driver {
         let expects_ack = |idle: Idle| idle.until.since(idle.since) < ACK_SPIN && self.cpu.awaits_lone_ack();
         if wait == Wait::No && self.idle.is_some_and(|idle| !expects_ack(idle)) {
             std::thread::yield_now();
+            let now = clock::now();
+            if now.since(self.cpu.now()) > CONTENDED_AWAY {
+                self.contended_until = now.saturating_add(CONTENDED_FOR);
+            }
         }
         let mut began = self.cpu.now();
         let stats = self.transport.turn(&mut self.cpu, wait);
@@ -101,6 +112,9 @@ impl Driver {
             self.bell.doorbell.cancel_park();
         }
         let has_worked = self.cpu.end_turn(stats.events > 0);
+        if has_worked {
+            self.has_answered_query = self.cpu.take_has_answered_query();
+        }
         // The turn after one with work sends its output.
         if has_worked || self.idle.is_none() {
             self.cpu.add_busy_time(began);
@@ -120,7 +134,11 @@ impl Driver {
             Poll::Spin => false,
             Poll::Park => true,
             // One that was woken for nothing sleeps again at once.
-            Poll::Adaptive => idle.until.since(idle.since) >= AWAKE_FOR || idle.away > AWAY_MAX,
+            Poll::Adaptive => {
+                idle.until.since(idle.since) >= AWAKE_FOR
+                    || idle.away > AWAY_MAX
+                    || (self.has_answered_query && idle.until < self.contended_until)
+            }
         };
         if !is_sleepy {
             return Wait::No;

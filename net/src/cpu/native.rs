@@ -316,7 +316,10 @@ impl Cpu {
         } else if Router::<Origin>::is_message(&request.command) {
             let Front { router, outbox, backlog, now, .. } = &mut self.front;
             match (router.receive(&mut self.engine, *now, &request.command), outbox.buffer(conn)) {
-                (Some(reply), Ok(buffer)) => encode_message(buffer.as_vec(), group, &reply),
+                (Some(reply), Ok(buffer)) => {
+                    encode_message(buffer.as_vec(), group, &reply);
+                    self.has_answered_query = true;
+                }
                 _ => backlog.retry_reads(),
             }
         } else {
