@@ -312,13 +312,13 @@ fn what_the_driving_thread_is_refused_is_told_by_the_next_turn() {
     for tag in 0..5 {
         driver.submit(tag, set(b"k", b"v")).unwrap();
     }
-    let mut refused = Vec::new();
-    assert!(driver.turn(|completion| {
-        assert!(matches!(completion.result, Err(RequestError::Refused(Refusal::Overload { .. }))));
-        refused.push(completion.tag);
+    let (mut refused, mut done) = (Vec::new(), 0);
+    // A quick follower lets the accepted writes commit in the same turn.
+    assert!(driver.turn(|completion| match completion.result {
+        Err(RequestError::Refused(Refusal::Overload { .. })) => refused.push(completion.tag),
+        result => done += u32::from(result.is_ok()),
     }));
     assert_eq!(refused, [2, 3, 4]);
-    let mut done = 0;
     while driver.in_flight() > 0 {
         driver.turn(|completion| done += u32::from(completion.result.is_ok()));
     }
