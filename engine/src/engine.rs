@@ -19,6 +19,7 @@
 //! Waiters, bytes of values and the log are limited for all groups together ([`crate::config::Config`]); full is a
 //! refusal. When the log is full, the oldest applied segment of any group goes.
 
+mod alarms;
 mod content;
 mod cutover;
 mod deferred;
@@ -32,8 +33,7 @@ pub(crate) mod recorder;
 mod saving;
 mod versions;
 
-use core::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 
 use crate::cache::Cache;
 use crate::config::{GroupConfig, Settings};
@@ -56,6 +56,7 @@ use crate::time::Instant;
 use crate::waiting::earlier;
 use crate::wheel::Wheel;
 
+use alarms::Alarms;
 use cutover::Retired;
 use deferred::Deferred;
 use load::Meter;
@@ -123,9 +124,7 @@ pub struct Engine {
     positions: ByGroup<Option<usize>>,
     retired: BTreeMap<GroupId, Retired>,
     dirty: Vec<usize>,
-    /// When a group wants to be looked at. A group can be here more than once; `alarms` has its earliest.
-    queue: BinaryHeap<Reverse<(Instant, usize)>>,
-    alarms: Vec<Option<Instant>>,
+    alarms: Alarms,
     /// By position: the last entry whose key was prefetched.
     prefetched: Vec<LogIndex>,
     /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
@@ -216,8 +215,7 @@ impl Engine {
             positions,
             retired: BTreeMap::new(),
             dirty: Vec::with_capacity(groups.len()),
-            queue: BinaryHeap::with_capacity(2 * groups.len()),
-            alarms: vec![None; groups.len()],
+            alarms: Alarms::new(groups.len()),
             prefetched: vec![LogIndex(0); groups.len()],
             may_be_stuck: vec![true; groups.len()],
             deferred: None,
@@ -307,7 +305,7 @@ impl Engine {
         self.shared.notices.begin_turn(self.dirty.len());
         self.reschedule_applying(now);
         self.prefetch_committed();
-        if self.queue.peek().is_some_and(|Reverse((at, _))| *at <= now) {
+        if self.alarms.next_at().is_some_and(|at| at <= now) {
             self.ring_due(now);
         }
         while let Some(timer) = self.shared.timers.take_due(now) {
@@ -346,7 +344,7 @@ impl Engine {
     /// stays awake for a while after it has had work to do need not do so for that.
     #[must_use]
     pub fn wakes_at(&self) -> (Option<Instant>, Option<Instant>) {
-        let of_groups = self.queue.peek().map(|&Reverse((at, _))| at);
+        let of_groups = self.alarms.next_at();
         let of_links = self.shared.links.next_due();
         let alarm_at = earlier(earlier(of_groups, of_links), self.shared.timers.next_at());
         (alarm_at, earlier(alarm_at, self.scrub.at))
@@ -596,21 +594,13 @@ impl Engine {
     #[inline(never)]
     fn ring_due(&mut self, now: Instant) {
         loop {
-            let (mut due, mut len) = ([0; Self::PREFETCH_LEN], 0);
-            while len < due.len()
-                && let Some(&Reverse((at, position))) = self.queue.peek()
-                && at <= now
-            {
-                self.queue.pop();
-                if self.alarms[position].take_if(|set| *set == at).is_some() {
-                    due[len] = position;
-                    len += 1;
-                }
-            }
+            let mut due = [0; Self::PREFETCH_LEN];
+            let len =
+                due.iter_mut().map_while(|slot| self.alarms.take_due(now).map(|position| *slot = position)).count();
             if len == 0 {
                 return;
             }
-            self.prefetch_groups(&due[..len]);
+            self.prefetch_groups(due[..len].iter().copied());
             for &position in &due[..len] {
                 while self.groups[position].on_alarm(&mut self.shared, now).is_err() && self.release_oldest() {}
                 self.mark_dirty(position);
@@ -699,14 +689,8 @@ impl Engine {
         }
     }
 
-    /// Sees to it that the group is looked at when it wants to be. An alarm that is set stays, even if it turns out to
-    /// be too early: setting a new one with every write would cost more than looking once too often.
     fn set_alarm(&mut self, position: usize) {
-        let set = self.alarms[position];
-        let Some(at) = self.groups[position].next_alarm(&self.shared.settings, set) else { return };
-        if set.is_none_or(|set| at < set) {
-            self.alarms[position] = Some(at);
-            self.queue.push(Reverse((at, position)));
-        }
+        let wanted = self.groups[position].next_alarm(&self.shared.settings, self.alarms.queued(position));
+        self.alarms.set(position, wanted);
     }
 }

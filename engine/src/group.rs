@@ -585,7 +585,7 @@ impl Group {
 
     // ---- queries ----
 
-    /// Returns when time next asks for something. What asks for nothing before `set` may be left out.
+    /// Returns when time next asks for something. If that is not before `set`, it may be a lower bound.
     pub(crate) fn next_alarm(&self, settings: &Settings, set: Option<Instant>) -> Option<Instant> {
         let alarm = match &self.role {
             Role::Leader(leader) => {

@@ -17,6 +17,7 @@ pub mod entry;
 pub mod feature;
 mod group;
 pub mod ids;
+mod inline_queue;
 mod lazy_box;
 mod links;
 pub mod log;

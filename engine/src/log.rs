@@ -25,6 +25,7 @@
 //! One owner. What readers on other threads see is described in [`reader`].
 
 use core::hash::{Hash, Hasher};
+use core::sync::atomic::{AtomicBool, Ordering};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -78,6 +79,8 @@ pub struct Log {
     bytes: usize,
     pages: Pages,
     published: Arc<Published>,
+    /// Whether a reader was ever created. Until then, `published` is spared the commit index, which costs a cache miss.
+    has_reader: AtomicBool,
 }
 
 /// What the leader gives an entry besides its body and its place.
@@ -115,6 +118,7 @@ impl Log {
             bytes: 0,
             pages: Pages::new(),
             published: Arc::new(Published::new(base.index)),
+            has_reader: AtomicBool::new(false),
         }
     }
 
@@ -310,13 +314,18 @@ impl Log {
         assert!(commit >= self.published_last, "L3: publish {commit} after {}", self.published_last);
         if commit > self.published_last {
             self.published_last = commit;
-            self.published.set_commit(commit);
+            if *self.has_reader.get_mut() {
+                self.published.set_commit(commit);
+            }
         }
     }
 
     /// Returns a reader for another thread, beginning at `next`.
     #[must_use]
     pub fn reader(&self, pool: &Pool, next: LogIndex) -> LogReader {
+        // Relaxed: only `publish` loads it, under an exclusive borrow.
+        self.has_reader.store(true, Ordering::Relaxed);
+        self.published.set_commit(self.published_last);
         LogReader::new(pool.reader(), Arc::clone(&self.published), next)
     }
 
@@ -454,6 +463,12 @@ impl Log {
         (through, page.offset(pool, through.next()) - page.offset(pool, first))
     }
 
+    /// Whether the entry at `index` is in the last page.
+    #[inline]
+    pub(crate) fn is_in_last_page(&self, index: LogIndex) -> bool {
+        self.pages.last().is_some_and(|page| (page.first()..=self.last.index).contains(&index))
+    }
+
     /// Returns the bytes of the entries `first ..= last` if they are in the log and in one page.
     ///
     /// Cost: O(1) in the last page.
@@ -495,7 +510,6 @@ impl Log {
     /// Loads about the last entry.
     #[inline]
     pub(crate) fn prefetch_last(&self, pool: &Pool) {
-        self.published.prefetch();
         self.pages.last().inspect(|page| page.last_words(pool).into_iter().for_each(touch));
     }
 
@@ -573,6 +587,7 @@ impl Hash for Log {
             bytes,
             pages,
             published: _,
+            has_reader: _,
         } = self;
         (owner, base, last, published_last, bytes, pages).hash(state);
     }

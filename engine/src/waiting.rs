@@ -21,6 +21,7 @@ use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::ids::LogIndex;
+use crate::inline_queue::InlineQueue;
 use crate::output::Token;
 use crate::time::Instant;
 use crate::wheel::TimerId;
@@ -78,7 +79,7 @@ pub struct AckWaiter {
 /// See the module.
 #[derive(Debug, Default)]
 pub struct WaitingList {
-    writes: VecDeque<WriteWaiter>,
+    writes: InlineQueue<WriteWaiter>,
     /// Those of them that are answered when they are coherent.
     coherent: VecDeque<LogIndex>,
     reads: VecDeque<ReadWaiter>,
@@ -152,10 +153,10 @@ impl WaitingList {
         self.writes.pop_front().map(|waiter| waiter.token)
     }
 
-    /// Loads the first waiting write.
+    /// Loads what completing the first write touches.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        crate::sync::hardware::touch_front(&self.writes);
+        self.writes.prefetch();
     }
 
     /// Takes the first write whose deadline has come.
@@ -165,8 +166,9 @@ impl WaitingList {
     }
 
     /// Takes all writes, in order.
-    pub(crate) fn take_writes(&mut self) -> VecDeque<WriteWaiter> {
-        core::mem::take(&mut self.writes)
+    pub(crate) fn take_writes(&mut self) -> impl Iterator<Item = WriteWaiter> + use<> {
+        let mut writes = core::mem::take(&mut self.writes);
+        core::iter::from_fn(move || writes.pop_front())
     }
 
     /// Parks a read, whose command lies in a buffer that [`Self::copy`] has returned.
@@ -280,8 +282,16 @@ impl WaitingList {
         let writes = self.writes.front().map(|waiter| waiter.deadline);
         let reads = self.reads.front().map(|read| read.deadline);
         let renewals = self.renewals.front().map(|renewal| renewal.deadline);
-        earlier(earlier(writes, reads), renewals)
+        earliest([writes, reads, renewals])
     }
+}
+
+/// Returns the earliest of some instants, without branches. The end of time counts as none.
+#[inline(always)]
+pub(crate) fn earliest(instants: impl IntoIterator<Item = Option<Instant>>) -> Option<Instant> {
+    let never = Instant(u64::MAX);
+    let first = instants.into_iter().fold(never, |first, at| first.min(at.unwrap_or(never)));
+    (first < never).then_some(first)
 }
 
 /// Returns the earlier of two points in time, if there is one.

@@ -36,7 +36,7 @@ const ACK_SPIN: Duration = Duration::from_micros(12);
 /// How much longer a node may take to stop while its database catches up.
 const SINK_GRACE: Duration = Duration::from_secs(15);
 
-/// See the module.
+/// Runs one [`Cpu`] on its transport.
 pub(crate) struct Driver {
     cpu: Cpu,
     transport: AnyTransport,

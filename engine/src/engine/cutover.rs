@@ -163,7 +163,7 @@ impl Engine {
             None => self.groups.push(group),
         }
         let len = self.groups.len();
-        self.alarms.resize(len, None);
+        self.alarms.grow(len);
         self.may_be_stuck.resize(len, true);
         self.prefetched.resize(len, LogIndex(0));
         self.prefetched[position] = LogIndex(0);

@@ -43,7 +43,6 @@ impl Engine {
             positions: _,
             retired: _,
             dirty,
-            queue,
             alarms,
             scrub: _,
             garbage: _,
@@ -82,7 +81,6 @@ impl Engine {
         assert!(outputs.is_empty(), "outputs are taken before the next input");
         (me, waiter_count, parked_count, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms)
             .hash(hasher);
-        queue.clone().into_sorted_vec().hash(hasher);
         for group in groups {
             group.hash(hasher);
             group.visit_entries(pool, |entry| entry.raw().hash(hasher));

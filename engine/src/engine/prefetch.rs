@@ -26,12 +26,6 @@ pub struct Upcoming {
 }
 
 impl Upcoming {
-    /// An input that leaves the log alone.
-    #[must_use]
-    pub fn visit(group: GroupId) -> Self {
-        Self { group, appends: false, commit: LogIndex(0) }
-    }
-
     /// A write, or an append with this commit index.
     #[must_use]
     pub fn append(group: GroupId, commit: LogIndex) -> Self {
@@ -81,23 +75,18 @@ impl Engine {
 
     /// Loads what the read indexes of up to [`Engine::PREFETCH_LEN`] groups depend on.
     pub(crate) fn prefetch_leaders(&self, groups: impl Iterator<Item = GroupId> + Clone) {
-        if self.has_many_groups() {
-            self.load_groups(groups.filter_map(|group| self.position(group)));
-        }
+        self.prefetch_groups(groups.filter_map(|group| self.position(group)));
     }
 
-    /// Loads up to [`Engine::PREFETCH_LEN`] groups, by position.
-    pub(super) fn prefetch_groups(&self, positions: &[usize]) {
-        if self.has_many_groups() {
-            self.load_groups(positions.iter().copied());
-        }
-    }
-
+    /// Loads up to [`Engine::PREFETCH_LEN`] groups, by position, unless all stay cached.
     #[inline(always)]
-    fn load_groups(&self, positions: impl Iterator<Item = usize> + Clone) {
+    pub(super) fn prefetch_groups(&self, positions: impl Iterator<Item = usize> + Clone) {
+        if !self.has_many_groups() {
+            return;
+        }
         for position in positions.clone() {
             self.groups[position].prefetch_fields();
-            touch(&self.alarms[position]);
+            self.alarms.prefetch(position);
             touch(&self.prefetched[position]);
         }
         positions.clone().for_each(|position| self.groups[position].prefetch_role());
@@ -111,17 +100,14 @@ impl Engine {
         let len = batch.iter_mut().zip(known).map(|(slot, input)| *slot = input).count();
         let (batch, pool) = (&batch[..len], &self.shared.pool);
         let groups = || batch.iter().map(|(position, input)| (&self.groups[*position], input));
-        let has_many_groups = self.has_many_groups();
-        if has_many_groups {
-            self.load_groups(batch.iter().map(|(position, _)| *position));
-        }
+        self.prefetch_groups(batch.iter().map(|(position, _)| *position));
         for (group, input) in groups() {
             if !(input.appends && self.deferred.is_some()) {
                 group.prefetch_unapplied(pool, input.commit);
             }
         }
-        if has_many_groups {
-            groups().for_each(|(group, _)| group.prefetch_windows());
+        if self.has_many_groups() {
+            groups().filter(|(_, input)| !input.appends).for_each(|(group, _)| group.prefetch_queues());
         }
         upcoming.iter().take(Self::LOG_PREFETCH_LEAD).for_each(|input| self.prefetch_log(*input));
         // A follower applies at the end of a turn, and its keys are loaded then.

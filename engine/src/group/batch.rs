@@ -19,7 +19,7 @@ use crate::time::{Instant, nanos};
 use crate::wheel::TimerId;
 
 /// A batch of this age leaves with the group's next turn.
-const RIPE_AFTER: Duration = Duration::from_millis(20);
+const RIPE_AFTER: Duration = Duration::from_millis(30);
 /// It gets a turn within this time, at a multiple of [`DUE_STEP`] so that the groups of a CPU share one.
 const DUE_WITHIN: Duration = Duration::from_millis(40);
 const DUE_STEP: Duration = Duration::from_millis(2);
@@ -32,12 +32,13 @@ fn due_after(began: Instant) -> Instant {
     Instant(latest - latest % nanos(DUE_STEP))
 }
 
-/// See the module.
+/// The entries that the spare followers have not been sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Batch {
     began: Instant,
     /// The entry before its first one.
     after: LogIndex,
+    bytes: usize,
     hedge: Option<TimerId>,
 }
 
@@ -51,6 +52,12 @@ impl Hash for Batch {
 impl Batch {
     pub(super) fn due(&self) -> Instant {
         due_after(self.began)
+    }
+
+    /// Counts an entry that was appended.
+    #[inline]
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
     }
 }
 
@@ -106,15 +113,15 @@ impl Leading<'_> {
     fn renew_batch(&mut self, shared: &mut Shared, now: Instant, may_batch: bool) -> bool {
         let (began, mut hedge) = self.leader.batch.map_or((now, None), |batch| (batch.began, batch.hedge));
         let may_batch = may_batch && now.since(began) < RIPE_AFTER && self.needs_only_a_quorum(shared);
-        let after = may_batch.then(|| self.batch_start(shared)).flatten();
-        if after.is_some() && self.replica.commit < self.replica.log.last() {
+        let extent = may_batch.then(|| self.batch_extent(shared)).flatten();
+        if extent.is_some() && self.replica.commit < self.replica.log.last() {
             let timer = Timer::Hedge(self.config.group);
             hedge.get_or_insert_with(|| shared.timers.arm(now.saturating_add(HEDGE_AFTER), timer));
         } else if let Some(timer) = hedge.take() {
             shared.timers.cancel(timer);
         }
-        self.leader.batch = after.map(|after| Batch { began, after, hedge });
-        after.is_some()
+        self.leader.batch = extent.map(|(after, bytes)| Batch { began, after, bytes, hedge });
+        extent.is_some()
     }
 
     /// Returns when to announce a commit index that no append has carried. The next batch may, if the group is likely to have one.
@@ -122,7 +129,7 @@ impl Leading<'_> {
     pub(super) fn schedule_notice(&self, shared: &mut Shared, now: Instant, has_readers: bool) -> Instant {
         let untold_fits = || {
             let told = self.leader.peers.iter().map(|peer| peer.told_commit).min();
-            told.is_some_and(|told| self.fits_batch(shared, told))
+            told.is_some_and(|told| self.batch_bytes(shared, told).is_some())
         };
         let may_batch = shared.batching.is_active(now) && !has_readers && self.needs_only_a_quorum(shared);
         if may_batch && untold_fits() { due_after(now) } else { shared.notices.schedule(now) }
@@ -131,7 +138,8 @@ impl Leading<'_> {
     /// Whether nothing waits for the spare followers, and the others can commit.
     fn needs_only_a_quorum(&self, shared: &Shared) -> bool {
         let (leader, write_quorum) = (&*self.leader, self.config.write_quorum);
-        let commits = |peer: &&Peer| !peer.is_spare && peer.streamed().is_some() && !shared.busy.contains(&peer.node);
+        // Which follower is spare differs from group to group, so a branch on it would be mispredicted.
+        let commits = |peer: &&Peer| (peer.streamed().is_some() && !shared.busy.contains(&peer.node)) & !peer.is_spare;
         // With a quorum of one, a batch would be the only copy of acknowledged writes. A disk takes longer than the hedge.
         (2..self.config.members.len()).contains(&write_quorum)
             && !shared.is_sync
@@ -146,18 +154,22 @@ impl Leading<'_> {
             && shared.quorums.timer.sent_by(self.config.group).is_none()
     }
 
-    /// Returns the last entry that all spare followers were sent, if others follow it that fit into a batch.
-    fn batch_start(&self, shared: &Shared) -> Option<LogIndex> {
+    /// Returns the last entry that all spare followers were sent and the bytes that follow it, if those make one batch.
+    fn batch_extent(&self, shared: &Shared) -> Option<(LogIndex, usize)> {
         let after = self.leader.peers.iter().filter(|peer| peer.is_spare).filter_map(Peer::streamed).min()?;
-        self.fits_batch(shared, after).then_some(after)
+        Some((after, self.batch_bytes(shared, after)?))
     }
 
-    /// Whether there are entries after this one, and all of them make one batch.
-    fn fits_batch(&self, shared: &Shared, after: LogIndex) -> bool {
-        let (log, bytes_max) = (&self.replica.log, shared.pool.size().segment_bytes as usize / 4);
-        (log.base().index..log.last()).contains(&after) && {
-            let (through, bytes) = log.piece(&shared.pool, after.next()..=log.last(), bytes_max);
-            through == log.last() && bytes <= bytes_max
+    /// Returns the bytes of the entries after this one, if there are any and all of them make one batch.
+    #[inline]
+    fn batch_bytes(&self, shared: &Shared, after: LogIndex) -> Option<usize> {
+        let log = &self.replica.log;
+        if !log.is_in_last_page(after.next()) {
+            return None;
         }
+        let measure = || log.piece(&shared.pool, after.next()..=log.last(), usize::MAX).1;
+        let bytes = self.leader.batch.filter(|batch| batch.after == after).map_or_else(measure, |batch| batch.bytes);
+        debug_assert_eq!(bytes, measure(), "a batch counts every entry");
+        (bytes <= shared.pool.size().segment_bytes as usize / 4).then_some(bytes)
     }
 }

@@ -77,7 +77,7 @@ impl Leader {
         peer.is_voter_present() && !links.is_silent(peer.node) && has_echoed()
     }
 
-    /// Returns when it next has to listen; nothing if that is certainly not before `set`.
+    /// Returns when it next has to listen; only a lower bound if that is not before `set`.
     pub(super) fn next_listening(
         &self,
         config: &GroupConfig,
@@ -92,7 +92,7 @@ impl Leader {
             Hearing::Heard => {
                 let since = self.waits_since()?;
                 if set.is_some_and(|set| set <= since.saturating_add(third)) {
-                    return None;
+                    return Some(since.saturating_add(third));
                 }
                 // Its own clock is one of those counted, so any instant does that is not before the others.
                 Some(since.max(self.confirmed(config, Instant(u64::MAX))).saturating_add(third))

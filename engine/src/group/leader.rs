@@ -29,7 +29,7 @@ use crate::replication::founding::{Founding, Verdict, view_quorum};
 use crate::replication::progress::{Peer, Progress, SnapshotSend, Tally};
 use crate::replication::quorum::nth_largest;
 use crate::time::{Instant, LogTime, nanos};
-use crate::waiting::{WaitingList, earlier};
+use crate::waiting::{WaitingList, earlier, earliest};
 
 use super::admission::RETRY_AFTER;
 use super::batch::Batch;
@@ -384,13 +384,19 @@ impl Leader {
         let due = replica.state.next_deadline().filter(|_| !is_expiring);
         let expiry = due.and_then(|at| earlier(self.instant_of(at), self.next_tick(replica)));
         let expiry = expiry.map(|at| at.max(self.expire_from));
-        let probe = self.peers.iter().filter_map(|peer| peer.answers_by(settings.probe_after)).min();
-        let waiting = earlier(self.waiting.next_deadline(), earlier(self.found_at, self.ask_at));
-        let waiting = earlier(waiting, self.next_listening(config, replica, settings, set));
-        let waiting = earlier(waiting, earlier(self.lines.next_alarm(), self.spread.next_alarm()));
-        let waiting = earlier(waiting, self.quorums.next_alarm(settings));
-        let sending = earlier(self.notice_due, self.batch.as_ref().map(Batch::due));
-        earlier(earlier(waiting, expiry), earlier(sending, probe))
+        earliest([
+            expiry,
+            earliest(self.peers.iter().map(|peer| peer.answers_by(settings.probe_after))),
+            self.waiting.next_deadline(),
+            self.found_at,
+            self.ask_at,
+            self.next_listening(config, replica, settings, set),
+            self.lines.next_alarm(),
+            self.spread.next_alarm(),
+            self.quorums.next_alarm(settings),
+            self.notice_due,
+            self.batch.as_ref().map(Batch::due),
+        ])
     }
 }
 

@@ -33,6 +33,14 @@ impl Group {
     pub(crate) fn prefetch_peers(&self) {
         if let Role::Leader(leader) = &self.role {
             touch_all(&leader.peers[..]);
+        }
+    }
+
+    /// Loads what an acknowledgement takes from the leader's queues.
+    #[inline(always)]
+    pub(crate) fn prefetch_queues(&self) {
+        if let Role::Leader(leader) = &self.role {
+            leader.peers.iter().for_each(Peer::prefetch);
             leader.uncommitted.prefetch();
             leader.waiting.prefetch();
         }
@@ -41,10 +49,9 @@ impl Group {
     /// Loads the last entry, if `commit` applies it.
     #[inline(always)]
     pub(crate) fn prefetch_unapplied(&self, pool: &Pool, commit: LogIndex) {
-        let Replica { log, applied, notes, .. } = &self.replica;
+        let Replica { log, applied, .. } = &self.replica;
         if commit > applied.index {
             log.prefetch_last(pool);
-            notes.prefetch(applied.index.next());
         }
     }
 
@@ -56,14 +63,6 @@ impl Group {
     #[inline(always)]
     pub(crate) fn has_unapplied(&self) -> bool {
         self.replica.applied.index < self.replica.commit
-    }
-
-    #[inline(always)]
-    pub(crate) fn prefetch_windows(&self) {
-        if let Role::Leader(leader) = &self.role {
-            let is_sent_to = |peer: &&Peer| !peer.is_spare || leader.batch.is_none();
-            leader.peers.iter().filter(is_sent_to).for_each(Peer::prefetch);
-        }
     }
 
     #[cfg(feature = "embed")]

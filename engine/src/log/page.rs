@@ -27,12 +27,15 @@ pub(super) struct Page {
     count: u32,
     /// Bytes of all entries, a multiple of `ENTRY_ALIGN`.
     used: u32,
+    /// The offset of the last entry, so that sending and applying it do not read the end of the page. A word of offsets is written
+    /// only when it has both.
+    last_offset: u32,
 }
 
 impl Page {
     /// Returns an empty page on `run` whose first entry will be `first`.
     pub(super) const fn new(run: Run, first: LogIndex) -> Self {
-        Self { run, first, count: 0, used: 0 }
+        Self { run, first, count: 0, used: 0, last_offset: 0 }
     }
 
     /// Returns how many segments a page needs to hold one entry of `len` bytes.
@@ -75,10 +78,11 @@ impl Page {
         debug_assert!(self.has_room(pool, len));
         let offset = self.used;
         let (word, shift) = self.offset_place(pool, self.count);
-        // The word's upper half is stale until its own entry comes; the lower half comes first and overwrites both.
-        let lower = if shift == 0 { 0 } else { pool.word(self.run, word) & u64::from(u32::MAX) };
-        pool.set_word(self.run, word, lower | u64::from(offset) << shift);
+        if shift > 0 {
+            pool.set_word(self.run, word, u64::from(self.last_offset) | u64::from(offset) << shift);
+        }
         self.count += 1;
+        self.last_offset = offset;
         self.used += u32::try_from(len).expect("a page is at most a little over 16 MiB");
         offset as usize
     }
@@ -86,7 +90,8 @@ impl Page {
     /// Forgets all entries behind `last`, which stays.
     pub(super) fn truncate(&mut self, pool: &Pool, last: LogIndex) {
         debug_assert!(last >= self.first && last <= self.last());
-        self.used = u32::try_from(self.offset(pool, last.next())).expect("it was a u32 before");
+        [self.last_offset, self.used] =
+            [last, last.next()].map(|index| u32::try_from(self.offset(pool, index)).expect("it was a u32 before"));
         self.count = u32::try_from(last.0 - self.first.0 + 1).expect("it only gets less");
     }
 
@@ -96,6 +101,9 @@ impl Page {
         let position = self.position(index);
         if position == self.count {
             return self.used_bytes();
+        }
+        if position + 1 == self.count {
+            return self.last_offset as usize;
         }
         let (word, shift) = self.offset_place(pool, position);
         #[expect(clippy::cast_possible_truncation, reason = "one half of the word")]
@@ -143,18 +151,18 @@ impl Page {
         LogIndex(fits - 1)
     }
 
-    /// Returns a word in each cache line of a small last entry and its offset, for prefetching.
+    /// Returns a word in each cache line of a small last entry, for prefetching.
     #[inline]
-    pub(super) fn last_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 5] {
-        let (end, (offsets, _)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
-        let [first, second, third, last] = [19, 13, 7, 1].map(|back| end.saturating_sub(back));
-        [first, second, third, last, offsets + 1].map(|word| pool.word_near(self.run, word))
+    pub(super) fn last_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 4] {
+        let (start, end) = (self.last_offset as usize / WORD_BYTES, self.used_bytes() / WORD_BYTES);
+        [0, 8, 16, 24].map(|ahead| pool.word_near(self.run, (start + ahead).min(end.saturating_sub(1))))
     }
 
-    /// The same for the next entry.
+    /// The same for the next entry and its offset.
     #[inline]
     pub(super) fn free_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 5] {
-        let (end, (offsets, _)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
+        let (end, (offsets, shift)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
+        let offsets = if shift > 0 { offsets } else { end };
         [end, end + 6, end + 12, end + 18, offsets].map(|word| pool.word_near(self.run, word))
     }
 
@@ -184,7 +192,7 @@ impl Page {
 /// Which entries lie together; where they do in the pool decides nothing.
 impl Hash for Page {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { run: Run { head: _, segments }, first, count, used } = self;
+        let Self { run: Run { head: _, segments }, first, count, used, last_offset: _ } = self;
         (segments, first, count, used).hash(state);
     }
 }

@@ -45,12 +45,6 @@ impl Published {
         }
     }
 
-    /// Loads the commit index.
-    #[inline]
-    pub(super) fn prefetch(&self) {
-        crate::sync::hardware::touch(&self.commit);
-    }
-
     /// Allows readers to read through `commit`. Owner only.
     pub(super) fn set_commit(&self, commit: LogIndex) {
         // Release: entries, links and pages given back before are visible with the index.

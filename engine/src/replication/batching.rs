@@ -17,7 +17,7 @@ const BUSY_FOR: Duration = Duration::from_millis(5);
 /// A follower that reads by read index needs every committed entry.
 const PAUSE_AFTER_READ: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// Whether the leaders of one CPU batch now.
 #[derive(Debug, Default)]
 pub(crate) struct Batching {
     /// `None` if it is off.

@@ -13,15 +13,16 @@
 //! given before says nothing about what has happened since.
 //!
 //! # Bounds
-//! 128 notes a replica. What is not noted any more, or not yet, is not compared.
+//! 133 notes a replica. What is not noted any more, or not yet, is not compared.
 
 use core::hash::{Hash, Hasher};
 
 use crate::config::MEMBERS_MAX;
 use crate::ids::{Incarnation, LogIndex};
-use crate::sync::hardware::touch;
 
 const NOTES: usize = 64;
+/// The notes of one cache line.
+const LINE: usize = 4;
 /// Of the indexes before the last [`NOTES`], every how many is noted.
 const STRIDE: u64 = 64;
 
@@ -40,14 +41,15 @@ pub(crate) struct Notes {
     /// Boxed, so that the fields of a group that every write touches lie close together.
     recent: Box<[Note; NOTES]>,
     spaced: Box<[Note; NOTES]>,
-    /// The last of each again: nearly every look-up is for one of these.
-    latest: [Note; 2],
+    /// The last ones, which move to `recent` together. Nearly every look-up is for one of these, or for `last_spaced`.
+    newest: [Note; LINE],
+    last_spaced: Note,
 }
 
 impl Default for Notes {
     fn default() -> Self {
         let empty = || Box::new([Note::default(); NOTES]);
-        Self { recent: empty(), spaced: empty(), latest: [Note::default(); 2] }
+        Self { recent: empty(), spaced: empty(), newest: [Note::default(); LINE], last_spaced: Note::default() }
     }
 }
 
@@ -59,23 +61,22 @@ impl Hash for Notes {
 impl Notes {
     #[inline]
     pub(crate) fn note(&mut self, applied: LogIndex, digest: u64) {
-        let note = Note { applied, digest };
-        (self.recent[place(applied.0)], self.latest[0]) = (note, note);
-        if applied.0.is_multiple_of(STRIDE) {
-            (self.spaced[place(applied.0 / STRIDE)], self.latest[1]) = (note, note);
+        let (note, at) = (Note { applied, digest }, place(applied.0));
+        self.newest[at % LINE] = note;
+        if at % LINE == LINE - 1 {
+            self.recent[at + 1 - LINE..=at].copy_from_slice(&self.newest);
         }
-    }
-
-    /// Loads the memory of the note at `applied`.
-    #[inline]
-    pub(crate) fn prefetch(&self, applied: LogIndex) {
-        touch(&self.recent[place(applied.0)]);
+        if applied.0.is_multiple_of(STRIDE) {
+            (self.spaced[place(applied.0 / STRIDE)], self.last_spaced) = (note, note);
+        }
     }
 
     /// Returns the digest at an index, if it is noted.
     pub(crate) fn at(&self, applied: LogIndex) -> Option<u64> {
-        let places = [&self.spaced[place(applied.0 / STRIDE)], &self.recent[place(applied.0)]];
-        let known = self.latest.iter().chain(places).find(|note| note.applied == applied)?;
+        let (at, spaced) = (place(applied.0), &self.spaced[place(applied.0 / STRIDE)]);
+        let known = [&self.newest[at % LINE], &self.last_spaced, &self.recent[at], spaced]
+            .into_iter()
+            .find(|note| note.applied == applied)?;
         (applied > LogIndex(0)).then_some(known.digest)
     }
 
@@ -247,8 +248,8 @@ mod tests {
         for index in 1..=1_000 {
             notes.note(LogIndex(index), index * 10);
         }
-        assert_eq!(notes.at(LogIndex(937)), Some(9_370));
-        assert_eq!(notes.at(LogIndex(936)), None);
+        assert!((936..=1_000).all(|index| notes.at(LogIndex(index)) == Some(index * 10)));
+        assert_eq!(notes.at(LogIndex(935)), None);
         assert_eq!(notes.at(LogIndex(64)), Some(640));
         assert_eq!((notes.at(LogIndex(0)), notes.at(LogIndex(1_001))), (None, None));
         let told = |applied, last| notes.to_tell(LogIndex(applied), LogIndex(last)).applied.0;

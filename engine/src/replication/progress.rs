@@ -15,9 +15,9 @@
 //! Times are on the leader's clock.
 
 use core::time::Duration;
-use std::collections::VecDeque;
 
 use crate::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::inline_queue::InlineQueue;
 use crate::machine::snapshot::SnapshotCursor;
 use crate::message::{Ack, StreamId};
 use crate::planted::{self, coherence, rule};
@@ -63,7 +63,7 @@ pub(crate) struct Peer {
     pub(crate) progress: Progress,
     /// Its state, beside the leader's.
     pub(crate) compared: Compared,
-    window: VecDeque<(LogIndex, usize)>,
+    window: InlineQueue<(LogIndex, usize)>,
     window_bytes: usize,
 }
 
@@ -161,7 +161,7 @@ impl Peer {
             heard: Instant(0),
             progress: Progress::Lost,
             compared: Compared::default(),
-            window: VecDeque::with_capacity(64),
+            window: InlineQueue::with_capacity(64),
             window_bytes: 0,
         }
     }
@@ -325,10 +325,6 @@ impl Peer {
         while let Some((_, bytes)) = self.window.pop_front_if(|(last, _)| *last <= matched) {
             self.window_bytes -= bytes;
         }
-        if self.window.is_empty() {
-            // Rewinds the ring, so that a lightly used group stays on one cache line of it.
-            self.window.clear();
-        }
     }
 
     pub(crate) fn clear_window(&mut self) {
@@ -339,7 +335,7 @@ impl Peer {
     /// Loads the window.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        crate::sync::hardware::touch_front(&self.window);
+        self.window.prefetch();
     }
 
     /// Returns how many more bytes may be sent before an acknowledgement.

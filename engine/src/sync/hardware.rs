@@ -1,7 +1,5 @@
 //! Processor instructions that the standard library has no portable form of.
 
-use std::collections::VecDeque;
-
 const CACHE_LINE_BYTES: usize = 64;
 
 /// Starts loading the cache line at `address`, which may be any address. Does nothing except on x86-64 and AArch64.
@@ -50,12 +48,6 @@ pub(crate) fn touch_all<T: ?Sized>(value: &T) {
     let len = size_of_val(value);
     (0..len).step_by(CACHE_LINE_BYTES).for_each(|offset| touch_at(value, offset));
     touch_at(value, len.wrapping_sub(1));
-}
-
-/// Loads the front of a queue, or starts loading where its next element goes.
-#[inline(always)]
-pub(crate) fn touch_front<T>(queue: &VecDeque<T>) {
-    queue.front().map_or_else(|| prefetch(queue.as_slices().0.as_ptr()), touch);
 }
 
 /// Loads the byte of `value` at `offset`, if there is one. In assembly, because it may be padding or part of an atomic.

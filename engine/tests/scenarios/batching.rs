@@ -62,9 +62,9 @@ fn a_stream_of_writes_never_leaves_a_spare_follower_far_behind() {
     for _ in 0..100 {
         write(&mut cluster, b"1");
         lags.push(lag(&cluster, B) + lag(&cluster, C));
-        cluster.run_for(1);
+        cluster.run_for(2);
     }
-    assert_eq!(lags.iter().max(), Some(&20), "{lags:?}");
+    assert_eq!(lags.iter().max(), Some(&15), "the writes of 30 ms: {lags:?}");
     for _ in 0..10 {
         write(&mut cluster, &[0; 1200]);
         assert!(lag(&cluster, B) + lag(&cluster, C) <= 1, "two of these are more than a quarter of a segment");

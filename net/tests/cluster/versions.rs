@@ -142,10 +142,11 @@ fn a_node_without_a_replica_forwards() {
     cluster.node_mut(4).start();
     let mut client = until("the new node listens", || Resp::try_connect(&cluster.resp(4)));
     until("it reaches a replica", || (ask(&mut client, "VV SYNC") == "\"OK\"").then_some(()));
-    let vector = ask(&mut client, "VV.DELTA n 7 W COMMIT");
     // Until the node is connected to the leader, it forwards to any replica.
-    assert!(["[1,0,0", "[0,1,0", "[0,0,1"].iter().any(|start| vector.starts_with(start)), "{vector}");
-    wait_for(&mut client, "n", r#"["value","7","#);
+    until("it reaches the leader", || (ask(&mut client, "SET k v") == "\"OK\"").then_some(()));
+    let vector = ask(&mut client, "VV.DELTA n 7 W COMMIT");
+    assert!(vector.starts_with("[1,0,0"), "{vector}");
+    assert!(ask(&mut client, "VV.GET n").starts_with(r#"["value","7","#));
 }
 
 #[test]

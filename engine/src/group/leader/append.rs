@@ -1,12 +1,10 @@
 //! How a leader appends an entry, and reserves memory for it until it is applied.
 
-use std::collections::VecDeque;
-
 use crate::entry::EntryKind;
 use crate::group::{Leading, Shared};
 use crate::ids::{EntryId, Slot};
+use crate::inline_queue::InlineQueue;
 use crate::log::{EntryStamp, LogFull};
-use crate::sync::hardware::touch_front;
 use crate::time::Instant;
 
 /// What was appended and is not committed.
@@ -15,7 +13,7 @@ pub(in crate::group) struct Uncommitted {
     /// Bytes of the entries.
     pub(in crate::group) bytes: usize,
     /// How many bytes are reserved for each of them, in their order.
-    reserved: VecDeque<usize>,
+    reserved: InlineQueue<usize>,
 }
 
 impl Uncommitted {
@@ -30,9 +28,9 @@ impl Uncommitted {
         self.reserved.iter().sum()
     }
 
-    /// Loads the oldest reservation.
+    /// Loads what [`Uncommitted::take`] touches.
     pub(in crate::group) fn prefetch(&self) {
-        touch_front(&self.reserved);
+        self.reserved.prefetch();
     }
 
     /// Forgets the oldest entry, as it is applied; returns what was reserved for it.
@@ -66,8 +64,11 @@ impl Leading<'_> {
         let stamp = EntryStamp { epoch: self.epoch(), time, kind, slot };
         let id = self.replica.log.append(&mut shared.pool, stamp, body)?;
         self.leader.stamped = time;
-        let body_len = body.iter().map(|part| part.len()).sum();
-        self.leader.uncommitted.add(crate::entry::padded_len(body_len), growth);
+        let bytes = crate::entry::padded_len(body.iter().map(|part| part.len()).sum());
+        self.leader.uncommitted.add(bytes, growth);
+        if let Some(batch) = &mut self.leader.batch {
+            batch.add(bytes);
+        }
         shared.reserved_bytes += growth;
         Ok(id)
     }

@@ -217,7 +217,7 @@ impl Sim {
             Ask::Promote { .. } if !core.is_promoting && !self.is_healed => return,
             Ask::Promote { .. } => "a leader asked to count a learner",
             Ask::Renew { .. } => "a leader asked for a new epoch",
-            Ask::HandOver { .. } => "a candidate asked whoever has the log to take over",
+            Ask::HandOver { .. } => "a candidate asked the replica with the log to take over",
         };
         core.planner.note(from, group, ask);
         self.note(what);
@@ -261,7 +261,7 @@ impl Sim {
         core.detector.gone(run, now);
         let node = &self.nodes[&run.node];
         let lives = node.engine.is_some() && node.incarnation == run.incarnation;
-        self.note(if lives { "a run that lives was said to be over" } else { "a run was said to be over" });
+        self.note(if lives { "a live incarnation was declared dead" } else { "an incarnation was declared dead" });
     }
 
     // ---- what is told ----

@@ -86,7 +86,7 @@ impl Sim {
             }
             Fault::Pause => {
                 if length > crate::time::nanos(self.plan.config.read_lease) {
-                    self.note("a node stood still longer than a lease");
+                    self.note("a node paused for longer than a lease");
                 }
                 let node = self.nodes.get_mut(&id).expect("a node of the plan");
                 node.paused_until = node.paused_until.max(self.now + length);

@@ -69,7 +69,7 @@ impl Sim {
         core.operations += 1;
         let (number, decision) = (core.operations, Decision::AcceptLoss(losses));
         for has_left in has_left {
-            let (somebody, nobody) = ("a loss was accepted with somebody left", "a loss was accepted with nobody left");
+            let (somebody, nobody) = ("a loss was accepted with survivors", "a loss was accepted without survivors");
             self.note(if has_left { somebody } else { nobody });
         }
         self.decide(&Command::Operate { caller, number, decision });

@@ -125,7 +125,7 @@ impl Sim {
         let Some(outlet) = &mut self.outlet else { return };
         let answer = outlet.database.answer(ask);
         if answer == Answer::Fenced {
-            self.note("a database refused whoever led before");
+            self.note("a database fenced a former leader");
         }
         if let Some(back) = back {
             self.schedule(self.now + back, Event::SinkAnswer { run, group: ask.group, number: ask.number, answer });
