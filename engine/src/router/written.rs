@@ -6,7 +6,7 @@
 use hashbrown::HashTable;
 
 use crate::ids::{Epoch, GroupId, LogIndex};
-use crate::sync::hardware::touch;
+use crate::sync::hardware::touch_bucket;
 
 /// The tables of many connections do not fit the processor's cache, so this many writes are entered together.
 const RECENT_MAX: usize = 16;
@@ -50,11 +50,7 @@ impl Writes {
 
     #[inline(never)]
     fn enter_recent(&mut self) {
-        for (group, _) in &self.recent {
-            #[expect(clippy::cast_possible_truncation, reason = "the table uses the low bits")]
-            let index = hash_of(*group) as usize & (self.others.num_buckets() - 1);
-            self.others.get_bucket(index).inspect(|bucket| touch(&bucket.1));
-        }
+        self.recent.iter().for_each(|(group, _)| touch_bucket(&self.others, hash_of(*group)));
         for (group, written) in self.recent.drain(..) {
             let entry = self.others.entry(hash_of(group), |(of, _)| *of == group, |(of, _)| hash_of(*of));
             let (_, known) = entry.or_insert((group, written)).into_mut();

@@ -1,5 +1,7 @@
 //! Processor instructions that the standard library has no portable form of.
 
+use hashbrown::HashTable;
+
 const CACHE_LINE_BYTES: usize = 64;
 
 /// Starts loading the cache line at `address`, which may be any address. Does nothing except on x86-64 and AArch64.
@@ -48,6 +50,15 @@ pub(crate) fn touch_all<T: ?Sized>(value: &T) {
     let len = size_of_val(value);
     (0..len).step_by(CACHE_LINE_BYTES).for_each(|offset| touch_at(value, offset));
     touch_at(value, len.wrapping_sub(1));
+}
+
+/// Loads the bucket at which a look-up of `hash` starts, and its control byte. It is rarely vacant if the key is there, so the
+/// processor loads both at once.
+#[inline(always)]
+pub(crate) fn touch_bucket<T>(table: &HashTable<T>, hash: u64) {
+    #[expect(clippy::cast_possible_truncation, reason = "the table uses the low bits")]
+    let index = hash as usize & (table.num_buckets() - 1);
+    table.get_bucket(index).inspect(|bucket| touch(*bucket));
 }
 
 /// Loads the byte of `value` at `offset`, if there is one. In assembly, because it may be padding or part of an atomic.

@@ -12,7 +12,7 @@ use hashbrown::HashTable;
 
 use super::{Item, digest_of_key};
 use crate::machine::key::Key;
-use crate::sync::hardware::touch;
+use crate::sync::hardware::touch_bucket;
 
 pub(super) const HASHED_LEN_MAX: usize = 1024;
 
@@ -55,14 +55,11 @@ impl SlotKeys {
         }
     }
 
-    /// Loads the bucket at which a look-up of `hash` starts, and its control byte. It is rarely vacant if the key is there,
-    /// so the processor loads both at once.
+    /// Loads the bucket at which a look-up of `hash` starts.
     #[inline]
     pub(super) fn prefetch_bucket(&self, hash: u64) {
         if let Self::Hashed(table) = self {
-            #[expect(clippy::cast_possible_truncation, reason = "the table uses the low bits")]
-            let index = hash as usize & (table.num_buckets() - 1);
-            table.get_bucket(index).inspect(|bucket| touch(*bucket));
+            touch_bucket(table, hash);
         }
     }
 
