@@ -516,8 +516,11 @@ impl Log {
     /// Starts loading the memory of about the next entry.
     #[inline]
     pub(crate) fn prefetch_for_append(&self, pool: &Pool) {
-        let words = self.pages.last().into_iter().flat_map(|page| page.free_words(pool));
-        words.for_each(|word| prefetch_for_write(word));
+        if let Some(page) = self.pages.last() {
+            for word in page.free_words(pool) {
+                prefetch_for_write(word);
+            }
+        }
     }
 
     /// Makes room for the next entry, `id`, of `len` bytes and counts it in. Returns where its bytes go.

@@ -17,6 +17,9 @@ use crate::sync::pool::{Pool, Run};
 /// Bytes of a word.
 const WORD_BYTES: usize = 8;
 
+/// How many offsets a [`Page`] keeps in place.
+const RECENT: u32 = 8;
+
 /// The words of an entry are: checksum and length, epoch, ...
 const EPOCH_WORD: usize = 1;
 
@@ -27,15 +30,15 @@ pub(super) struct Page {
     count: u32,
     /// Bytes of all entries, a multiple of `ENTRY_ALIGN`.
     used: u32,
-    /// The offset of the last entry, so that sending and applying it do not read the end of the page. A word of offsets is written
-    /// only when it has both.
-    last_offset: u32,
+    /// The offsets of the last entries, by position modulo their number. They are written to the end of the page together: that is
+    /// another page of memory, and costs a miss in the cache and in the TLB.
+    recent: [u32; RECENT as usize],
 }
 
 impl Page {
     /// Returns an empty page on `run` whose first entry will be `first`.
     pub(super) const fn new(run: Run, first: LogIndex) -> Self {
-        Self { run, first, count: 0, used: 0, last_offset: 0 }
+        Self { run, first, count: 0, used: 0, recent: [0; RECENT as usize] }
     }
 
     /// Returns how many segments a page needs to hold one entry of `len` bytes.
@@ -77,12 +80,14 @@ impl Page {
     pub(super) fn add(&mut self, pool: &mut Pool, len: usize) -> usize {
         debug_assert!(self.has_room(pool, len));
         let offset = self.used;
-        let (word, shift) = self.offset_place(pool, self.count);
-        if shift > 0 {
-            pool.set_word(self.run, word, u64::from(self.last_offset) | u64::from(offset) << shift);
-        }
+        self.recent[(self.count % RECENT) as usize] = offset;
         self.count += 1;
-        self.last_offset = offset;
+        if self.count.is_multiple_of(RECENT) {
+            let (first, _) = self.offset_place(pool, self.count - RECENT);
+            for (before, [low, high]) in self.recent.as_chunks().0.iter().enumerate() {
+                pool.set_word(self.run, first - before, u64::from(*low) | u64::from(*high) << 32);
+            }
+        }
         self.used += u32::try_from(len).expect("a page is at most a little over 16 MiB");
         offset as usize
     }
@@ -90,25 +95,36 @@ impl Page {
     /// Forgets all entries behind `last`, which stays.
     pub(super) fn truncate(&mut self, pool: &Pool, last: LogIndex) {
         debug_assert!(last >= self.first && last <= self.last());
-        [self.last_offset, self.used] =
-            [last, last.next()].map(|index| u32::try_from(self.offset(pool, index)).expect("it was a u32 before"));
-        self.count = u32::try_from(last.0 - self.first.0 + 1).expect("it only gets less");
+        let (before, count) = (*self, self.position(last.next()));
+        for position in count.saturating_sub(RECENT)..count {
+            self.recent[(position % RECENT) as usize] = before.offset_at(pool, position);
+        }
+        (self.count, self.used) = (count, before.offset_at(pool, count));
     }
 
     /// Returns at which offset the entry at `index` begins; for the one behind the last, where it would.
     #[inline]
     pub(super) fn offset(&self, pool: &Pool, index: LogIndex) -> usize {
-        let position = self.position(index);
+        self.offset_at(pool, self.position(index)) as usize
+    }
+
+    #[inline]
+    fn offset_at(&self, pool: &Pool, position: u32) -> u32 {
         if position == self.count {
-            return self.used_bytes();
+            return self.used;
         }
-        if position + 1 == self.count {
-            return self.last_offset as usize;
+        if position + RECENT >= self.count {
+            return self.recent[(position % RECENT) as usize];
         }
         let (word, shift) = self.offset_place(pool, position);
         #[expect(clippy::cast_possible_truncation, reason = "one half of the word")]
         let offset = (pool.word(self.run, word) >> shift) as u32;
-        offset as usize
+        offset
+    }
+
+    #[inline]
+    fn last_offset(&self) -> usize {
+        self.recent[(self.count.wrapping_sub(1) % RECENT) as usize] as usize
     }
 
     /// Returns the bytes from the entry at `index` to the end of the last one.
@@ -154,15 +170,15 @@ impl Page {
     /// Returns a word in each cache line of a small last entry, for prefetching.
     #[inline]
     pub(super) fn last_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 4] {
-        let (start, end) = (self.last_offset as usize / WORD_BYTES, self.used_bytes() / WORD_BYTES);
+        let (start, end) = (self.last_offset() / WORD_BYTES, self.used_bytes() / WORD_BYTES);
         [0, 8, 16, 24].map(|ahead| pool.word_near(self.run, (start + ahead).min(end.saturating_sub(1))))
     }
 
-    /// The same for the next entry and its offset.
+    /// Returns a word in each cache line of the next entry, and that of its offset.
     #[inline]
     pub(super) fn free_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 5] {
-        let (end, (offsets, shift)) = (self.used_bytes() / WORD_BYTES, self.offset_place(pool, self.count));
-        let offsets = if shift > 0 { offsets } else { end };
+        let end = self.used_bytes() / WORD_BYTES;
+        let offsets = if self.count % RECENT == RECENT - 1 { self.offset_place(pool, self.count).0 } else { end };
         [end, end + 6, end + 12, end + 18, offsets].map(|word| pool.word_near(self.run, word))
     }
 
@@ -192,7 +208,7 @@ impl Page {
 /// Which entries lie together; where they do in the pool decides nothing.
 impl Hash for Page {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { run: Run { head: _, segments }, first, count, used, last_offset: _ } = self;
+        let Self { run: Run { head: _, segments }, first, count, used, recent: _ } = self;
         (segments, first, count, used).hash(state);
     }
 }
