@@ -4,7 +4,7 @@
 //! away (`sched_yield`) whatever the policy, unless an acknowledgement is imminent ([`ACK_SPIN`]): where several processes share
 //! a processor, spinning on keeps the very process from running that would bring the next message. The policies differ
 //! in when the thread goes to sleep: `spin` never, `park` at once, `adaptive` when nothing has happened for
-//! [`AWAKE_FOR`], or somebody else has work for its processor ([`AWAY_MAX`], [`CONTENDED_FOR`]).
+//! [`AWAKE_FOR`], or another thread has work for its processor ([`AWAY_MAX`], [`CONTENDED_FOR`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use quorate::cli::status::ask::Asker;
 
 use crate::nodes::{CORE_NODES, Nodes, VALUE};
-use crate::process::find_program;
+use crate::process::find_benchmark;
 use crate::report::Report;
 use crate::rounds::{Comparison, Row};
 
@@ -33,8 +33,7 @@ pub(crate) struct Trial {
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
-        let benchmark =
-            find_program("redis-benchmark").context("redis-benchmark is not installed; install redis-tools")?;
+        let benchmark = find_benchmark()?;
         // Without polling, busy time is processor time, and excludes the time that a node is preempted.
         let flags = "--set node.poll=park".to_owned();
         let nodes = Nodes::start_many(CORE_NODES, (harness, &self.comparison.daemon(harness)?), flags)?;

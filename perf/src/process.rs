@@ -194,6 +194,11 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
+/// Finds `redis-benchmark`.
+pub(crate) fn find_benchmark() -> Result<PathBuf> {
+    find_program("redis-benchmark").context("redis-benchmark is not installed; install redis-tools")
+}
+
 /// A folder that is removed when dropped.
 #[derive(Debug)]
 pub struct TempFolder {

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::nodes::{Nodes, VALUE};
 use crate::peers::ratios::Ratio;
 use crate::peers::redis;
-use crate::process::{Process, find_program};
+use crate::process::{Process, find_benchmark};
 use crate::quorum::find_daemon;
 use crate::report::Report;
 use crate::rounds::Valkey;
@@ -75,8 +75,7 @@ struct Outcome {
 
 impl Trial {
     pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
-        let benchmark =
-            find_program("redis-benchmark").context("redis-benchmark is not installed; install redis-tools")?;
+        let benchmark = find_benchmark()?;
         let mut systems: Vec<System> = self.valkey.find().into_iter().map(System::Valkey).collect();
         for index in 0..self.quorate.len().max(1) {
             let daemon = find_daemon(harness, self.quorate.get(index))?;

@@ -69,8 +69,8 @@ impl Sim {
         core.operations += 1;
         let (number, decision) = (core.operations, Decision::AcceptLoss(losses));
         for has_left in has_left {
-            let (somebody, nobody) = ("a loss was accepted with survivors", "a loss was accepted without survivors");
-            self.note(if has_left { somebody } else { nobody });
+            let (partial, total) = ("a loss was accepted with survivors", "a loss was accepted without survivors");
+            self.note(if has_left { partial } else { total });
         }
         self.decide(&Command::Operate { caller, number, decision });
     }
