@@ -34,7 +34,7 @@ mod written;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::machine::command::Op;
 use crate::output::Token;
 use crate::planted;
@@ -209,6 +209,16 @@ impl<O: Copy> Router<O> {
                 (!self.parked.insert(task.group, parked)).then_some(Action::Fail(failure))
             }
         }
+    }
+
+    /// Starts loading what routing a request for `slot` touches. Returns its group, and whether that is led on this node.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn prefetch(&self, slot: Slot) -> (GroupId, bool) {
+        let group = self.table.group_of(slot);
+        self.requests.lanes().prefetch(group);
+        (group, self.table.leader(group) == Some(self.node))
     }
 
     #[inline]

@@ -2,7 +2,8 @@
 //! the inputs of one turn are spread over all of them. Nothing here changes what the engine does.
 //!
 //! A host announces a batch of inputs, handles them, and ends the turn while they are cached: what is loaded a millisecond
-//! earlier is evicted by then.
+//! earlier is evicted by then. Spreading hints over the handling of earlier inputs is no faster, as a hint that misses the TLB
+//! stalls the processor too.
 
 use super::Engine;
 use crate::group::Group;
@@ -171,7 +172,11 @@ impl Engine {
         self.shared.used_bytes > CACHED_BYTES_MAX
     }
 
-    pub(super) fn has_many_groups(&self) -> bool {
+    /// Whether the state of the groups is too large to stay cached.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn has_many_groups(&self) -> bool {
         self.groups.len() > CACHED_GROUPS_MAX
     }
 }

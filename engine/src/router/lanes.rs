@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use crate::ids::{GroupId, NodeId};
 use crate::partition::ByGroup;
+use crate::sync::hardware::prefetch_all;
 use crate::time::Instant;
 
 /// The lanes of one CPU, indexed by group.
@@ -47,6 +48,12 @@ pub(super) struct Ticket {
 impl Lanes {
     pub(super) fn new(partition_count: u32) -> Self {
         Self(ByGroup::new(partition_count))
+    }
+
+    /// Starts loading a lane.
+    #[inline]
+    pub(super) fn prefetch(&self, group: GroupId) {
+        self.0.get(group).inspect(|lane| prefetch_all(*lane));
     }
 
     /// Whether no answer is awaited.

@@ -22,6 +22,16 @@ pub(crate) fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
+/// Starts loading every cache line of `value`.
+#[inline(always)]
+pub(crate) fn prefetch_all<T: ?Sized>(value: &T) {
+    let (start, len) = (core::ptr::from_ref(value).cast::<u8>(), size_of_val(value));
+    for line in 0..len.div_ceil(CACHE_LINE_BYTES) {
+        prefetch(start.wrapping_add(line * CACHE_LINE_BYTES));
+    }
+    prefetch(start.wrapping_add(len).wrapping_sub(1));
+}
+
 /// As [`prefetch`], and takes the line from other processors' caches.
 #[inline(always)]
 pub(crate) fn prefetch_for_write<T>(address: *const T) {

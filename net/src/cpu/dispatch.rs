@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_engine::engine::{Engine, Input, Upcoming};
-use quorate_engine::ids::{CpuId, Epoch, GroupId, LogIndex, NodeId};
+use quorate_engine::engine::{Engine, Input};
+use quorate_engine::ids::{CpuId, Epoch, GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::{Command, Op, resolve_absolute};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
@@ -158,9 +158,6 @@ impl Cpu {
             command = &self.scratch;
         }
         let request = Request { command, level, ..task.request(key) };
-        if let Origin::Resp { .. } = origin {
-            self.engine.prefetch(&[Upcoming::append(task.group, LogIndex(0))]);
-        }
         for output in self.engine.handle(self.front.now, Input::Request(request)) {
             self.front.perform(output);
         }

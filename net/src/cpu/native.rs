@@ -152,11 +152,12 @@ impl Cpu {
             }
             announced -= 1;
             ahead.next().inspect(|at| self.engine.prefetch_log(upcoming[*at]));
-            let Some(frame) = frames.next() else { break };
-            let next = match frame {
-                Ok(frame) => self.handle_frame(conn, &frame),
-                Err(error) => {
-                    self.refuse_bytes(conn, &error);
+            // By reference: a frame that is moved so soon after it was written stalls the processor.
+            let next = match &frames.next() {
+                None => break,
+                Some(Ok(frame)) => self.handle_frame(conn, frame),
+                Some(Err(error)) => {
+                    self.refuse_bytes(conn, error);
                     Next::Close
                 }
             };

@@ -11,6 +11,7 @@
 //! deadlock. A connection that lets `limits.output_max` of output pile up (subscribers can) is closed, and a longer reply is
 //! refused; see `budget`. Connections with long pipelines take turns; see `backlog`.
 
+mod lookahead;
 mod reads;
 mod submit;
 
@@ -46,6 +47,7 @@ use super::view::View;
 use super::{Cpu, coherence};
 use crate::context::key_counters::is_lookup;
 use crate::context::pubsub::Kind;
+use lookahead::Lookahead;
 use reads::QueuedReads;
 
 /// One connection.
@@ -359,7 +361,7 @@ impl Cpu {
 
     /// Handles the requests in `bytes`; returns how many bytes are done with.
     fn handle_requests(&mut self, conn: ConnId, parser: &mut Parser, bytes: &[u8]) -> usize {
-        let mut start = 0;
+        let (mut start, mut lookahead) = (0, Lookahead::default());
         loop {
             let Some(resp) = self.front.conns.resp_mut(conn) else { return bytes.len() };
             if !self.front.outbox.is_open(conn) {
@@ -375,6 +377,10 @@ impl Cpu {
             let Some(resp) = self.front.conns.resp_mut(conn) else { return bytes.len() };
             let trust = resp.session.as_ref().map_or(Trust::Unauthenticated, |session| session.trust());
             let rest = &bytes[start..];
+            if self.engine.has_many_groups() {
+                // An ordered connection stops after each request.
+                lookahead.advance(&mut self.engine, &self.front.router, rest, !resp.is_ordered);
+            }
             match parser.parse(rest, trust) {
                 Parsed::Complete { consumed } => {
                     let args = parser.args(rest);
