@@ -319,13 +319,15 @@ impl Engine {
             self.garbage.free_slice();
         }
         while let Some(position) = self.dirty.pop() {
-            self.groups[position].end_turn(&mut self.shared, now);
+            if !self.groups[position].try_end_steady_turn(&mut self.shared, now) {
+                self.groups[position].end_turn(&mut self.shared, now);
+                self.set_alarm(position);
+            }
             self.groups[position].take_garbage(&mut self.garbage);
             self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
             if let Some(offers) = self.offers.get_mut(position) {
                 offers.review(&self.shared, now, &self.groups[position]);
             }
-            self.set_alarm(position);
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
@@ -476,6 +478,7 @@ impl Engine {
         self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
         loop {
             match self.groups[position].submit(&mut self.shared, now, request) {
+                Ok(Submitted::Plain) => return self.mark_dirty_by(position, true),
                 Ok(Submitted::Taken) => return self.mark_dirty(position),
                 Ok(Submitted::LogFull) if self.release_oldest() => {}
                 Ok(Submitted::LogFull) => {
@@ -494,7 +497,7 @@ impl Engine {
             return;
         }
         self.prefetch_applied_by(position, &envelope.message);
-        self.mark_dirty(position);
+        self.mark_dirty_by(position, matches!(envelope.message, Message::Ack(_)));
         loop {
             match self.groups[position].handle_message(&mut self.shared, now, envelope) {
                 Ok(()) => return,
@@ -683,7 +686,13 @@ impl Engine {
     }
 
     fn mark_dirty(&mut self, position: usize) {
-        if self.groups[position].mark_dirty() {
+        self.mark_dirty_by(position, false);
+    }
+
+    /// See [`Group::mark_dirty`].
+    #[inline]
+    fn mark_dirty_by(&mut self, position: usize, is_plain: bool) {
+        if self.groups[position].mark_dirty(is_plain) {
             self.dirty.push(position);
             self.may_be_stuck[position] = true;
         }

@@ -182,6 +182,8 @@ pub struct Request<'a> {
 pub(crate) enum Submitted {
     /// The request is on its way, or was answered.
     Taken,
+    /// As `Taken`: a plain `SET` was appended, and nothing else.
+    Plain,
     /// Nothing happened: the log needs room first.
     LogFull,
 }
@@ -230,6 +232,8 @@ pub(crate) struct Group {
     left: LeftWrites,
     /// Whether it is on the list of groups with something to do at the end of the turn.
     is_dirty: bool,
+    /// See [`Leading::is_steady`]. Any other input ends it.
+    is_steady: bool,
     /// See [`Config::tells_agreed`](crate::config::Config::tells_agreed).
     tells_agreed: bool,
 }
@@ -274,6 +278,7 @@ impl Group {
             scrubbed: [LogIndex(0); 2],
             left: LeftWrites::default(),
             is_dirty: false,
+            is_steady: false,
             tells_agreed: settings.tells_agreed,
         }
     }
@@ -293,7 +298,10 @@ impl Group {
     ) -> Result<Submitted, Refusal> {
         self.refuse_if_stuck()?;
         if let Some(mut leading) = self.leading() {
-            return leading.submit(shared, now, request);
+            let submitted = leading.submit(shared, now, request);
+            // A refused request leaves the group clean, though it may have ended overdue keys first.
+            self.is_steady &= matches!(submitted, Ok(Submitted::Plain));
+            return submitted;
         }
         match &self.role {
             Role::Leader(_) | Role::Candidate(_) => {
@@ -523,6 +531,16 @@ impl Group {
         may_defer
     }
 
+    /// Ends the turn in place of [`Group::end_turn`], if the group is steady. Returns whether it did; its alarm then stands.
+    #[inline]
+    pub(crate) fn try_end_steady_turn(&mut self, shared: &mut Shared, now: Instant) -> bool {
+        let position = self.position;
+        self.is_steady =
+            self.is_steady && self.leading().is_some_and(|mut it| it.end_steady_turn(shared, now, position));
+        self.is_dirty &= !self.is_steady;
+        self.is_steady
+    }
+
     /// Does what was put off to the end of the turn: one append for each peer, one acknowledgement, applying.
     pub(crate) fn end_turn(&mut self, shared: &mut Shared, now: Instant) {
         self.is_dirty = false;
@@ -533,6 +551,7 @@ impl Group {
         }
         if let Some(mut leading) = self.leading() {
             leading.end_turn(shared, now, position);
+            self.is_steady = leading.is_steady();
             self.follow_own_fault(shared);
             if self.is_closing {
                 self.go_on_closing(shared, now);
@@ -614,7 +633,9 @@ impl Group {
     }
 
     /// Marks the group as having something to do at the end of the turn; returns whether it was unmarked.
-    pub(crate) fn mark_dirty(&mut self) -> bool {
+    /// `is_plain`: whether the input is a plain `SET` or an acknowledgement, which keep a group [steady](Leading::is_steady).
+    pub(crate) fn mark_dirty(&mut self, is_plain: bool) -> bool {
+        self.is_steady &= is_plain;
         !core::mem::replace(&mut self.is_dirty, true)
     }
 

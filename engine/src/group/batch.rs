@@ -111,17 +111,72 @@ impl Leading<'_> {
 
     #[inline(never)]
     fn renew_batch(&mut self, shared: &mut Shared, now: Instant, may_batch: bool) -> bool {
-        let (began, mut hedge) = self.leader.batch.map_or((now, None), |batch| (batch.began, batch.hedge));
+        let (began, hedge) = self.leader.batch.map_or((now, None), |batch| (batch.began, batch.hedge));
         let may_batch = may_batch && now.since(began) < RIPE_AFTER && self.needs_only_a_quorum(shared);
         let extent = may_batch.then(|| self.batch_extent(shared)).flatten();
-        if extent.is_some() && self.replica.commit < self.replica.log.last() {
-            let timer = Timer::Hedge(self.config.group);
-            hedge.get_or_insert_with(|| shared.timers.arm(now.saturating_add(HEDGE_AFTER), timer));
-        } else if let Some(timer) = hedge.take() {
-            shared.timers.cancel(timer);
-        }
+        let is_hedged = extent.is_some() && self.replica.commit < self.replica.log.last();
+        let hedge = self.review_hedge(shared, now, hedge, is_hedged);
         self.leader.batch = extent.map(|(after, bytes)| Batch { began, after, bytes, hedge });
         extent.is_some()
+    }
+
+    #[inline(always)]
+    fn review_hedge(
+        &self,
+        shared: &mut Shared,
+        now: Instant,
+        hedge: Option<TimerId>,
+        is_wanted: bool,
+    ) -> Option<TimerId> {
+        if is_wanted {
+            let timer = Timer::Hedge(self.config.group);
+            return hedge.or_else(|| Some(shared.timers.arm(now.saturating_add(HEDGE_AFTER), timer)));
+        }
+        hedge.map(|timer| shared.timers.cancel(timer));
+        None
+    }
+
+    /// Whether the group is *steady* after a whole turn: it has a batch, and nothing is under way. As long as only plain `SET`s and
+    /// acknowledgements follow, nothing is due before the batch or its hedge, and [`Leading::end_steady_turn`] is all that a turn needs.
+    #[inline]
+    pub(super) fn is_steady(&self) -> bool {
+        let leader = &*self.leader;
+        leader.batch.is_some()
+            && self.replica.commit == self.replica.log.last()
+            && leader.notice_due.is_some()
+            && leader.peers.iter().all(|peer| peer.streamed().is_some())
+            && !leader.waiting.has_reads()
+            && leader.lines.is_idle()
+            && self.replica.state.renewals().last() == 0
+    }
+
+    /// Ends the turn of a steady group, if its batch goes on. Returns whether it did.
+    #[inline]
+    pub(super) fn end_steady_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) -> bool {
+        let goes_on = |batch: &Batch| {
+            now.since(batch.began) < RIPE_AFTER
+                // A late acknowledgement, or a host that sends early, may have moved a spare follower on.
+                && self.batch_extent(shared) == Some((batch.after, batch.bytes))
+                && !self.leader.wants_lease
+                && matches!(self.leader.dispute, Dispute::None)
+                && shared.batching.is_active(now)
+                && shared.busy.is_empty()
+                && !shared.quorums.timer.is_active(now)
+        };
+        let Some(batch) = self.leader.batch.filter(goes_on) else { return false };
+        debug_assert!(self.needs_only_a_quorum(shared), "a steady group stays so");
+        let last = self.replica.log.last();
+        let is_waiting = self.replica.commit < last;
+        self.leader.batch = Some(Batch { hedge: self.review_hedge(shared, now, batch.hedge, is_waiting), ..batch });
+        self.leader.record_waiting(now, is_waiting);
+        if is_waiting {
+            for peer in 0..self.leader.peers.len() {
+                if !self.leader.peers[peer].is_spare {
+                    self.send_to(shared, now, position, peer, false);
+                }
+            }
+        }
+        true
     }
 
     /// Returns when to announce a commit index that no append has carried. The next batch may, if the group is likely to have one.

@@ -87,7 +87,7 @@ pub(super) struct Leader {
     pub(super) expire_from: Instant,
     pub(super) expiry: LazyBox<Expiry>,
     /// When peers that do not know the commit index yet must be told.
-    notice_due: Option<Instant>,
+    pub(super) notice_due: Option<Instant>,
     pub(super) batch: Option<Batch>,
     /// Whether the read lease is to be renewed at the end of the turn.
     pub(super) wants_lease: bool,
@@ -271,6 +271,12 @@ impl Leader {
     /// Returns since when there has been something to wait for without a break.
     pub(super) fn waits_since(&self) -> Option<Instant> {
         self.waits_since
+    }
+
+    /// Records whether there is something to wait for at the end of a turn.
+    #[inline]
+    pub(super) fn record_waiting(&mut self, now: Instant, is_waiting: bool) {
+        self.waits_since = self.waits_since.or(Some(now)).filter(|_| is_waiting);
     }
 
     /// Whether something has been waited for, and that without a lease, for as long as one lasts; not while members may be about to answer:
@@ -761,6 +767,6 @@ impl Leading<'_> {
             || self.leader.waiting.has_reads()
             || awaits_confirmation
             || self.check_quorum(shared).is_err();
-        self.leader.waits_since = self.leader.waits_since.or(Some(now)).filter(|_| is_waiting);
+        self.leader.record_waiting(now, is_waiting);
     }
 }

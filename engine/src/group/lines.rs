@@ -120,6 +120,11 @@ impl Empty for Lines {
 }
 
 impl Lines {
+    /// Whether no request waits, or has been called.
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiters.is_empty() && self.called.is_empty() && self.freed.is_empty()
+    }
+
     /// Returns how many wait, those who were called not included: they wait for their entries as all writes do.
     pub(super) fn len(&self) -> usize {
         self.waiters.len()

@@ -55,7 +55,7 @@ impl Leading<'_> {
         let growth = self.check_room(shared, request, &command)?;
         Ok(self
             .append_write(shared, now, request, (&[request.command], growth))
-            .map_or(Submitted::LogFull, |_| Submitted::Taken))
+            .map_or(Submitted::LogFull, |_| Submitted::Plain))
     }
 
     /// Submits a request that may need more than to be appended.

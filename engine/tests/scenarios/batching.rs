@@ -3,7 +3,7 @@
 use quorate_engine::config::Config;
 use quorate_engine::ids::{GroupId, LogIndex, NodeId};
 use quorate_engine::machine::answer::Answer;
-use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::testing::cluster::Cluster;
 
 const A: NodeId = NodeId(1);
@@ -84,14 +84,31 @@ fn a_large_write_is_not_batched_and_is_soon_applied_everywhere() {
 
 #[test]
 fn a_spare_follower_takes_over_from_one_that_stops_answering() {
+    // The first write of a batch gets a whole turn, and later ones a steady turn.
+    for batched in [0, 3] {
+        let mut cluster = three(2);
+        (0..batched).for_each(|_| write(&mut cluster, b"1"));
+        cluster.pause(B);
+        let delayed = cluster.set(b"x", b"1");
+        cluster.settle();
+        assert_eq!(cluster.end(delayed), None);
+        cluster.run_for(3);
+        cluster.assert_done(delayed);
+        write(&mut cluster, b"2");
+    }
+}
+
+#[test]
+fn a_key_that_expires_during_a_batch_does_not_wait_for_it() {
     let mut cluster = three(2);
-    cluster.pause(B);
-    let delayed = cluster.set(b"x", b"1");
+    (0..3).for_each(|_| write(&mut cluster, b"1"));
+    let expire = cluster.submit(Command { flags: Flags::TTL, time: 5_000_000, ..Command::new(Op::Expire, b"x") });
+    let other = cluster.set(b"y", b"1");
     cluster.settle();
-    assert_eq!(cluster.end(delayed), None);
-    cluster.run_for(3);
-    cluster.assert_done(delayed);
-    write(&mut cluster, b"2");
+    [expire, other].into_iter().for_each(|token| cluster.assert_done(token));
+    assert_eq!(cluster.engine(A).key_count(), 2);
+    cluster.run_for(10);
+    assert_eq!(cluster.engine(A).key_count(), 1);
 }
 
 #[test]
