@@ -32,6 +32,7 @@ mod reading;
 mod release;
 mod renewals;
 mod requests;
+mod retention;
 mod saving;
 mod sending;
 mod status;
@@ -531,16 +532,6 @@ impl Group {
         may_defer
     }
 
-    /// Ends the turn in place of [`Group::end_turn`], if the group is steady. Returns whether it did; its alarm then stands.
-    #[inline]
-    pub(crate) fn try_end_steady_turn(&mut self, shared: &mut Shared, now: Instant) -> bool {
-        let position = self.position;
-        self.is_steady =
-            self.is_steady && self.leading().is_some_and(|mut it| it.end_steady_turn(shared, now, position));
-        self.is_dirty &= !self.is_steady;
-        self.is_steady
-    }
-
     /// Does what was put off to the end of the turn: one append for each peer, one acknowledgement, applying.
     pub(crate) fn end_turn(&mut self, shared: &mut Shared, now: Instant) {
         self.is_dirty = false;
@@ -637,32 +628,6 @@ impl Group {
     pub(crate) fn mark_dirty(&mut self, is_plain: bool) -> bool {
         self.is_steady &= is_plain;
         !core::mem::replace(&mut self.is_dirty, true)
-    }
-
-    /// Whether its oldest segment can go.
-    pub(crate) fn can_release(&self) -> bool {
-        self.replica.log.can_release_oldest(self.releasable())
-            || self.installing().is_some_and(|copy| copy.log.can_release_oldest(copy.applied.index))
-    }
-
-    /// Gives up its oldest segment.
-    pub(crate) fn release_oldest(&mut self, pool: &mut Pool) {
-        if self.replica.log.release_oldest(pool, self.releasable()) > 0 {
-            return;
-        }
-        if let Role::Follower(follower) = &mut self.role {
-            follower.release_oldest(pool);
-        }
-    }
-
-    /// Whether its log is there, and could go as a whole.
-    pub(crate) fn is_all_applied(&self) -> bool {
-        self.replica.log.len_bytes() > 0 && self.replica.log.last() == self.releasable()
-    }
-
-    /// Gives up its log, all of which is applied.
-    pub(crate) fn release_all(&mut self, pool: &mut Pool) {
-        self.replica.log.release_all(pool);
     }
 
     fn installing(&self) -> Option<&Replica> {

@@ -66,6 +66,16 @@ impl Group {
         if let Role::Leader(leader) = &self.role { leader.batch.as_ref() } else { None }
     }
 
+    /// Ends the turn in place of [`Group::end_turn`], if the group is steady. Returns whether it did; its alarm then stands.
+    #[inline]
+    pub(crate) fn try_end_steady_turn(&mut self, shared: &mut Shared, now: Instant) -> bool {
+        let position = self.position;
+        self.is_steady =
+            self.is_steady && self.leading().is_some_and(|mut it| it.end_steady_turn(shared, now, position));
+        self.is_dirty &= !self.is_steady;
+        self.is_steady
+    }
+
     /// Returns the last entry that may leave the log.
     pub(super) fn releasable(&self) -> LogIndex {
         self.replica.releasable().min(self.batch().map_or(LogIndex(u64::MAX), |batch| batch.after))
@@ -132,7 +142,9 @@ impl Leading<'_> {
             let timer = Timer::Hedge(self.config.group);
             return hedge.or_else(|| Some(shared.timers.arm(now.saturating_add(HEDGE_AFTER), timer)));
         }
-        hedge.map(|timer| shared.timers.cancel(timer));
+        if let Some(timer) = hedge {
+            shared.timers.cancel(timer);
+        }
         None
     }
 
