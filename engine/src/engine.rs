@@ -26,6 +26,7 @@ mod deferred;
 #[cfg(feature = "testing")]
 mod inspection;
 mod load;
+mod positions;
 mod prefetch;
 mod quorums;
 mod read_index;
@@ -47,7 +48,6 @@ use crate::machine::kv::Garbage;
 use crate::machine::scrub::Scrubbed;
 use crate::message::{Envelope, Message};
 use crate::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
-use crate::partition::ByGroup;
 use crate::replication::batching::{BUSY_WAITERS, Batching};
 use crate::replication::notices::Notices;
 use crate::replication::pace::Pace;
@@ -62,6 +62,7 @@ use deferred::Deferred;
 use load::Meter;
 #[doc(hidden)]
 pub use load::{CpuLoad, GroupLoad, LoadSample};
+use positions::Positions;
 #[doc(hidden)]
 pub use prefetch::Upcoming;
 
@@ -120,19 +121,19 @@ pub enum LogReadError {
 pub struct Engine {
     shared: Shared,
     groups: Vec<Group>,
-    /// Position in `groups`; `None` for groups that live elsewhere or are retired.
-    positions: ByGroup<Option<usize>>,
+    positions: Positions,
     retired: BTreeMap<GroupId, Retired>,
     dirty: Vec<usize>,
     alarms: Alarms,
     /// By position: the last entry whose key was prefetched.
     prefetched: Vec<LogIndex>,
+    /// When the last turn ended, for prefetching.
+    turn_ended: Instant,
     /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
     may_be_stuck: Vec<bool>,
     deferred: Option<Deferred>,
     meter: Meter,
     scrub: Scrub,
-    garbage: Garbage,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
     cache: Option<Cache>,
     /// Groups that have ended a turn since they were asked for, if anybody asks.
@@ -175,10 +176,14 @@ impl Engine {
         let size = settings.pool_size(groups.len());
         let timers = Wheel::new(settings.timer_tick, settings.timer_lists.trailing_zeros(), Instant(0));
         let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
+        let mut batching = Batching::default();
         // A batch keeps a segment of the log in use.
-        let batches = groups.len() > prefetch::CACHED_GROUPS_MAX && size.segments as usize >= 4 * groups.len();
+        if groups.len() > prefetch::CACHED_GROUPS_MAX && size.segments as usize >= 4 * groups.len() {
+            batching.enable(BUSY_WAITERS);
+        }
         let shared = Shared {
-            batching: if batches { Batching::with_threshold(BUSY_WAITERS) } else { Batching::default() },
+            batching,
+            garbage: Garbage::default(),
             successors_from,
             pool: Pool::new(size),
             links: Links::new(&settings),
@@ -199,11 +204,10 @@ impl Engine {
             drained: None,
             is_disk_stalled: false,
         };
-        let mut positions: ByGroup<Option<usize>> = ByGroup::new(successors_from.0);
-        for (position, group) in groups.iter().enumerate() {
-            let place = positions.entry(group.group);
-            assert!(place.is_none(), "{:?} is listed twice", group.group);
-            *place = Some(position);
+        let mut positions = Positions::new(successors_from);
+        for (position, &GroupConfig { group, .. }) in groups.iter().enumerate() {
+            assert!(positions.get(group).is_none(), "{group:?} is listed twice");
+            positions.insert(group, position);
         }
         let groups = groups.into_iter().enumerate();
         let groups: Vec<Group> =
@@ -222,7 +226,7 @@ impl Engine {
             meter: Meter::new(groups.len()),
             groups,
             scrub: Scrub::default(),
-            garbage: Garbage::default(),
+            turn_ended: Instant(0),
             followed: None,
             turned: None,
             offers: Vec::new(),
@@ -277,7 +281,7 @@ impl Engine {
     pub fn flush(&mut self) -> Outputs<'_> {
         self.shared.outputs.recycle();
         for &position in &self.dirty {
-            self.groups[position].flush(&mut self.shared);
+            self.groups[position].flush_acks(&mut self.shared, false);
         }
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
@@ -305,7 +309,8 @@ impl Engine {
         self.shared.notices.begin_turn(self.dirty.len());
         self.reschedule_applying(now);
         self.prefetch_committed();
-        if self.alarms.next_at().is_some_and(|at| at <= now) {
+        self.turn_ended = now;
+        if self.next_alarm().is_some_and(|at| at <= now) {
             self.ring_due(now);
         }
         while let Some(timer) = self.shared.timers.take_due(now) {
@@ -315,15 +320,15 @@ impl Engine {
             self.ask_peers(now);
         }
         self.scrub(now);
-        if !self.garbage.is_empty() {
-            self.garbage.free_slice();
+        if !self.shared.garbage.is_empty() {
+            self.shared.garbage.free_slice();
         }
         while let Some(position) = self.dirty.pop() {
             if !self.groups[position].try_end_steady_turn(&mut self.shared, now) {
                 self.groups[position].end_turn(&mut self.shared, now);
+                self.groups[position].take_garbage(&mut self.shared.garbage);
                 self.set_alarm(position);
             }
-            self.groups[position].take_garbage(&mut self.garbage);
             self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
             if let Some(offers) = self.offers.get_mut(position) {
                 offers.review(&self.shared, now, &self.groups[position]);
@@ -346,7 +351,7 @@ impl Engine {
     /// stays awake for a while after it has had work to do need not do so for that.
     #[must_use]
     pub fn wakes_at(&self) -> (Option<Instant>, Option<Instant>) {
-        let of_groups = self.alarms.next_at();
+        let of_groups = self.next_alarm();
         let of_links = self.shared.links.next_due();
         let alarm_at = earlier(earlier(of_groups, of_links), self.shared.timers.next_at());
         (alarm_at, earlier(alarm_at, self.scrub.at))
@@ -356,7 +361,7 @@ impl Engine {
     #[must_use]
     pub fn has_work(&self) -> bool {
         !self.dirty.is_empty()
-            || !self.garbage.is_empty()
+            || !self.shared.garbage.is_empty()
             || !self.shared.outputs.is_empty()
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
@@ -383,7 +388,7 @@ impl Engine {
     /// the time of a notice.
     #[must_use]
     pub fn owes_notices(&self) -> bool {
-        self.groups.iter().any(Group::owes_notice)
+        self.shared.batching.holds_back() || self.groups.iter().any(Group::owes_notice)
     }
 
     /// Returns the groups that the core believes to be led from here, and that are not: their leader was deposed, or has had
@@ -447,7 +452,7 @@ impl Engine {
     // ---- private ----
 
     fn position(&self, group: GroupId) -> Option<usize> {
-        *self.positions.get(group)?
+        self.positions.get(group)
     }
 
     fn live_groups(&self) -> impl Iterator<Item = &Group> {
@@ -478,8 +483,7 @@ impl Engine {
         self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
         loop {
             match self.groups[position].submit(&mut self.shared, now, request) {
-                Ok(Submitted::Plain) => return self.mark_dirty_by(position, true),
-                Ok(Submitted::Taken) => return self.mark_dirty(position),
+                Ok(Submitted::Plain | Submitted::Taken) => return self.queue_turn(position),
                 Ok(Submitted::LogFull) if self.release_oldest() => {}
                 Ok(Submitted::LogFull) => {
                     let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
@@ -497,7 +501,7 @@ impl Engine {
             return;
         }
         self.prefetch_applied_by(position, &envelope.message);
-        self.mark_dirty_by(position, matches!(envelope.message, Message::Ack(_)));
+        self.queue_turn(position);
         loop {
             match self.groups[position].handle_message(&mut self.shared, now, envelope) {
                 Ok(()) => return,
@@ -573,7 +577,7 @@ impl Engine {
 
     #[inline(never)]
     fn handle_timer(&mut self, now: Instant, timer: Timer) {
-        let (Timer::Acks(group, _) | Timer::Line(group, _) | Timer::Chunk(group) | Timer::Hedge(group)) = timer;
+        let (Timer::Acks(group, _) | Timer::Line(group, _) | Timer::Chunk(group)) = timer;
         if let Some(position) = self.position(group) {
             self.groups[position].on_timer(&mut self.shared, now, timer);
             self.mark_dirty(position);
@@ -593,19 +597,33 @@ impl Engine {
         self.release_applied()
     }
 
-    /// Has the groups whose alarms are due do what the time asks for.
+    fn next_alarm(&self) -> Option<Instant> {
+        earlier(self.alarms.next_at(), self.shared.batching.next_at())
+    }
+
+    /// Has the groups whose alarms or batches are due do what the time asks for.
     #[inline(never)]
     fn ring_due(&mut self, now: Instant) {
+        self.visit_due(
+            |engine| engine.alarms.take_due(now),
+            |engine, at| {
+                while engine.groups[at].on_alarm(&mut engine.shared, now).is_err() && engine.release_oldest() {}
+            },
+        );
+        self.visit_due(|engine| engine.shared.batching.take_due(now), |engine, at| engine.groups[at].on_batch_due());
+    }
+
+    /// Visits the groups that `take` yields, and gives each a whole turn.
+    fn visit_due(&mut self, take: impl Fn(&mut Self) -> Option<usize>, visit: impl Fn(&mut Self, usize)) {
         loop {
             let mut due = [0; Self::PREFETCH_LEN];
-            let len =
-                due.iter_mut().map_while(|slot| self.alarms.take_due(now).map(|position| *slot = position)).count();
+            let len = due.iter_mut().map_while(|slot| take(self).map(|position| *slot = position)).count();
             if len == 0 {
                 return;
             }
             self.prefetch_groups(due[..len].iter().copied());
             for &position in &due[..len] {
-                while self.groups[position].on_alarm(&mut self.shared, now).is_err() && self.release_oldest() {}
+                visit(self, position);
                 self.mark_dirty(position);
             }
         }
@@ -685,14 +703,16 @@ impl Engine {
         true
     }
 
+    /// Gives a group a whole turn.
     fn mark_dirty(&mut self, position: usize) {
-        self.mark_dirty_by(position, false);
+        self.groups[position].end_steady();
+        self.queue_turn(position);
     }
 
-    /// See [`Group::mark_dirty`].
+    /// Gives a group a turn, after an input that has decided itself whether the group stays steady.
     #[inline]
-    fn mark_dirty_by(&mut self, position: usize, is_plain: bool) {
-        if self.groups[position].mark_dirty(is_plain) {
+    fn queue_turn(&mut self, position: usize) {
+        if self.groups[position].mark_dirty() {
             self.dirty.push(position);
             self.may_be_stuck[position] = true;
         }

@@ -36,6 +36,7 @@ mod retention;
 mod saving;
 mod sending;
 mod status;
+mod steady;
 mod versions;
 
 use crate::config::{GroupConfig, Settings};
@@ -43,6 +44,7 @@ use crate::control::record::News;
 use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use crate::links::Links;
 use crate::log::LogFull;
+use crate::machine::kv::Garbage;
 use crate::message::{Envelope, Message};
 use crate::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
 use crate::planted::{self, coherence, rule};
@@ -102,6 +104,7 @@ pub(crate) struct Shared {
     pub(crate) quorums: SharedQuorums,
     pub(crate) notices: crate::replication::notices::Notices,
     pub(crate) batching: Batching,
+    pub(crate) garbage: Garbage,
     /// Every group that the engine was created with has a lower id, and no successor has.
     pub(crate) successors_from: GroupId,
     /// Whether a leader counts its own copy only when the write-ahead log has it.
@@ -121,8 +124,6 @@ pub(crate) enum Timer {
     Line(GroupId, u64),
     /// The next chunk of a snapshot may leave.
     Chunk(GroupId),
-    /// Writes have been in flight for so long that the spare followers are sent them too.
-    Hedge(GroupId),
 }
 
 impl Shared {
@@ -189,54 +190,56 @@ pub(crate) enum Submitted {
     LogFull,
 }
 
-/// One group.
+/// One group. The order of the fields is that in which they are [loaded](prefetch).
 #[derive(Debug, Hash)]
-#[repr(align(64))]
+#[repr(C, align(64))]
 pub(crate) struct Group {
+    role: Role,
     config: GroupConfig,
     /// Where it stands among the groups of its CPU; owns the segments of its logs under this number.
     position: usize,
-    replica: Replica,
     /// The highest epoch promised.
     promise: Epoch,
     /// When the read leases that this replica has granted, to whichever leader, have run out on its own clock.
     granted_until: Instant,
-    /// Who may answer reads because it has said so as a leader.
-    readers: Readers,
     /// What the core has said last.
     news: LatestNews,
+    /// The loss generation of the last active leader whose log this one is known to hold as far as it is committed.
+    loss_gen: u64,
+    /// Whether the state of the replica is wrong.
+    diverged: Option<Box<Diverged>>,
+    /// See [`steady`].
+    steady_until: Instant,
+    /// Whether the last request was a plain `SET`. Kept only where batching is enabled.
+    was_request_plain: bool,
+    /// Whether it is on the list of groups with something to do at the end of the turn.
+    is_dirty: bool,
     /// Whether the leader drains for its pending change, which is a cutover or a handover.
     is_closing: bool,
+    /// Whether the news ask for something that was not done yet.
+    has_news: bool,
+    /// See [`Config::tells_agreed`](crate::config::Config::tells_agreed).
+    tells_agreed: bool,
+    tenure: Tenure,
+    replica: Replica,
+    /// Who may answer reads because it has said so as a leader.
+    readers: Readers,
+    /// Writes that were appended while it led, and that somebody waits for.
+    left: LeftWrites,
+    /// When the news are looked at again, because the log had no room, a handover was awaited, or they do not name its copy.
+    news_retry_at: Option<Instant>,
     handover: handover::Handover,
     /// The index behind which the group's log begins, if this replica was seeded from the group's sources or a backup.
     seeded_at: Option<LogIndex>,
-    /// Whether the news ask for something that was not done yet.
-    has_news: bool,
-    /// When it is looked at again, because the log had no room, a handover was awaited, or the news do not name its copy.
-    news_retry_at: Option<Instant>,
     /// The last epoch that this replica has begun to take over, or to lead: it never begins one twice.
     begun: Epoch,
-    /// The loss generation of the last active leader whose log this one is known to hold as far as it is committed.
-    loss_gen: u64,
     /// How many snapshots this run has begun to send. Each has a number of its own, whatever the epoch: the receiver of half
     /// a snapshot knows it by that and by who sends it, and may hear of nobody else before this run leads again.
     snapshot_count: u64,
-    role: Role,
-    tenure: Tenure,
-    /// Whether the state of the replica is wrong.
-    diverged: Option<Diverged>,
     /// What was applied when it last had a leader's state put in the place of one that was wrong.
     repaired: LogIndex,
     /// What was applied when the last scrub began that found nothing, and when the present one did.
     scrubbed: [LogIndex; 2],
-    /// Writes that were appended while it led, and that somebody waits for.
-    left: LeftWrites,
-    /// Whether it is on the list of groups with something to do at the end of the turn.
-    is_dirty: bool,
-    /// See [`Leading::is_steady`]. Any other input ends it.
-    is_steady: bool,
-    /// See [`Config::tells_agreed`](crate::config::Config::tells_agreed).
-    tells_agreed: bool,
 }
 
 #[derive(Debug, Hash)]
@@ -279,7 +282,8 @@ impl Group {
             scrubbed: [LogIndex(0); 2],
             left: LeftWrites::default(),
             is_dirty: false,
-            is_steady: false,
+            steady_until: Instant(0),
+            was_request_plain: false,
             tells_agreed: settings.tells_agreed,
         }
     }
@@ -298,10 +302,14 @@ impl Group {
         request: &Request<'_>,
     ) -> Result<Submitted, Refusal> {
         self.refuse_if_stuck()?;
+        let is_steady = self.is_steady(now);
         if let Some(mut leading) = self.leading() {
-            let submitted = leading.submit(shared, now, request);
-            // A refused request leaves the group clean, though it may have ended overdue keys first.
-            self.is_steady &= matches!(submitted, Ok(Submitted::Plain));
+            let submitted = leading.submit(shared, now, request, is_steady);
+            // Even a refused request may have ended overdue keys first.
+            self.was_request_plain = matches!(submitted, Ok(Submitted::Plain)) && shared.batching.is_enabled();
+            if !self.was_request_plain {
+                self.end_steady();
+            }
             return submitted;
         }
         match &self.role {
@@ -352,6 +360,9 @@ impl Group {
         envelope: &Envelope<'_>,
     ) -> Result<(), LogFull> {
         let Envelope { from, epoch, .. } = *envelope;
+        if !self.is_plain(envelope) {
+            self.end_steady();
+        }
         match &envelope.message {
             Message::Append(_) | Message::Chunk(_) if self.tenure == Tenure::Released => Ok(()),
             Message::Append(_) | Message::Chunk(_) => self.handle_from_leader(shared, now, envelope),
@@ -444,6 +455,7 @@ impl Group {
 
     /// Follows from now on, whatever it was before.
     fn step_down(&mut self, shared: &mut Shared, leader: Option<ReplicaId>) {
+        self.end_steady();
         match &mut self.role {
             Role::Leader(deposed) => {
                 shared.outputs.notify(Event::Deposed { group: self.config.group, epoch: self.config.epoch });
@@ -508,10 +520,11 @@ impl Group {
         epoch == self.promise && matches!(&self.role, Role::Follower(follower) if follower.leader() == Some(from))
     }
 
-    /// Sends what a peer waits for and what depends on nothing else: acknowledgements.
-    pub(crate) fn flush(&mut self, shared: &mut Shared) {
+    /// Sends the acknowledgement that a follower owes: if the leader waits for it, or in any case.
+    #[inline]
+    pub(crate) fn flush_acks(&mut self, shared: &mut Shared, is_all: bool) {
         if let Role::Follower(follower) = &mut self.role {
-            follower.flush_ack(shared, self.config.group, &self.replica, false);
+            follower.flush_ack(shared, self.config.group, &self.replica, is_all);
         }
     }
 
@@ -542,18 +555,16 @@ impl Group {
         }
         if let Some(mut leading) = self.leading() {
             leading.end_turn(shared, now, position);
-            self.is_steady = leading.is_steady();
             self.follow_own_fault(shared);
             if self.is_closing {
                 self.go_on_closing(shared, now);
             }
         } else if let Role::Follower(_) = self.role {
-            self.flush(shared);
+            self.flush_acks(shared, false);
             self.apply_committed(shared);
-            if let Role::Follower(follower) = &mut self.role {
-                follower.flush_ack(shared, self.config.group, &self.replica, true);
-            }
+            self.flush_acks(shared, true);
         }
+        self.review_steady(shared, now);
     }
 
     /// Applies what is committed, if it follows: it answers no one, so that can wait until acknowledgements are sent. A
@@ -589,7 +600,6 @@ impl Group {
             Timer::Line(_, number) => leading.end_line(shared, now, number),
             // The end of the turn sends it.
             Timer::Chunk(_) => {}
-            Timer::Hedge(_) => leading.leader.wants_lease = true,
         }
     }
 
@@ -624,9 +634,7 @@ impl Group {
     }
 
     /// Marks the group as having something to do at the end of the turn; returns whether it was unmarked.
-    /// `is_plain`: whether the input is a plain `SET` or an acknowledgement, which keep a group [steady](Leading::is_steady).
-    pub(crate) fn mark_dirty(&mut self, is_plain: bool) -> bool {
-        self.is_steady &= is_plain;
+    pub(crate) fn mark_dirty(&mut self) -> bool {
         !core::mem::replace(&mut self.is_dirty, true)
     }
 
@@ -689,7 +697,7 @@ impl Group {
 
     /// Whether it leads, and a peer has not been told yet how far the log is committed.
     pub(crate) fn owes_notice(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.owes_notice())
+        matches!(&self.role, Role::Leader(leader) if leader.notice_due.is_some())
     }
 
     /// Returns the commit index, the last entry applied and the digest of the state there.

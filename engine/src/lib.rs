@@ -10,6 +10,7 @@ pub mod cache;
 pub mod changes;
 pub mod config;
 pub mod control;
+mod delay_queue;
 #[cfg(feature = "embed")]
 pub mod embed;
 pub mod engine;

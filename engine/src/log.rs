@@ -35,7 +35,7 @@ use crate::entry::{
     BODY_BYTES_MAX, ENTRY_ALIGN, Entry, EntryHeader, EntryKind, HEADER_BYTES, StoredEntries, checksum, padded_len,
 };
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::sync::hardware::{prefetch_for_write, touch};
+use crate::sync::hardware::prefetch_for_write;
 use crate::sync::pool::{Link, Pool, Run};
 use crate::time::LogTime;
 
@@ -507,10 +507,10 @@ impl Log {
         assert!(self.published_last <= self.last.index, "L3: published {} last {}", self.published_last, self.last);
     }
 
-    /// Loads about the last entry.
+    /// Loads about the last `count` entries, if they are few and small.
     #[inline]
-    pub(crate) fn prefetch_last(&self, pool: &Pool) {
-        self.pages.last().inspect(|page| page.last_words(pool).into_iter().for_each(touch));
+    pub(crate) fn prefetch_last(&self, pool: &Pool, count: u64) {
+        self.pages.last().inspect(|page| page.prefetch_last(pool, count));
     }
 
     /// Starts loading the memory of about the next entry.

@@ -35,21 +35,27 @@ use effects::Effects;
 /// Entries that a read looks at for one that changes what it asks for.
 const LOOKED_AT_MAX: u64 = 256;
 
-/// See the module.
+/// A group with fewer slots is one of so many that nothing stays cached between an append and its commit.
+const CACHED_SLOTS_MIN: usize = 128;
+
+/// See the module. Appending touches the fields through the start of `notes`, and applying all.
 #[derive(Debug, Hash)]
+#[repr(C)]
 pub(crate) struct Replica {
-    pub(crate) log: Log,
-    pub(crate) state: State,
+    /// Those of `state`.
+    pub(crate) slots: SlotRange,
     pub(crate) commit: LogIndex,
     pub(crate) applied: EntryId,
-    /// Logged time of the last entry applied.
-    pub(crate) time: LogTime,
+    pub(crate) log: Log,
     /// The digests of its state, to be compared with those of others.
     pub(crate) notes: Notes,
+    /// Logged time of the last entry applied.
+    pub(crate) time: LogTime,
     /// What became of the entries that are in its log.
     pub(crate) effects: Effects,
     /// How far the write-ahead log has the same entries; `None` if it does not have this replica.
     pub(crate) recorded: Option<LogIndex>,
+    pub(crate) state: State,
 }
 
 /// What became of an append.
@@ -66,6 +72,7 @@ pub(crate) enum Extended {
 impl Replica {
     pub(crate) fn new(owner: u32, slots: SlotRange, maker: Option<&Maker>) -> Self {
         Self {
+            slots,
             log: Log::new(owner),
             state: State::new(slots).hosting(maker),
             commit: LogIndex(0),
@@ -80,6 +87,7 @@ impl Replica {
     /// Creates the copy that a snapshot behind `base`, an entry of logged time `time`, fills.
     pub(crate) fn behind(owner: u32, slots: SlotRange, maker: Option<&Maker>, base: EntryId, time: LogTime) -> Self {
         Self {
+            slots,
             log: Log::starting_after(owner, base),
             state: State::uncovered(slots).hosting(maker),
             commit: base.index,
@@ -96,7 +104,17 @@ impl Replica {
         let mut notes = Notes::default();
         notes.note(base.index, state.digest());
         let (log, effects) = (Log::starting_after(owner, base), Effects::behind(base.index));
-        Self { log, state, commit: base.index, applied: base, time, notes, effects, recorded: None }
+        Self {
+            slots: state.slots(),
+            log,
+            state,
+            commit: base.index,
+            applied: base,
+            time,
+            notes,
+            effects,
+            recorded: None,
+        }
     }
 
     /// Whether the log is equal, through `prev`, to that of whoever holds `prev` and may lead.
@@ -146,7 +164,7 @@ impl Replica {
     /// are whole, consecutive and hold commands was checked where they entered the node ([`Append::entries`]).
     fn find_fault(&self, pool: &Pool, append: &Append<'_>) -> Option<&'static str> {
         debug_assert!(is_well_formed(append), "entries that nobody has checked: {append:?}");
-        let (slots, base) = (self.state.slots(), self.log.base());
+        let (slots, base) = (self.slots, self.log.base());
         for entry in StoredEntries::new(append.entries) {
             let id = entry.id();
             if id.index > base.index && id.epoch < base.epoch {
@@ -158,9 +176,17 @@ impl Replica {
             if self.contradicts(pool, id) {
                 return Some("an entry contradicts a committed one");
             }
-            self.state.keys().prefetch_table(entry.slot());
+            self.prefetch_table(entry.slot());
         }
         None
+    }
+
+    /// Starts loading the table that a new entry will be applied to.
+    #[inline(always)]
+    pub(crate) fn prefetch_table(&self, slot: Slot) {
+        if self.slots.len() >= CACHED_SLOTS_MIN {
+            self.state.keys().prefetch_table(slot);
+        }
     }
 
     /// Whether another entry is committed at the index of this one.
@@ -323,6 +349,7 @@ impl Replica {
         assert!(self.applied.index <= self.commit, "I1: applied {} past commit {}", self.applied, self.commit);
         assert!(self.commit <= self.log.last(), "I1: commit {} past last {}", self.commit, self.log.last());
         assert!(self.log.base().index <= self.applied.index, "unapplied entries were released");
+        assert_eq!(self.slots, self.state.slots());
         self.state.check();
     }
 }

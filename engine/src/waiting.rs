@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::ids::LogIndex;
 use crate::inline_queue::InlineQueue;
+use crate::lazy_box::{Empty, LazyBox};
 use crate::output::Token;
 use crate::time::Instant;
 use crate::wheel::TimerId;
@@ -80,7 +81,13 @@ pub struct AckWaiter {
 #[derive(Debug, Default)]
 pub struct WaitingList {
     writes: InlineQueue<WriteWaiter>,
-    /// Those of them that are answered when they are coherent.
+    others: LazyBox<Others>,
+}
+
+/// What plain writes do not need.
+#[derive(Debug, Default)]
+struct Others {
+    /// The writes that are answered when they are coherent.
     coherent: VecDeque<LogIndex>,
     reads: VecDeque<ReadWaiter>,
     renewals: VecDeque<RenewalWaiter>,
@@ -91,11 +98,22 @@ pub struct WaitingList {
     spare: Vec<Vec<u8>>,
 }
 
+impl Empty for Others {
+    const EMPTY: &'static Self = &Self {
+        coherent: VecDeque::new(),
+        reads: VecDeque::new(),
+        renewals: VecDeque::new(),
+        acks: BTreeMap::new(),
+        next_ack: 0,
+        spare: Vec::new(),
+    };
+}
+
 /// Who waits; the spare buffers are nobody's, and a timer does what the deadline says.
 impl Hash for WaitingList {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { writes, coherent, reads, renewals, acks, next_ack, spare: _ } = self;
-        (writes, coherent, reads, renewals, next_ack).hash(state);
+        let Others { coherent, reads, renewals, acks, next_ack, spare: _ } = &*self.others;
+        (&self.writes, coherent, reads, renewals, next_ack).hash(state);
         for (place, AckWaiter { token, deadline, timer: _ }) in acks {
             (place, token, deadline).hash(state);
         }
@@ -110,7 +128,7 @@ impl WaitingList {
     /// Returns how many wait.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.writes.len() + self.reads.len() + self.renewals.len() + self.acks.len()
+        self.writes.len() + self.others.reads.len() + self.others.renewals.len() + self.others.acks.len()
     }
 
     /// Whether nobody waits.
@@ -133,14 +151,15 @@ impl WaitingList {
 
     /// Notes that the write that was parked last is to be answered when it is coherent.
     pub(crate) fn mark_coherent(&mut self) {
-        self.coherent.extend(self.writes.back().map(|waiter| waiter.index));
+        self.others.coherent.extend(self.writes.back().map(|waiter| waiter.index));
     }
 
     /// Whether the write at `index` was marked like that. Entries must be asked for in order.
     pub(crate) fn take_coherent(&mut self, index: LogIndex) -> bool {
+        let Some(Others { coherent, .. }) = self.others.existing_mut() else { return false };
         // Those before have waited too long.
-        while self.coherent.pop_front_if(|marked| *marked < index).is_some() {}
-        self.coherent.pop_front_if(|marked| *marked == index).is_some()
+        while coherent.pop_front_if(|marked| *marked < index).is_some() {}
+        coherent.pop_front_if(|marked| *marked == index).is_some()
     }
 
     /// Takes the waiter of the entry at `index`, if someone waits for it. Entries must be asked for in order.
@@ -173,12 +192,12 @@ impl WaitingList {
 
     /// Parks a read, whose command lies in a buffer that [`Self::copy`] has returned.
     pub(crate) fn add_read(&mut self, read: ReadWaiter) {
-        self.reads.push_back(read);
+        self.others.reads.push_back(read);
     }
 
     /// Returns a copy of a command.
     pub(crate) fn copy(&mut self, command: &[u8]) -> Vec<u8> {
-        let mut buffer = self.spare.pop().unwrap_or_default();
+        let mut buffer = self.others.spare.pop().unwrap_or_default();
         buffer.clear();
         buffer.extend_from_slice(command);
         buffer
@@ -186,73 +205,73 @@ impl WaitingList {
 
     /// Takes a read that may be answered now that `applied` is reached; for as long as the lease holds.
     pub(crate) fn take_ready_read(&mut self, applied: LogIndex) -> Option<ReadWaiter> {
-        let position = self.reads.iter().position(|read| read.after <= applied)?;
-        self.reads.remove(position)
+        let position = self.others.reads.iter().position(|read| read.after <= applied)?;
+        self.others.reads.remove(position)
     }
 
     /// Whether the first read, which came before all others, may be answered as far as `applied` is concerned.
     pub(crate) fn has_ready_read(&self, applied: LogIndex) -> bool {
-        self.reads.front().is_some_and(|read| read.after <= applied)
+        self.others.reads.front().is_some_and(|read| read.after <= applied)
     }
 
     /// Returns which entry the first read waits for that waits for one behind `applied`.
     pub(crate) fn next_read_behind(&self, applied: LogIndex) -> Option<LogIndex> {
-        self.reads.iter().map(|read| read.after).find(|after| *after > applied)
+        self.others.reads.iter().map(|read| read.after).find(|after| *after > applied)
     }
 
     /// Takes a read whose deadline has come.
     pub(crate) fn take_late_read(&mut self, now: Instant) -> Option<ReadWaiter> {
-        let position = self.reads.iter().position(|read| read.deadline <= now)?;
-        self.reads.remove(position)
+        let position = self.others.reads.iter().position(|read| read.deadline <= now)?;
+        self.others.reads.remove(position)
     }
 
     /// Whether a read waits.
     #[must_use]
     pub fn has_reads(&self) -> bool {
-        !self.reads.is_empty()
+        !self.others.reads.is_empty()
     }
 
     /// Gives back the buffer of a read that was answered.
     pub(crate) fn recycle(&mut self, read: ReadWaiter) {
-        if self.spare.len() < SPARE_MAX && read.command.capacity() <= SPARE_BYTES_MAX {
-            self.spare.push(read.command);
+        if self.others.spare.len() < SPARE_MAX && read.command.capacity() <= SPARE_BYTES_MAX {
+            self.others.spare.push(read.command);
         }
     }
 
     /// Parks a renewal; its number is above those of all that wait.
     pub(crate) fn add_renewal(&mut self, waiter: RenewalWaiter) {
-        self.renewals.push_back(waiter);
+        self.others.renewals.push_back(waiter);
     }
 
     /// Takes the first renewal, if it is one of the first `known`.
     pub(crate) fn take_known_renewal(&mut self, known: u64) -> Option<RenewalWaiter> {
-        self.renewals.pop_front_if(|waiter| waiter.number <= known)
+        self.others.existing_mut()?.renewals.pop_front_if(|waiter| waiter.number <= known)
     }
 
     /// Takes the first renewal whose deadline has come.
     pub(crate) fn take_late_renewal(&mut self, now: Instant) -> Option<RenewalWaiter> {
-        self.renewals.pop_front_if(|waiter| waiter.deadline <= now)
+        self.others.existing_mut()?.renewals.pop_front_if(|waiter| waiter.deadline <= now)
     }
 
     /// Whether a renewal waits.
     pub(crate) fn has_renewals(&self) -> bool {
-        !self.renewals.is_empty()
+        !self.others.renewals.is_empty()
     }
 
     /// Parks a request until `need` followers hold the entry at `index`; `arm` sets its timer.
     pub fn add_acks(&mut self, index: LogIndex, need: usize, arm: impl FnOnce(AckPlace) -> AckWaiter) {
-        let place = AckPlace { need, index, number: self.next_ack };
-        self.next_ack += 1;
-        self.acks.insert(place, arm(place));
+        let place = AckPlace { need, index, number: self.others.next_ack };
+        self.others.next_ack += 1;
+        self.others.acks.insert(place, arm(place));
     }
 
     /// Takes a request that enough followers have answered; `holders` tells how many followers hold an index, which are fewer the
     /// greater it is.
     pub fn take_acked(&mut self, holders: impl Fn(LogIndex) -> usize) -> Option<(AckPlace, AckWaiter)> {
         let mut from = AckPlace { need: 0, index: LogIndex(0), number: 0 };
-        while let Some((&first, _)) = self.acks.range(from..).next() {
+        while let Some((&first, _)) = self.others.acks.range(from..).next() {
             if holders(first.index) >= first.need {
-                return self.acks.remove_entry(&first);
+                return self.others.acks.remove_entry(&first);
             }
             // Whoever waits for as many waits for a later entry.
             from.need = first.need + 1;
@@ -262,26 +281,26 @@ impl WaitingList {
 
     /// Takes the request at a place whose timer was due.
     pub fn take_late_acks(&mut self, place: AckPlace) -> Option<AckWaiter> {
-        self.acks.remove(&place)
+        self.others.acks.remove(&place)
     }
 
     /// Takes any request that waits for followers.
     pub(crate) fn take_any_acks(&mut self) -> Option<AckWaiter> {
-        self.acks.pop_first().map(|(_, waiter)| waiter)
+        self.others.existing_mut()?.acks.pop_first().map(|(_, waiter)| waiter)
     }
 
     /// Whether a request waits for followers.
     #[must_use]
     pub fn has_acks(&self) -> bool {
-        !self.acks.is_empty()
+        !self.others.acks.is_empty()
     }
 
     /// Returns the earliest deadline that has no timer.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let writes = self.writes.front().map(|waiter| waiter.deadline);
-        let reads = self.reads.front().map(|read| read.deadline);
-        let renewals = self.renewals.front().map(|renewal| renewal.deadline);
+        let reads = self.others.reads.front().map(|read| read.deadline);
+        let renewals = self.others.renewals.front().map(|renewal| renewal.deadline);
         earliest([writes, reads, renewals])
     }
 }

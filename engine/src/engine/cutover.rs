@@ -119,7 +119,7 @@ impl Engine {
                 self.groups[position].seed(&mut self.shared, &mut own, *loss_gen);
             }
         }
-        sources.into_iter().for_each(|source| self.garbage.append(&mut source.into_garbage()));
+        sources.into_iter().for_each(|source| self.shared.garbage.append(&mut source.into_garbage()));
     }
 
     /// Without a map, the group has no log and no known successors.
@@ -169,7 +169,7 @@ impl Engine {
         self.prefetched[position] = LogIndex(0);
         self.deferred.iter_mut().for_each(|deferred| deferred.grow(len));
         self.meter.restart(position);
-        *self.positions.entry(id) = Some(position);
+        self.positions.insert(id, position);
         self.dirty.retain(|dirty| *dirty != position);
         self.mark_dirty(position);
         position

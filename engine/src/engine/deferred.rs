@@ -89,6 +89,6 @@ impl Engine {
     /// Makes the groups dirty that are due at `now`.
     pub(super) fn resume_applying(&mut self, now: Instant) {
         let due = self.deferred.iter_mut().flat_map(|deferred| deferred.take_due(now));
-        self.dirty.extend(due.filter(|position| self.groups[*position].mark_dirty(false)));
+        self.dirty.extend(due.filter(|position| self.groups[*position].mark_dirty()));
     }
 }

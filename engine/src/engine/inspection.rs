@@ -5,7 +5,6 @@ use core::hash::{Hash, Hasher};
 use crate::entry::Entry;
 use crate::group::{Group, Shared};
 use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
-use crate::replication::batching::Batching;
 
 use super::Engine;
 
@@ -13,7 +12,7 @@ impl Engine {
     /// Has leaders batch for spare followers whenever a request waits, however few the groups.
     #[doc(hidden)]
     pub fn batch_always(&mut self) {
-        self.shared.batching = Batching::with_threshold(1);
+        self.shared.batching.enable(1);
     }
 
     /// Whether a leader holds entries back from spare followers.
@@ -45,7 +44,7 @@ impl Engine {
             dirty,
             alarms,
             scrub: _,
-            garbage: _,
+            turn_ended: _,
             prefetched: _,
             meter: _,
             deferred: _,
@@ -59,6 +58,7 @@ impl Engine {
         let Shared {
             notices: _,
             batching: _,
+            garbage: _,
             successors_from: _,
             settings: _,
             me,

@@ -85,13 +85,52 @@ impl Engine {
         if !self.has_many_groups() {
             return;
         }
+        let groups = || positions.clone().map(|position| &self.groups[position]);
+        groups().for_each(Group::prefetch_head);
         for position in positions.clone() {
-            self.groups[position].prefetch_fields();
-            self.alarms.prefetch(position);
-            touch(&self.prefetched[position]);
+            self.groups[position].prefetch_role();
+            self.prefetch_for_whole_turn(position);
         }
-        positions.clone().for_each(|position| self.groups[position].prefetch_role());
-        positions.for_each(|position| self.groups[position].prefetch_peers());
+        groups().for_each(|group| {
+            group.prefetch_peer_heads();
+            group.prefetch_peers(true);
+        });
+    }
+
+    #[inline(always)]
+    fn prefetch_for_whole_turn(&self, position: usize) {
+        self.groups[position].prefetch_rest();
+        self.alarms.prefetch(position);
+        touch(&self.prefetched[position]);
+    }
+
+    /// Loads as much of each group as its input needs.
+    #[inline(always)]
+    fn load_groups(&self, batch: &[(usize, Upcoming)]) {
+        let groups = || batch.iter().map(|(position, input)| (&self.groups[*position], *position, input));
+        for (group, position, input) in groups() {
+            group.prefetch_head();
+            if !input.appends {
+                group.prefetch_state();
+                touch(&self.prefetched[position]);
+            }
+        }
+        let mut is_whole = [false; Self::PREFETCH_LEN];
+        for ((group, position, input), is_whole) in groups().zip(&mut is_whole) {
+            group.prefetch_role();
+            let commit = if input.appends { input.commit } else { LogIndex(0) };
+            *is_whole = group.expects_whole_turn(self.turn_ended, commit);
+            if *is_whole {
+                self.prefetch_for_whole_turn(position);
+            }
+        }
+        groups().for_each(|(group, ..)| group.prefetch_peer_heads());
+        for ((group, _, input), is_whole) in groups().zip(is_whole) {
+            group.prefetch_peers(is_whole);
+            if !input.appends {
+                group.prefetch_queues();
+            }
+        }
     }
 
     #[inline(never)]
@@ -99,16 +138,14 @@ impl Engine {
         let mut batch = [(0, Upcoming::default()); Self::PREFETCH_LEN];
         let known = upcoming.iter().filter_map(|input| Some((self.position(input.group)?, *input)));
         let len = batch.iter_mut().zip(known).map(|(slot, input)| *slot = input).count();
-        let (batch, pool) = (&batch[..len], &self.shared.pool);
-        let groups = || batch.iter().map(|(position, input)| (&self.groups[*position], input));
-        self.prefetch_groups(batch.iter().map(|(position, _)| *position));
-        for (group, input) in groups() {
-            if !(input.appends && self.deferred.is_some()) {
-                group.prefetch_unapplied(pool, input.commit);
-            }
-        }
+        let batch = &batch[..len];
         if self.has_many_groups() {
-            groups().filter(|(_, input)| !input.appends).for_each(|(group, _)| group.prefetch_queues());
+            self.load_groups(batch);
+        }
+        for (position, input) in batch {
+            if !(input.appends && self.deferred.is_some()) {
+                self.groups[*position].prefetch_unapplied(&self.shared.pool, input.commit);
+            }
         }
         upcoming.iter().take(Self::LOG_PREFETCH_LEAD).for_each(|input| self.prefetch_log(*input));
         // A follower applies at the end of a turn, and its keys are loaded then.
@@ -144,7 +181,9 @@ impl Engine {
             let mut prefetcher = KeyPrefetcher::new();
             for (position, commit) in commits {
                 let (group, done): (&Group, _) = (&self.groups[position], &mut self.prefetched[position]);
-                *done = group.prefetch_writes(&self.shared.pool, (*done, commit), &mut prefetcher);
+                if commit.is_some() || group.has_unapplied() {
+                    *done = group.prefetch_writes(&self.shared.pool, (*done, commit), &mut prefetcher);
+                }
             }
             prefetcher.flush();
         }

@@ -218,7 +218,7 @@ impl Recorder {
             self.review_group(groups, position);
         }
         while let Some(message) = shared.outputs.take_withheld() {
-            let position = positions.get(message.group()).copied().flatten();
+            let position = positions.get(message.group());
             if let Some(message) = position.and_then(|position| self.tracks[position].withhold(message)) {
                 shared.outputs.release(message);
             }

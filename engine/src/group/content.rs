@@ -23,10 +23,7 @@ impl Group {
     /// Moves what a flush has left to free into `garbage`.
     #[inline]
     pub(crate) fn take_garbage(&mut self, garbage: &mut Garbage) {
-        let own = self.replica.state.garbage_mut();
-        if !own.is_empty() {
-            garbage.append(own);
-        }
+        garbage.collect(self.replica.state.garbage_mut());
     }
 
     pub(crate) fn event_counts(&self) -> EventCounts {

@@ -101,7 +101,7 @@ impl Group {
 
     /// Its state was wrong at a clean stop, and was not saved. The restart is an operator's consent to a repair.
     pub(super) fn await_repair(&mut self) {
-        self.diverged = Some(Diverged { stuck: None, tell_at: Instant(0) });
+        self.diverged = Some(Box::new(Diverged { stuck: None, tell_at: Instant(0) }));
     }
 
     /// This replica is wrong.
@@ -119,7 +119,7 @@ impl Group {
         if let Some(why) = stuck {
             shared.outputs.notify(Event::ManualInterventionRequired { group, why });
         }
-        self.diverged = Some(Diverged { stuck, tell_at: Instant(0) });
+        self.diverged = Some(Box::new(Diverged { stuck, tell_at: Instant(0) }));
         match &mut self.role {
             Role::Leader(_) | Role::Candidate(_) => self.step_down(shared, None),
             Role::Follower(follower) => {

@@ -25,6 +25,7 @@ use crate::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, 
 use crate::output::{Ended, Event, Refusal, Stuck};
 use crate::planted::{self, rule};
 use crate::replica::Replica;
+use crate::replication::batching::BatchTimers;
 use crate::replication::founding::{Founding, Verdict, view_quorum};
 use crate::replication::progress::{Peer, Progress, SnapshotSend, Tally};
 use crate::replication::quorum::nth_largest;
@@ -47,8 +48,9 @@ use super::{Leading, Shared};
 pub(super) use append::NewEntry;
 use append::Uncommitted;
 
-/// The state of a leader beside its replica.
+/// The state of a leader beside its replica. The fields before `notice_due` are all that a [steady](super::steady) one touches.
 #[derive(Debug, Hash)]
+#[repr(C, align(64))]
 pub(super) struct Leader {
     pub(super) peers: Vec<Peer>,
     pub(super) status: Status,
@@ -59,46 +61,47 @@ pub(super) struct Leader {
     pub(super) uncommitted: Uncommitted,
     /// How far those who answer reads agree.
     pub(super) coherence: Coherence,
-    /// How far renewals of leases have spread.
-    pub(super) spread: Spread,
     /// A change to another configuration that this leader leads too.
     pub(super) change: Option<Box<LiveChange>>,
-    /// Whether the core wants to retire the group: see [`cutover`](super::cutover).
-    pub(super) is_closing: bool,
-    /// Replicas that are to be counted when they hold the log.
-    pub(super) learners: Vec<ReplicaId>,
-    /// When the core is asked again for what it has not answered.
-    pub(super) ask_at: Option<Instant>,
     /// Since when there has been something to wait for without a break: acknowledgements, a lease, or enough members.
     waits_since: Option<Instant>,
     /// Whether a write quorum answers.
     pub(super) hearing: Hearing,
-    /// Whether members refuse this leader because they have promised a later epoch.
-    pub(super) is_refused: bool,
     /// The leader's clock when it took over, and logged time then.
     pub(super) began: Option<(Instant, LogTime)>,
-    /// When to begin although the log had no room the last time.
-    found_at: Option<Instant>,
     /// The last stamp given.
     stamped: LogTime,
-    /// The last entry that ends a key: no key is looked at again before it is applied.
-    pub(super) expiring: LogIndex,
-    /// No key is looked at before this: the log had no room.
-    pub(super) expire_from: Instant,
     pub(super) expiry: LazyBox<Expiry>,
-    /// When peers that do not know the commit index yet must be told.
-    pub(super) notice_due: Option<Instant>,
     pub(super) batch: Option<Batch>,
+    pub(super) batch_timers: BatchTimers,
+    /// What it has found out about its own state, until it steps down for it.
+    pub(super) own_fault: Option<OwnFault>,
+    /// What its own copy counts for. Until its epoch is on disk that is `None`, and it sends nothing.
+    pub(super) synced: Option<Synced>,
+    /// Whether the core wants to retire the group: see [`cutover`](super::cutover).
+    pub(super) is_closing: bool,
+    /// Whether members refuse this leader because they have promised a later epoch.
+    pub(super) is_refused: bool,
     /// Whether the read lease is to be renewed at the end of the turn.
     pub(super) wants_lease: bool,
     /// How the states of the members compare.
     pub(super) dispute: Dispute,
-    /// What it has found out about its own state, until it steps down for it.
-    pub(super) own_fault: Option<OwnFault>,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
-    /// What its own copy counts for. Until its epoch is on disk that is `None`, and it sends nothing.
-    pub(super) synced: Option<Synced>,
+    /// When peers that do not know the commit index yet must be told, unless that waits for a batch.
+    pub(super) notice_due: Option<Instant>,
+    /// How far renewals of leases have spread.
+    pub(super) spread: Spread,
+    /// Replicas that are to be counted when they hold the log.
+    pub(super) learners: Vec<ReplicaId>,
+    /// When the core is asked again for what it has not answered.
+    pub(super) ask_at: Option<Instant>,
+    /// When to begin although the log had no room the last time.
+    found_at: Option<Instant>,
+    /// The last entry that ends a key: no key is looked at again before it is applied.
+    pub(super) expiring: LogIndex,
+    /// No key is looked at before this: the log had no room.
+    pub(super) expire_from: Instant,
 }
 
 /// The last entry and the last renewal that a leader would still have after a power cut.
@@ -166,6 +169,7 @@ impl Leader {
             expire_from: Instant(0),
             notice_due: None,
             batch: None,
+            batch_timers: BatchTimers::default(),
             wants_lease: false,
             dispute: Dispute::None,
             own_fault: None,
@@ -258,11 +262,6 @@ impl Leader {
         }
     }
 
-    /// Whether a peer has not been told yet how far the log is committed, or waits for a batch.
-    pub(super) fn owes_notice(&self) -> bool {
-        self.notice_due.is_some() || self.batch.is_some()
-    }
-
     /// Returns how many bytes are reserved for what is not applied.
     pub(super) fn reserved_bytes(&self) -> usize {
         self.uncommitted.reserved_bytes()
@@ -327,7 +326,7 @@ impl Leader {
     }
 
     /// Returns the instant at which logged time reaches `time`.
-    fn instant_of(&self, time: LogTime) -> Option<Instant> {
+    pub(super) fn instant_of(&self, time: LogTime) -> Option<Instant> {
         let (began, base) = self.began?;
         Some(Instant(began.0.saturating_add(time.0.saturating_sub(base.0))))
     }
@@ -349,6 +348,8 @@ impl Leader {
         wanted.sort_unstable();
         wanted.dedup();
         self.peers.retain(|peer| wanted.contains(&peer.node));
+        // The peers of a thousand groups then take half as many pages of memory.
+        self.peers.reserve_exact(wanted.len() - self.peers.len());
         for node in wanted {
             if self.peers.iter().all(|peer| peer.node != node) {
                 let mut peer = Peer::new(node);
@@ -401,7 +402,6 @@ impl Leader {
             self.spread.next_alarm(),
             self.quorums.next_alarm(settings),
             self.notice_due,
-            self.batch.as_ref().map(Batch::due),
         ])
     }
 }
@@ -720,6 +720,12 @@ impl Leading<'_> {
 
     // ---- the end of a turn ----
 
+    /// Whether anybody reads at a follower, or wants to know what those who do agree on.
+    #[inline]
+    pub(super) fn has_readers(&self, shared: &Shared) -> bool {
+        !self.readers.is_empty() || self.leader.coherence.has_wishes() || shared.settings.tells_agreed
+    }
+
     pub(super) fn end_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) {
         if let Status::Founding(_) = self.leader.status {
             let _ = self.try_found(shared, now);
@@ -734,33 +740,26 @@ impl Leading<'_> {
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }
-        let has_readers =
-            !self.readers.is_empty() || self.leader.coherence.has_wishes() || shared.settings.tells_agreed;
+        let has_readers = self.has_readers(shared);
         if has_readers {
             self.advance_coherent(shared, now);
         }
         self.serve_reads(shared, now);
         let awaits_confirmation = self.advance_quorums(shared, now);
         let wants_lease = core::mem::take(&mut self.leader.wants_lease);
-        let has_batch = self.review_batch(shared, now, wants_lease || has_readers);
-        let mut is_behind = false;
-        for peer in 0..self.leader.peers.len() {
-            if !(has_batch && self.leader.peers[peer].is_batched()) {
-                self.send_to(shared, now, position, peer, wants_lease);
-            }
-            let peer = &self.leader.peers[peer];
-            is_behind |= matches!(peer.progress, Progress::Replicate { .. }) && peer.told_commit < self.replica.commit;
-        }
+        let is_behind = self.send_appends(shared, now, position, (wants_lease, has_readers));
         if has_readers {
             self.tell_readers(shared, now);
         }
         if self.replica.state.renewals().last() > 0 {
             self.spread_renewals(shared, now);
         }
+        let is_deferred =
+            shared.batching.is_enabled() && self.review_batch_timers(shared, now, position, (is_behind, has_readers));
         if !is_behind {
             self.leader.notice_due = None;
-        } else if self.leader.notice_due.is_none() {
-            self.leader.notice_due = Some(self.schedule_notice(shared, now, has_readers));
+        } else if self.leader.notice_due.is_none() && !is_deferred {
+            self.leader.notice_due = Some(shared.notices.schedule(now));
         }
         // A leader that reaches too few members refuses what it is asked, and yet is waited for.
         let is_waiting = self.replica.commit < self.replica.log.last()

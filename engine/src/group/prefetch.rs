@@ -1,38 +1,79 @@
 //! What a group is about to touch, for [`Engine`](crate::engine::Engine) to load ahead. Nothing here changes any state.
+//!
+//! Loading a group costs in proportion to its cache lines. So [`Group`], [`Replica`], [`Leader`] and [`Peer`] have their fields in the
+//! order of need: first what a [steady](super::steady) group touches to append, then to apply, then the rest.
 
+use core::mem::offset_of;
+
+use super::leader::Leader;
 use super::{Group, Role};
 use crate::entry::StoredEntries;
 use crate::ids::{LogIndex, Slot};
 use crate::machine::command::Command;
 use crate::machine::kv::KeyPrefetcher;
 use crate::replica::Replica;
+use crate::replication::comparison::Note;
 use crate::replication::progress::Peer;
-use crate::sync::hardware::touch_all;
+use crate::sync::hardware::{lines_of, touch, touch_all, touch_lines};
 use crate::sync::pool::Pool;
+use crate::time::Instant;
 
 /// More entries of one group would evict each other before they are applied.
 const ENTRIES_MAX: u64 = 1024;
 
+/// The cache lines of a group that appending touches, those that applying does, and all.
+const APPEND_LINES: usize = lines_of(offset_of!(Group, replica.notes) + size_of::<Note>());
+const APPLY_LINES: usize = lines_of(offset_of!(Group, left));
+const GROUP_LINES: usize = lines_of(size_of::<Group>());
+const STEADY_LEADER_LINES: usize = lines_of(offset_of!(Leader, notice_due));
+
 /// The steps that load a group come in order: each follows pointers that an earlier one has loaded.
 impl Group {
     #[inline(always)]
-    pub(crate) fn prefetch_fields(&self) {
-        touch_all(self);
+    pub(crate) fn prefetch_head(&self) {
+        touch_lines(self, 0..APPEND_LINES);
+    }
+
+    #[inline(always)]
+    pub(crate) fn prefetch_state(&self) {
+        touch_lines(self, APPEND_LINES..APPLY_LINES);
+    }
+
+    /// Whether an input is likely to be followed by a whole turn. `commit`: that of an append.
+    #[inline(always)]
+    pub(crate) fn expects_whole_turn(&self, now: Instant, commit: LogIndex) -> bool {
+        !self.is_steady(now) | (commit > self.replica.commit)
+    }
+
+    #[inline(always)]
+    pub(crate) fn prefetch_rest(&self) {
+        touch_lines(self, APPEND_LINES..GROUP_LINES);
+        if let Role::Leader(leader) = &self.role {
+            touch_lines(&**leader, STEADY_LEADER_LINES..lines_of(size_of::<Leader>()));
+        }
     }
 
     #[inline(always)]
     pub(crate) fn prefetch_role(&self) {
         match &self.role {
-            Role::Leader(leader) => touch_all(&**leader),
+            Role::Leader(leader) => touch_lines(&**leader, 0..STEADY_LEADER_LINES),
             Role::Follower(follower) => touch_all(&**follower),
             Role::Candidate(_) => {}
         }
     }
 
     #[inline(always)]
-    pub(crate) fn prefetch_peers(&self) {
+    pub(crate) fn prefetch_peer_heads(&self) {
         if let Role::Leader(leader) = &self.role {
-            touch_all(&leader.peers[..]);
+            leader.peers.iter().for_each(touch::<Peer>);
+        }
+    }
+
+    /// `is_all`: also the spare peers.
+    #[inline(always)]
+    pub(crate) fn prefetch_peers(&self, is_all: bool) {
+        if let Role::Leader(leader) = &self.role {
+            leader.peers.iter().for_each(|peer| peer.prefetch_rest(!is_all & leader.batch.is_some()));
         }
     }
 
@@ -40,18 +81,17 @@ impl Group {
     #[inline(always)]
     pub(crate) fn prefetch_queues(&self) {
         if let Role::Leader(leader) = &self.role {
-            leader.peers.iter().for_each(Peer::prefetch);
             leader.uncommitted.prefetch();
             leader.waiting.prefetch();
         }
     }
 
-    /// Loads the last entry, if `commit` applies it.
+    /// Loads the last entries, if `commit` applies any.
     #[inline(always)]
     pub(crate) fn prefetch_unapplied(&self, pool: &Pool, commit: LogIndex) {
         let Replica { log, applied, .. } = &self.replica;
         if commit > applied.index {
-            log.prefetch_last(pool);
+            log.prefetch_last(pool, log.last().0 - applied.index.0);
         }
     }
 
@@ -102,5 +142,16 @@ impl Group {
     #[inline]
     pub(crate) fn prefetch_key<'a>(&'a self, slot: Slot, key: &[u8], keys: &mut KeyPrefetcher<'a>) {
         keys.push(self.replica.state.keys(), slot, key);
+    }
+}
+
+#[cfg(all(test, target_pointer_width = "64"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_steady_group_takes_few_cache_lines() {
+        let lines = [APPEND_LINES, APPLY_LINES, STEADY_LEADER_LINES, lines_of(offset_of!(Peer, next_voter))];
+        assert_eq!(lines, [6, 18, 7, 4], "a field that plain writes do not need belongs at the end, or in a box");
     }
 }

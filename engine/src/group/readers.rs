@@ -30,6 +30,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use crate::ids::{EntryId, LogIndex, NodeId, ReplicaId};
+use crate::lazy_box::LazyBox;
 use crate::machine::command::Command;
 use crate::message::{Coherent, ReaderLease};
 use crate::output::{Bottleneck, Ended, Refusal, SmallMessage, Token};
@@ -139,9 +140,9 @@ pub(super) struct Coherence {
     /// The last coherent entry.
     through: LogIndex,
     /// Who wants a lease.
-    wishes: Vec<Wish>,
+    wishes: LazyBox<Vec<Wish>>,
     /// Answers that wait until what they show is coherent, in that order.
-    held: VecDeque<HeldAnswer>,
+    held: LazyBox<VecDeque<HeldAnswer>>,
     pub(super) held_bytes: usize,
 }
 
@@ -201,7 +202,7 @@ impl Coherence {
     /// Ends all who wait: this replica leads no more, and cannot tell when it would be true.
     pub(super) fn end_all(&mut self, shared: &mut Shared, refusal: Refusal) {
         self.held_bytes = 0;
-        for HeldAnswer { token, id, is_write, .. } in core::mem::take(&mut self.held) {
+        for HeldAnswer { token, id, is_write, .. } in core::mem::take(&mut *self.held) {
             shared.waiter_count -= 1;
             shared.outputs.reply(token, if is_write { Ended::Unknown { id } } else { Ended::Refused(refusal) });
         }
@@ -284,7 +285,7 @@ impl Leading<'_> {
         let may_grant = (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_wishes();
         let (through, mut granted) = (self.leader.coherence.through, Vec::new());
         if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
-            for Wish { from, asked, seen, .. } in core::mem::take(&mut self.leader.coherence.wishes) {
+            for Wish { from, asked, seen, .. } in core::mem::take(&mut *self.leader.coherence.wishes) {
                 if seen.is_some() && self.replica.is_sweep_behind(shared.settings.read_lease) {
                     // The cache asks again.
                     continue;

@@ -36,6 +36,7 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         request: &Request<'_>,
+        is_steady: bool,
     ) -> Result<Submitted, Refusal> {
         let command = Command::decode(request.command).expect("the host checks commands where they enter");
         if !self.config.slots.contains(request.slot) {
@@ -49,7 +50,8 @@ impl Leading<'_> {
         if let Some(refusal) = broken_limit(&shared.settings, &command) {
             return Err(refusal);
         }
-        if !command.is_plain_set() || request.level == Level::Decided || self.may_have_overdue(now) {
+        debug_assert!(!is_steady || !self.may_have_overdue(now), "no key of a steady group is overdue");
+        if !command.is_plain_set() || request.level == Level::Decided || (!is_steady && self.may_have_overdue(now)) {
             return self.submit_other(shared, now, request, command);
         }
         let growth = self.check_room(shared, request, &command)?;
@@ -196,7 +198,7 @@ impl Leading<'_> {
         }
         let mut proposal = Vec::new();
         proposed::proposing(command, &write).encode_into(&mut proposal);
-        self.submit(shared, now, &Request { command: &proposal, ..*request })
+        self.submit(shared, now, &Request { command: &proposal, ..*request }, false)
     }
 
     #[inline(always)]

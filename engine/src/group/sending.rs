@@ -28,6 +28,27 @@ impl super::Group {
 }
 
 impl Leading<'_> {
+    /// Sends each peer what it can take, unless that waits for a batch. Returns whether one does not know the commit index then.
+    #[inline(always)]
+    pub(super) fn send_appends(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        position: usize,
+        (wants_lease, has_readers): (bool, bool),
+    ) -> bool {
+        let has_batch = self.review_batch(shared, now, wants_lease || has_readers);
+        let mut is_behind = false;
+        for peer in 0..self.leader.peers.len() {
+            if !(has_batch && self.leader.peers[peer].is_batched()) {
+                self.send_to(shared, now, position, peer, wants_lease);
+            }
+            let peer = &self.leader.peers[peer];
+            is_behind |= matches!(peer.progress, Progress::Replicate { .. }) && peer.told_commit < self.replica.commit;
+        }
+        is_behind
+    }
+
     /// Sends one peer what it can take.
     pub(super) fn send_to(
         &mut self,

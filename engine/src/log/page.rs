@@ -11,7 +11,7 @@ use core::hash::{Hash, Hasher};
 
 use crate::ids::{Epoch, LogIndex};
 use crate::sync::AtomicU64;
-use crate::sync::hardware::prefetch_for_write;
+use crate::sync::hardware::{prefetch_for_write, touch};
 use crate::sync::pool::{Pool, Run};
 
 /// Bytes of a word.
@@ -167,11 +167,18 @@ impl Page {
         LogIndex(fits - 1)
     }
 
-    /// Returns a word in each cache line of a small last entry, for prefetching.
+    /// See [`Log::prefetch_last`](super::Log::prefetch_last).
     #[inline]
-    pub(super) fn last_words<'a>(&self, pool: &'a Pool) -> [&'a AtomicU64; 4] {
+    pub(super) fn prefetch_last(&self, pool: &Pool, count: u64) {
+        const WORDS_MAX: usize = 192;
         let (start, end) = (self.last_offset() / WORD_BYTES, self.used_bytes() / WORD_BYTES);
-        [0, 8, 16, 24].map(|ahead| pool.word_near(self.run, (start + ahead).min(end.saturating_sub(1))))
+        for ahead in [0, 8, 16, 24] {
+            touch(pool.word_near(self.run, (start + ahead).min(end.saturating_sub(1))));
+        }
+        if count > 1 {
+            let before = usize::try_from(count - 1).unwrap_or(usize::MAX).saturating_mul(end - start).min(WORDS_MAX);
+            (start.saturating_sub(before)..start).step_by(8).for_each(|word| touch(pool.word_near(self.run, word)));
+        }
     }
 
     /// Returns a word in each cache line of the next entry, and that of its offset.

@@ -9,27 +9,46 @@
 
 use core::time::Duration;
 
-use crate::time::Instant;
+use crate::delay_queue::{DelayQueue, Ticket};
+use crate::time::{Instant, nanos};
+use crate::waiting::earlier;
 
 /// With so many requests waiting, a CPU is busy for [`BUSY_FOR`].
 pub(crate) const BUSY_WAITERS: usize = 32;
 const BUSY_FOR: Duration = Duration::from_millis(5);
 /// A follower that reads by read index needs every committed entry.
 const PAUSE_AFTER_READ: Duration = Duration::from_millis(500);
+/// A batch leaves within this time, and so does a commit index that waits for one. Deadlines are multiples of [`FLUSH_STEP`], so that
+/// many groups share a turn.
+const FLUSH_WITHIN: Duration = Duration::from_millis(40);
+const FLUSH_STEP: Duration = Duration::from_millis(2);
+/// It leaves early once writes have been in flight without a break for this long, less up to a [`HEDGE_STEP`]. The followers that were
+/// sent them may have stopped answering.
+const HEDGE_WITHIN: Duration = Duration::from_millis(3);
+const HEDGE_STEP: Duration = Duration::from_millis(1);
 
-/// Whether the leaders of one CPU batch now.
+/// The timers of one leader. When either is due, the leader sends every follower all that it lacks.
+#[derive(Debug, Default, Hash)]
+pub(crate) struct BatchTimers {
+    flush: Ticket,
+    hedge: Ticket,
+}
+
+/// Whether the leaders of one CPU batch now, and until when. Groups are named by position.
 #[derive(Debug, Default)]
 pub(crate) struct Batching {
     /// `None` if it is off.
     busy_waiters: Option<usize>,
     busy_until: Instant,
     paused_until: Instant,
+    flushes: DelayQueue<usize>,
+    hedges: DelayQueue<usize>,
 }
 
 impl Batching {
-    /// Returns the batching of a CPU that is busy while `busy_waiters` requests wait.
-    pub(crate) fn with_threshold(busy_waiters: usize) -> Self {
-        Self { busy_waiters: Some(busy_waiters), ..Self::default() }
+    /// Turns batching on. The CPU is busy while `busy_waiters` requests wait.
+    pub(crate) fn enable(&mut self, busy_waiters: usize) {
+        self.busy_waiters = Some(busy_waiters);
     }
 
     #[inline]
@@ -54,4 +73,47 @@ impl Batching {
     pub(crate) fn record_follower_read(&mut self, now: Instant) {
         self.paused_until = now.saturating_add(PAUSE_AFTER_READ);
     }
+
+    /// Starts, keeps or stops the timer for what a leader holds back.
+    #[inline]
+    pub(crate) fn set_flush(&mut self, timers: &mut BatchTimers, position: usize, now: Instant, is_wanted: bool) {
+        if is_wanted {
+            self.flushes.arm(&mut timers.flush, last_step(now, FLUSH_WITHIN, FLUSH_STEP), position);
+        } else {
+            self.flushes.cancel(&mut timers.flush);
+        }
+    }
+
+    /// Starts, keeps or stops the timer for a leader's writes in flight.
+    #[inline]
+    pub(crate) fn set_hedge(&mut self, timers: &mut BatchTimers, position: usize, now: Instant, is_wanted: bool) {
+        if is_wanted {
+            self.hedges.arm(&mut timers.hedge, last_step(now, HEDGE_WITHIN, HEDGE_STEP), position);
+        } else {
+            self.hedges.cancel(&mut timers.hedge);
+        }
+    }
+
+    /// Returns when [`Batching::take_due`] must be called next.
+    #[inline]
+    pub(crate) fn next_at(&self) -> Option<Instant> {
+        earlier(self.flushes.next_at(), self.hedges.next_at())
+    }
+
+    /// Takes a group with a timer that is due.
+    pub(crate) fn take_due(&mut self, now: Instant) -> Option<usize> {
+        self.hedges.take_due(now).or_else(|| self.flushes.take_due(now))
+    }
+
+    /// Whether a leader holds back entries or a commit index.
+    pub(crate) fn holds_back(&self) -> bool {
+        self.flushes.next_at().is_some()
+    }
+}
+
+/// Returns the last multiple of `step` that is at most `within` after `now`.
+#[inline(always)]
+fn last_step(now: Instant, within: Duration, step: Duration) -> Instant {
+    let Instant(latest) = now.saturating_add(within);
+    Instant(latest - latest % nanos(step))
 }

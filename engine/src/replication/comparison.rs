@@ -37,13 +37,15 @@ pub struct Note {
 
 /// What a replica has noted.
 #[derive(Clone, Debug)]
+#[repr(C)]
 pub(crate) struct Notes {
+    /// What a follower tells while entries are in flight.
+    last_spaced: Note,
+    /// The last ones, which move to `recent` together. Nearly every look-up is for one of these, or for `last_spaced`.
+    newest: [Note; LINE],
     /// Boxed, so that the fields of a group that every write touches lie close together.
     recent: Box<[Note; NOTES]>,
     spaced: Box<[Note; NOTES]>,
-    /// The last ones, which move to `recent` together. Nearly every look-up is for one of these, or for `last_spaced`.
-    newest: [Note; LINE],
-    last_spaced: Note,
 }
 
 impl Default for Notes {
@@ -73,10 +75,9 @@ impl Notes {
 
     /// Returns the digest at an index, if it is noted.
     pub(crate) fn at(&self, applied: LogIndex) -> Option<u64> {
-        let (at, spaced) = (place(applied.0), &self.spaced[place(applied.0 / STRIDE)]);
-        let known = [&self.newest[at % LINE], &self.last_spaced, &self.recent[at], spaced]
-            .into_iter()
-            .find(|note| note.applied == applied)?;
+        let (at, is_it) = (place(applied.0), |note: &&Note| note.applied == applied);
+        let others = || [&self.newest[at % LINE], &self.recent[at], &self.spaced[place(applied.0 / STRIDE)]];
+        let known = Some(&self.last_spaced).filter(is_it).or_else(|| others().into_iter().find(is_it))?;
         (applied > LogIndex(0)).then_some(known.digest)
     }
 

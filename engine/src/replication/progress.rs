@@ -14,6 +14,7 @@
 //! # Time and units
 //! Times are on the leader's clock.
 
+use core::mem::offset_of;
 use core::time::Duration;
 
 use crate::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
@@ -22,13 +23,15 @@ use crate::machine::snapshot::SnapshotCursor;
 use crate::message::{Ack, StreamId};
 use crate::planted::{self, coherence, rule};
 use crate::replication::comparison::Compared;
+use crate::sync::hardware::{lines_of, touch_lines};
 use crate::time::Instant;
 
 /// How much longer than for other answers a leader waits for that to a chunk: with the defaults, as long as for a connection.
 const SNAPSHOT_PATIENCE: u32 = 15;
 
-/// One other member of a group, as its leader sees it.
+/// One other member of a group, as its leader sees it. The order of the fields is that of [`Peer::prefetch_rest`].
 #[derive(Debug, Hash)]
+#[repr(C, align(64))]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     /// Whether a run of it is a member of the epoch that is led. If not, it is a learner, or a member of a change under way.
@@ -41,16 +44,23 @@ pub(crate) struct Peer {
     pub(crate) present: Option<Incarnation>,
     /// Largest index the voter has acknowledged in this epoch. Stays when the voter is gone.
     pub(crate) voted: LogIndex,
-    /// As `voter` and `voted`, in the epoch of a change that is under way.
-    pub(crate) next_voter: Option<Incarnation>,
-    pub(crate) next_voted: LogIndex,
+    pub(crate) progress: Progress,
+    window: InlineQueue<(LogIndex, usize)>,
+    window_bytes: usize,
+    /// The commit index it was told last.
+    pub(crate) told_commit: LogIndex,
+    /// When it last answered, or was first owed an answer.
+    pub(crate) heard: Instant,
     /// Largest index the present incarnation has acknowledged, since the last change began.
     pub(crate) matched: LogIndex,
     /// Latest send time that an incarnation has echoed, in any epoch of this leader, and which one.
     echo: Instant,
     echoed_by: Option<Incarnation>,
-    /// The commit index it was told last.
-    pub(crate) told_commit: LogIndex,
+    /// Its state, beside the leader's.
+    pub(crate) compared: Compared,
+    /// As `voter` and `voted`, in the epoch of a change that is under way.
+    pub(crate) next_voter: Option<Incarnation>,
+    pub(crate) next_voted: LogIndex,
     /// The last coherent entry that it was told of, if all are told.
     pub(crate) told_coherent: LogIndex,
     /// The last renewal of leases that it was told of; 0 if it has to be told of all.
@@ -58,13 +68,6 @@ pub(crate) struct Peer {
     /// The last one that an incarnation has said it knows, and which incarnation.
     renewals: u64,
     renewals_known_by: Option<Incarnation>,
-    /// When it last answered, or was first owed an answer.
-    pub(crate) heard: Instant,
-    pub(crate) progress: Progress,
-    /// Its state, beside the leader's.
-    pub(crate) compared: Compared,
-    window: InlineQueue<(LogIndex, usize)>,
-    window_bytes: usize,
 }
 
 /// For which epoch an acknowledgement counts: the one it was sent in.
@@ -332,10 +335,12 @@ impl Peer {
         self.window_bytes = 0;
     }
 
-    /// Loads the window.
-    #[inline]
-    pub(crate) fn prefetch(&self) {
-        self.window.prefetch();
+    /// Loads what sending and acknowledgements touch behind the first cache line, unless the peer is spare and `has_batch`.
+    #[inline(always)]
+    pub(crate) fn prefetch_rest(&self, has_batch: bool) {
+        // Which peer is spare differs from group to group, so a branch on it would be mispredicted.
+        let step = usize::from(!(has_batch & self.is_spare));
+        touch_lines(self, (1..lines_of(offset_of!(Self, next_voter))).map(|line| line * step));
     }
 
     /// Returns how many more bytes may be sent before an acknowledgement.

@@ -25,11 +25,8 @@ pub(crate) fn prefetch<T>(address: *const T) {
 /// Starts loading every cache line of `value`.
 #[inline(always)]
 pub(crate) fn prefetch_all<T: ?Sized>(value: &T) {
-    let (start, len) = (core::ptr::from_ref(value).cast::<u8>(), size_of_val(value));
-    for line in 0..len.div_ceil(CACHE_LINE_BYTES) {
-        prefetch(start.wrapping_add(line * CACHE_LINE_BYTES));
-    }
-    prefetch(start.wrapping_add(len).wrapping_sub(1));
+    let start = core::ptr::from_ref(value).cast::<u8>();
+    for_each_line(value, |offset| prefetch(start.wrapping_add(offset)));
 }
 
 /// As [`prefetch`], and takes the line from other processors' caches.
@@ -57,9 +54,27 @@ pub(crate) fn touch<T: ?Sized>(value: &T) {
 /// Loads every cache line of `value`.
 #[inline(always)]
 pub(crate) fn touch_all<T: ?Sized>(value: &T) {
+    for_each_line(value, |offset| touch_at(value, offset));
+}
+
+/// Loads these cache lines of a value that starts a line.
+#[inline(always)]
+pub(crate) fn touch_lines<T>(value: &T, lines: impl Iterator<Item = usize>) {
+    const { assert!(align_of::<T>() >= CACHE_LINE_BYTES) };
+    lines.for_each(|line| touch_at(value, line * CACHE_LINE_BYTES));
+}
+
+/// Returns how many cache lines the first `bytes` of such a value take.
+pub(crate) const fn lines_of(bytes: usize) -> usize {
+    bytes.div_ceil(CACHE_LINE_BYTES)
+}
+
+/// Calls `visit` with an offset in each cache line of `value`.
+#[inline(always)]
+fn for_each_line<T: ?Sized>(value: &T, mut visit: impl FnMut(usize)) {
     let len = size_of_val(value);
-    (0..len).step_by(CACHE_LINE_BYTES).for_each(|offset| touch_at(value, offset));
-    touch_at(value, len.wrapping_sub(1));
+    (0..len).step_by(CACHE_LINE_BYTES).for_each(&mut visit);
+    visit(len.wrapping_sub(1));
 }
 
 /// Loads the bucket at which a look-up of `hash` starts, and its control byte. It is rarely vacant if the key is there, so the

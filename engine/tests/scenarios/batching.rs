@@ -1,10 +1,12 @@
 //! Leaders that send entries in batches to the followers that their write quorum does not need.
 
+use std::time::Duration;
+
 use quorate_engine::config::Config;
 use quorate_engine::ids::{GroupId, LogIndex, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::testing::cluster::Cluster;
+use quorate_engine::testing::cluster::{Cluster, End};
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
@@ -71,6 +73,71 @@ fn a_stream_of_writes_never_leaves_a_spare_follower_far_behind() {
     }
 }
 
+/// Writes every 4 ms, so that the ninth write ends the first batch.
+fn after_stream(mut cluster: Cluster, writes: usize) -> Cluster {
+    for _ in 0..writes {
+        write(&mut cluster, b"1");
+        cluster.run_for(4);
+    }
+    cluster
+}
+
+fn is_all_applied(cluster: &Cluster) -> bool {
+    [B, C].iter().all(|node| cluster.status(*node, G).applied == cluster.status(A, G).applied)
+}
+
+#[test]
+fn wherever_a_stream_of_writes_ends_all_followers_apply_it_within_40_ms() {
+    for writes in 0..12 {
+        let mut cluster = after_stream(three(2), writes);
+        write(&mut cluster, b"2");
+        cluster.run_for(40);
+        assert!(is_all_applied(&cluster), "after {writes} writes");
+        assert!(!cluster.engine(A).owes_notices());
+    }
+}
+
+#[test]
+fn a_deferred_notice_keeps_its_deadline_when_batching_ends() {
+    let mut cluster = Cluster::start(3, 1, 3, 2, Config { commit_notice: Duration::from_millis(20), ..config() });
+    cluster.settle();
+    cluster.run_for(25);
+    cluster.engine_mut(A).batch_always();
+    write(&mut cluster, b"1");
+    cluster.run_for(35);
+    cluster.get(b"x");
+    cluster.settle();
+    assert!(!is_all_applied(&cluster));
+    cluster.run_for(5);
+    assert!(is_all_applied(&cluster));
+}
+
+#[test]
+fn wherever_in_a_stream_both_followers_stop_the_write_in_flight_times_out() {
+    let config = Config { request_timeout: Duration::from_millis(300), ..config() };
+    for writes in 0..12 {
+        let mut cluster = Cluster::start(3, 1, 3, 2, config.clone());
+        cluster.settle();
+        cluster.engine_mut(A).batch_always();
+        let mut cluster = after_stream(cluster, writes);
+        [B, C].into_iter().for_each(|node| cluster.pause(node));
+        let stalled = cluster.set(b"x", b"2");
+        cluster.settle();
+        cluster.run_for(300);
+        assert!(matches!(cluster.end(stalled), Some(End::Unknown(_))), "after {writes} writes");
+    }
+}
+
+#[test]
+fn a_key_expires_on_time_amid_plain_writes() {
+    let mut cluster = three(2);
+    cluster.submit(Command { flags: Flags::TTL, time: 50_000_000, value: b"1", ..Command::new(Op::Set, b"y") });
+    cluster.settle();
+    let cluster = after_stream(cluster, 12);
+    assert_eq!(cluster.engine(A).key_count(), 2);
+    assert_eq!(after_stream(cluster, 1).engine(A).key_count(), 1);
+}
+
 #[test]
 fn a_large_write_is_not_batched_and_is_soon_applied_everywhere() {
     let mut cluster = three(2);
@@ -84,7 +151,7 @@ fn a_large_write_is_not_batched_and_is_soon_applied_everywhere() {
 
 #[test]
 fn a_spare_follower_takes_over_from_one_that_stops_answering() {
-    // The first write of a batch gets a whole turn, and later ones a steady turn.
+    // The write begins a batch, or joins one.
     for batched in [0, 3] {
         let mut cluster = three(2);
         (0..batched).for_each(|_| write(&mut cluster, b"1"));

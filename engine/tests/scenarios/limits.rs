@@ -253,7 +253,7 @@ fn a_large_hash_is_freed_over_several_turns_however_it_ends() {
             cluster.end_turn(leader);
             cluster.engine(leader).has_work()
         });
-        assert_eq!(turns.count(), 4, "{:?}: 5,000 fields, 1,024 at a time", end.op);
+        assert_eq!(turns.count(), 3, "{:?}: 5,000 fields, 1,024 in each turn from its own on", end.op);
         cluster.check();
     }
 }
@@ -276,6 +276,6 @@ fn a_flush_frees_its_keys_over_several_turns() {
         cluster.end_turn(leader);
         cluster.engine(leader).has_work()
     });
-    assert_eq!(turns.count(), 11, "6,000 keys and as many deadlines, 1,024 at a time");
+    assert_eq!(turns.count(), 10, "6,000 keys and as many deadlines, 1,024 in each turn from its own on");
     cluster.check();
 }

@@ -59,7 +59,7 @@ impl Leading<'_> {
         entry: &NewEntry<'_>,
     ) -> Result<EntryId, LogFull> {
         let NewEntry { kind, slot, body, growth } = *entry;
-        self.replica.state.keys().prefetch_table(slot);
+        self.replica.prefetch_table(slot);
         let time = self.leader.log_time(now);
         let stamp = EntryStamp { epoch: self.epoch(), time, kind, slot };
         let id = self.replica.log.append(&mut shared.pool, stamp, body)?;

@@ -1,0 +1,125 @@
+//! The short turn of a *steady* group, which touches only the [first cache lines](super::prefetch) of its state.
+//!
+//! A whole turn leaves a group steady if nothing but plain replication is under way in it. It stays so through these inputs, and any
+//! other ends it:
+//!
+//! - at a leader that [batches](super::batch): plain `SET`s and acknowledgements;
+//! - at a follower: appends that commit nothing.
+//!
+//! A short turn sets no alarm. That of the last whole turn stands, and the batch's timers cause a whole turn before anything later can be
+//! overdue: the hedge for writes in flight, and the flush for all that a spare follower owes.
+
+use super::batch::Batch;
+use super::divergence::Dispute;
+use super::release::Tenure;
+use super::{Group, Leading, Role, Shared};
+use crate::message::{Envelope, Message, StreamId};
+use crate::time::Instant;
+
+impl Group {
+    #[inline]
+    pub(super) fn is_steady(&self, now: Instant) -> bool {
+        now < self.steady_until
+    }
+
+    /// Makes the next turn a whole one.
+    #[inline]
+    pub(crate) fn end_steady(&mut self) {
+        self.steady_until = Instant(0);
+    }
+
+    /// Whether a steady group stays so after this message.
+    #[inline]
+    pub(super) fn is_plain(&self, envelope: &Envelope<'_>) -> bool {
+        let Message::Append(append) = &envelope.message else { return matches!(envelope.message, Message::Ack(_)) };
+        append.commit <= self.replica.commit && append.stream == StreamId::LIVE && envelope.epoch == self.promise
+    }
+
+    /// Decides, after a whole turn, whether the group is steady.
+    #[inline]
+    pub(super) fn review_steady(&mut self, shared: &Shared, now: Instant) {
+        let until = match &self.role {
+            // Other requests would find less of the group prefetched.
+            Role::Leader(_) if self.was_request_plain && !self.is_closing => {
+                self.leading().and_then(|leading| leading.steady_until(shared, now))
+            }
+            Role::Follower(follower) => {
+                let is_member = self.tenure == Tenure::Holds || self.news.get().is_none();
+                let is_sound = self.diverged.is_none() && follower.installing().is_none();
+                (is_member && is_sound).then_some(Instant(u64::MAX))
+            }
+            Role::Leader(_) | Role::Candidate(_) => None,
+        };
+        self.steady_until = until.unwrap_or_default();
+    }
+
+    /// Ends the turn in place of [`Group::end_turn`], if the group is steady. Returns whether it did.
+    #[inline]
+    pub(crate) fn try_end_steady_turn(&mut self, shared: &mut Shared, now: Instant) -> bool {
+        let position = self.position;
+        let is_ended = self.is_steady(now)
+            && if let Some(mut leading) = self.leading() {
+                leading.try_end_steady_turn(shared, now, position)
+            } else {
+                debug_assert_eq!(self.replica.applied.index, self.replica.commit, "a steady follower applies nothing");
+                self.flush_acks(shared, true);
+                true
+            };
+        self.is_dirty &= !is_ended;
+        is_ended
+    }
+}
+
+impl Leading<'_> {
+    /// Returns until when the group is steady. No key is overdue before that, nor any answer to what is sent from now on.
+    #[inline(never)]
+    fn steady_until(&self, shared: &Shared, now: Instant) -> Option<Instant> {
+        let (leader, replica) = (&*self.leader, &*self.replica);
+        let is_steady = shared.batching.is_active(now)
+            && replica.commit == replica.log.last()
+            && self.needs_only_a_quorum(shared)
+            && leader.peers.iter().all(|peer| peer.streamed().is_some())
+            && !self.has_readers(shared)
+            && !leader.waiting.has_reads()
+            && leader.lines.is_idle()
+            && replica.state.renewals().last() == 0;
+        let probe_at = is_steady.then(|| now.saturating_add(shared.settings.probe_after))?;
+        let Some(deadline) = replica.state.next_deadline() else { return Some(probe_at) };
+        leader.instant_of(deadline).filter(|_| leader.log_time(now) < deadline).map(|at| at.min(probe_at))
+    }
+
+    /// Returns whether the turn is ended. If not, it may have sent appends, and a whole turn follows.
+    #[inline]
+    fn try_end_steady_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) -> bool {
+        let is_undisturbed = !self.leader.wants_lease
+            && matches!(self.leader.dispute, Dispute::None)
+            // Followers should not wait for the flush to apply more than that.
+            && self.leader.uncommitted.bytes <= Batch::bytes_max(shared)
+            && shared.batching.is_active(now)
+            && shared.busy.is_empty()
+            && !shared.quorums.timer.is_active(now);
+        if !is_undisturbed {
+            return false;
+        }
+        let is_waiting = self.replica.commit < self.replica.log.last();
+        if !self.is_batch_open(shared, now) {
+            let is_behind = self.send_appends(shared, now, position, (false, false));
+            let has_stopped_streaming = self.leader.peers.iter().any(|peer| peer.streamed().is_none());
+            if has_stopped_streaming || (is_behind && !self.untold_fits(shared)) {
+                return false;
+            }
+            let holds_back = is_behind || self.leader.batch.is_some();
+            shared.batching.set_flush(&mut self.leader.batch_timers, position, now, holds_back);
+        } else if is_waiting {
+            debug_assert!(self.needs_only_a_quorum(shared), "a steady group stays so");
+            for peer in 0..self.leader.peers.len() {
+                if !self.leader.peers[peer].is_spare {
+                    self.send_to(shared, now, position, peer, false);
+                }
+            }
+        }
+        shared.batching.set_hedge(&mut self.leader.batch_timers, position, now, is_waiting);
+        self.leader.record_waiting(now, is_waiting);
+        true
+    }
+}
