@@ -64,7 +64,10 @@ fn one_command_restores_a_cluster_that_was_stopped_all_at_once() {
         accept_loss(&cluster);
         assert_loads(&cluster, 2600);
         assert_eq!(cluster.connect(2).ask(&["GET", "key:1999"]), Reply::bulk("key:1999"));
-        (1..=3).for_each(|node| assert_eq!(cluster.connect(node).ask(&["SINK", "LOAD"]), Reply::Int(0)));
+        // A group counts again while a new leader's claim is unanswered.
+        for node in 1..=3 {
+            until("nothing is left", || (cluster.connect(node).ask(&["SINK", "LOAD"]) == Reply::Int(0)).then_some(()));
+        }
     }
 }
 
