@@ -7,6 +7,7 @@
 //! in the daemon, a process has one connection to each node: when another run of a node connects, the one before is
 //! closed, which that run learns when it has read what was sent to it before.
 
+mod control;
 mod cutovers;
 mod quorums;
 mod stops;
@@ -14,11 +15,10 @@ mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::config::{Config, GroupConfig, Member, Placement};
-use crate::control::operation::Decision;
-use crate::control::record::{Ask, ChangeKind, Record};
-use crate::control::state::Command::{Activate, Change, Operate, Place, Register};
-use crate::control::state::{Activation, Birth, Planned, State};
+use crate::config::{Config, GroupConfig, Placement};
+use crate::control::record::Ask;
+use crate::control::state::Command::Register;
+use crate::control::state::{Birth, State};
 use crate::engine::{Engine, Input};
 use crate::feature::FeatureVersion;
 use crate::group::{GroupStatus, Level, Request};
@@ -27,7 +27,6 @@ use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
 use crate::message::{Envelope, Message};
 use crate::output::{Event, Outcome, Output, Outputs, Refusal, Token};
-use crate::router::GroupNews;
 use crate::slots::{SlotMap, slot_of};
 use crate::time::Instant;
 
@@ -136,83 +135,6 @@ impl Cluster {
     }
 
     // ---- verbs ----
-
-    /// Has a member of `group` take over; all members stay.
-    ///
-    /// # Panics
-    /// If there is no core.
-    pub fn take_over(&mut self, group: GroupId, leader: NodeId) {
-        let members = self.record(group).active().members.clone();
-        self.change(group, ChangeKind::Takeover, leader, members);
-    }
-
-    /// Places `group` on these nodes, and has its leader change members: their current runs.
-    ///
-    /// # Panics
-    /// If there is no core.
-    pub fn change_members(&mut self, group: GroupId, nodes: &[NodeId]) {
-        self.place(group, nodes);
-        let core = self.core.as_ref().expect("there is a core");
-        let members = nodes.iter().filter_map(|node| core.current(*node)).map(Member::from).collect();
-        let leader = self.record(group).active().leader;
-        self.change(group, ChangeKind::Live, leader, members);
-    }
-
-    /// Returns what the core has agreed on.
-    ///
-    /// # Panics
-    /// If there is no core.
-    #[must_use]
-    pub fn core(&self) -> &State {
-        self.core.as_ref().expect("there is a core")
-    }
-
-    /// The core has lost all that it has agreed on since it knew this, and goes on from there.
-    pub fn restore_core(&mut self, known: &State) {
-        self.core = Some(known.restored(0, NodeId(1)));
-    }
-
-    /// Has `group` go on with what the current runs of these nodes hold, the first of them as its leader; other members are dead.
-    /// After [`Self::restore_core`], it is whoever holds the best that leads.
-    ///
-    /// # Panics
-    /// If there is no core.
-    pub fn accept_loss(&mut self, group: GroupId, nodes: &[NodeId]) {
-        let core = self.core.as_mut().expect("there is a core");
-        let record = core.group(group).expect("it is formed");
-        let (version, write_quorum) = (record.version(), record.active().write_quorum);
-        let members = nodes.iter().filter_map(|node| core.current(*node)).map(Member::from).collect();
-        let kind = if record.is_uncertain() { ChangeKind::Salvage } else { ChangeKind::Loss };
-        let planned = Planned { group, version, kind, leader: nodes[0], members, write_quorum };
-        let caller = core.current(nodes[0]).expect("registered");
-        core.apply(&Operate { caller, number: version, decision: Decision::AcceptLoss(vec![planned]) });
-        self.tell();
-    }
-
-    /// Has these nodes hold `group` in the end; nobody changes its members yet.
-    ///
-    /// # Panics
-    /// If there is no core.
-    pub fn place(&mut self, group: GroupId, nodes: &[NodeId]) {
-        self.core.as_mut().expect("there is a core").apply(&Place { group, nodes: nodes.to_vec() });
-        self.tell();
-    }
-
-    /// From now on learners stay what they are, however much they hold.
-    pub fn keep_learners(&mut self) {
-        self.keeps_learners = true;
-    }
-
-    /// From now on the core does not reach a node, which can still ask it.
-    pub fn keep_news_from(&mut self, node: NodeId) {
-        self.untold.insert(node);
-    }
-
-    /// Tells a node what it has not heard.
-    pub fn tell_news(&mut self, node: NodeId) {
-        self.untold.remove(&node);
-        self.tell();
-    }
 
     /// Stops a node: its memory and its connections are gone.
     pub fn crash(&mut self, node: NodeId) {
@@ -650,71 +572,6 @@ impl Cluster {
         self.nodes.insert(place, (me, Engine::new(settings, me, groups)));
         self.stage.places.insert(me, place);
         self.tell();
-    }
-
-    // ---- the core ----
-
-    /// Returns what the core knows of a group.
-    ///
-    /// # Panics
-    /// If there is no core, or it has not formed the group.
-    #[must_use]
-    pub fn record(&self, group: GroupId) -> &Record {
-        self.core.as_ref().and_then(|core| core.group(group)).expect("there is a core that has formed the group")
-    }
-
-    fn change(&mut self, group: GroupId, kind: ChangeKind, leader: NodeId, members: Vec<Member>) {
-        let record = self.record(group);
-        let (version, write_quorum) = (record.version(), record.active().write_quorum);
-        let planned = Planned { group, version, kind, leader, members, write_quorum };
-        self.core.as_mut().expect("there is a core").apply(&Change(vec![planned]));
-        self.tell();
-    }
-
-    /// Does what replicas have asked for; returns whether they have.
-    fn answer_asks(&mut self) -> bool {
-        let asks = core::mem::take(&mut self.stage.asks);
-        for (caller, group, ask) in &asks {
-            let Some(record) = self.core().group(*group) else { continue };
-            let (group, active) = (*group, record.active().clone());
-            match *ask {
-                Ask::Activate { epoch } => {
-                    let core = self.core.as_mut().expect("somebody has asked it");
-                    core.apply(&Activate(vec![Activation { group, epoch, caller: *caller }]));
-                    self.tell();
-                }
-                Ask::Promote { learner, .. } if !self.keeps_learners && self.record(group).pending().is_none() => {
-                    let others = active.members.iter().copied().filter(|member| member.node != learner.node);
-                    let members = others.chain([Member::from(learner)]).collect();
-                    self.change(group, ChangeKind::Live, active.leader, members);
-                }
-                Ask::Renew { .. } => self.change(group, ChangeKind::Live, active.leader, active.members),
-                Ask::HandOver { to, .. } => {
-                    let pending = self.record(group).pending().cloned();
-                    let is_of_loss = |kind| matches!(kind, ChangeKind::Loss | ChangeKind::Salvage);
-                    if let Some(lost) = pending.filter(|change| is_of_loss(change.kind)) {
-                        self.change(group, lost.kind, to, lost.config.members);
-                    } else {
-                        self.take_over(group, to);
-                    }
-                }
-                Ask::Promote { .. } => {}
-            }
-        }
-        !asks.is_empty()
-    }
-
-    /// Tells everybody what there is to know.
-    fn tell(&mut self) {
-        let Some(core) = &self.core else { return };
-        let news = core.groups().filter_map(|record| core.news(record.active().group));
-        let news: Vec<GroupNews> = news.map(|news| GroupNews::of(core, news)).collect();
-        let told = self.node_ids().into_iter().filter(|place| !self.untold.contains(place)).collect::<Vec<_>>();
-        for (place, update) in told.into_iter().flat_map(|place| news.iter().map(move |news| (place, news))) {
-            let now = self.clock(place);
-            let (me, engine) = self.nodes.get_mut(&place).expect("the node is up");
-            self.stage.perform((place, *me), engine.handle_group_news(now, update.news.active.group, update));
-        }
     }
 
     fn connect(&mut self, one: NodeId, two: NodeId) {
