@@ -34,18 +34,25 @@ impl<T> Default for DelayQueue<T> {
 }
 
 impl<T> DelayQueue<T> {
-    /// Arms the timer of `ticket`, unless it is armed already. `at` is not before any earlier deadline.
+    /// Arms the timer of `ticket` unless it is armed already, or cancels it if `at` is `None`. `at` is not before any earlier deadline.
     #[inline]
-    pub(crate) fn arm(&mut self, ticket: &mut Ticket, at: Instant, item: T) {
+    pub(crate) fn set(&mut self, ticket: &mut Ticket, at: Option<Instant>, item: T) {
+        match at {
+            Some(at) => self.arm(ticket, at, item),
+            None => self.cancel(ticket),
+        }
+    }
+
+    #[inline]
+    fn arm(&mut self, ticket: &mut Ticket, at: Instant, item: T) {
         if ticket.0 <= self.removed {
             self.timers.push_back(Some((at, item)));
             ticket.0 = self.removed + self.timers.len() as u64;
         }
     }
 
-    /// Cancels the timer of `ticket`, if it is armed.
     #[inline]
-    pub(crate) fn cancel(&mut self, ticket: &mut Ticket) {
+    fn cancel(&mut self, ticket: &mut Ticket) {
         if let Some(at) = core::mem::take(ticket).0.checked_sub(self.removed + 1) {
             self.timers[usize::try_from(at).expect("below the length")] = None;
             self.remove_cancelled();
@@ -83,10 +90,10 @@ mod tests {
             let (now, random) = (Instant(step), step.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             let item = (random >> 61) as usize;
             if random >> 40 & 3 == 0 {
-                queue.cancel(&mut tickets[item]);
+                queue.set(&mut tickets[item], None, item);
                 expected[item] = None;
             } else {
-                queue.arm(&mut tickets[item], Instant(step + 20), item);
+                queue.set(&mut tickets[item], Some(Instant(step + 20)), item);
                 expected[item].get_or_insert(Instant(step + 20));
             }
             let due = expected.iter_mut().position(|at| at.take_if(|at| *at <= now).is_some());

@@ -38,7 +38,7 @@ const LOOKED_AT_MAX: u64 = 256;
 /// A group with fewer slots is one of so many that nothing stays cached between an append and its commit.
 const CACHED_SLOTS_MIN: usize = 128;
 
-/// See the module. Appending touches the fields through the start of `notes`, and applying all.
+/// One copy of a group. Appending touches the fields through the start of `notes`, and applying all.
 #[derive(Debug, Hash)]
 #[repr(C)]
 pub(crate) struct Replica {

@@ -221,8 +221,8 @@ impl WaitingList {
 
     /// Takes a read whose deadline has come.
     pub(crate) fn take_late_read(&mut self, now: Instant) -> Option<ReadWaiter> {
-        let position = self.others.reads.iter().position(|read| read.deadline <= now)?;
-        self.others.reads.remove(position)
+        let reads = &mut self.others.existing_mut()?.reads;
+        reads.remove(reads.iter().position(|read| read.deadline <= now)?)
     }
 
     /// Whether a read waits.

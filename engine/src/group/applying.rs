@@ -88,7 +88,8 @@ impl Leading<'_> {
             });
         });
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
-        shared.garbage.collect(self.replica.state.garbage_mut());
+        // A short turn does not look for it.
+        shared.garbage.append(self.replica.state.garbage_mut());
         if let Some(expiry) = self.leader.expiry.existing_mut() {
             expiry.advance(self.replica.applied.index);
         }

@@ -23,7 +23,7 @@ impl Group {
     /// Moves what a flush has left to free into `garbage`.
     #[inline]
     pub(crate) fn take_garbage(&mut self, garbage: &mut Garbage) {
-        garbage.collect(self.replica.state.garbage_mut());
+        garbage.append(self.replica.state.garbage_mut());
     }
 
     pub(crate) fn event_counts(&self) -> EventCounts {

@@ -77,21 +77,13 @@ impl Batching {
     /// Starts, keeps or stops the timer for what a leader holds back.
     #[inline]
     pub(crate) fn set_flush(&mut self, timers: &mut BatchTimers, position: usize, now: Instant, is_wanted: bool) {
-        if is_wanted {
-            self.flushes.arm(&mut timers.flush, last_step(now, FLUSH_WITHIN, FLUSH_STEP), position);
-        } else {
-            self.flushes.cancel(&mut timers.flush);
-        }
+        self.flushes.set(&mut timers.flush, is_wanted.then(|| last_step(now, FLUSH_WITHIN, FLUSH_STEP)), position);
     }
 
     /// Starts, keeps or stops the timer for a leader's writes in flight.
     #[inline]
     pub(crate) fn set_hedge(&mut self, timers: &mut BatchTimers, position: usize, now: Instant, is_wanted: bool) {
-        if is_wanted {
-            self.hedges.arm(&mut timers.hedge, last_step(now, HEDGE_WITHIN, HEDGE_STEP), position);
-        } else {
-            self.hedges.cancel(&mut timers.hedge);
-        }
+        self.hedges.set(&mut timers.hedge, is_wanted.then(|| last_step(now, HEDGE_WITHIN, HEDGE_STEP)), position);
     }
 
     /// Returns when [`Batching::take_due`] must be called next.

@@ -150,6 +150,16 @@ fn a_large_write_is_not_batched_and_is_soon_applied_everywhere() {
 }
 
 #[test]
+fn wherever_in_a_stream_a_large_write_comes_it_is_soon_applied_everywhere() {
+    for writes in 0..12 {
+        let mut cluster = after_stream(three(2), writes);
+        write(&mut cluster, &[1; 2 << 10]);
+        cluster.run_for(1);
+        assert!(is_all_applied(&cluster), "after {writes} writes");
+    }
+}
+
+#[test]
 fn a_spare_follower_takes_over_from_one_that_stops_answering() {
     // The write begins a batch, or joins one.
     for batched in [0, 3] {

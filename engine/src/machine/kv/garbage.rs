@@ -50,15 +50,11 @@ impl Garbage {
         }
     }
 
-    /// As [`Garbage::append`], for garbage that is nearly always empty.
     #[inline]
-    pub(crate) fn collect(&mut self, other: &mut Self) {
-        if !other.is_empty() {
-            self.append(other);
-        }
-    }
-
     pub(crate) fn append(&mut self, other: &mut Self) {
+        if other.is_empty() {
+            return;
+        }
         self.tables.append(&mut other.tables);
         self.deadlines.append(&mut other.deadlines);
         self.hashes.append(&mut other.hashes);
