@@ -20,6 +20,7 @@
 //! refusal. When the log is full, the oldest applied segment of any group goes.
 
 mod alarms;
+mod bundles;
 mod content;
 mod cutover;
 mod deferred;
@@ -42,15 +43,16 @@ use crate::control::record::News;
 use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Timer};
 use crate::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::links::Links;
-use crate::log::LogFull;
 use crate::machine::command::Command;
 use crate::machine::kv::Garbage;
 use crate::machine::scrub::Scrubbed;
 use crate::message::{Envelope, Message};
 use crate::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
 use crate::replication::batching::{BUSY_WAITERS, Batching};
+use crate::replication::bundle::Bundles;
 use crate::replication::notices::Notices;
 use crate::replication::pace::Pace;
+use crate::replication::witness::Witness;
 use crate::sync::pool::Pool;
 use crate::time::Instant;
 use crate::waiting::earlier;
@@ -132,6 +134,7 @@ pub struct Engine {
     /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
     may_be_stuck: Vec<bool>,
     deferred: Option<Deferred>,
+    witness: Witness,
     meter: Meter,
     scrub: Scrub,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
@@ -183,6 +186,7 @@ impl Engine {
         }
         let shared = Shared {
             batching,
+            bundles: Bundles::default(),
             garbage: Garbage::default(),
             successors_from,
             pool: Pool::new(size),
@@ -223,6 +227,7 @@ impl Engine {
             prefetched: vec![LogIndex(0); groups.len()],
             may_be_stuck: vec![true; groups.len()],
             deferred: None,
+            witness: Witness::default(),
             meter: Meter::new(groups.len()),
             groups,
             scrub: Scrub::default(),
@@ -335,6 +340,7 @@ impl Engine {
             }
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
+        self.shared.bundles.send_all(&mut self.shared.outputs);
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
@@ -497,19 +503,18 @@ impl Engine {
     #[inline(never)]
     fn handle_message(&mut self, now: Instant, envelope: &Envelope<'_>) {
         let Some(position) = self.position(envelope.group) else { return };
+        if envelope.message.is_bundle() {
+            return self.handle_bundle(now, position, envelope);
+        }
         if self.is_for_cache(now, position, envelope) {
             return;
         }
         self.prefetch_applied_by(position, &envelope.message);
         self.queue_turn(position);
-        loop {
-            match self.groups[position].handle_message(&mut self.shared, now, envelope) {
-                Ok(()) => return,
-                Err(LogFull { .. }) if self.release_oldest() => {}
-                // What did not fit is not acknowledged; the leader sends it again.
-                Err(LogFull { .. }) => return,
-            }
-        }
+        self.drain_for(position, envelope);
+        // What does not fit is not acknowledged; the leader sends it again.
+        while self.groups[position].handle_message(&mut self.shared, now, envelope).is_err() && self.release_oldest() {}
+        self.review_tail(position);
     }
 
     /// Has the cache hear a message, if it is for that. Returns whether it was.
@@ -536,6 +541,7 @@ impl Engine {
         self.shared.busy.retain(|node| *node != peer.node);
         self.shared.connected.retain(|known| known.node != peer.node);
         self.shared.connected.push(peer);
+        self.shared.bundles.forget(peer.node);
         self.shared.links.connected(peer.node, now);
         for position in 0..self.groups.len() {
             self.groups[position].on_peer_connected(&mut self.shared, now, peer);
@@ -547,6 +553,7 @@ impl Engine {
     fn on_peer_lost(&mut self, peer: ReplicaId) {
         self.shared.busy.retain(|node| *node != peer.node);
         self.shared.connected.retain(|known| *known != peer);
+        self.shared.bundles.forget(peer.node);
         if self.shared.connected(peer.node).is_none() {
             self.shared.links.lost(peer.node);
         }
@@ -623,8 +630,8 @@ impl Engine {
             }
             self.prefetch_groups(due[..len].iter().copied());
             for &position in &due[..len] {
-                visit(self, position);
                 self.mark_dirty(position);
+                visit(self, position);
             }
         }
     }
@@ -696,7 +703,11 @@ impl Engine {
         if let Some(owner) = owner_of(Group::can_release) {
             self.groups[owner].release_oldest(&mut self.shared.pool);
         } else if let Some(owner) = owner_of(Group::is_all_applied) {
-            self.groups[owner].release_all(&mut self.shared.pool);
+            // What a witness holds needs the last page. If that keeps the log, the caller tries again and finds another one.
+            self.close_tail(owner);
+            if self.groups[owner].is_all_applied() {
+                self.groups[owner].release_all(&mut self.shared.pool);
+            }
         } else {
             return false;
         }
@@ -705,6 +716,7 @@ impl Engine {
 
     /// Gives a group a whole turn.
     fn mark_dirty(&mut self, position: usize) {
+        self.close_tail(position);
         self.groups[position].end_steady();
         self.queue_turn(position);
     }

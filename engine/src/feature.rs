@@ -15,7 +15,7 @@ pub struct FeatureVersion(u8);
 impl FeatureVersion {
     /// The first release, which does not advertise a version.
     pub const V1: Self = Self(1);
-    /// Adds extension commands, such as transactions, and core store format 4.
+    /// Adds extension commands, such as transactions, bundles of appends, and core store format 4.
     pub const V2: Self = Self(2);
     /// The newest version this build supports.
     pub const LATEST: Self = Self::V2;

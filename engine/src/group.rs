@@ -8,6 +8,7 @@ mod admission;
 mod applying;
 mod backup;
 mod batch;
+mod bundle;
 mod caches;
 mod candidate;
 mod change;
@@ -50,6 +51,7 @@ use crate::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
 use crate::planted::{self, coherence, rule};
 use crate::replica::Replica;
 use crate::replication::batching::Batching;
+use crate::replication::bundle::Bundles;
 use crate::replication::pace::Pace;
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
@@ -104,6 +106,7 @@ pub(crate) struct Shared {
     pub(crate) quorums: SharedQuorums,
     pub(crate) notices: crate::replication::notices::Notices,
     pub(crate) batching: Batching,
+    pub(crate) bundles: Bundles,
     pub(crate) garbage: Garbage,
     /// Every group that the engine was created with has a lower id, and no successor has.
     pub(crate) successors_from: GroupId,
@@ -224,7 +227,7 @@ pub(crate) struct Group {
     replica: Replica,
     /// Who may answer reads because it has said so as a leader.
     readers: Readers,
-    /// Writes that were appended while it led, and that somebody waits for.
+    /// Unanswered writes that it appended as leader.
     left: LeftWrites,
     /// When the news are looked at again, because the log had no room, a handover was awaited, or they do not name its copy.
     news_retry_at: Option<Instant>,

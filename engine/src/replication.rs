@@ -5,9 +5,11 @@
 //! long held, `founding` whether a leader may begin at all, and [`comparison`] whose state is wrong if two of them differ.
 
 pub(crate) mod batching;
+pub(crate) mod bundle;
 pub mod comparison;
 pub(crate) mod founding;
 pub(crate) mod notices;
 pub(crate) mod pace;
 pub(crate) mod progress;
 pub mod quorum;
+pub(crate) mod witness;

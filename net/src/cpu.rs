@@ -77,6 +77,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_engine::control::record::Ask;
 use quorate_engine::engine::{Engine, Input};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, ReplicaId};
 use quorate_engine::message::Message;
 use quorate_engine::output::{Outcome, Output, Refusal, Token};
@@ -336,6 +337,9 @@ impl Cpu {
             self.front.shared.exchange.set_unled(self.front.id, unled);
             self.follow_leaders();
             self.report_quorums();
+            if self.front.shared.feature_version() > FeatureVersion::V1 {
+                self.front.peers.cpu_counts().for_each(|(node, count)| self.engine.allow_bundles(node, count));
+            }
             // One more connection to a node that is connected is no change by itself.
             self.front.note_hearing(&self.engine, &self.front.home_groups());
         }
@@ -545,18 +549,21 @@ impl Cpu {
 
     /// Handles a message of a replica.
     fn on_message(&mut self, conn: ConnId, envelope: quorate_engine::message::Envelope<'_>) {
-        let is_chunk = matches!(envelope.message, Message::Chunk(_));
+        let is_bundle = envelope.message.is_bundle();
+        let is_chunk = matches!(envelope.message, Message::Chunk(_)) && !is_bundle;
         if is_chunk || matches!(envelope.message, Message::ChunkAck(_)) {
             self.front.shared.huge_pages.avoid(self.front.now);
         }
         for output in self.engine.handle(self.front.now, Input::Message(envelope)) {
-            if let (Message::Ack(_), Output::Reply { .. }) = (&envelope.message, &output) {
+            if (is_bundle || matches!(envelope.message, Message::Ack(_))) && matches!(output, Output::Reply { .. }) {
                 // This follower completed a quorum, so its next append should not wait behind the send to a slower one.
                 self.front.outbox.flush_first(conn);
             }
             self.front.perform(output);
         }
-        if is_chunk {
+        if is_bundle {
+            self.end_full_batch();
+        } else if is_chunk {
             // Copying can wait: whoever else wants this processor may be what a client waits for.
             std::thread::yield_now();
         }

@@ -20,6 +20,11 @@ impl Engine {
         self.groups.iter().any(|group| group.batch().is_some())
     }
 
+    /// Whether a follower holds entries that are not in its log.
+    pub(crate) fn is_witness(&self) -> bool {
+        (0..self.groups.len()).any(|position| self.witness.held(position).is_some())
+    }
+
     /// Calls `visit` for each group with its commit index, the last entry applied and the digest of the state there.
     pub(crate) fn visit_positions(&self, mut visit: impl FnMut(GroupId, LogIndex, EntryId, u64)) {
         for group in self.live_groups() {
@@ -48,6 +53,7 @@ impl Engine {
             prefetched: _,
             meter: _,
             deferred: _,
+            witness: _,
             may_be_stuck: _,
             cache: _,
             followed: _,
@@ -58,6 +64,7 @@ impl Engine {
         let Shared {
             notices: _,
             batching: _,
+            bundles: _,
             garbage: _,
             successors_from: _,
             settings: _,

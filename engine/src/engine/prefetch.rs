@@ -24,19 +24,26 @@ pub struct Upcoming {
     appends: bool,
     /// The entries through this one may be applied.
     commit: LogIndex,
+    /// Whether it acknowledges an append, not a bundle.
+    is_ack: bool,
 }
 
 impl Upcoming {
     /// A write, or an append with this commit index.
     #[must_use]
     pub fn append(group: GroupId, commit: LogIndex) -> Self {
-        Self { group, appends: true, commit }
+        Self { group, appends: true, commit, is_ack: false }
     }
 
     /// An acknowledgement.
     #[must_use]
     pub fn ack(group: GroupId, matched: LogIndex) -> Self {
-        Self { group, appends: false, commit: matched }
+        Self { group, appends: false, commit: matched, is_ack: true }
+    }
+
+    /// A witness's reply.
+    pub(super) fn witnessed(group: GroupId, last: LogIndex) -> Self {
+        Self { group, appends: false, commit: last, is_ack: false }
     }
 }
 
@@ -82,37 +89,25 @@ impl Engine {
     /// Loads up to [`Engine::PREFETCH_LEN`] groups, by position, unless all stay cached.
     #[inline(always)]
     pub(super) fn prefetch_groups(&self, positions: impl Iterator<Item = usize> + Clone) {
-        if !self.has_many_groups() {
-            return;
+        if self.has_many_groups() {
+            let whole_turn = Upcoming::append(GroupId::default(), LogIndex(u64::MAX));
+            self.load_groups(positions.map(|position| (position, whole_turn)));
         }
-        let groups = || positions.clone().map(|position| &self.groups[position]);
-        groups().for_each(Group::prefetch_head);
-        for position in positions.clone() {
-            self.groups[position].prefetch_role();
-            self.prefetch_for_whole_turn(position);
-        }
-        groups().for_each(|group| {
-            group.prefetch_peer_heads();
-            group.prefetch_peers(true);
-        });
-    }
-
-    #[inline(always)]
-    fn prefetch_for_whole_turn(&self, position: usize) {
-        self.groups[position].prefetch_rest();
-        self.alarms.prefetch(position);
-        touch(&self.prefetched[position]);
     }
 
     /// Loads as much of each group as its input needs.
     #[inline(always)]
-    fn load_groups(&self, batch: &[(usize, Upcoming)]) {
-        let groups = || batch.iter().map(|(position, input)| (&self.groups[*position], *position, input));
+    fn load_groups(&self, batch: impl Iterator<Item = (usize, Upcoming)> + Clone) {
+        let groups = || batch.clone().map(|(position, input)| (&self.groups[position], position, input));
         for (group, position, input) in groups() {
             group.prefetch_head();
             if !input.appends {
                 group.prefetch_state();
                 touch(&self.prefetched[position]);
+            }
+            // Every message looks at the tail, and no request does.
+            if input.is_ack | (input.appends & (input.commit > LogIndex(0))) {
+                self.witness.prefetch(position);
             }
         }
         let mut is_whole = [false; Self::PREFETCH_LEN];
@@ -121,14 +116,16 @@ impl Engine {
             let commit = if input.appends { input.commit } else { LogIndex(0) };
             *is_whole = group.expects_whole_turn(self.turn_ended, commit);
             if *is_whole {
-                self.prefetch_for_whole_turn(position);
+                group.prefetch_rest();
+                self.alarms.prefetch(position);
+                touch(&self.prefetched[position]);
             }
         }
-        groups().for_each(|(group, ..)| group.prefetch_peer_heads());
+        let has_bundles = self.shared.bundles.is_used();
         for ((group, _, input), is_whole) in groups().zip(is_whole) {
-            group.prefetch_peers(is_whole);
+            group.prefetch_peers(self.turn_ended, has_bundles & !is_whole & !input.is_ack);
             if !input.appends {
-                group.prefetch_queues();
+                group.prefetch_for_ack();
             }
         }
     }
@@ -140,7 +137,7 @@ impl Engine {
         let len = batch.iter_mut().zip(known).map(|(slot, input)| *slot = input).count();
         let batch = &batch[..len];
         if self.has_many_groups() {
-            self.load_groups(batch);
+            self.load_groups(batch.iter().copied());
         }
         for (position, input) in batch {
             if !(input.appends && self.deferred.is_some()) {

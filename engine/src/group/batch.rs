@@ -25,6 +25,8 @@ pub(crate) struct Batch {
     began: Instant,
     /// The entry before its first one.
     after: LogIndex,
+    /// The last entry that the other followers were sent.
+    sent: LogIndex,
     bytes: usize,
 }
 
@@ -37,6 +39,17 @@ impl Batch {
     #[inline]
     pub(super) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
+    }
+
+    /// Records that the followers that are not spare are sent the entries through `last`. Returns how far they were before.
+    #[inline]
+    pub(super) fn record_sent(&mut self, last: LogIndex) -> LogIndex {
+        core::mem::replace(&mut self.sent, last)
+    }
+
+    #[inline]
+    pub(super) fn is_ripe(&self, now: Instant) -> bool {
+        now.since(self.began) >= RIPE_AFTER
     }
 }
 
@@ -77,8 +90,17 @@ impl Leading<'_> {
     /// Records which followers were not needed for the entries that have just been committed.
     #[inline]
     pub(super) fn mark_spare_followers(&mut self, shared: &Shared) {
-        if shared.batching.is_enabled() {
-            self.leader.peers.iter_mut().for_each(|peer| peer.is_spare = peer.voted < self.replica.commit);
+        if !shared.batching.is_enabled() {
+            return;
+        }
+        let mut has_changed = false;
+        for peer in &mut self.leader.peers {
+            let is_spare = peer.voted < self.replica.commit;
+            has_changed |= core::mem::replace(&mut peer.is_spare, is_spare) != is_spare;
+        }
+        // A follower that takes over has none of the bundles.
+        if has_changed && let Some(batch) = &mut self.leader.batch {
+            batch.sent = LogIndex(0);
         }
     }
 
@@ -98,22 +120,20 @@ impl Leading<'_> {
 
     #[inline(never)]
     fn next_batch(&self, shared: &Shared, now: Instant) -> Option<Batch> {
-        let began =
-            Some(self.leader.batch.map_or(now, |batch| batch.began)).filter(|at| now.since(*at) < RIPE_AFTER)?;
+        let new = Batch { began: now, after: LogIndex(0), sent: LogIndex(0), bytes: 0 };
+        let batch = Some(self.leader.batch.unwrap_or(new)).filter(|batch| !batch.is_ripe(now))?;
         let after = self.leader.peers.iter().filter(|peer| peer.is_spare).filter_map(Peer::streamed).min()?;
         let bytes = self.batch_bytes(shared, after)?;
-        self.needs_only_a_quorum(shared).then_some(Batch { began, after, bytes })
+        self.needs_only_a_quorum(shared).then_some(Batch { after, bytes, ..batch })
     }
 
     /// A quick test for a leader that [needs only a quorum](Leading::needs_only_a_quorum): whether its batch goes on unchanged.
     #[inline]
     pub(super) fn is_batch_open(&self, shared: &Shared, now: Instant) -> bool {
-        self.leader.batch.is_some_and(|Batch { began, after, .. }| {
+        self.leader.batch.is_some_and(|batch @ Batch { after, .. }| {
             // A late acknowledgement, or a host that sends early, may have moved a spare follower on.
             let waits = |peer: &Peer| !peer.is_spare | (peer.streamed() == Some(after));
-            now.since(began) < RIPE_AFTER
-                && self.leader.peers.iter().all(waits)
-                && self.batch_bytes(shared, after).is_some()
+            !batch.is_ripe(now) && self.leader.peers.iter().all(waits) && self.batch_bytes(shared, after).is_some()
         })
     }
 

@@ -113,6 +113,13 @@ impl Follower {
         self.matched
     }
 
+    /// Records that the log equals that of `leader` through `last`.
+    pub(super) fn record_matched(&mut self, leader: ReplicaId, last: LogIndex) {
+        if self.leader == Some(leader) {
+            self.matched = self.matched.max(last);
+        }
+    }
+
     pub(super) fn renewals(&self) -> u64 {
         self.renewals
     }
@@ -334,7 +341,7 @@ impl Group {
     }
 
     /// Returns the loss generation of an epoch, if the core has told of it last.
-    fn loss_gen_of(&self, epoch: Epoch) -> Option<u64> {
+    pub(super) fn loss_gen_of(&self, epoch: Epoch) -> Option<u64> {
         // Without a core nothing is ever given up.
         let Some((active, loss_gen)) = self.news.active() else { return Some(self.loss_gen) };
         if active == epoch {

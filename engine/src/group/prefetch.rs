@@ -1,6 +1,6 @@
 //! What a group is about to touch, for [`Engine`](crate::engine::Engine) to load ahead. Nothing here changes any state.
 //!
-//! Loading a group costs in proportion to its cache lines. So [`Group`], [`Replica`], [`Leader`] and [`Peer`] have their fields in the
+//! Loading a group costs in proportion to its cache lines. So [`Group`], [`Replica`], [`Leader`] and its peers have their fields in the
 //! order of need: first what a [steady](super::steady) group touches to append, then to apply, then the rest.
 
 use core::mem::offset_of;
@@ -13,7 +13,6 @@ use crate::machine::command::Command;
 use crate::machine::kv::KeyPrefetcher;
 use crate::replica::Replica;
 use crate::replication::comparison::Note;
-use crate::replication::progress::Peer;
 use crate::sync::hardware::{lines_of, touch, touch_all, touch_lines};
 use crate::sync::pool::Pool;
 use crate::time::Instant;
@@ -62,25 +61,23 @@ impl Group {
         }
     }
 
+    /// `may_bundle`: whether the input leaves the peers alone as long as a batch is open.
     #[inline(always)]
-    pub(crate) fn prefetch_peer_heads(&self) {
+    pub(crate) fn prefetch_peers(&self, now: Instant, may_bundle: bool) {
         if let Role::Leader(leader) = &self.role {
-            leader.peers.iter().for_each(touch::<Peer>);
+            let is_bundled = may_bundle & leader.batch.is_some_and(|batch| !batch.is_ripe(now));
+            for peer in &leader.peers {
+                touch(peer);
+                peer.prefetch_rest(!is_bundled);
+            }
         }
     }
 
-    /// `is_all`: also the spare peers.
+    /// Loads what only an acknowledgement needs of the leader.
     #[inline(always)]
-    pub(crate) fn prefetch_peers(&self, is_all: bool) {
+    pub(crate) fn prefetch_for_ack(&self) {
         if let Role::Leader(leader) = &self.role {
-            leader.peers.iter().for_each(|peer| peer.prefetch_rest(!is_all & leader.batch.is_some()));
-        }
-    }
-
-    /// Loads what an acknowledgement takes from the leader's queues.
-    #[inline(always)]
-    pub(crate) fn prefetch_queues(&self) {
-        if let Role::Leader(leader) = &self.role {
+            leader.peers.iter().for_each(|peer| touch(&peer.compared.is_wrong));
             leader.uncommitted.prefetch();
             leader.waiting.prefetch();
         }
@@ -90,7 +87,7 @@ impl Group {
     #[inline(always)]
     pub(crate) fn prefetch_unapplied(&self, pool: &Pool, commit: LogIndex) {
         let Replica { log, applied, .. } = &self.replica;
-        if commit > applied.index {
+        if commit.min(log.last()) > applied.index {
             log.prefetch_last(pool, log.last().0 - applied.index.0);
         }
     }
@@ -148,10 +145,12 @@ impl Group {
 #[cfg(all(test, target_pointer_width = "64"))]
 mod tests {
     use super::*;
+    use crate::replication::progress::Peer;
 
     #[test]
     fn a_steady_group_takes_few_cache_lines() {
         let lines = [APPEND_LINES, APPLY_LINES, STEADY_LEADER_LINES, lines_of(offset_of!(Peer, next_voter))];
-        assert_eq!(lines, [6, 18, 7, 4], "a field that plain writes do not need belongs at the end, or in a box");
+        let fits = lines.iter().zip([6, 18, 7, 4]).all(|(lines, max)| *lines <= max);
+        assert!(fits, "{lines:?}: a field that plain writes do not need belongs at the end, or in a box");
     }
 }

@@ -9,7 +9,7 @@ use crate::machine::snapshot::Damaged;
 use crate::message::StreamId;
 use crate::output::{AppendFrame, ChunkHead};
 use crate::planted;
-use crate::replication::progress::Progress;
+use crate::replication::progress::{Peer, Progress};
 use crate::time::Instant;
 
 use super::divergence::OwnFault;
@@ -37,16 +37,14 @@ impl Leading<'_> {
         position: usize,
         (wants_lease, has_readers): (bool, bool),
     ) -> bool {
-        let has_batch = self.review_batch(shared, now, wants_lease || has_readers);
-        let mut is_behind = false;
-        for peer in 0..self.leader.peers.len() {
-            if !(has_batch && self.leader.peers[peer].is_batched()) {
-                self.send_to(shared, now, position, peer, wants_lease);
-            }
-            let peer = &self.leader.peers[peer];
-            is_behind |= matches!(peer.progress, Progress::Replicate { .. }) && peer.told_commit < self.replica.commit;
+        if self.review_batch(shared, now, wants_lease || has_readers) {
+            self.send_within_batch(shared, now, position);
+        } else {
+            (0..self.leader.peers.len()).for_each(|peer| self.send_to(shared, now, position, peer, wants_lease));
         }
-        is_behind
+        let is_behind =
+            |peer: &Peer| matches!(peer.progress, Progress::Replicate { .. }) && peer.told_commit < self.replica.commit;
+        self.leader.peers.iter().any(is_behind)
     }
 
     /// Sends one peer what it can take.

@@ -7,10 +7,11 @@
 //! - at a follower: appends that commit nothing.
 //!
 //! A short turn sets no alarm. That of the last whole turn stands, and the batch's timers cause a whole turn before anything later can be
-//! overdue: the hedge for writes in flight, and the flush for all that a spare follower owes.
+//! overdue: the hedge for writes in flight, and the flush for all that a follower is owed or owes.
 
 use super::batch::Batch;
 use super::divergence::Dispute;
+use super::follower::Follower;
 use super::release::Tenure;
 use super::{Group, Leading, Role, Shared};
 use crate::message::{Envelope, Message, StreamId};
@@ -43,14 +44,17 @@ impl Group {
             Role::Leader(_) if self.was_request_plain && !self.is_closing => {
                 self.leading().and_then(|leading| leading.steady_until(shared, now))
             }
-            Role::Follower(follower) => {
-                let is_member = self.tenure == Tenure::Holds || self.news.get().is_none();
-                let is_sound = self.diverged.is_none() && follower.installing().is_none();
-                (is_member && is_sound).then_some(Instant(u64::MAX))
-            }
+            Role::Follower(follower) => self.is_sound_follower(follower).then_some(Instant(u64::MAX)),
             Role::Leader(_) | Role::Candidate(_) => None,
         };
         self.steady_until = until.unwrap_or_default();
+    }
+
+    /// Whether this follower is a member whose state is neither wrong nor being replaced.
+    #[inline]
+    pub(super) fn is_sound_follower(&self, follower: &Follower) -> bool {
+        let is_member = self.tenure == Tenure::Holds || self.news.get().is_none();
+        is_member && self.diverged.is_none() && follower.installing().is_none()
     }
 
     /// Ends the turn in place of [`Group::end_turn`], if the group is steady. Returns whether it did.
@@ -112,11 +116,7 @@ impl Leading<'_> {
             shared.batching.set_flush(&mut self.leader.batch_timers, position, now, holds_back);
         } else if is_waiting {
             debug_assert!(self.needs_only_a_quorum(shared), "a steady group stays so");
-            for peer in 0..self.leader.peers.len() {
-                if !self.leader.peers[peer].is_spare {
-                    self.send_to(shared, now, position, peer, false);
-                }
-            }
+            self.send_within_batch(shared, now, position);
         }
         shared.batching.set_hedge(&mut self.leader.batch_timers, position, now, is_waiting);
         self.leader.record_waiting(now, is_waiting);

@@ -2,7 +2,7 @@
 //!
 //! Where writes are spread over many groups, hardly any two in flight share an append. Each follower then costs every write two
 //! messages, and two visits to group state that is not cached. So a busy CPU with many groups sends each write at once only to as
-//! many followers as commit it. This decides when messages leave, never what is acknowledged or read.
+//! many followers as commit it, in a [bundle](super::bundle) if it can. This decides when messages leave, never what is acknowledged or read.
 //!
 //! # Source
 //! The "thrifty" optimisation of Moraru et al., "There is more consensus in Egalitarian parliaments", section 6.2.

@@ -42,9 +42,11 @@ pub(crate) struct Peer {
     pub(crate) voter: Option<Incarnation>,
     /// The incarnation at the other end of the connection.
     pub(crate) present: Option<Incarnation>,
-    /// Largest index the voter has acknowledged in this epoch. Stays when the voter is gone.
+    /// Largest index the voter has acknowledged in this epoch, also as a witness. Stays when the voter is gone.
     pub(crate) voted: LogIndex,
     pub(crate) progress: Progress,
+    /// Its state, beside the leader's.
+    pub(crate) compared: Compared,
     window: InlineQueue<(LogIndex, usize)>,
     window_bytes: usize,
     /// The commit index it was told last.
@@ -56,8 +58,6 @@ pub(crate) struct Peer {
     /// Latest send time that an incarnation has echoed, in any epoch of this leader, and which one.
     echo: Instant,
     echoed_by: Option<Incarnation>,
-    /// Its state, beside the leader's.
-    pub(crate) compared: Compared,
     /// As `voter` and `voted`, in the epoch of a change that is under way.
     pub(crate) next_voter: Option<Incarnation>,
     pub(crate) next_voted: LogIndex,
@@ -335,12 +335,11 @@ impl Peer {
         self.window_bytes = 0;
     }
 
-    /// Loads what sending and acknowledgements touch behind the first cache line, unless the peer is spare and `has_batch`.
+    /// Loads what appends and acknowledgements touch behind the first cache line. Bundles need none of it.
     #[inline(always)]
-    pub(crate) fn prefetch_rest(&self, has_batch: bool) {
-        // Which peer is spare differs from group to group, so a branch on it would be mispredicted.
-        let step = usize::from(!(has_batch & self.is_spare));
-        touch_lines(self, (1..lines_of(offset_of!(Self, next_voter))).map(|line| line * step));
+    pub(crate) fn prefetch_rest(&self, is_needed: bool) {
+        // This differs from group to group, so a branch on it would be mispredicted.
+        touch_lines(self, (1..lines_of(offset_of!(Self, next_voter))).map(|line| line * usize::from(is_needed)));
     }
 
     /// Returns how many more bytes may be sent before an acknowledgement.

@@ -33,3 +33,4 @@ mod timer_wheel;
 mod transactions;
 mod versions;
 mod waiting_list;
+mod witnesses;

@@ -58,6 +58,28 @@ fn smr_3_a_leader_that_is_killed_under_load_is_succeeded_and_comes_back_as_a_mem
     cluster.assert_equal(&[1, 2, 3]);
 }
 
+/// With so many groups, the last writes are held by witnesses when their leader dies.
+#[test]
+fn no_pipelined_write_to_hundreds_of_groups_is_lost_with_its_leader() {
+    let mut cluster = Cluster::start(&Shape::three().suspicion("2 s").partitions(300).cpus(&[1, 2, 1]));
+    let keys: Vec<String> = (0..10_000).map(|number| number.to_string()).collect();
+    let written = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["SET", key, key]));
+    cluster.node_mut(1).kill();
+    until("all groups have another leader", || {
+        let is_served =
+            |id| cluster.try_status(id).is_some_and(|status| status.groups.iter().all(|group| group.leader != 1));
+        [2, 3].into_iter().all(is_served).then_some(())
+    });
+    let acknowledged: Vec<&str> =
+        keys.iter().zip(written).filter(|(_, reply)| *reply == Reply::ok()).map(|(key, _)| key.as_str()).collect();
+    assert!(acknowledged.len() > keys.len() / 2);
+    let values = until("all groups are served", || {
+        let values = cluster.connect(3).pipeline(acknowledged.iter().map(|key| vec!["GET", key]));
+        values.iter().all(|value| !matches!(value, Reply::Error(_))).then_some(values)
+    });
+    acknowledged.iter().zip(values).for_each(|(key, value)| assert_eq!(value, Reply::bulk(key)));
+}
+
 #[test]
 fn leaders_are_killed_one_after_the_other() {
     let mut cluster = Cluster::start(&suspicious());

@@ -335,6 +335,7 @@ pub(super) enum Sent {
 }
 
 pub(super) const BATCHED: &str = "a leader held entries back from a spare follower";
+pub(super) const WITNESSED: &str = "a follower held entries as a witness";
 
 /// Hands inputs to an engine and performs its outputs.
 pub(super) struct Performer<'a> {
@@ -377,6 +378,9 @@ impl Performer<'_> {
         if engine.has_batch() {
             self.sent.push(Sent::Note(BATCHED));
         }
+        if engine.is_witness() {
+            self.sent.push(Sent::Note(WITNESSED));
+        }
         if let Some(host) = host {
             Turn { host, engine, now, performer: self, notices }.collect_replies();
         }
@@ -393,7 +397,10 @@ impl Performer<'_> {
         let input = match inbound {
             Inbound::Message(parcel) => Input::Message(parcel.envelope()),
             Inbound::Operations(_) | Inbound::Frame(..) => return,
-            Inbound::Connected(peer) => Input::PeerConnected(*peer),
+            Inbound::Connected(peer) => {
+                self.perform(engine.handle(clock, Input::PeerConnected(*peer)), notices);
+                return engine.allow_bundles(peer.node, 2);
+            }
             Inbound::Lost(peer) => Input::PeerLost(*peer),
             Inbound::Busy(peer) => {
                 self.links.unclog(self.from.node, peer.node);
