@@ -141,7 +141,7 @@ impl Group {
     /// Does what a leader has found out about itself.
     pub(super) fn follow_own_fault(&mut self, shared: &mut Shared) {
         let Role::Leader(leader) = &mut self.role else { return };
-        match leader.own_fault.take() {
+        match leader.own_fault.take().map(|fault| *fault) {
             None => {}
             Some(OwnFault::Outvoted(window)) => self.on_diverged(shared, window),
             Some(OwnFault::Damaged) => self.on_damaged(shared),
@@ -278,7 +278,7 @@ impl Leading<'_> {
             Right::By(change) => {
                 let of_right = peers.iter().map(|peer| peer.compared).filter(|known| known.change == change);
                 let window = of_right.map(|known| known.window()).min().expect("more than half have it");
-                self.leader.own_fault = Some(OwnFault::Outvoted(window));
+                self.leader.own_fault = Some(Box::new(OwnFault::Outvoted(window)));
             }
             Right::Open => {
                 if let Dispute::None = self.leader.dispute {

@@ -75,7 +75,7 @@ pub(super) struct Leader {
     pub(super) batch: Option<Batch>,
     pub(super) batch_timers: BatchTimers,
     /// What it has found out about its own state, until it steps down for it.
-    pub(super) own_fault: Option<OwnFault>,
+    pub(super) own_fault: Option<Box<OwnFault>>,
     /// What its own copy counts for. Until its epoch is on disk that is `None`, and it sends nothing.
     pub(super) synced: Option<Synced>,
     /// Whether the core wants to retire the group: see [`cutover`](super::cutover).

@@ -211,7 +211,7 @@ impl Leading<'_> {
             Ok(ChunkHead { stream: send.stream, sequence, is_last, base: send.base, at, time })
         });
         if let Err(Damaged) = chunk {
-            self.leader.own_fault = Some(OwnFault::Damaged);
+            self.leader.own_fault = Some(Box::new(OwnFault::Damaged));
             return false;
         }
         peer.heard = owes_since.unwrap_or(now);
