@@ -479,7 +479,7 @@ impl Daemon {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Returns a line of `/proc/PID/status` that counts KiB, in bytes: `VmRSS`, `VmHWM`.
+    /// Returns a line of `/proc/PID/status` that counts KiB, in bytes: `VmRSS`, `VmHWM`. Even the latter can fall: the kernel records it lazily.
     pub(crate) fn memory_bytes(&self, name: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("the kernel counts it");

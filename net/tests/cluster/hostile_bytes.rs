@@ -77,7 +77,7 @@ fn beside_a_bystander(cluster: &Cluster, growth_bytes_max: u64, story: impl FnOn
     story();
     bystander.advance();
     bystander.stop();
-    let growth = cluster.node(1).memory_bytes("VmHWM") - before;
+    let growth = cluster.node(1).memory_bytes("VmHWM").saturating_sub(before);
     assert!(growth <= growth_bytes_max, "the node grew by {growth} bytes");
     cluster.assert_equal(&[1, 2, 3]);
 }

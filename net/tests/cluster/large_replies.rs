@@ -42,7 +42,7 @@ fn reads_that_waited_together_are_not_all_answered_in_one_turn() {
             assert!(reply == Reply::bulk(&large) || reply.is_error("OVERLOAD"), "{}", shown(&reply));
         }
     }
-    let growth = cluster.node(1).memory_bytes("VmHWM") - before;
+    let growth = cluster.node(1).memory_bytes("VmHWM").saturating_sub(before);
     assert!(growth < 128 << 20, "300 MiB were asked for, and the node grew by {growth} bytes");
 }
 
@@ -183,7 +183,7 @@ fn a_reply_that_is_too_long_is_an_error_and_is_never_held_in_memory() {
             }
         }
         for (id, before) in (1..).zip(before) {
-            let growth = cluster.node(id).memory_bytes("VmHWM") - before;
+            let growth = cluster.node(id).memory_bytes("VmHWM").saturating_sub(before);
             assert!(growth < 512 << 20, "3,000 MiB were asked for, and node {id} grew by {growth} bytes");
         }
         assert_no_connection_was_lost(&cluster);
