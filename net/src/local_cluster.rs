@@ -314,12 +314,12 @@ impl LocalCluster {
         self.node_mut(id).child.kill();
     }
 
-    /// Has a node stand still, with its memory and its connections, until [`Self::resume`].
+    /// Stops a node, with its memory and its connections, until [`Self::resume`]. Returns once all its threads have stopped.
     ///
     /// # Panics
     /// If there is no such node.
     pub fn pause(&self, id: u16) {
-        self.node(id).child.signal(Signal::SIGSTOP);
+        self.node(id).child.pause();
     }
 
     /// Has a node go on that was paused.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use quorate::cli::status::ask::Asker;
 use quorate::cli::status::ask_node;
@@ -155,6 +156,7 @@ impl Nodes {
     pub fn while_paused<T>(&self, id: u16, work: impl FnOnce() -> Result<T>) -> Result<T> {
         let pid = Pid::from_raw(self.processes[usize::from(id - 1)].pid().try_into()?);
         kill(pid, Signal::SIGSTOP)?;
+        waitid(Id::Pid(pid), WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT)?;
         let done = work();
         kill(pid, Signal::SIGCONT)?;
         done

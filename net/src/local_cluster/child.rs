@@ -7,7 +7,9 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{self, Command, ExitStatus, Stdio};
 
+use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use super::LocalError;
@@ -116,10 +118,20 @@ impl Child {
     /// Sends a signal, if it has not ended.
     pub(super) fn signal(&self, signal: Signal) {
         if !self.has_ended {
-            let pid = i32::try_from(self.process.id()).expect("the system numbers processes in 31 bits");
             // It may end at this very moment; it was not waited for, so the number is still its own.
-            let _ = kill(Pid::from_raw(pid), signal);
+            let _ = kill(self.unix_pid(), signal);
         }
+    }
+
+    /// Sends SIGSTOP, and waits until every thread has stopped or the process has ended. Until then it may still answer requests.
+    pub(super) fn pause(&self) {
+        self.signal(Signal::SIGSTOP);
+        let flags = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+        while !self.has_ended && waitid(Id::Pid(self.unix_pid()), flags) == Err(Errno::EINTR) {}
+    }
+
+    fn unix_pid(&self) -> Pid {
+        Pid::from_raw(i32::try_from(self.process.id()).expect("the system numbers processes in 31 bits"))
     }
 
     /// Returns the last lines of its log.

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use quorate::client::ClientOptions;
 use quorate::client::blocking::Client;
@@ -446,8 +447,10 @@ impl Daemon {
 
     pub(crate) fn pause(&self) {
         self.signal(Signal::SIGSTOP);
-        // A signal is sent, not obeyed, when `kill` returns.
-        until("the process has stopped", || (self.state() == 'T').then_some(()));
+        // Threads run on for a moment after `kill` returns.
+        let flags = WaitPidFlag::WSTOPPED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        let status = || waitid(Id::Pid(Pid::from_raw(self.pid())), flags).expect("it is our child");
+        until("every thread has stopped", || matches!(status(), WaitStatus::Stopped(..)).then_some(()));
     }
 
     pub(crate) fn resume(&self) {
