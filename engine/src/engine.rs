@@ -200,6 +200,7 @@ impl Engine {
             parked_count: 0,
             used_bytes: 0,
             reserved_bytes: 0,
+            has_long_answer: false,
             connected: Vec::new(),
             busy: Vec::new(),
             timers,
@@ -340,6 +341,7 @@ impl Engine {
             }
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
+        self.shared.has_long_answer = false;
         self.shared.bundles.send_all(&mut self.shared.outputs);
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }

@@ -93,6 +93,8 @@ pub(crate) struct Shared {
     pub(crate) used_bytes: usize,
     /// The most bytes by which what groups led here have appended and not applied can raise `used_bytes`.
     pub(crate) reserved_bytes: usize,
+    /// Whether a leader has given a long answer in this turn.
+    pub(crate) has_long_answer: bool,
     /// Peers that are connected.
     pub(crate) connected: Vec<ReplicaId>,
     /// Peers whose connection takes no more bytes at the moment.

@@ -66,6 +66,7 @@ impl Engine {
             batching: _,
             bundles: _,
             garbage: _,
+            has_long_answer: _,
             successors_from: _,
             settings: _,
             me,

@@ -159,6 +159,12 @@ impl<'a> AnswerSink<'a> {
         self.is_wanted() && !self.is_over
     }
 
+    /// Makes room for `count` bulks with `bytes` in all. Returns whether they will be kept; if not, the answer is over its limit.
+    pub(super) fn reserve_bulks(&mut self, count: usize, bytes: usize) -> bool {
+        let len = count * (1 + size_of::<u32>()) + bytes;
+        self.room(len).map(|out| out.reserve(len)).is_some()
+    }
+
     /// Whether someone waits for it.
     pub(crate) fn is_wanted(&self) -> bool {
         self.out.is_some()
@@ -247,11 +253,11 @@ impl<'a> AnswerSink<'a> {
         }
     }
 
+    #[inline]
     fn head(&mut self, tag: u8, len: usize) {
         if let Some(out) = self.room(1 + size_of::<u32>()) {
-            let len = u32::try_from(len).expect("answers are bounded far below 4 GiB");
-            out.push(tag);
-            out.extend_from_slice(&len.to_le_bytes());
+            let [a, b, c, d] = u32::try_from(len).expect("answers are bounded far below 4 GiB").to_le_bytes();
+            out.extend_from_slice(&[tag, a, b, c, d]);
         }
     }
 }

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, Op, items};
-use super::kv::{
-    FIELD_OVERHEAD_BYTES, Fields, Item, Kv, Moment, OwnedFields, OwnedValue, Value, deadline_after, scan_page,
-};
+use super::kv::{FIELD_OVERHEAD_BYTES, Fields, Item, Kv, Moment, OwnedFields, OwnedValue, Value, deadline_after};
 use super::strings::{
     ExactSum, NOT_FINITE, OVERFLOW, STRING_BYTES_MAX, WRONG_TYPE, float_text, parse_float, parse_integer, with_decimal,
 };
@@ -172,42 +170,49 @@ pub(super) fn read(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) 
         Op::HashLength => answer.count(fields.map_or(0, Fields::len)),
         Op::HashExists => answer.int(i64::from(value(command.value).is_some())),
         Op::HashFieldLength => answer.count(value(command.value).map_or(0, <[u8]>::len)),
-        Op::HashScan => scan(fields, command, answer),
-        _ => list(command.op, fields, answer),
+        Op::HashScan => scan(fields.unwrap_or_default(), command, answer),
+        _ => list(command.op, fields.unwrap_or_default(), answer),
     }
+}
+
+/// Returns about how many bytes a command lists of a hash; 0 for any other command.
+pub(crate) fn listed_bytes(kv: &Kv, command: &Command<'_>) -> usize {
+    let is_listing = matches!(command.op, Op::HashGetAll | Op::HashFields | Op::HashValues);
+    is_listing.then(|| fields(kv, command.key).ok()?).flatten().map_or(0, Fields::len_bytes)
 }
 
 /// Answers the fields, the values or both.
-fn list(op: Op, fields: Option<Fields<'_>>, answer: &mut AnswerSink<'_>) {
-    let count = fields.map_or(0, Fields::len);
-    if op == Op::HashGetAll {
-        answer.map(count)
+fn list(op: Op, fields: Fields<'_>, answer: &mut AnswerSink<'_>) {
+    let size = fields.size();
+    let (has_names, has_values) = (op != Op::HashValues, op != Op::HashFields);
+    if has_names && has_values {
+        answer.map(size.fields)
     } else {
-        answer.array(count)
+        answer.array(size.fields)
     }
-    for (field, value) in fields.into_iter().flat_map(Fields::iter) {
-        if op != Op::HashValues {
+    let (names, values) = (usize::from(has_names), usize::from(has_values));
+    if !answer.reserve_bulks((names + values) * size.fields, names * size.name_bytes + values * size.value_bytes) {
+        return;
+    }
+    fields.iter().for_each(|(field, value)| {
+        if has_names {
             answer.bulk(field);
         }
-        if op != Op::HashFields {
+        if has_values {
             answer.bulk(value);
         }
-    }
+    });
 }
 
-/// Answers the next cursor and some fields with their values; see [`scan_page`].
-fn scan(fields: Option<Fields<'_>>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    let wanted = usize::try_from(command.time).unwrap_or(1);
-    let names = fields.into_iter().flat_map(Fields::iter).map(|(field, _)| field);
-    let mut page = scan_page(names, fields.map_or(0, Fields::len), command.number, wanted);
-    // A transaction's stored answer enters the digest, so the order must not depend on the standard library.
-    page.names.sort_unstable_by_key(|(_, field)| *field);
+/// Answers the next cursor and some fields with their values.
+fn scan(fields: Fields<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let step = fields.scan(command.number, usize::try_from(command.time).unwrap_or(1));
     answer.array(2);
-    answer.int(page.next);
-    answer.array(page.names.len() * 2);
-    for (_, field) in &page.names {
+    answer.int(step.next);
+    answer.array(step.found.len() * 2);
+    for (field, value) in step.found {
         answer.bulk(field);
-        answer_value(fields.and_then(|fields| fields.value(field)), answer);
+        answer.bulk(value);
     }
 }
 

@@ -24,8 +24,11 @@ mod garbage;
 mod inherit;
 mod item;
 mod listing;
+mod paged;
 mod prefetch;
+mod scan;
 mod slot;
+mod sorted;
 
 use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +52,7 @@ use crate::time::LogTime;
 pub(crate) use fields::{Fields, OwnedFields};
 pub(crate) use garbage::Garbage;
 pub(crate) use item::{Item, OwnedValue, Value};
+pub(crate) use paged::Verified;
 pub(crate) use prefetch::KeyPrefetcher;
 pub(crate) use slot::SlotKeys;
 
@@ -659,40 +663,6 @@ impl Hash for Kv {
     }
 }
 
-/// Some names of a table, in any order.
-pub(crate) struct Page<'a> {
-    /// Where the next page starts; 0 if this was the last one.
-    pub(crate) next: i64,
-    /// Hash and name.
-    pub(crate) names: Vec<(i64, &'a [u8])>,
-}
-
-/// Returns the names whose hash is at or behind `cursor`, at least `wanted` of them if there are so many. Names with
-/// the same hash always come together.
-pub(crate) fn scan_page<'a>(names: impl Iterator<Item = &'a [u8]>, len: usize, cursor: i64, wanted: usize) -> Page<'a> {
-    // With the 14 bits of a slot a cursor is at most 2^53 - 1: some clients take it for a number that exact.
-    const HASH_BITS: u32 = 39;
-    let hash = |name: &[u8]| {
-        let bits = rapidhash_v3_seeded(name, &DIGEST_SECRETS) >> (u64::BITS - HASH_BITS);
-        // Never 0: that cursor begins a scan and ends it.
-        i64::try_from(bits).expect("39 bits").max(1)
-    };
-    let mut names: Vec<(i64, &[u8])> = names.map(|name| (hash(name), name)).filter(|(at, _)| *at >= cursor).collect();
-    let wanted = wanted.max(len / 64).max(1);
-    if names.len() <= wanted {
-        return Page { next: 0, names };
-    }
-    let (first, &mut (next, _), _) = names.select_nth_unstable(wanted);
-    // Those with the hash of the next page's first name belong to that page, unless that would empty this one.
-    let next = if first.iter().any(|&(at, _)| at < next) {
-        next
-    } else {
-        names.iter().map(|&(at, _)| at).filter(|&at| at > next).min().unwrap_or(i64::MAX)
-    };
-    names.retain(|&(at, _)| at < next);
-    Page { next: if next == i64::MAX { 0 } else { next }, names }
-}
-
 /// Returns the deadline `ttl` nanoseconds after the moment; a negative one has passed.
 pub(crate) fn deadline_after(moment: Moment, ttl: i64) -> LogTime {
     match u64::try_from(ttl) {
@@ -716,8 +686,16 @@ fn deadline_from(time: i64) -> LogTime {
 impl Item {
     /// Returns what this key adds to the digest, if that is what every byte of it says.
     pub(super) fn checked_digest(&self) -> Option<u64> {
-        let computed =
-            digest_of_parts(digest_of_key(self.key()), self.value(), Fields::compute_digest, self.deadline());
+        self.digest_checked_with(Fields::compute_digest)
+    }
+
+    /// As [`Item::checked_digest`], for a hash whose pages are verified separately.
+    pub(super) fn checked_digest_without_pages(&self) -> Option<u64> {
+        self.digest_checked_with(Fields::digest)
+    }
+
+    fn digest_checked_with<'a>(&'a self, digest_of_fields: impl Fn(Fields<'a>) -> u64) -> Option<u64> {
+        let computed = digest_of_parts(digest_of_key(self.key()), self.value(), digest_of_fields, self.deadline());
         (computed == self.digest()).then_some(computed)
     }
 }

@@ -9,11 +9,11 @@
 //! one to any other key is seen when the scrub comes there.
 //!
 //! # Bounds
-//! A step takes as many keys as its budget says, counted in `cost_of`. A key is never divided: one large hash can take more
-//! than the budget, which is then owed by the steps that follow.
+//! A step takes as many keys as its budget says, counted in `cost_of`. A large hash is verified page by page. What a string
+//! or a page takes beyond the budget is owed by the steps that follow.
 
 use super::key::Key;
-use super::kv::{Item, Kv, Value, digest_of_name};
+use super::kv::{Fields, Item, Kv, Value, Verified, digest_of_name};
 use crate::ids::Slot;
 
 /// Bytes that take about as long to go through as finding the key they belong to.
@@ -28,9 +28,39 @@ pub(super) struct ScrubCursor {
     after: Option<Key>,
     /// What all keys through that one add to the digest.
     sum: u64,
+    /// The large hash that is partly verified, and its next page.
+    within: Option<Box<(Key, Key)>>,
 }
 
 impl ScrubCursor {
+    /// Verifies an item, or as much of a large hash as the budget allows.
+    fn verify(&mut self, item: &Item, budget: &mut i64) -> Scrubbed {
+        let digest = match item.value() {
+            Value::Hash(Fields::Paged(paged)) => {
+                let within = self.within.take_if(|within| within.0.as_bytes() == item.key());
+                let from = within.as_ref().map_or(&[][..], |within| within.1.as_bytes());
+                let spend = |fields, bytes| {
+                    *budget -= cost_of(fields, bytes);
+                    *budget > 0
+                };
+                match paged.verify(from, spend) {
+                    Verified::Until(page) => {
+                        self.within = Some(Box::new((Key::new(item.key()), page)));
+                        return Scrubbed::Partly;
+                    }
+                    Verified::Whole => item.checked_digest_without_pages(),
+                    Verified::Damaged => None,
+                }
+            }
+            value @ (Value::Text(_) | Value::Hash(Fields::Packed(_))) => {
+                let fields = if let Value::Hash(fields) = value { fields.len() } else { 0 };
+                *budget -= cost_of(fields, value.len_bytes());
+                item.checked_digest()
+            }
+        };
+        if digest.is_some() { Scrubbed::Whole } else { Scrubbed::Damaged }
+    }
+
     /// What a key adds to the digest has changed.
     #[inline]
     pub(super) fn on_change(&mut self, position: usize, key: &[u8], change: u64) {
@@ -63,13 +93,13 @@ impl Kv {
         for (position, table) in tables.iter().enumerate().skip(cursor.position) {
             let after = cursor.after.as_ref().filter(|_| position == cursor.position).map(Key::as_bytes);
             for item in table.sorted_after(after) {
-                if *budget <= 0 {
+                let scrubbed = if *budget > 0 { cursor.verify(item, budget) } else { Scrubbed::Partly };
+                if scrubbed != Scrubbed::Whole {
                     if let Some((position, key)) = last {
                         (cursor.position, cursor.after) = (position, Some(Key::new(key)));
                     }
-                    return Scrubbed::Partly;
+                    return scrubbed;
                 }
-                *budget -= cost_of(item);
                 let name = match item.deadline() {
                     None => 0,
                     Some(deadline) => {
@@ -80,8 +110,7 @@ impl Kv {
                         }
                     }
                 };
-                let Some(digest) = item.checked_digest() else { return Scrubbed::Damaged };
-                cursor.sum = cursor.sum.wrapping_add(digest).wrapping_add(name);
+                cursor.sum = cursor.sum.wrapping_add(item.digest()).wrapping_add(name);
                 last = Some((position, item.key()));
             }
         }
@@ -90,11 +119,7 @@ impl Kv {
     }
 }
 
-/// Returns how much of a budget a key takes.
-fn cost_of(item: &Item) -> i64 {
-    let (fields, bytes) = match item.value() {
-        Value::Text(text) => (0, text.len()),
-        Value::Hash(fields) => (fields.len(), fields.len_bytes()),
-    };
+/// Returns how much of a budget a key or a page takes.
+fn cost_of(fields: usize, bytes: usize) -> i64 {
     i64::try_from(1 + fields + bytes / BYTES_PER_UNIT).unwrap_or(i64::MAX)
 }

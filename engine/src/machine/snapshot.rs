@@ -199,10 +199,7 @@ fn push_key(out: &mut Vec<u8>, item: &Item, deadline_name: i64) {
         Value::Hash(fields) => {
             let count = u32::try_from(fields.len()).expect("memory ends long before 2^32 fields");
             out.extend_from_slice(&count.to_le_bytes());
-            for (field, value) in fields.iter() {
-                push_item(out, field);
-                push_item(out, value);
-            }
+            fields.encode(out);
         }
     }
 }
@@ -282,16 +279,8 @@ impl Kv {
             let (text, rest) = split_item(rest)?;
             (Item::text(key, text, deadline), rest)
         } else {
-            let (count, mut rest) = rest.split_first_chunk::<4>()?;
-            let mut fields = OwnedFields::default();
-            for _ in 0..u32::from_le_bytes(*count) {
-                let (field, behind) = split_item(rest)?;
-                let (value, behind) = split_item(behind)?;
-                if !fields.put(field, value) {
-                    return None;
-                }
-                rest = behind;
-            }
+            let (count, rest) = rest.split_first_chunk::<4>()?;
+            let (fields, rest) = OwnedFields::decode(rest, u32::from_le_bytes(*count) as usize)?;
             if fields.view().len() == 0 {
                 return None;
             }

@@ -233,17 +233,41 @@ fn an_answer_longer_than_the_limit_is_an_error_that_says_what_to_do() {
     }
 }
 
+/// Three nodes with a hash of 5,000 fields that each fill a page.
+fn with_large_hash() -> Cluster {
+    let mut cluster = crate::transactions::three(Config::default());
+    for first in (0..5000_u32).step_by(500) {
+        let mut fields = Vec::new();
+        for field in first..first + 500 {
+            push_item(&mut fields, &field.to_be_bytes());
+            push_item(&mut fields, &[0; 1100]);
+        }
+        cluster.submit(Command { value: &fields, ..Command::new(Op::HashSet, b"hash") });
+        cluster.run_for(5);
+    }
+    cluster
+}
+
+#[test]
+fn a_turn_lists_one_large_hash_and_later_reads_of_its_group_wait_behind_the_next() {
+    let (mut cluster, leader) = (with_large_hash(), NodeId(1));
+    let ops = [Op::HashGetAll, Op::HashLength, Op::HashValues, Op::HashLength, Op::HashGetAll];
+    let reads = ops.map(|op| cluster.submit(Command::new(op, b"hash")));
+    for answered in [2, 3, 5] {
+        cluster.end_turn(leader);
+        assert!(reads.iter().enumerate().all(|(n, read)| cluster.end(*read).is_some() == (n < answered)), "{answered}");
+    }
+    reads.into_iter().for_each(|read| _ = cluster.assert_done(read));
+    cluster.check();
+}
+
 #[test]
 fn a_large_hash_is_freed_over_several_turns_however_it_ends() {
-    let mut fields = Vec::new();
-    (0..5000_u32).for_each(|field| (0..2).for_each(|_| push_item(&mut fields, &field.to_le_bytes())));
     let mut name = Vec::new();
     push_item(&mut name, b"hash");
     let delete = Command { value: &name, ..Command::new(Op::Delete, b"") };
     for end in [delete, Command::new(Op::Set, b"hash"), Command::new(Op::Flush, b"")] {
-        let (mut cluster, leader) = (crate::transactions::three(Config::default()), NodeId(1));
-        cluster.submit(Command { value: &fields, ..Command::new(Op::HashSet, b"hash") });
-        cluster.run_for(5);
+        let (mut cluster, leader) = (with_large_hash(), NodeId(1));
         let ended = cluster.submit(end);
         cluster.end_turn(leader);
         cluster.deliver_at_once(leader, NodeId(2));
@@ -253,7 +277,7 @@ fn a_large_hash_is_freed_over_several_turns_however_it_ends() {
             cluster.end_turn(leader);
             cluster.engine(leader).has_work()
         });
-        assert_eq!(turns.count(), 3, "{:?}: 5,000 fields, 1,024 in each turn from its own on", end.op);
+        assert_eq!(turns.count(), 3, "{:?}: 5,000 pages, 1,024 in each turn from its own on", end.op);
         cluster.check();
     }
 }

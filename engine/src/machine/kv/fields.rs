@@ -1,9 +1,9 @@
-//! The fields of a hash, sorted by name: packed into one buffer while they are few, in a tree otherwise.
+//! The fields of a hash, sorted by name: packed into one buffer while they are few, in pages otherwise.
 
-use std::collections::BTreeMap;
-
-use super::{FIELD_OVERHEAD_BYTES, digest_of_field, overwrite};
-use crate::machine::key::Key;
+use super::paged::{Discarded, Paged, Size};
+use super::scan::{self, Buckets, Step};
+use super::{FIELD_OVERHEAD_BYTES, digest_of_field};
+use crate::machine::command::{items, push_item};
 
 /// Every write copies and digests a packed hash, and every read walks it.
 pub(super) const PACKED_BYTES_MAX: usize = 2048;
@@ -14,23 +14,13 @@ const LENGTHS_BYTES: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fields<'a> {
     Packed(&'a [u8]),
-    Tree(&'a Tree),
+    Paged(&'a Paged),
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum OwnedFields {
     Packed(Vec<u8>),
-    Tree(Tree),
-}
-
-pub(super) type FieldTree = BTreeMap<Key, Vec<u8>>;
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Tree {
-    fields: FieldTree,
-    /// Wrapping sum of the digests of all fields.
-    digest: u64,
-    len_bytes: usize,
+    Paged(Paged),
 }
 
 fn unpack(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -64,36 +54,60 @@ impl<'a> Fields<'a> {
         if let Self::Packed(packed) = self { Some(packed) } else { None }
     }
 
+    pub(crate) fn paged(self) -> Option<&'a Paged> {
+        if let Self::Paged(paged) = self { Some(paged) } else { None }
+    }
+
     pub(crate) fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let tree = if let Self::Tree(tree) = self { Some(&tree.fields) } else { None };
-        let tree = tree.into_iter().flatten().map(|(field, value)| (field.as_bytes(), value.as_slice()));
-        unpack(self.packed().unwrap_or_default()).chain(tree)
+        self.iter_buckets(0..=u8::MAX)
+    }
+
+    fn iter_buckets(self, buckets: Buckets) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let paged = self.paged().map(|paged| paged.iter(buckets));
+        unpack(self.packed().unwrap_or_default()).chain(paged.into_iter().flatten())
+    }
+
+    /// Returns one step of a scan, sorted by name.
+    pub(crate) fn scan(self, cursor: i64, wanted: usize) -> Step<(&'a [u8], &'a [u8])> {
+        let named = |buckets| self.iter_buckets(buckets).map(|field| (field.0, field));
+        let mut step = scan::step(self.len(), cursor, wanted, named);
+        step.found.sort_unstable_by_key(|(name, _)| *name);
+        step
+    }
+
+    /// Appends the names and values as items, as a snapshot has them.
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        match self {
+            Self::Packed(packed) => unpack(packed).flat_map(<[_; 2]>::from).for_each(|item| push_item(out, item)),
+            Self::Paged(paged) => paged.encode(out),
+        }
     }
 
     pub(crate) fn value(self, field: &[u8]) -> Option<&'a [u8]> {
         match self {
             Self::Packed(packed) => unpack(packed).find(|(other, _)| *other == field).map(|(_, value)| value),
-            Self::Tree(tree) => tree.fields.get(field).map(Vec::as_slice),
+            Self::Paged(paged) => paged.value(field),
         }
     }
 
+    pub(crate) fn size(self) -> Size {
+        let mut size = self.paged().map_or_else(Size::default, Paged::size);
+        unpack(self.packed().unwrap_or_default()).for_each(|field| size.add(field));
+        size
+    }
+
     pub(crate) fn len(self) -> usize {
-        match self {
-            Self::Packed(packed) => unpack(packed).count(),
-            Self::Tree(tree) => tree.fields.len(),
-        }
+        self.size().fields
     }
 
     /// Returns the bytes that count against the memory limit; the same for both forms.
     pub(crate) fn len_bytes(self) -> usize {
-        match self {
-            Self::Packed(packed) => packed.len() + (FIELD_OVERHEAD_BYTES - LENGTHS_BYTES) * self.len(),
-            Self::Tree(tree) => tree.len_bytes,
-        }
+        let size = self.size();
+        FIELD_OVERHEAD_BYTES * size.fields + size.name_bytes + size.value_bytes
     }
 
     pub(super) fn digest(self) -> u64 {
-        if let Self::Tree(tree) = self { tree.digest } else { self.compute_digest() }
+        if let Self::Paged(paged) = self { paged.digest() } else { self.compute_digest() }
     }
 
     /// Returns the digest, computed from every byte.
@@ -109,10 +123,24 @@ impl Default for OwnedFields {
 }
 
 impl OwnedFields {
-    /// Empties the hash and returns its fields, if it has more than `len`.
-    pub(super) fn take_over(&mut self, len: usize) -> Option<FieldTree> {
-        let Self::Tree(tree) = self else { return None };
-        (tree.fields.len() > len).then(|| core::mem::take(tree).fields)
+    /// Reads `count` fields as [`Fields::encode`] writes them, and returns the bytes that follow too.
+    pub(crate) fn decode(bytes: &[u8], count: usize) -> Option<(Self, &[u8])> {
+        if count > PACKED_LEN_MAX {
+            return Paged::decode(bytes, count).map(|(paged, rest)| (Self::Paged(paged), rest));
+        }
+        let (mut fields, mut list, mut len) = (Self::default(), items(bytes), 0);
+        for _ in 0..count {
+            let (field, value) = (list.next()?, list.next()?);
+            fields.put(field, value).then_some(())?;
+            len += 2 * size_of::<u32>() + field.len() + value.len();
+        }
+        Some((fields, &bytes[len..]))
+    }
+
+    /// Empties the hash and returns its pages, if it has more than `count`.
+    pub(super) fn take_pages_over(&mut self, count: usize) -> Option<Discarded> {
+        let Self::Paged(paged) = self else { return None };
+        (paged.page_count() > count).then(|| paged.discard())
     }
 
     pub(super) fn from_packed(packed: &[u8]) -> Self {
@@ -122,7 +150,7 @@ impl OwnedFields {
     pub(crate) fn view(&self) -> Fields<'_> {
         match self {
             Self::Packed(packed) => Fields::Packed(packed),
-            Self::Tree(tree) => Fields::Tree(tree),
+            Self::Paged(paged) => Fields::Paged(paged),
         }
     }
 
@@ -130,18 +158,18 @@ impl OwnedFields {
     pub(crate) fn put(&mut self, field: &[u8], value: &[u8]) -> bool {
         let packed = match self {
             Self::Packed(packed) => packed,
-            Self::Tree(tree) => return tree.put(field, value),
+            Self::Paged(paged) => return paged.put(field, value),
         };
         let old = locate(packed, field);
         let is_new = old.is_empty();
         if packed.len() - old.len() + packed_len((field, value)) > PACKED_BYTES_MAX
             || (is_new && unpack(packed).count() == PACKED_LEN_MAX)
         {
-            let mut tree = Tree::default();
+            let mut paged = Paged::default();
             for (field, value) in unpack(packed).chain([(field, value)]) {
-                tree.put(field, value);
+                paged.put(field, value);
             }
-            *self = Self::Tree(tree);
+            *self = Self::Paged(paged);
         } else {
             let lengths = [field, value].map(|bytes| u16::try_from(bytes.len()).expect("at most 2 KiB").to_le_bytes());
             packed.splice(old, lengths.as_flattened().iter().chain(field).chain(value).copied());
@@ -156,29 +184,7 @@ impl OwnedFields {
                 let old = locate(packed, field);
                 packed.drain(old).len() > 0
             }
-            Self::Tree(tree) => tree.remove(field),
+            Self::Paged(paged) => paged.remove(field),
         }
-    }
-}
-
-impl Tree {
-    fn put(&mut self, field: &[u8], value: &[u8]) -> bool {
-        self.digest = self.digest.wrapping_add(digest_of_field(field, value));
-        if let Some(old) = self.fields.get_mut(field) {
-            self.digest = self.digest.wrapping_sub(digest_of_field(field, old));
-            self.len_bytes = self.len_bytes - old.len() + value.len();
-            overwrite(old, value);
-            return false;
-        }
-        self.len_bytes += FIELD_OVERHEAD_BYTES + field.len() + value.len();
-        self.fields.insert(Key::new(field), value.to_vec());
-        true
-    }
-
-    fn remove(&mut self, field: &[u8]) -> bool {
-        let Some(value) = self.fields.remove(field) else { return false };
-        self.digest = self.digest.wrapping_sub(digest_of_field(field, &value));
-        self.len_bytes -= FIELD_OVERHEAD_BYTES + field.len() + value.len();
-        true
     }
 }

@@ -1,7 +1,7 @@
 //! Flushed keys and removed large hashes, which are freed a slice at a time. Freeing millions in one turn would keep a leader
 //! from answering for longer than its lease.
 
-use super::fields::FieldTree;
+use super::paged::Discarded;
 use super::{Deadlines, Item, SlotKeys};
 use crate::lazy_box::LazyBox;
 
@@ -10,13 +10,15 @@ const SLICE_LEN_MIN: usize = 1024;
 const SLICES: usize = 512;
 /// More hashes than this are freed at once, which bounds the garbage of a store that nobody collects.
 const HASHES_MAX: usize = 256;
+/// A hash with no more pages is freed at once.
+const PAGES_AT_ONCE: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Garbage {
     tables: LazyBox<Vec<SlotKeys>>,
     deadlines: LazyBox<Vec<Deadlines>>,
-    hashes: LazyBox<Vec<FieldTree>>,
-    /// Keys, deadlines and fields.
+    hashes: LazyBox<Vec<Discarded>>,
+    /// Keys, deadlines and pages of hashes.
     len: usize,
 }
 
@@ -38,15 +40,15 @@ impl Garbage {
     #[inline]
     pub(super) fn take_fields(&mut self, item: &mut Item) {
         if self.hashes.len() < HASHES_MAX {
-            self.take_fields_over(item, SLICE_LEN_MIN);
+            self.take_pages_over(item, PAGES_AT_ONCE);
         }
     }
 
     #[inline]
-    fn take_fields_over(&mut self, item: &mut Item, len: usize) {
-        if let Some(fields) = item.take_fields_over(len) {
-            self.len += fields.len();
-            self.hashes.push(fields);
+    fn take_pages_over(&mut self, item: &mut Item, count: usize) {
+        if let Some(pages) = item.take_pages_over(count) {
+            self.len += pages.page_count();
+            self.hashes.push(pages);
         }
     }
 
@@ -80,20 +82,20 @@ impl Garbage {
 
     /// Frees one small table, or one element of a tree. Returns how many elements that were.
     fn free_next(&mut self) -> usize {
-        if let Some(fields) = self.hashes.last_mut() {
-            let freed = fields.pop_last().is_some();
-            self.hashes.pop_if(|fields| fields.is_empty());
+        if let Some(pages) = self.hashes.last_mut() {
+            let freed = pages.free_page();
+            self.hashes.pop_if(|pages| pages.page_count() == 0);
             return usize::from(freed);
         }
         match (self.tables.last_mut(), self.deadlines.last_mut()) {
-            (Some(SlotKeys::Sorted(tree)), _) if !tree.is_empty() => {
-                tree.pop_last().into_iter().for_each(|(_, mut item)| self.take_fields_over(&mut item, 0));
+            (Some(SlotKeys::Sorted(sorted)), _) if sorted.len() > 0 => {
+                sorted.discard_one().into_iter().for_each(|mut item| self.take_pages_over(&mut item, 1));
                 1
             }
             (Some(_), _) => match self.tables.pop() {
                 Some(SlotKeys::Hashed(table)) => {
                     let len = table.len();
-                    table.into_iter().for_each(|mut item| self.take_fields_over(&mut item, 0));
+                    table.into_iter().for_each(|mut item| self.take_pages_over(&mut item, 1));
                     len
                 }
                 Some(SlotKeys::Sorted(_)) | None => 0,

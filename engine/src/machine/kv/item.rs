@@ -9,8 +9,9 @@
 //!
 //! This layout is private to a process; snapshots and digests do not depend on it.
 
-use super::fields::{FieldTree, Fields, OwnedFields, PACKED_BYTES_MAX};
+use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
 use super::overwrite;
+use super::paged::Discarded;
 use crate::ids::LogIndex;
 use crate::sync::hardware::touch;
 use crate::sync::thin::{Pointee, Thin};
@@ -207,11 +208,11 @@ impl Item {
         true
     }
 
-    /// Empties a hash of more than `len` fields, and returns them.
+    /// Empties a hash of more than `count` pages, and returns them.
     #[inline]
-    pub(super) fn take_fields_over(&mut self, len: usize) -> Option<FieldTree> {
+    pub(super) fn take_pages_over(&mut self, count: usize) -> Option<Discarded> {
         let Pointee::Boxed(Large { value: OwnedValue::Hash(fields), .. }) = self.0.get_mut() else { return None };
-        fields.take_over(len)
+        fields.take_pages_over(count)
     }
 
     fn replace(&mut self, mut new: Self) {
@@ -272,7 +273,7 @@ impl Item {
 
     /// Returns the digest as of the last [`Item::set_stamp`].
     #[inline]
-    pub(super) fn digest(&self) -> u64 {
+    pub(in crate::machine) fn digest(&self) -> u64 {
         digest_in(self.stamp())
     }
 

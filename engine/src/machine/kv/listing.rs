@@ -1,6 +1,6 @@
 //! Reads over all keys of a group. They skip keys that have expired and are not swept yet.
 
-use super::{Item, Kv, Moment, SlotKeys, digest_of_key, scan_page};
+use super::{Item, Kv, Moment, SlotKeys};
 use crate::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -12,10 +12,6 @@ fn is_live(item: &Item, moment: Moment) -> bool {
 impl Kv {
     /// Answers the slot and the cursor to go on from, and some keys; slot 0 behind the last slot of the group, where the
     /// caller goes on with the next group. Walks as many slots as it takes to find the number of keys wanted.
-    ///
-    /// Within a slot keys are walked in the order of a hash, so that a key that is there all the time is returned
-    /// whatever is inserted or deleted meanwhile. Cost: one pass over each slot it looks at; a step returns at least
-    /// 1/64 of a large slot.
     pub(super) fn scan(&self, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let first = Slot(u16::try_from(command.time & 0xFFFF).expect("masked to 16 bits"));
         if !self.slots.contains(first) {
@@ -28,17 +24,11 @@ impl Kv {
         let mut found = Vec::new();
         let (mut slot, mut cursor, mut seen) = (first, command.number, 0);
         let next = loop {
-            let table = self.table(slot);
-            let page = scan_page(table.iter().map(Item::key), table.len(), cursor, wanted - seen);
-            seen += page.names.len();
-            found.extend(
-                page.names
-                    .iter()
-                    .map(|(_, name)| *name)
-                    .filter(|name| table.get(digest_of_key(name), name).is_some_and(is_wanted)),
-            );
-            if page.next != 0 {
-                break (slot, page.next);
+            let step = self.table(slot).scan(cursor, wanted - seen);
+            seen += step.found.len();
+            found.extend(step.found.into_iter().filter(|item| is_wanted(item)));
+            if step.next != 0 {
+                break (slot, step.next);
             }
             if slot == self.slots.last {
                 break (Slot(0), 0);
@@ -52,7 +42,7 @@ impl Kv {
         answer.int(i64::from(next.0.0));
         answer.int(next.1);
         answer.array(found.len());
-        found.iter().for_each(|key| answer.bulk(key));
+        found.iter().for_each(|item| answer.bulk(item.key()));
     }
 
     /// Cost: O(keys that wait for the sweep).
@@ -63,7 +53,12 @@ impl Kv {
     pub(super) fn keys(&self, moment: Moment, answer: &mut AnswerSink<'_>) {
         answer.array(self.live_count(moment));
         let live = self.tables.iter().flat_map(|table| table.sorted_after(None)).filter(|item| is_live(item, moment));
-        live.for_each(|item| answer.bulk(item.key()));
+        for item in live {
+            if !answer.has_room() {
+                break;
+            }
+            answer.bulk(item.key());
+        }
     }
 
     /// Answers the first live key from a position that `number` chooses, wrapping around.
@@ -75,8 +70,8 @@ impl Kv {
             position -= self.tables[first].len();
             first += 1;
         }
-        let mut keys =
-            self.tables[first..].iter().chain(&self.tables[..=first]).flat_map(SlotKeys::iter).skip(position);
+        let others = self.tables[first + 1..].iter().chain(&self.tables[..=first]).flat_map(SlotKeys::iter);
+        let mut keys = self.tables[first].iter_from(position).chain(others);
         match keys.find(|item| is_live(item, moment)) {
             Some(item) => answer.bulk(item.key()),
             None => answer.nil(),

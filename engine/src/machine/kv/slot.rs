@@ -1,17 +1,16 @@
-//! The keys of one slot: a hash table while they are few, an ordered tree otherwise.
+//! The keys of one slot: a hash table while they are few, sorted otherwise.
 //!
 //! Snapshots, the scrub and database copies resume after a key, so they need a slot's keys in order. A small table is
 //! sorted on demand. The limit on its size also bounds the pause for a resize, and what a client gains by choosing keys
 //! that collide, so the hash needs no secret seed and every run is reproducible. Evenly spread keys stay in hash tables up
-//! to about 15 million; only a crowded hash tag needs the tree before that.
-
-use core::ops::Bound;
-use std::collections::BTreeMap;
+//! to about 15 million; only a crowded hash tag is sorted before that.
 
 use hashbrown::HashTable;
+use itertools::Either;
 
+use super::scan::{self, Step};
+use super::sorted::SortedKeys;
 use super::{Item, digest_of_key};
-use crate::machine::key::Key;
 use crate::sync::hardware::touch_bucket;
 
 pub(super) const HASHED_LEN_MAX: usize = 1024;
@@ -20,7 +19,7 @@ pub(super) const HASHED_LEN_MAX: usize = 1024;
 #[derive(Debug)]
 pub(crate) enum SlotKeys {
     Hashed(HashTable<Item>),
-    Sorted(BTreeMap<Key, Item>),
+    Sorted(Box<SortedKeys>),
 }
 
 impl Default for SlotKeys {
@@ -33,17 +32,12 @@ fn hash_of(item: &Item) -> u64 {
     digest_of_key(item.key())
 }
 
-#[inline(never)]
-fn get_sorted_mut<'a>(tree: &'a mut BTreeMap<Key, Item>, key: &[u8]) -> Option<&'a mut Item> {
-    tree.get_mut(key)
-}
-
 impl SlotKeys {
     #[inline]
     pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<&Item> {
         match self {
             Self::Hashed(table) => table.find(hash, |item| item.key() == key),
-            Self::Sorted(tree) => tree.get(key),
+            Self::Sorted(sorted) => sorted.get(hash, key),
         }
     }
 
@@ -51,7 +45,7 @@ impl SlotKeys {
     pub(super) fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut Item> {
         match self {
             Self::Hashed(table) => table.find_mut(hash, |item| item.key() == key),
-            Self::Sorted(tree) => get_sorted_mut(tree, key),
+            Self::Sorted(sorted) => sorted.get_mut(hash, key),
         }
     }
 
@@ -75,13 +69,12 @@ impl SlotKeys {
     /// Inserts an item whose key is not there.
     pub(super) fn insert(&mut self, hash: u64, item: Item) {
         debug_assert!(self.get(hash, item.key()).is_none(), "I1: {} was there already", item.key().escape_ascii());
-        let keyed = |item: Item| (Key::new(item.key()), item);
         match self {
             Self::Hashed(table) if table.len() < HASHED_LEN_MAX => {
                 table.insert_unique(hash, item, hash_of);
             }
-            Self::Hashed(table) => *self = Self::Sorted(table.drain().chain([item]).map(keyed).collect()),
-            Self::Sorted(tree) => tree.extend([keyed(item)]),
+            Self::Hashed(table) => *self = Self::Sorted(Box::new(table.drain().chain([item]).collect())),
+            Self::Sorted(sorted) => sorted.insert(hash, item),
         }
     }
 
@@ -95,12 +88,12 @@ impl SlotKeys {
                 }
                 Some(item)
             }
-            Self::Sorted(tree) => {
-                let item = tree.remove(key)?;
-                if tree.len() < HASHED_LEN_MAX / 2 {
-                    let items = core::mem::take(tree).into_values();
-                    *self = Self::default();
-                    items.for_each(|item| self.insert(hash_of(&item), item));
+            Self::Sorted(sorted) => {
+                let item = sorted.remove(hash, key)?;
+                if sorted.len() < HASHED_LEN_MAX / 2 {
+                    let mut hashed = Self::default();
+                    core::iter::from_fn(|| sorted.discard_one()).for_each(|item| hashed.insert(hash_of(&item), item));
+                    *self = hashed;
                 }
                 Some(item)
             }
@@ -110,34 +103,43 @@ impl SlotKeys {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Hashed(table) => table.len(),
-            Self::Sorted(tree) => tree.len(),
+            Self::Sorted(sorted) => sorted.len(),
         }
     }
 
     /// Iterates in an order that may differ between replicas.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Item> {
-        let (table, tree) = match self {
-            Self::Hashed(table) => (Some(table.iter()), None),
-            Self::Sorted(tree) => (None, Some(tree.values())),
-        };
-        table.into_iter().flatten().chain(tree.into_iter().flatten())
+        self.iter_from(0)
+    }
+
+    /// As [`SlotKeys::iter`], without the first `skipped` items.
+    pub(super) fn iter_from(&self, skipped: usize) -> impl Iterator<Item = &Item> {
+        match self {
+            Self::Hashed(table) => Either::Left(table.iter().skip(skipped)),
+            Self::Sorted(sorted) => Either::Right(sorted.iter_from(skipped)),
+        }
+    }
+
+    /// Returns one step of a scan.
+    pub(super) fn scan(&self, cursor: i64, wanted: usize) -> Step<&Item> {
+        scan::step(self.len(), cursor, wanted, |buckets| match self {
+            Self::Hashed(table) => Either::Left(table.iter().map(|item| (item.key(), item))),
+            Self::Sorted(sorted) => Either::Right(sorted.iter_buckets(&buckets)),
+        })
     }
 
     /// Iterates in key order over the items after a key, or over all.
     ///
     /// Cost: sorting at most [`HASHED_LEN_MAX`] keys.
     pub(crate) fn sorted_after<'a>(&'a self, after: Option<&[u8]>) -> impl Iterator<Item = &'a Item> + use<'a> {
-        let (mut sorted, tree) = match self {
+        match self {
             Self::Hashed(table) => {
                 let keyed = table.iter().map(|item| (item.key(), item));
-                (keyed.filter(|(key, _)| after.is_none_or(|after| *key > after)).collect(), None)
+                let mut sorted: Vec<_> = keyed.filter(|(key, _)| after.is_none_or(|after| *key > after)).collect();
+                sorted.sort_unstable_by_key(|(key, _)| *key);
+                Either::Left(sorted.into_iter().map(|(_, item)| item))
             }
-            Self::Sorted(tree) => (
-                Vec::new(),
-                Some(tree.range::<[u8], _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))),
-            ),
-        };
-        sorted.sort_unstable_by_key(|(key, _)| *key);
-        sorted.into_iter().map(|(_, item)| item).chain(tree.into_iter().flatten().map(|(_, item)| item))
+            Self::Sorted(sorted) => Either::Right(sorted.sorted_after(after)),
+        }
     }
 }

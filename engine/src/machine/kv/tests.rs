@@ -321,6 +321,127 @@ fn a_scan_of_an_empty_group_takes_one_step_and_types_are_told_apart() {
     assert_eq!(scan(&mut kv, 10, b"hash", |_| {}).0, BTreeSet::from([b"book".to_vec()]));
 }
 
+fn bulks_of(mut bytes: &[u8]) -> Vec<Vec<u8>> {
+    let mut found = Vec::new();
+    while let Some((answer, rest)) = Answer::read(bytes) {
+        if let Answer::Bulk(bulk) = answer {
+            found.push(bulk.to_vec());
+        }
+        bytes = rest;
+    }
+    found
+}
+
+fn put_fields(kv: &mut Kv, key: &[u8], numbers: impl Iterator<Item = usize>) {
+    let mut fields = Vec::new();
+    for number in numbers {
+        [format!("f{number}").as_bytes(), b"value"].into_iter().for_each(|item| push_item(&mut fields, item));
+    }
+    apply(kv, 0, Command { value: &fields, ..Command::new(Op::HashSet, key) });
+}
+
+#[test]
+fn a_crowded_slot_is_scanned_a_bucket_at_a_time_and_stays_sorted() {
+    let mut kv = empty();
+    let names: BTreeSet<Vec<u8>> = (0..sorted::ONE_TREE_LEN_MAX + 3000).map(|n| format!("{{t}}{n}").into()).collect();
+    names.iter().for_each(|name| drop(apply(&mut kv, 0, set(name, b"v"))));
+    kv.check();
+    let (table, after) = (kv.table(slot_of(b"t")), b"{t}5".to_vec());
+    assert!(table.sorted_after(Some(&after)).map(Item::key).eq(names.iter().filter(|name| **name > after)));
+    assert!(
+        [0, 1, 9999].into_iter().all(|n| table.iter_from(n).map(Item::key).eq(table.iter().skip(n).map(Item::key)))
+    );
+    let SlotKeys::Sorted(sorted) = table else { panic!("a hash table") };
+    assert!(sorted.iter_buckets(&(9..=9)).count() < names.len() / 100);
+
+    let mut added = 0;
+    let (seen, steps) = scan(&mut kv, 10, b"", |kv| {
+        added += 1;
+        apply(kv, 0, set(format!("{{t}}new{added}").as_bytes(), b"v"));
+    });
+    assert!(seen.is_superset(&names));
+    assert!((256..260).contains(&steps), "{steps} steps");
+
+    names.iter().for_each(|name| assert!(kv.remove(name)));
+    assert!(matches!(kv.table(slot_of(b"t")), SlotKeys::Hashed(table) if table.len() == added));
+    kv.check();
+}
+
+/// A transaction's answer enters the digest, and a scan may continue at another replica.
+#[test]
+fn a_hash_scan_returns_each_field_once_whatever_the_layout_and_the_size() {
+    let (mut ascending, mut descending) = (empty(), empty());
+    put_fields(&mut ascending, b"h", 0..3000);
+    put_fields(&mut descending, b"h", (0..3000).rev());
+    let (mut cursor, mut seen, mut len) = (0, Vec::new(), 3000);
+    loop {
+        let command = Command { number: cursor, time: 40, ..Command::new(Op::HashScan, b"h") };
+        let bytes = read(&ascending, 0, command);
+        assert_eq!(bytes, read(&descending, 0, command));
+        let Some((Answer::Int(next), _)) = Answer::read(&bytes[5..]) else { panic!("a cursor") };
+        let names: Vec<Vec<u8>> = bulks_of(&bytes).into_iter().step_by(2).collect();
+        assert!(names.len() < 150 && names.is_sorted(), "{} fields", names.len());
+        seen.extend(names);
+        // It outgrows the size that is walked exactly.
+        put_fields(&mut ascending, b"h", len..len + 40);
+        put_fields(&mut descending, b"h", (len..len + 40).rev());
+        (cursor, len) = (next, len + 40);
+        if cursor == 0 {
+            break;
+        }
+    }
+    let distinct: BTreeSet<&[u8]> = seen.iter().map(Vec::as_slice).collect();
+    assert!(len > 6000 && distinct.len() == seen.len());
+    assert!((0..3000).all(|number| distinct.contains(format!("f{number}").as_bytes())));
+    let past_the_end = Command { number: i64::MAX, time: 40, ..Command::new(Op::HashScan, b"h") };
+    assert_eq!(read(&ascending, 0, past_the_end), read(&empty(), 0, past_the_end));
+}
+
+#[test]
+fn a_hash_is_listed_in_name_order_up_to_the_last_byte_of_the_limit() {
+    let mut kv = empty();
+    put_fields(&mut kv, b"h", (0..500).rev());
+    for (op, count) in [(Op::HashGetAll, 1000), (Op::HashFields, 500), (Op::HashValues, 500)] {
+        let whole = read(&kv, 0, Command::new(op, b"h"));
+        let bulks = bulks_of(&whole);
+        assert!(Answer::check(&whole) && bulks.len() == count && bulks.iter().step_by(count / 500).is_sorted());
+        for (limit, fits) in [(whole.len(), true), (whole.len() - 1, false)] {
+            let mut out = Vec::new();
+            AnswerSink::bounded(&mut out, limit, |answer| kv.read(at(0), &Command::new(op, b"h"), answer));
+            assert_eq!(out == whole, fits);
+            assert!(fits || out.capacity() < 1000, "it is refused before it is written");
+        }
+    }
+}
+
+#[test]
+fn a_large_hash_is_scrubbed_in_steps_while_it_is_written() {
+    let mut kv = empty();
+    put_fields(&mut kv, b"h", 0..5000);
+    let mut steps = 0;
+    loop {
+        let mut budget = 100;
+        let scrubbed = kv.scrub(&mut budget);
+        assert!(budget > -100, "a debt of {budget}");
+        if scrubbed != Scrubbed::Partly {
+            assert_eq!(scrubbed, Scrubbed::Whole);
+            break;
+        }
+        steps += 1;
+        put_fields(&mut kv, b"h", (0..20).map(|n| 5000 + n * 1000 + steps));
+    }
+    assert!((30..70).contains(&steps), "{steps} steps");
+    for name in [&b"f0"[..], b"f3333", b"f999"] {
+        let mut kv = empty();
+        put_fields(&mut kv, b"h", 0..5000);
+        kv.item_mut(b"h").unwrap().edit(|value| {
+            let OwnedValue::Hash(OwnedFields::Paged(paged)) = value else { panic!("a large hash") };
+            paged.corrupt(name);
+        });
+        assert_eq!(scrub(&mut kv, 100).0, Scrubbed::Damaged);
+    }
+}
+
 /// Random writes cross every change of layout, in both directions. A plain map says what must be there.
 #[test]
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of write")]
