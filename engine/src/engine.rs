@@ -34,6 +34,7 @@ mod read_index;
 pub(crate) mod recorder;
 mod saving;
 mod versions;
+mod write_buffers;
 
 use std::collections::BTreeMap;
 
@@ -53,6 +54,7 @@ use crate::replication::bundle::Bundles;
 use crate::replication::notices::Notices;
 use crate::replication::pace::Pace;
 use crate::replication::witness::Witness;
+use crate::replication::write_buffer::WriteBuffers;
 use crate::sync::pool::Pool;
 use crate::time::Instant;
 use crate::waiting::earlier;
@@ -135,6 +137,7 @@ pub struct Engine {
     may_be_stuck: Vec<bool>,
     deferred: Option<Deferred>,
     witness: Witness,
+    buffers: WriteBuffers,
     meter: Meter,
     scrub: Scrub,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
@@ -200,7 +203,6 @@ impl Engine {
             parked_count: 0,
             used_bytes: 0,
             reserved_bytes: 0,
-            has_long_answer: false,
             connected: Vec::new(),
             busy: Vec::new(),
             timers,
@@ -229,6 +231,7 @@ impl Engine {
             may_be_stuck: vec![true; groups.len()],
             deferred: None,
             witness: Witness::default(),
+            buffers: WriteBuffers::default(),
             meter: Meter::new(groups.len()),
             groups,
             scrub: Scrub::default(),
@@ -330,18 +333,17 @@ impl Engine {
             self.shared.garbage.free_slice();
         }
         while let Some(position) = self.dirty.pop() {
+            self.drain_buffer(position);
             if !self.groups[position].try_end_steady_turn(&mut self.shared, now) {
                 self.groups[position].end_turn(&mut self.shared, now);
                 self.groups[position].take_garbage(&mut self.shared.garbage);
                 self.set_alarm(position);
             }
             self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
-            if let Some(offers) = self.offers.get_mut(position) {
-                offers.review(&self.shared, now, &self.groups[position]);
-            }
+            self.review_offers_of(now, position);
+            self.open_buffer(now, position);
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
-        self.shared.has_long_answer = false;
         self.shared.bundles.send_all(&mut self.shared.outputs);
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
@@ -371,6 +373,7 @@ impl Engine {
         !self.dirty.is_empty()
             || !self.shared.garbage.is_empty()
             || !self.shared.outputs.is_empty()
+            || self.shared.bundles.has_records()
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
 
@@ -409,7 +412,7 @@ impl Engine {
     /// Whether a request to `group` would be taken here: this replica leads it, or is about to.
     #[must_use]
     pub fn leads(&self, group: GroupId) -> bool {
-        self.position(group).is_some_and(|position| self.groups[position].leads())
+        self.position(group).is_some_and(|position| self.buffers.is_open(position) || self.groups[position].leads())
     }
 
     /// Whether a node that has this replica of a group may serve the group.
@@ -452,8 +455,10 @@ impl Engine {
     pub fn check(&self) {
         self.groups.iter().for_each(Group::check);
         let waiting: usize = self.groups.iter().map(|group| group.status(&self.shared).waiter_count).sum();
+        let waiting = waiting + self.buffers.waiter_count();
         assert_eq!(waiting, self.shared.waiter_count + self.shared.parked_count, "I8: every waiter is counted once");
         let reserved: usize = self.groups.iter().map(Group::reserved_bytes).sum();
+        let reserved = reserved + self.buffers.reserved_bytes();
         assert_eq!(reserved, self.shared.reserved_bytes, "what is reserved is given back once");
     }
 
@@ -477,8 +482,13 @@ impl Engine {
                 0..self.groups.len()
             }
         };
-        for (offers, group) in self.offers.iter_mut().zip(&self.groups).take(positions.end).skip(positions.start) {
-            offers.review(&self.shared, now, group);
+        positions.for_each(|position| self.review_offers_of(now, position));
+    }
+
+    #[inline]
+    fn review_offers_of(&mut self, now: Instant, position: usize) {
+        if let Some(offers) = self.offers.get_mut(position) {
+            offers.review(&self.shared, now, &self.groups[position]);
         }
     }
 
@@ -489,6 +499,10 @@ impl Engine {
             return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
         };
         self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
+        if self.try_buffer(now, position, request).is_some() {
+            return;
+        }
+        self.drain_buffer(position);
         loop {
             match self.groups[position].submit(&mut self.shared, now, request) {
                 Ok(Submitted::Plain | Submitted::Taken) => return self.queue_turn(position),
@@ -497,6 +511,8 @@ impl Engine {
                     let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
                     return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
                 }
+                // What buffers have reserved is mostly given back when they are applied.
+                Err(Refusal::OutOfMemory { .. }) if self.drain_all_buffers() => {}
                 Err(refusal) => return self.shared.outputs.reply(request.token, Ended::Refused(refusal)),
             }
         }
@@ -511,8 +527,8 @@ impl Engine {
         if self.is_for_cache(now, position, envelope) {
             return;
         }
-        self.prefetch_applied_by(position, &envelope.message);
         self.queue_turn(position);
+        self.prefetch_applied_by(position, &envelope.message);
         self.drain_for(position, envelope);
         // What does not fit is not acknowledged; the leader sends it again.
         while self.groups[position].handle_message(&mut self.shared, now, envelope).is_err() && self.release_oldest() {}
@@ -546,8 +562,8 @@ impl Engine {
         self.shared.bundles.forget(peer.node);
         self.shared.links.connected(peer.node, now);
         for position in 0..self.groups.len() {
-            self.groups[position].on_peer_connected(&mut self.shared, now, peer);
             self.mark_dirty(position);
+            self.groups[position].on_peer_connected(&mut self.shared, now, peer);
         }
     }
 
@@ -560,8 +576,8 @@ impl Engine {
             self.shared.links.lost(peer.node);
         }
         for position in 0..self.groups.len() {
-            self.groups[position].on_peer_lost(peer.node, peer.incarnation);
             self.mark_dirty(position);
+            self.groups[position].on_peer_lost(peer.node, peer.incarnation);
         }
     }
 
@@ -569,8 +585,8 @@ impl Engine {
     fn on_peer_ready(&mut self, peer: ReplicaId) {
         self.shared.busy.retain(|node| *node != peer.node);
         for position in 0..self.groups.len() {
-            self.groups[position].on_peer_ready(peer.node);
             self.mark_dirty(position);
+            self.groups[position].on_peer_ready(peer.node);
         }
     }
 
@@ -588,8 +604,8 @@ impl Engine {
     fn handle_timer(&mut self, now: Instant, timer: Timer) {
         let (Timer::Acks(group, _) | Timer::Line(group, _) | Timer::Chunk(group)) = timer;
         if let Some(position) = self.position(group) {
-            self.groups[position].on_timer(&mut self.shared, now, timer);
             self.mark_dirty(position);
+            self.groups[position].on_timer(&mut self.shared, now, timer);
         }
     }
 
@@ -676,6 +692,7 @@ impl Engine {
         let rest = self.scrub.budget - at_once;
         while at_once > 0 {
             let position = self.scrub.position;
+            self.drain_buffer(position);
             match self.groups[position].scrub(&mut self.shared, &mut at_once) {
                 Scrubbed::Partly => break,
                 Scrubbed::Whole => {}
@@ -705,7 +722,7 @@ impl Engine {
         if let Some(owner) = owner_of(Group::can_release) {
             self.groups[owner].release_oldest(&mut self.shared.pool);
         } else if let Some(owner) = owner_of(Group::is_all_applied) {
-            // What a witness holds needs the last page. If that keeps the log, the caller tries again and finds another one.
+            // What a witness or a buffer holds needs the last page. If that keeps the log, the caller tries again and finds another one.
             self.close_tail(owner);
             if self.groups[owner].is_all_applied() {
                 self.groups[owner].release_all(&mut self.shared.pool);
@@ -726,6 +743,7 @@ impl Engine {
     /// Gives a group a turn, after an input that has decided itself whether the group stays steady.
     #[inline]
     fn queue_turn(&mut self, position: usize) {
+        self.drain_buffer(position);
         if self.groups[position].mark_dirty() {
             self.dirty.push(position);
             self.may_be_stuck[position] = true;

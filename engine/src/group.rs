@@ -39,6 +39,7 @@ mod sending;
 mod status;
 mod steady;
 mod versions;
+mod write_buffer;
 
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
@@ -68,6 +69,7 @@ use news::LatestNews;
 use readers::Readers;
 use release::Tenure;
 
+pub(crate) use admission::broken_limit;
 pub(crate) use cutover::Source;
 pub(crate) use offers::Offers;
 pub(crate) use quorums::SharedQuorums;
@@ -93,8 +95,6 @@ pub(crate) struct Shared {
     pub(crate) used_bytes: usize,
     /// The most bytes by which what groups led here have appended and not applied can raise `used_bytes`.
     pub(crate) reserved_bytes: usize,
-    /// Whether a leader has given a long answer in this turn.
-    pub(crate) has_long_answer: bool,
     /// Peers that are connected.
     pub(crate) connected: Vec<ReplicaId>,
     /// Peers whose connection takes no more bytes at the moment.

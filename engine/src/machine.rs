@@ -18,7 +18,7 @@ pub mod renewals;
 pub mod request;
 
 pub(crate) mod growth;
-pub(crate) mod hash;
+mod hash;
 mod history;
 mod key;
 pub(crate) mod module;

@@ -13,3 +13,4 @@ pub(crate) mod pace;
 pub(crate) mod progress;
 pub mod quorum;
 pub(crate) mod witness;
+pub(crate) mod write_buffer;

@@ -209,11 +209,6 @@ impl WaitingList {
         self.others.reads.remove(position)
     }
 
-    /// Returns the read that [`WaitingList::take_ready_read`] takes.
-    pub(crate) fn ready_read(&self, applied: LogIndex) -> Option<&ReadWaiter> {
-        self.others.reads.iter().find(|read| read.after <= applied)
-    }
-
     /// Whether the first read, which came before all others, may be answered as far as `applied` is concerned.
     pub(crate) fn has_ready_read(&self, applied: LogIndex) -> bool {
         self.others.reads.front().is_some_and(|read| read.after <= applied)

@@ -223,10 +223,19 @@ pub(crate) struct Counters {
     pub under_way: AtomicU64,
     /// Turns of the loop.
     pub turns: AtomicU64,
+    /// Large replies, which show progress within a long turn.
+    pub large_replies: AtomicU64,
     /// Microseconds of turns with work.
     pub busy_us: AtomicU64,
     /// How long reads of clients took.
     pub reads: Histogram,
     /// How long their writes took.
     pub writes: Histogram,
+}
+
+impl Counters {
+    /// Returns a number that grows unless the CPU is stuck.
+    pub(crate) fn progress(&self) -> u64 {
+        self.turns.load(Ordering::Relaxed) + self.large_replies.load(Ordering::Relaxed)
+    }
 }

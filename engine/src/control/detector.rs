@@ -32,7 +32,7 @@ const ABSENCE_MAX: Duration = Duration::from_secs(30);
 pub struct Heartbeat {
     /// Who says it.
     pub from: ReplicaId,
-    /// How often each of its CPUs has turned since it started.
+    /// For each of its CPUs, a count that grows with every turn, and with progress within a long one.
     pub turns: Vec<u64>,
     /// Groups that it leads and for which it has had no quorum for the length of a read lease.
     pub without_quorum: Vec<GroupId>,

@@ -64,11 +64,12 @@ impl Engine {
                 self.prefetch(&upcoming[..len]);
             }
             let Some(position) = self.position(reply.group) else { continue };
+            if self.try_confirm(now, position, from, &reply) {
+                continue;
+            }
             self.queue_turn(position);
             self.groups[position].handle_witnessed(&mut self.shared, now, from, &reply);
-            if let Some(offers) = self.offers.get_mut(position) {
-                offers.review(&self.shared, now, &self.groups[position]);
-            }
+            self.review_offers_of(now, position);
         }
     }
 
@@ -95,9 +96,10 @@ impl Engine {
         }
     }
 
-    /// Moves what is held for a group into its log, and holds no more for it until its next message.
+    /// Moves what is held or buffered for a group into its log, and takes no more for it until its next message or turn.
     #[inline]
     pub(super) fn close_tail(&mut self, position: usize) {
+        self.drain_buffer(position);
         if self.witness.held(position).is_some() {
             self.drain_witness();
         }
@@ -107,6 +109,7 @@ impl Engine {
     /// To be called before the logs are written to disk.
     pub(super) fn end_bundles(&mut self) {
         self.drain_witness();
+        self.drain_all_buffers();
         (self.witness, self.shared.bundles) = Default::default();
     }
 

@@ -81,6 +81,7 @@ impl Engine {
     ///
     /// Cost: as [`Engine::read`]; from then on a hash for each key that is written in the group, until nobody has read there for a second.
     pub fn offer(&mut self, now: Instant, group: GroupId, key: &[u8]) {
+        self.apply_acknowledged(group);
         if let Some(position) = self.position(group)
             && let Some(offers) = self.offers.get_mut(position)
         {
@@ -98,6 +99,7 @@ impl Engine {
 
     /// Has the engine note from now on, or no more, which groups may have committed something. What it has noted already stays.
     pub fn follow(&mut self, is_wanted: bool) {
+        self.drain_all_buffers();
         self.followed = is_wanted.then(|| self.followed.take().unwrap_or_default());
     }
 
@@ -191,6 +193,7 @@ impl Engine {
     ///
     /// If the replica gives its state up for another one, readers are told to look elsewhere.
     pub fn share(&mut self, group: GroupId, lines_max: usize) -> Option<LineReader> {
+        self.apply_acknowledged(group);
         self.position(group).map(|position| self.groups[position].share(lines_max))
     }
 
@@ -232,6 +235,7 @@ impl Engine {
     /// Changes the state of one replica behind the log's back, to show that this is noticed. Returns whether there was
     /// something to change.
     pub fn corrupt(&mut self, group: GroupId, key: &[u8], damage: Damage) -> bool {
+        self.apply_acknowledged(group);
         self.position(group).is_some_and(|position| self.groups[position].corrupt(key, damage))
     }
 

@@ -140,9 +140,7 @@ impl Engine {
         self.retired.insert(group, Retired { position, successors });
         self.mark_dirty(position);
         self.cache.iter_mut().for_each(|cache| cache.forget(group));
-        if let Some(offers) = self.offers.get_mut(position) {
-            offers.review(&self.shared, now, &self.groups[position]);
-        }
+        self.review_offers_of(now, position);
         source
     }
 

@@ -25,6 +25,11 @@ impl Engine {
         (0..self.groups.len()).any(|position| self.witness.held(position).is_some())
     }
 
+    /// Whether a leader has writes that are not in its log.
+    pub(crate) fn has_buffered(&self) -> bool {
+        self.buffers.reserved_bytes() > 0
+    }
+
     /// Calls `visit` for each group with its commit index, the last entry applied and the digest of the state there.
     pub(crate) fn visit_positions(&self, mut visit: impl FnMut(GroupId, LogIndex, EntryId, u64)) {
         for group in self.live_groups() {
@@ -54,6 +59,7 @@ impl Engine {
             meter: _,
             deferred: _,
             witness: _,
+            buffers: _,
             may_be_stuck: _,
             cache: _,
             followed: _,
@@ -66,7 +72,6 @@ impl Engine {
             batching: _,
             bundles: _,
             garbage: _,
-            has_long_answer: _,
             successors_from: _,
             settings: _,
             me,

@@ -61,7 +61,10 @@ impl Engine {
     #[inline]
     pub fn prefetch_log(&self, input: Upcoming) {
         let position = input.appends.then(|| self.position(input.group)).flatten();
-        position.inspect(|position| self.groups[*position].prefetch_for_append(&self.shared.pool));
+        position.inspect(|position| match self.buffers.get(*position) {
+            Some(buffer) => buffer.prefetch_end(),
+            None => self.groups[*position].prefetch_for_append(&self.shared.pool),
+        });
     }
 
     /// Loads what the next inputs touch.
@@ -101,6 +104,7 @@ impl Engine {
         let groups = || batch.clone().map(|(position, input)| (&self.groups[position], position, input));
         for (group, position, input) in groups() {
             group.prefetch_head();
+            self.buffers.get(position).inspect(|buffer| buffer.prefetch());
             if !input.appends {
                 group.prefetch_state();
                 touch(&self.prefetched[position]);
@@ -122,11 +126,12 @@ impl Engine {
             }
         }
         let has_bundles = self.shared.bundles.is_used();
-        for ((group, _, input), is_whole) in groups().zip(is_whole) {
+        for ((group, position, input), is_whole) in groups().zip(is_whole) {
             group.prefetch_peers(self.turn_ended, has_bundles & !is_whole & !input.is_ack);
             if !input.appends {
                 group.prefetch_for_ack();
             }
+            self.buffers.get(position).inspect(|buffer| buffer.prefetch_entries());
         }
     }
 
@@ -134,7 +139,10 @@ impl Engine {
     fn load(&mut self, upcoming: &[Upcoming]) {
         let mut batch = [(0, Upcoming::default()); Self::PREFETCH_LEN];
         let known = upcoming.iter().filter_map(|input| Some((self.position(input.group)?, *input)));
-        let len = batch.iter_mut().zip(known).map(|(slot, input)| *slot = input).count();
+        let unbuffered = known.filter(|(position, input)| {
+            input.is_ack || self.buffers.get(*position).inspect(|buffer| buffer.prefetch()).is_none()
+        });
+        let len = batch.iter_mut().zip(unbuffered).map(|(slot, input)| *slot = input).count();
         let batch = &batch[..len];
         if self.has_many_groups() {
             self.load_groups(batch.iter().copied());
@@ -173,7 +181,7 @@ impl Engine {
 
     /// `commits`: positions, each with the index that it applies; `None` for its own commit index.
     #[inline(never)]
-    fn load_keys(&mut self, commits: impl Iterator<Item = (usize, Option<LogIndex>)>) {
+    pub(super) fn load_keys(&mut self, commits: impl Iterator<Item = (usize, Option<LogIndex>)>) {
         if self.has_large_store() {
             let mut prefetcher = KeyPrefetcher::new();
             for (position, commit) in commits {

@@ -12,6 +12,7 @@ impl Engine {
     #[inline]
     pub(crate) fn read_index(&mut self, now: Instant, group: GroupId) -> Option<ReadIndex> {
         let position = self.position(group)?;
+        self.drain_buffer(position);
         let index = self.groups[position].read_index(&self.shared, now);
         if self.groups[position].wants_lease() {
             self.mark_dirty(position);

@@ -13,7 +13,6 @@ use crate::log::LogFull;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::machine::extension::transaction;
-use crate::machine::hash::listed_bytes;
 use crate::machine::state::State;
 use crate::planted::{self, coherence};
 use crate::replica::apply;
@@ -106,12 +105,7 @@ impl Leading<'_> {
         if now >= self.leader.lease_end(self.config, &shared.settings, now) && !planted::is(1) {
             return self.ask(shared, now);
         }
-        while let Some(next) = self.leader.waiting.ready_read(self.replica.applied.index) {
-            if self.must_wait_for_turn(shared, &Command::decode(&next.command).expect("checked when it was parked")) {
-                self.leader.has_ready_reads = true;
-                return;
-            }
-            let read = self.leader.waiting.take_ready_read(self.replica.applied.index).expect("found just now");
+        while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index) {
             shared.waiter_count -= 1;
             let command = Command::decode(&read.command).expect("checked when it was parked");
             let level = if read.is_coherent { Level::Coherent } else { Level::Commit };
@@ -123,12 +117,6 @@ impl Leading<'_> {
                 return;
             }
         }
-    }
-
-    /// Whether a read lists a large hash in a turn that has had a long answer. Several in one turn could outlast the failure detector.
-    #[inline]
-    pub(super) fn must_wait_for_turn(&self, shared: &Shared, command: &Command<'_>) -> bool {
-        shared.has_long_answer && listed_bytes(self.replica.state.keys(), command) > ANSWER_BYTES_PER_TURN
     }
 
     /// Appends the end of all whose time has come: keys, leases, requests. If that is nothing, and the log has long said nothing of

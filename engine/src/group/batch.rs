@@ -35,6 +35,22 @@ impl Batch {
         shared.pool.size().segment_bytes as usize / 4
     }
 
+    /// Returns an empty batch behind an entry.
+    pub(super) fn behind(last: LogIndex, began: Instant) -> Self {
+        Self { began, after: last, sent: last, bytes: 0 }
+    }
+
+    /// Returns how many more bytes it takes.
+    pub(super) fn room(&self, shared: &Shared) -> usize {
+        Self::bytes_max(shared).saturating_sub(self.bytes)
+    }
+
+    /// Whether a peer that was `streamed` so far needs nothing before the entry after `last`, or before the end of the batch.
+    pub(super) fn goes_on_from(&self, peer: &Peer, streamed: LogIndex, last: LogIndex) -> bool {
+        let bundled = if self.bytes > 0 { self.sent } else { LogIndex(0) };
+        if peer.is_spare { streamed == self.after } else { streamed.max(bundled) == last }
+    }
+
     /// Counts an entry that was appended.
     #[inline]
     pub(super) fn add(&mut self, bytes: usize) {
@@ -120,7 +136,7 @@ impl Leading<'_> {
 
     #[inline(never)]
     fn next_batch(&self, shared: &Shared, now: Instant) -> Option<Batch> {
-        let new = Batch { began: now, after: LogIndex(0), sent: LogIndex(0), bytes: 0 };
+        let new = Batch::behind(LogIndex(0), now);
         let batch = Some(self.leader.batch.unwrap_or(new)).filter(|batch| !batch.is_ripe(now))?;
         let after = self.leader.peers.iter().filter(|peer| peer.is_spare).filter_map(Peer::streamed).min()?;
         let bytes = self.batch_bytes(shared, after)?;

@@ -70,7 +70,7 @@ pub(super) struct Leader {
     /// The leader's clock when it took over, and logged time then.
     pub(super) began: Option<(Instant, LogTime)>,
     /// The last stamp given.
-    stamped: LogTime,
+    pub(super) stamped: LogTime,
     pub(super) expiry: LazyBox<Expiry>,
     pub(super) batch: Option<Batch>,
     pub(super) batch_timers: BatchTimers,

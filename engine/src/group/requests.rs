@@ -24,7 +24,6 @@ use crate::time::{Instant, LogTime, nanos};
 use crate::waiting::{AckPlace, AckWaiter, ReadWaiter};
 
 use super::admission::{RETRY_AFTER, broken_limit};
-use super::applying::ANSWER_BYTES_PER_TURN;
 use super::expiry::Expiry;
 use super::leader::{Leader, NewEntry};
 use super::lines::gives_up_lease;
@@ -232,9 +231,7 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let is_leased = self.check_lease(shared, now);
         let after = request.after.min(self.replica.log.last());
-        // Reads that were put off to the next turn came first.
-        let is_put_off = self.leader.has_ready_reads || self.must_wait_for_turn(shared, command);
-        let may_read = self.leader.may_read(self.replica.commit) && !is_put_off;
+        let may_read = self.leader.may_read(self.replica.commit);
         let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));
         if may_read && (is_leased || confirms_itself()) && after <= self.replica.applied.index {
             self.answer_read(shared, now, request.token, command, request.level);
@@ -248,7 +245,6 @@ impl Leading<'_> {
         let command = self.leader.waiting.copy(request.command);
         let (token, is_coherent) = (request.token, request.level == Level::Coherent);
         self.leader.waiting.add_read(ReadWaiter { after, token, deadline, command, is_coherent });
-        self.leader.has_ready_reads = is_put_off;
         shared.waiter_count += 1;
         Ok(Submitted::Taken)
     }
@@ -283,12 +279,11 @@ impl Leading<'_> {
             });
             return self.hold_read(shared, token, answer);
         }
-        let (replica, Shared { outputs, pool, .. }) = (&*self.replica, &mut *shared);
+        let (replica, Shared { outputs, pool, .. }) = (&*self.replica, shared);
         outputs.done(token, |out| {
             AnswerSink::bounded(out, bytes_max, |answer| read(replica, pool, time, command, answer));
             replica.applied
         });
-        shared.has_long_answer |= shared.outputs.answer_bytes() > ANSWER_BYTES_PER_TURN;
     }
 
     /// Planted bug 4: answers a read with the last value that was appended, committed or not.

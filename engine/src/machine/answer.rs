@@ -53,6 +53,7 @@ impl<'a> Answer<'a> {
     /// Reads the answer at the front of `bytes` and what stands behind its own bytes (behind the *head* of an array or
     /// map, whose members follow). `None` if it is not whole.
     #[must_use]
+    #[inline]
     pub fn read(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (&tag, rest) = bytes.split_first()?;
         match tag {

@@ -175,12 +175,6 @@ pub(super) fn read(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) 
     }
 }
 
-/// Returns about how many bytes a command lists of a hash; 0 for any other command.
-pub(crate) fn listed_bytes(kv: &Kv, command: &Command<'_>) -> usize {
-    let is_listing = matches!(command.op, Op::HashGetAll | Op::HashFields | Op::HashValues);
-    is_listing.then(|| fields(kv, command.key).ok()?).flatten().map_or(0, Fields::len_bytes)
-}
-
 /// Answers the fields, the values or both.
 fn list(op: Op, fields: Fields<'_>, answer: &mut AnswerSink<'_>) {
     let size = fields.size();

@@ -175,6 +175,12 @@ impl Bundles {
         bundles.get_mut(cpu)
     }
 
+    /// Whether one has records to send.
+    #[inline]
+    pub(crate) fn has_records(&self) -> bool {
+        self.peers.iter().flat_map(|(_, bundles)| bundles).any(|bundle| bundle.route.is_some())
+    }
+
     #[inline]
     pub(crate) fn send_all(&mut self, outputs: &mut OutputQueue) {
         self.peers.iter_mut().flat_map(|(_, bundles)| bundles).for_each(|bundle| bundle.send(outputs));

@@ -8,12 +8,12 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::testing::cluster::{Cluster, End};
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const G: GroupId = GroupId(0);
+pub(crate) const A: NodeId = NodeId(1);
+pub(crate) const B: NodeId = NodeId(2);
+pub(crate) const C: NodeId = NodeId(3);
+pub(crate) const G: GroupId = GroupId(0);
 
-fn config() -> Config {
+pub(crate) fn config() -> Config {
     Config {
         log_bytes: 256 << 10,
         segment_bytes: 8 << 10,
@@ -33,7 +33,7 @@ fn three(write_quorum: usize) -> Cluster {
     cluster
 }
 
-fn write(cluster: &mut Cluster, value: &[u8]) {
+pub(crate) fn write(cluster: &mut Cluster, value: &[u8]) {
     let write = cluster.set(b"x", value);
     cluster.settle();
     cluster.assert_done(write);

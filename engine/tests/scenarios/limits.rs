@@ -249,19 +249,6 @@ fn with_large_hash() -> Cluster {
 }
 
 #[test]
-fn a_turn_lists_one_large_hash_and_later_reads_of_its_group_wait_behind_the_next() {
-    let (mut cluster, leader) = (with_large_hash(), NodeId(1));
-    let ops = [Op::HashGetAll, Op::HashLength, Op::HashValues, Op::HashLength, Op::HashGetAll];
-    let reads = ops.map(|op| cluster.submit(Command::new(op, b"hash")));
-    for answered in [2, 3, 5] {
-        cluster.end_turn(leader);
-        assert!(reads.iter().enumerate().all(|(n, read)| cluster.end(*read).is_some() == (n < answered)), "{answered}");
-    }
-    reads.into_iter().for_each(|read| _ = cluster.assert_done(read));
-    cluster.check();
-}
-
-#[test]
 fn a_large_hash_is_freed_over_several_turns_however_it_ends() {
     let mut name = Vec::new();
     push_item(&mut name, b"hash");

@@ -34,3 +34,4 @@ mod transactions;
 mod versions;
 mod waiting_list;
 mod witnesses;
+mod write_buffers;

@@ -2,27 +2,19 @@
 
 use quorate_engine::config::Config;
 use quorate_engine::engine::Input;
-use quorate_engine::ids::{Epoch, GroupId, NodeId};
+use quorate_engine::ids::{Epoch, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::message::{Chunk, Envelope, Message};
 use quorate_engine::output::Output;
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const G: GroupId = GroupId(0);
-const KEY: &[u8] = b"x";
+use crate::batching::{A, B, C, G, config, write};
+
+/// The key that [`write`] sets.
+pub(crate) const KEY: &[u8] = b"x";
 
 /// Three nodes, of which A leads `G`. B is its witness and C its spare follower.
-fn three() -> Cluster {
-    let config = Config {
-        log_bytes: 256 << 10,
-        segment_bytes: 8 << 10,
-        value_bytes_max: 2 << 10,
-        key_bytes_max: 64,
-        ..Config::default()
-    };
+pub(crate) fn three(config: Config) -> Cluster {
     let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);
     cluster.settle();
     cluster.engine_mut(A).batch_always();
@@ -30,31 +22,26 @@ fn three() -> Cluster {
     // A follower declines its first bundle.
     (0..3).for_each(|_| write(&mut cluster, b"0"));
     cluster.run_for(45);
-    assert_eq!(lags(&cluster), [0, 0]);
+    assert_eq!(lags(&mut cluster), [0, 0]);
     cluster
-}
-
-fn write(cluster: &mut Cluster, value: &[u8]) {
-    let write = cluster.set(KEY, value);
-    cluster.settle();
-    cluster.assert_done(write);
 }
 
 /// As [`three`], after two acknowledged writes that are in no follower's log.
 fn witnessed() -> Cluster {
-    let mut cluster = three();
+    let mut cluster = three(config());
     [b"1", b"2"].into_iter().for_each(|value| write(&mut cluster, value));
-    assert_eq!(lags(&cluster), [2, 2]);
+    assert_eq!(lags(&mut cluster), [2, 2]);
     cluster
 }
 
 /// How many entries the logs of B and C lack.
-fn lags(cluster: &Cluster) -> [u64; 2] {
+fn lags(cluster: &mut Cluster) -> [u64; 2] {
+    cluster.engine_mut(A).apply_acknowledged(G);
     [B, C].map(|node| cluster.status(A, G).last.0 - cluster.status(node, G).last.0)
 }
 
 #[track_caller]
-fn assert_takes_over(cluster: &mut Cluster, node: NodeId, value: &[u8]) {
+pub(crate) fn assert_takes_over(cluster: &mut Cluster, node: NodeId, value: &[u8]) {
     cluster.take_over(G, node);
     cluster.run_for(300);
     let read = cluster.get(KEY);
@@ -96,7 +83,7 @@ fn a_sealed_witness_has_logged_its_writes_and_declines_later_ones() {
     cluster.end_turn(C);
     cluster.drop_messages(C, A);
     cluster.deliver_at_once(C, B);
-    assert_eq!(lags(&cluster)[0], 0);
+    assert_eq!(lags(&mut cluster)[0], 0);
     cluster.pause(C);
     let late = cluster.set(KEY, b"3");
     cluster.run_for(10);
@@ -127,7 +114,7 @@ fn a_write_whose_bundle_is_lost_waits_for_an_append_and_a_later_one_is_declined(
             cluster.run_for(3);
         }
         cluster.assert_done(lost);
-        assert_eq!(lags(&cluster), [0, 0]);
+        assert_eq!(lags(&mut cluster), [0, 0]);
     }
 }
 
@@ -162,13 +149,13 @@ fn a_repeated_bundle_changes_nothing() {
 fn a_large_write_is_appended_together_with_the_witnessed_ones() {
     let mut cluster = witnessed();
     write(&mut cluster, &[0; 600]);
-    assert_eq!(lags(&cluster), [0, 3]);
+    assert_eq!(lags(&mut cluster), [0, 3]);
 }
 
 #[test]
 fn wherever_in_a_page_of_the_log_the_leader_crashes_no_write_is_lost() {
     for writes in 1..40 {
-        let mut cluster = three();
+        let mut cluster = three(config());
         (1..=writes).for_each(|number| write(&mut cluster, &[number; 400]));
         cluster.crash(A);
         assert_takes_over(&mut cluster, C, &[writes; 400]);

@@ -7,17 +7,17 @@ use std::time::Duration;
 use quorate_engine::GroupState;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 
-use crate::context::Shared;
 use crate::context::census::{Census, GroupCensus, Lead, run_names};
 use crate::context::exchange::CorePart;
 use crate::context::facts::Facts;
+use crate::context::{Counters, Shared};
 
 /// How often it is looked whether all CPUs have turned.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Returns the CPUs that do not turn once within `time`, although they were woken.
 pub(super) async fn stuck_cpus(shared: &Shared, time: Duration) -> Vec<CpuId> {
-    let turns = || shared.all_counters().map(|counters| counters.turns.load(Ordering::Relaxed));
+    let turns = || shared.all_counters().map(Counters::progress);
     let before: Vec<u64> = turns().collect();
     let stuck = || (0..).map(CpuId).zip(before.iter().zip(turns())).filter(|(_, (before, now))| *before == now);
     let deadline = tokio::time::Instant::now() + time;

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::control::core::CoreInput;
@@ -18,6 +17,7 @@ use super::Control;
 use super::standing::Part;
 use super::words::{LogStanding, ToCore};
 use crate::clock;
+use crate::context::Counters;
 use crate::context::members::Members;
 
 /// How long a registration may stay unanswered before it is said again.
@@ -43,7 +43,7 @@ impl Control {
     /// Says that the node lives.
     pub(super) fn beat(&mut self) {
         let Some(from) = self.run else { return };
-        let turns = self.shared.all_counters().map(|counters| counters.turns.load(Ordering::Relaxed)).collect();
+        let turns = self.shared.all_counters().map(Counters::progress).collect();
         let mut unable = self.shared.exchange.declines.for_heartbeat();
         unable.extend(self.shared.exchange.unled());
         let without_quorum = unable.into_iter().collect();

@@ -7,12 +7,16 @@
 //! # Bounds
 //! Each connection stands in line once. A turn handles [`REQUESTS_PER_TURN`] requests, or half as many again if some stand in line. While
 //! [`ELSEWHERE_MAX`] are under way at other nodes and CPUs, a connection begins none beyond [`CROWDED_PIPELINE_MAX`]. A request counts
-//! as one here, for however many groups it is. Native clients are bounded by their windows only.
+//! as one here, for however many groups it is, and a large reply by its length. Native clients are bounded by their windows only.
 
 use std::collections::{BTreeSet, VecDeque};
 
 /// A few milliseconds of work, and more than a turn of the transport brings of all but the shortest requests.
 const REQUESTS_PER_TURN: u32 = 2048;
+/// Building this much of a large reply takes about as long as a request.
+const REPLY_BYTES_PER_REQUEST: usize = 512;
+/// A turn with more large replies than this takes about a second. The CPU then counts as stuck, so that other nodes take its groups.
+const REPLY_BYTES_PER_TURN_MAX: usize = 256 << 20;
 /// With so many requests passed on, a CPU is crowded. Half as many were no faster, sixteen times as many changed leaders.
 const ELSEWHERE_MAX: usize = 8192;
 /// So many replies a connection may always be owed: who asks for little does not wait for those who ask for much.
@@ -31,6 +35,8 @@ pub(super) struct Backlog<C> {
     reading: VecDeque<C>,
     has_due_reads: bool,
     requests_left: u32,
+    /// The large replies of this turn.
+    reply_bytes: usize,
 }
 
 impl<C: Copy + Ord> Backlog<C> {
@@ -43,6 +49,7 @@ impl<C: Copy + Ord> Backlog<C> {
             reading: VecDeque::new(),
             has_due_reads: false,
             requests_left: REQUESTS_PER_TURN,
+            reply_bytes: 0,
         }
     }
 
@@ -84,6 +91,14 @@ impl<C: Copy + Ord> Backlog<C> {
         }
         self.requests_left -= 1;
         true
+    }
+
+    /// Charges a large reply to this turn. Returns whether it counts as progress for the failure detector.
+    pub(super) fn charge_reply(&mut self, bytes: usize) -> bool {
+        let requests = u32::try_from(bytes / REPLY_BYTES_PER_REQUEST).unwrap_or(u32::MAX);
+        self.requests_left = self.requests_left.saturating_sub(requests);
+        self.reply_bytes += bytes;
+        self.reply_bytes <= REPLY_BYTES_PER_TURN_MAX
     }
 
     pub(super) fn pause(&mut self, conn: C) {
@@ -140,7 +155,7 @@ impl<C: Copy + Ord> Backlog<C> {
 
     /// The turn is over, with so many requests under way `elsewhere`.
     pub(super) fn end_turn(&mut self, elsewhere: usize) {
-        self.requests_left = REQUESTS_PER_TURN;
+        (self.requests_left, self.reply_bytes) = (REQUESTS_PER_TURN, 0);
         if !self.crowded_out.is_empty() && elsewhere < ELSEWHERE_MAX {
             core::mem::take(&mut self.crowded_out).into_iter().for_each(|conn| self.push(conn));
         }
@@ -172,6 +187,19 @@ mod tests {
         backlog.end_receiving();
         assert_eq!(backlog.pop(), Some('a'));
         assert!(backlog.admit('a', 0, 0));
+    }
+
+    #[test]
+    fn a_large_reply_ends_the_turn_and_counts_as_progress_up_to_a_limit() {
+        let mut backlog = Backlog::new();
+        assert!(backlog.charge_reply(8 << 10) && backlog.admit('a', 0, 0));
+        backlog.end_turn(0);
+        assert_eq!((0..20).filter(|_| backlog.charge_reply(32 << 20)).count(), 8);
+        assert!(!backlog.admit('a', 0, 0));
+        assert_eq!(backlog.pop(), None);
+        backlog.end_turn(0);
+        assert_eq!(backlog.pop(), Some('a'));
+        assert!(backlog.charge_reply(32 << 20));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Delivers the outcome of a request to its origin.
 
+use std::sync::atomic::Ordering;
+
 use quorate_engine::ids::{EntryId, GroupId};
 use quorate_engine::output::Token;
 use quorate_engine::router::{Effect, Executor};
@@ -35,6 +37,9 @@ impl Front {
     /// which between two nodes is the log.
     pub(super) fn finish_request(&mut self, in_flight: &InFlight, ending: &Ending<'_>) {
         let len = if let Ending::Done { answer, .. } = ending { answer.len() } else { 0 };
+        if len > REPLY_SMALL_BYTES && self.backlog.charge_reply(len) {
+            self.shared.counters(self.id).large_replies.fetch_add(1, Ordering::Relaxed);
+        }
         let is_refused = (len > REPLY_SMALL_BYTES && self.is_crowded(in_flight.origin))
             || (len > REFUSAL_BYTES && self.is_nearly_full(in_flight.origin));
         if is_refused {

@@ -194,6 +194,7 @@ impl Cpu {
     pub(super) fn peek(&mut self, origin: Origin, task: &Task<'_>) {
         let mut answer = Vec::new();
         let is_held = self.front.holds(task.group);
+        self.engine.apply_acknowledged(task.group);
         let applied =
             self.engine.peek(task.group, &task.command, &mut AnswerSink::into(&mut answer)).filter(|_| is_held);
         let ending = match applied {

@@ -69,6 +69,7 @@ impl Cpu {
     pub(super) fn read_log(&mut self, origin: Origin, task: &Task<'_>) {
         let Some(key) = self.front.begin_reading(origin, RecordKind::Log, task) else { return };
         let mut answer = Vec::new();
+        self.engine.apply_acknowledged(task.group);
         self.write_log(task.group, Page::decode(task.bytes), &mut answer);
         self.front.complete(key, &Ending::of_node(&answer));
     }

@@ -66,6 +66,7 @@ impl Cpu {
         let limits = self.front.facts.settings.limits();
         let (patience, most) = (Duration::from_nanos(command.patience_ns()), limits.waiters_len_max / 2);
         let after = LogIndex(u64::try_from(command.number).unwrap_or(0));
+        self.engine.apply_acknowledged(task.group);
         let is_waiting = self.engine.applied(task.group).is_some_and(|applied| applied.index == after);
         if patience.is_zero() || !is_waiting || self.front.is_stopping {
             return false;
@@ -88,6 +89,7 @@ impl Cpu {
         let (now, is_stopping) = (front.now, front.is_stopping);
         let mut due = Vec::new();
         front.questions.groups.retain(|group, questions| {
+            engine.apply_acknowledged(*group);
             let applied = engine.applied(*group).filter(|_| engine.leads(*group)).map(|applied| applied.index);
             let is_due = |question: &mut Question| {
                 is_stopping || question.until <= now || applied.is_none_or(|applied| applied != question.after)

@@ -21,7 +21,9 @@ use super::ending::{Ending, Failed};
 use super::meta::Meta;
 use super::server::Finish;
 use super::timing::Started;
-use crate::resp::render::QueuedReply;
+use crate::clock;
+use crate::resp::render::{QueuedReply, write_exec};
+use crate::resp::{Encoder, Protocol};
 use crate::wire::Certainty;
 
 /// See the module.
@@ -88,6 +90,27 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
+    /// Writes the reply once all answers are there.
+    #[inline]
+    pub(super) fn write_reply(&self, ending: &Ending<'_>, protocol: Protocol, buffer: &mut Vec<u8>) {
+        if let Ending::Done { answer, .. } = ending {
+            // Growing by doubling would copy a large reply several times. RESP is a little longer than the answer.
+            buffer.reserve(answer.len() + answer.len() / 4);
+        }
+        let out = &mut Encoder::new(buffer, protocol);
+        self.meta.write(out);
+        match (&self.parts, ending) {
+            (Parts::Many { error: Some(text), .. }, _) => out.error(text),
+            (_, Ending::Accepted { .. }) => out.simple("ACCEPTED"),
+            (Parts::Many { answers, .. }, _) => self.finish.write_many(answers, &self.pattern, out),
+            (Parts::One, Ending::Done { answer, .. }) => match &self.queued {
+                None => self.finish.write_one(answer, &self.pattern, out),
+                Some(replies) => write_exec(replies, answer, clock::wall_clock_ns(), out),
+            },
+            (Parts::One, Ending::Failed(failed)) => out.error(&failed.text),
+        }
+    }
+
     /// A request for something that the node itself answers, and that changes nothing.
     pub(super) fn new(finish: Finish, parts: Parts) -> Self {
         Self {

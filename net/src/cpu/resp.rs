@@ -27,7 +27,6 @@ use crate::access::User;
 use crate::clock;
 use crate::config::Door;
 use crate::resp::plan::{Context, Part, Plan};
-use crate::resp::render::write_exec;
 use crate::resp::session::{ClientRecord, Outcome, Session, Tracking};
 use crate::resp::table::CommandId;
 use crate::resp::table::{CommandSpec, Flags};
@@ -252,7 +251,7 @@ impl Front {
             match self.outbox.buffer(conn) {
                 Ok(buffer) => {
                     if let Some(waiting) = resp.replies.waiting(place).filter(|waiting| waiting.is_wanted) {
-                        write_reply(waiting, ending, &mut Encoder::new(buffer.as_vec(), protocol));
+                        waiting.write_reply(ending, protocol, buffer.as_vec());
                     }
                     resp.replies.pop_first();
                     while let Some(ready) = resp.replies.take_ready() {
@@ -265,7 +264,7 @@ impl Front {
         } else {
             let mut buffer = resp.replies.buffer();
             if let Some(waiting) = resp.replies.waiting(place).filter(|waiting| waiting.is_wanted) {
-                write_reply(waiting, ending, &mut Encoder::new(&mut buffer, protocol));
+                waiting.write_reply(ending, protocol, &mut buffer);
             }
             resp.replies.set_ready(place, buffer);
         }
@@ -287,21 +286,6 @@ impl Front {
         } else if resp.is_stalled {
             self.backlog.push(conn);
         }
-    }
-}
-
-/// Writes the reply of a request whose answers are all there.
-fn write_reply(waiting: &Waiting, ending: &Ending<'_>, out: &mut Encoder<'_, Vec<u8>>) {
-    waiting.meta.write(out);
-    match (&waiting.parts, ending) {
-        (ReplyParts::Many { error: Some(text), .. }, _) => out.error(text),
-        (_, Ending::Accepted { .. }) => out.simple("ACCEPTED"),
-        (ReplyParts::Many { answers, .. }, _) => waiting.finish.write_many(answers, &waiting.pattern, out),
-        (ReplyParts::One, Ending::Done { answer, .. }) => match &waiting.queued {
-            None => waiting.finish.write_one(answer, &waiting.pattern, out),
-            Some(replies) => write_exec(replies, answer, clock::wall_clock_ns(), out),
-        },
-        (ReplyParts::One, Ending::Failed(failed)) => out.error(&failed.text),
     }
 }
 

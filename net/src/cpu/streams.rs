@@ -97,6 +97,7 @@ impl Cpu {
         let group = task.group;
         let Some(key) = self.front.begin_reading(origin, RecordKind::Changes, task) else { return };
         let (mut answer, mut found) = (Vec::new(), Found::default());
+        self.engine.apply_acknowledged(group);
         // The engine has all groups; which of them this node is to hold is decided elsewhere.
         let (successors, wanted) = (self.engine.successors_of(group), decode(task.bytes));
         let is_held = self.front.holds(group) || successors.is_some();

@@ -33,7 +33,7 @@ const ABORTED: i64 = -1;
 /// Most commands in one transaction, and most watched keys: a replica does nothing else while it applies one.
 pub const COMMANDS_MAX: usize = 50_000;
 
-/// Each scan is a pass over a whole hash, however short its answer.
+/// Each scan step visits thousands of fields, however short its answer.
 const SCANS_MAX: usize = 16;
 
 pub(crate) const REPLY_DROPPED: &str =

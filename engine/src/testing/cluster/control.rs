@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     /// Has `group` go on with what the current runs of these nodes hold, the first of them as its leader; other members are dead.
-    /// After [`Self::restore_core`], it is whoever holds the best that leads.
+    /// After [`Self::restore_core`], the replica with the most complete log leads.
     ///
     /// # Panics
     /// If there is no core.
@@ -112,7 +112,7 @@ impl Cluster {
             let (group, active) = (*group, record.active().clone());
             match *ask {
                 Ask::Activate { epoch } => {
-                    let core = self.core.as_mut().expect("somebody has asked it");
+                    let core = self.core.as_mut().expect("only a cluster with a core has requests for it");
                     core.apply(&Activate(vec![Activation { group, epoch, caller: *caller }]));
                     self.tell();
                 }

@@ -71,7 +71,7 @@ impl Sim {
             &cutovers::SOMETIMES,
             &stops::SOMETIMES,
             &wal::SOMETIMES,
-            &[node::BATCHED, node::WITNESSED],
+            &[node::BATCHED, node::WITNESSED, node::BUFFERED],
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

@@ -335,6 +335,7 @@ pub(super) enum Sent {
 }
 
 pub(super) const BATCHED: &str = "a leader held entries back from a spare follower";
+pub(super) const BUFFERED: &str = "a leader held writes in a buffer";
 pub(super) const WITNESSED: &str = "a follower held entries as a witness";
 
 /// Hands inputs to an engine and performs its outputs.
@@ -377,6 +378,9 @@ impl Performer<'_> {
         self.perform(engine.end_turn(now), notices);
         if engine.has_batch() {
             self.sent.push(Sent::Note(BATCHED));
+        }
+        if engine.has_buffered() {
+            self.sent.push(Sent::Note(BUFFERED));
         }
         if engine.is_witness() {
             self.sent.push(Sent::Note(WITNESSED));

@@ -103,6 +103,7 @@ impl Cpu {
     /// Answers a poll from this node's replica.
     pub(in crate::cpu) fn answer_poll(&mut self, origin: Origin, group: GroupId, key: &[u8]) {
         let mut answer = Vec::new();
+        self.engine.apply_acknowledged(group);
         match self.engine.poll(group, key, &mut AnswerSink::into(&mut answer)) {
             Some(id) => self.front.finish_read(origin, group, id, &answer),
             None => self.front.finish(origin, &no_answer()),

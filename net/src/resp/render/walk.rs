@@ -21,7 +21,11 @@ fn skip(bytes: &[u8], depth: usize) -> Option<&[u8]> {
         return None;
     }
     for _ in 0..members {
-        rest = skip(rest, depth - 1)?;
+        // Long lists hold strings, which need no call.
+        rest = match Answer::read(rest)? {
+            (Answer::Bulk(_), behind) => behind,
+            _ => skip(rest, depth - 1)?,
+        };
     }
     Some(rest)
 }
