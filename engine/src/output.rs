@@ -342,10 +342,20 @@ pub enum Event {
 #[derive(Debug, Default)]
 pub(crate) struct OutputQueue {
     queue: VecDeque<Queued>,
+    /// What each [`Queued::Answers`] stands for. They are most outputs, and a third the size.
+    answers: VecDeque<Answered>,
     /// Answers and chunks; cleared when the queue is empty.
     arena: Vec<u8>,
     /// Set if some messages wait for the write-ahead log.
     withheld: Option<VecDeque<Withheld>>,
+}
+
+/// A queued [`Outcome::Done`].
+#[derive(Clone, Copy, Debug)]
+struct Answered {
+    token: Token,
+    id: EntryId,
+    answer: Span,
 }
 
 /// A range of the arena.
@@ -365,7 +375,7 @@ enum Queued {
     Touched { to: ReplicaId, group: GroupId, epoch: Epoch, after: LogIndex, through: LogIndex, told: Span },
     Sealed { to: ReplicaId, group: GroupId, epoch: Epoch, sealed: Sealed<'static>, renewals: Span },
     Ask { group: GroupId, ask: Ask },
-    Done { token: Token, id: EntryId, answer: Span },
+    Answers { count: usize },
     Reply { token: Token, ended: Ended },
     Publish { channel: Span, message: Span },
     Notify(Event),
@@ -513,11 +523,16 @@ impl OutputQueue {
     }
 
     /// Answers a request with what `write` appends to the buffer it is given; `write` returns the entry.
+    #[inline(always)]
     pub(crate) fn done(&mut self, token: Token, write: impl FnOnce(&mut Vec<u8>) -> EntryId) {
         let start = self.arena.len();
         let id = write(&mut self.arena);
         let answer = Span { start, end: self.arena.len() };
-        self.queue.push_back(Queued::Done { token, id, answer });
+        self.answers.push_back(Answered { token, id, answer });
+        match self.queue.back_mut() {
+            Some(Queued::Answers { count }) => *count += 1,
+            _ => self.queue.push_back(Queued::Answers { count: 1 }),
+        }
     }
 
     /// Tells a candidate what a replica holds that has promised, and of renewals what `write` appends to the buffer it is given.
@@ -589,6 +604,7 @@ impl OutputQueue {
 #[derive(Debug)]
 pub struct Outputs<'a> {
     queue: &'a mut VecDeque<Queued>,
+    answers: &'a mut VecDeque<Answered>,
     arena: &'a [u8],
     groups: &'a [Group],
     pool: &'a Pool,
@@ -596,7 +612,7 @@ pub struct Outputs<'a> {
 
 impl<'a> Outputs<'a> {
     pub(crate) fn new(outputs: &'a mut OutputQueue, groups: &'a [Group], pool: &'a Pool) -> Self {
-        Self { queue: &mut outputs.queue, arena: &outputs.arena, groups, pool }
+        Self { queue: &mut outputs.queue, answers: &mut outputs.answers, arena: &outputs.arena, groups, pool }
     }
 }
 
@@ -612,16 +628,22 @@ impl<'a> Iterator for Outputs<'a> {
 
 impl<'a> Outputs<'a> {
     /// Takes the next output if it is an answer. Cheaper than an [`Output`], which passes through memory.
-    #[cfg(feature = "embed")]
     #[inline(always)]
     pub(crate) fn take_answer(&mut self) -> Option<(Token, EntryId, &'a [u8])> {
-        let Queued::Done { token, id, answer } = *self.queue.front()? else { return None };
-        self.queue.pop_front();
+        let Queued::Answers { count } = self.queue.front_mut()? else { return None };
+        *count -= 1;
+        if *count == 0 {
+            self.queue.pop_front();
+        }
+        let Answered { token, id, answer } = self.answers.pop_front().expect("each answer is counted once");
         Some((token, id, &self.arena[answer.start..answer.end]))
     }
 
     fn take_any(&mut self) -> Option<Output<'a>> {
         loop {
+            if let Some((token, id, answer)) = self.take_answer() {
+                return Some(Output::Reply { token, outcome: Outcome::Done { id, answer } });
+            }
             return Some(match self.queue.pop_front()? {
                 Queued::Append { to, position, epoch, stream, frame } => {
                     let group = &self.groups[position];
@@ -660,10 +682,7 @@ impl<'a> Outputs<'a> {
                     Output::Send { to, group, epoch, message: Message::Sealed(Sealed { renewals, ..sealed }) }
                 }
                 Queued::Ask { group, ask } => Output::Ask { group, ask },
-                Queued::Done { token, id, answer } => {
-                    let answer = &self.arena[answer.start..answer.end];
-                    Output::Reply { token, outcome: Outcome::Done { id, answer } }
-                }
+                Queued::Answers { .. } => unreachable!("taken above"),
                 Queued::Reply { token, ended } => {
                     let outcome = match ended {
                         Ended::Accepted { id } => Outcome::Accepted { id },

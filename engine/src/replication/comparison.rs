@@ -66,7 +66,9 @@ impl Notes {
         let (note, at) = (Note { applied, digest }, place(applied.0));
         self.newest[at % LINE] = note;
         if at % LINE == LINE - 1 {
-            self.recent[at + 1 - LINE..=at].copy_from_slice(&self.newest);
+            // A wide load of the note that was just stored would wait for all earlier stores.
+            self.recent[at + 1 - LINE..at].copy_from_slice(&self.newest[..LINE - 1]);
+            self.recent[at] = note;
         }
         if applied.0.is_multiple_of(STRIDE) {
             (self.spaced[place(applied.0 / STRIDE)], self.last_spaced) = (note, note);
