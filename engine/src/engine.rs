@@ -24,6 +24,8 @@ mod bundles;
 mod content;
 mod cutover;
 mod deferred;
+#[cfg(feature = "embed")]
+mod embedded;
 #[cfg(feature = "testing")]
 mod inspection;
 mod load;
@@ -293,19 +295,6 @@ impl Engine {
             self.groups[position].flush_acks(&mut self.shared, false);
         }
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
-    }
-
-    /// Sends what leaders have appended, before the turn ends. Yields no reply, so it does nothing while outputs are queued.
-    #[cfg(feature = "embed")]
-    #[inline]
-    pub(crate) fn send_appended(&mut self, now: Instant) -> Option<Outputs<'_>> {
-        if !self.shared.outputs.is_empty() {
-            return None;
-        }
-        for &position in &self.dirty {
-            self.groups[position].send_appended(&mut self.shared, now);
-        }
-        Some(Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool))
     }
 
     /// Ends a turn: what all its inputs have in common is sent now. Also does what the time asks for.

@@ -311,10 +311,7 @@ impl Group {
         if let Some(mut leading) = self.leading() {
             let submitted = leading.submit(shared, now, request, is_steady);
             // Even a refused request may have ended overdue keys first.
-            self.was_request_plain = matches!(submitted, Ok(Submitted::Plain)) && shared.batching.is_enabled();
-            if !self.was_request_plain {
-                self.end_steady();
-            }
+            self.record_request(shared, matches!(submitted, Ok(Submitted::Plain)));
             return submitted;
         }
         match &self.role {
@@ -326,6 +323,22 @@ impl Group {
                 Err(Refusal::NotLeader { group: self.id(), leader })
             }
         }
+    }
+
+    /// Appends a plain `SET` that is not encoded. `None` has no effect.
+    #[cfg(feature = "embed")]
+    #[inline(always)]
+    pub(crate) fn try_append_set(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: (Token, Slot),
+        set: &crate::machine::command::Command<'_>,
+    ) -> Option<()> {
+        self.refuse_if_stuck().ok()?;
+        self.leading()?.try_append_set(shared, now, request, set)?;
+        self.record_request(shared, true);
+        Some(())
     }
 
     pub(crate) fn on_peer_connected(&mut self, shared: &mut Shared, now: Instant, peer: ReplicaId) {

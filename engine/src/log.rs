@@ -150,8 +150,13 @@ impl Log {
         for word in header.to_words() {
             writer.word(word);
         }
-        for part in body {
-            writer.bytes(part);
+        if let [head, key, value] = body {
+            // Unrolled, so that the head of a command goes from registers to the log.
+            writer.bytes(head);
+            writer.bytes(key);
+            writer.bytes(value);
+        } else {
+            body.iter().for_each(|part| writer.bytes(part));
         }
         writer.finish();
         // Summed where it lies: one pass over neighbouring bytes, in whatever parts they came.

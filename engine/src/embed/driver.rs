@@ -36,6 +36,7 @@ use super::pipeline::{Answered, Completion, Pipeline, RequestError, SubmitError,
 use super::port::{Incoming, Port, Taken, read_requests};
 use super::reader::Reader;
 use crate::engine::{Engine, Input};
+use crate::entry::padded_len;
 use crate::group::{GroupState, Level, Request};
 use crate::ids::{NodeId, ReplicaId};
 use crate::machine::command::Command;
@@ -95,6 +96,8 @@ pub struct Driver {
     reader: Reader,
     me: NodeId,
     peers: Vec<Peer>,
+    /// Where polling starts, so that a turn that ends early starves no peer.
+    first_peer: usize,
     outlet: Multicast,
     /// Position in it is the number of the port in tokens.
     ports: Vec<Option<Port>>,
@@ -176,6 +179,7 @@ impl Driver {
             me,
             outlet: Multicast::new(outlet, peers.iter().map(|peer| peer.replica).collect()),
             peers,
+            first_peer: 0,
             ports: Vec::new(),
             host: Host::default(),
             followers,
@@ -209,8 +213,8 @@ impl Driver {
     ///
     /// Commands submitted here to one group are executed in their order; a read sees the writes before it.
     ///
-    /// Cost: copies the command twice, and reads the clock if it is the first since the last turn. No allocation in the
-    /// long run.
+    /// Cost: copies a plain `SET` once and any other command twice, and reads the clock if it is the first since the
+    /// last turn. No allocation in the long run.
     ///
     /// # Errors
     /// `Busy`: as many requests are under way as may be ([`Builder::in_flight_max`](super::Builder::in_flight_max)); turn,
@@ -223,31 +227,31 @@ impl Driver {
             return Err(SubmitError::Busy);
         }
         let slot = slot_for(&command)?;
-        host.command.clear();
-        command.encode_into(&mut host.command);
         let is_write = command.op.is_write();
-        let request = Request {
-            token: token(HOST, is_write, tag),
-            group: connector.map.group_of(slot),
-            slot,
-            command: &host.command,
-            level: Level::Commit,
-            after: host.taken.read_after(is_write),
-        };
-        host.taken.add(is_write);
+        let (token, group) = (token(HOST, is_write, tag), connector.map.group_of(slot));
         let now = *host.now.get_or_insert_with(clock::now);
-        // What comes of it is taken at the end of the turn; it stays queued until then.
-        let _ = engine.handle(now, Input::Request(request));
+        if engine.try_append_set(now, (token, group, slot), &command).is_none() {
+            host.command.clear();
+            command.encode_into(&mut host.command);
+            let after = host.taken.read_after(is_write);
+            let request = Request { token, group, slot, command: &host.command, level: Level::Commit, after };
+            // What comes of it is taken at the end of the turn; it stays queued until then.
+            let _ = engine.handle(now, Input::Request(request));
+        }
+        host.taken.add(is_write);
         host.unsent += u32::from(is_write);
         if is_write && (host.taken.all == 1 || host.unsent >= WRITES_PER_BATCH) {
             host.unsent = 0;
             self.perform(now, |engine| engine.send_appended(now), |_| unreachable!("sending completes no request"));
+        } else if is_write {
+            self.outlet.announce(padded_len(command.encoded_len()));
         }
         Ok(())
     }
 
     /// Does what there is to do, and hands every completion of what was submitted here to `complete`; returns whether
-    /// there was anything to do that more may follow from. Never waits.
+    /// there was anything to do that more may follow from. Never waits. A turn that completes the last request in
+    /// flight may leave its remaining work to the next.
     ///
     /// Cost: nothing found, a load for each port and follower; else one clock read for the whole turn.
     pub fn turn(&mut self, mut complete: impl FnMut(Completion<'_>)) -> bool {
@@ -288,7 +292,7 @@ impl Driver {
             has_work = is_due(alarm_at);
         }
         self.take_inputs(now, complete);
-        has_work
+        has_work || self.engine.has_work()
     }
 
     /// Returns how many requests that were submitted here are not completed.
@@ -409,10 +413,16 @@ impl Driver {
 
     #[inline]
     fn take_inputs(&mut self, now: Instant, mut complete: impl FnMut(Completion<'_>)) {
-        for peer in 0..self.peers.len() {
+        let (first, was_waiting) = (self.first_peer, self.in_flight() > 0);
+        for peer in (first..self.peers.len()).chain(0..first) {
             if self.take_answers(now, peer) {
                 // One acknowledgement commits a write: its completion need not wait for the rest of the turn.
                 self.perform(now, |engine| Some(engine.flush()), &mut complete);
+                if was_waiting && self.in_flight() == 0 && self.ports.iter().all(Option::is_none) {
+                    // The only client can submit now. The next turn does the rest while the followers store that.
+                    self.first_peer = peer + 1;
+                    return;
+                }
             }
         }
         self.take_requests(now);

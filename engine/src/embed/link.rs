@@ -73,6 +73,12 @@ impl Outlet {
         })
     }
 
+    /// Hints that the next record will have `len` bytes after its first `offset`.
+    #[inline]
+    pub(super) fn prefetch(&self, offset: usize, len: usize) {
+        self.producer.prefetch(offset, len);
+    }
+
     /// Whether the other end has taken everything.
     pub(super) fn is_drained(&mut self) -> bool {
         self.producer.is_drained()

@@ -12,6 +12,8 @@ pub(super) struct Multicast {
     followers: Vec<ReplicaId>,
     /// Whether the link was found full and has not been drained since.
     is_busy: bool,
+    /// Bytes that the next batch is known to carry.
+    announced: usize,
 }
 
 /// Messages that are sent together. Each is held until the next is known not to be the same for another follower.
@@ -24,11 +26,19 @@ pub(super) struct Batch<'a> {
 
 impl Multicast {
     pub(super) fn new(outlet: Outlet, followers: Vec<ReplicaId>) -> Self {
-        Self { outlet, followers, is_busy: false }
+        Self { outlet, followers, is_busy: false, announced: 0 }
+    }
+
+    /// Hints that the next batch carries `len` more bytes.
+    #[inline]
+    pub(super) fn announce(&mut self, len: usize) {
+        self.outlet.prefetch(self.announced, len);
+        self.announced += len;
     }
 
     #[inline]
     pub(super) fn batch(&mut self) -> Batch<'_> {
+        self.announced = 0;
         Batch { link: self, held: None, has_lost: false }
     }
 

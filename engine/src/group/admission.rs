@@ -19,7 +19,7 @@ use crate::machine::registry::oversized;
 use crate::machine::versions::Kind;
 use crate::output::{Bottleneck, Refusal};
 
-use super::{Leading, Request, Shared};
+use super::{Leading, Shared};
 
 /// When a client that was refused for want of room may try again.
 pub(super) const RETRY_AFTER: Duration = Duration::from_micros(500);
@@ -61,19 +61,14 @@ fn find_broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refus
 impl Leading<'_> {
     /// Whether there is room for a write: returns how many bytes are to be reserved for it.
     #[inline(always)]
-    pub(super) fn check_room(
-        &self,
-        shared: &Shared,
-        request: &Request<'_>,
-        command: &Command<'_>,
-    ) -> Result<usize, Refusal> {
+    pub(super) fn check_room(&self, shared: &Shared, command: &Command<'_>) -> Result<usize, Refusal> {
         let settings = &shared.settings;
         self.check_quorum(shared)?;
         let overload = |what| Refusal::Overload { what, retry_after: RETRY_AFTER };
         if shared.waiter_count >= settings.waiters_max {
             return Err(overload(Bottleneck::Waiters));
         }
-        let (len, uncommitted_max) = (request.command.len(), settings.uncommitted_bytes_max());
+        let (len, uncommitted_max) = (command.encoded_len(), settings.uncommitted_bytes_max());
         let max = uncommitted_max.min(BODY_BYTES_MAX).min(settings.command_bytes_max());
         if len > max && !(is_acknowledged(command) && len <= uncommitted_max.min(BODY_BYTES_MAX)) {
             // No waiting would make room for it.

@@ -6,8 +6,7 @@
 use core::time::Duration;
 
 use crate::config::MEMBERS_MAX;
-use crate::entry::EntryKind;
-use crate::ids::{EntryId, LogIndex, ReplicaId};
+use crate::ids::{EntryId, LogIndex, ReplicaId, Slot};
 use crate::log::LogFull;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, limit_at};
@@ -39,25 +38,47 @@ impl Leading<'_> {
         is_steady: bool,
     ) -> Result<Submitted, Refusal> {
         let command = Command::decode(request.command).expect("the host checks commands where they enter");
-        if !self.config.slots.contains(request.slot) {
+        self.check_acceptable(shared, request.slot, &command)?;
+        debug_assert!(!is_steady || !self.may_have_overdue(now), "no key of a steady group is overdue");
+        if !command.is_plain_set() || request.level == Level::Decided || (!is_steady && self.may_have_overdue(now)) {
+            return self.submit_other(shared, now, request, command);
+        }
+        let growth = self.check_room(shared, &command)?;
+        let body = &[request.command];
+        let entry = NewEntry::command(request.slot, body, growth);
+        let appended = self.append_write(shared, now, (request.token, request.level), &entry);
+        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Plain))
+    }
+
+    /// Appends a plain `SET` from its parts, as [`Leading::submit`] would from its encoding. `None` has no effect.
+    #[cfg(feature = "embed")]
+    #[inline(always)]
+    pub(super) fn try_append_set(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (token, slot): (Token, Slot),
+        set: &Command<'_>,
+    ) -> Option<EntryId> {
+        debug_assert!(set.is_plain_set());
+        self.check_acceptable(shared, slot, set).ok().filter(|()| !self.may_have_overdue(now))?;
+        let growth = self.check_room(shared, set).ok()?;
+        let body = &[&set.head(), set.key, set.value];
+        self.append_write(shared, now, (token, Level::Commit), &NewEntry::command(slot, body, growth)).ok()
+    }
+
+    /// Checks that this leader serves the slot, and that the command is within the limits.
+    #[inline(always)]
+    fn check_acceptable(&self, shared: &Shared, slot: Slot, command: &Command<'_>) -> Result<(), Refusal> {
+        if !self.config.slots.contains(slot) {
             // Followers would refuse it for ever, with all that follows it.
             return Err(Refusal::NotHere { group: self.config.group });
         }
         self.check_serving(shared)?;
         if self.leader.is_closing {
-            self.check_closing(shared, &command)?;
+            self.check_closing(shared, command)?;
         }
-        if let Some(refusal) = broken_limit(&shared.settings, &command) {
-            return Err(refusal);
-        }
-        debug_assert!(!is_steady || !self.may_have_overdue(now), "no key of a steady group is overdue");
-        if !command.is_plain_set() || request.level == Level::Decided || (!is_steady && self.may_have_overdue(now)) {
-            return self.submit_other(shared, now, request, command);
-        }
-        let growth = self.check_room(shared, request, &command)?;
-        Ok(self
-            .append_write(shared, now, request, (&[request.command], growth))
-            .map_or(Submitted::LogFull, |_| Submitted::Plain))
+        broken_limit(&shared.settings, command).map_or(Ok(()), Err)
     }
 
     /// Submits a request that may need more than to be appended.
@@ -136,7 +157,7 @@ impl Leading<'_> {
         if request.level == Level::Decided && proposed::is_apt(&command) {
             return self.submit_proposal(shared, now, request, &command);
         }
-        let growth = self.check_room(shared, request, &command)?;
+        let growth = self.check_room(shared, &command)?;
         if command.patience_ns() > 0 {
             return self.submit_patient(shared, now, request, &command);
         }
@@ -148,7 +169,10 @@ impl Leading<'_> {
             None => &[request.command],
             Some(at) => &[&request.command[..at.start], &limit, &request.command[at.end..]],
         };
-        let Ok(id) = self.append_write(shared, now, request, (body, growth)) else { return Ok(Submitted::LogFull) };
+        let entry = NewEntry::command(request.slot, body, growth);
+        let Ok(id) = self.append_write(shared, now, (request.token, request.level), &entry) else {
+            return Ok(Submitted::LogFull);
+        };
         if Expiry::may_set_deadline(&command) {
             let at = (request.slot, self.leader.log_time(now));
             self.leader.expiry.record_write(&self.replica.state, id.index, at, &command);
@@ -165,16 +189,16 @@ impl Leading<'_> {
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        request: &Request<'_>,
-        (body, growth): (&[&[u8]], usize),
+        (token, level): (Token, Level),
+        entry: &NewEntry<'_>,
     ) -> Result<EntryId, LogFull> {
-        let id = self.append(shared, now, &NewEntry { kind: EntryKind::Command, slot: request.slot, body, growth })?;
-        match request.level {
-            Level::Accepted => shared.outputs.reply(request.token, Ended::Accepted { id }),
+        let id = self.append(shared, now, entry)?;
+        match level {
+            Level::Accepted => shared.outputs.reply(token, Ended::Accepted { id }),
             Level::Commit | Level::Coherent | Level::Sink | Level::Restored | Level::Decided => {
                 let deadline = now.saturating_add(shared.settings.request_timeout);
-                self.leader.waiting.add_write(id.index, request.token, deadline);
-                if request.level == Level::Coherent {
+                self.leader.waiting.add_write(id.index, token, deadline);
+                if level == Level::Coherent {
                     self.leader.waiting.mark_coherent();
                 }
                 shared.waiter_count += 1;

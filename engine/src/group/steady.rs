@@ -29,6 +29,15 @@ impl Group {
         self.steady_until = Instant(0);
     }
 
+    /// Records whether a request only appended a plain `SET`.
+    #[inline(always)]
+    pub(super) fn record_request(&mut self, shared: &Shared, is_plain: bool) {
+        self.was_request_plain = is_plain && shared.batching.is_enabled();
+        if !self.was_request_plain {
+            self.end_steady();
+        }
+    }
+
     /// Whether a steady group stays so after this message.
     #[inline]
     pub(super) fn is_plain(&self, envelope: &Envelope<'_>) -> bool {

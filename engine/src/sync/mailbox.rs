@@ -190,6 +190,15 @@ impl Producer {
         Ok(())
     }
 
+    /// Prefetches for writing the `len` bytes at `offset` in the next record, up to a few cache lines. The consumer's
+    /// cache still holds them from the last lap, and a long push would wait for each.
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn prefetch(&self, offset: usize, len: usize) {
+        let lines = self.ring.lines_after(self.tail + offset as u64, len + LINE_BYTES);
+        lines.for_each(|word| prefetch_for_write(word));
+    }
+
     /// Returns the length of the longest record this ring takes, in bytes.
     #[must_use]
     pub fn record_bytes_max(&self) -> usize {

@@ -314,7 +314,7 @@ impl WordWriter<'_> {
         self.words = rest;
     }
 
-    #[inline]
+    #[inline(always)]
     fn store_all(&mut self, chunks: &[[u8; WORD_BYTES]]) {
         let (words, rest) = self.words.split_at(chunks.len());
         // Line by line: the compiler does not unroll loops over atomics by itself.
@@ -332,7 +332,7 @@ impl WordWriter<'_> {
     }
 
     /// Stores `chunks` behind the bytes in `joined`, which are `shift` bits; as many stay in `joined`.
-    #[inline]
+    #[inline(always)]
     fn store_all_shifted(&mut self, chunks: &[[u8; WORD_BYTES]], shift: u32) {
         let (words, rest) = self.words.split_at(chunks.len());
         let mut joined = self.joined;

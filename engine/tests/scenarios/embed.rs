@@ -326,6 +326,37 @@ fn what_the_driving_thread_is_refused_is_told_by_the_next_turn() {
     assert!(driver.stop().digests_agree());
 }
 
+/// Submits a write and turns only until it is completed.
+fn write_and_wait(driver: &mut Driver) {
+    driver.submit(0, set(b"k", b"v")).expect("nothing is in flight");
+    while driver.in_flight() > 0 {
+        if !driver.turn(|completion| assert!(completion.result.is_ok())) {
+            thread::yield_now();
+        }
+    }
+}
+
+#[test]
+fn a_driving_thread_that_never_pauses_starves_no_follower_and_no_other_client() {
+    // Far more writes than a follower may leave unacknowledged.
+    let config = Config { window_bytes: 4 << 10, ..Config::default() };
+    let mut driver = Cluster::builder().config(config).build_driven().unwrap();
+    (0..2_000).for_each(|_| write_and_wait(&mut driver));
+    let deadline = late();
+    while driver.status().iter().any(|node| node.groups[0].applied.0 < 2_000) {
+        assert!(Instant::now() < deadline, "a follower is left behind");
+        write_and_wait(&mut driver);
+    }
+    let mut pipeline = driver.pipeline();
+    pipeline.submit(1, set(b"other", b"v")).unwrap();
+    pipeline.flush();
+    while pipeline.poll(1, |completion| assert!(completion.result.is_ok())) == 0 {
+        assert!(Instant::now() < deadline, "the other client is not served");
+        write_and_wait(&mut driver);
+    }
+    assert!(driver.stop().digests_agree());
+}
+
 /// Wakes a thread that waits in `block_on`.
 struct Unpark(Thread);
 

@@ -50,6 +50,13 @@ pub(in crate::group) struct NewEntry<'a> {
     pub(in crate::group) growth: usize,
 }
 
+impl<'a> NewEntry<'a> {
+    #[inline(always)]
+    pub(in crate::group) const fn command(slot: Slot, body: &'a [&'a [u8]], growth: usize) -> Self {
+        Self { kind: EntryKind::Command, slot, body, growth }
+    }
+}
+
 impl Leading<'_> {
     #[inline(always)]
     pub(in crate::group) fn append(

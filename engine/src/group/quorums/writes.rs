@@ -149,7 +149,7 @@ impl Leading<'_> {
         }
         // Local readers and databases follow commits, and a token or request id is checked only when the entry is applied.
         goal.needs_commit |= request.level != Level::Commit || command.op != Op::Machine;
-        let growth = self.check_room(shared, request, &command)?;
+        let growth = self.check_room(shared, &command)?;
         let entry = NewEntry { kind: EntryKind::Command, slot: request.slot, body: &[request.command], growth };
         let Ok(id) = self.append(shared, now, &entry) else { return Ok(Submitted::LogFull) };
         let (deadline, is_coherent) =
