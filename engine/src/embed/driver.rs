@@ -17,7 +17,8 @@
 //! read under a lease that has run out; here nobody can take over, because the replicas live and pause together.
 //!
 //! # Bounds
-//! A turn takes at most [`BATCHES_PER_TURN`] batches of requests of each port and [`ANSWERS_PER_TURN`] messages of each follower.
+//! A turn takes at most [`BATCHES_PER_TURN`] batches of requests of each port and, at most twice, [`ANSWERS_PER_TURN`] messages of
+//! each follower.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -266,6 +267,10 @@ impl Driver {
             }
         }
         if let Some(now) = self.host.now.take() {
+            if self.engine.wakes_at().0.is_some_and(|alarm_at| alarm_at <= now) {
+                // The host may have slept. A follower whose answer is queued must not be found overdue.
+                (0..self.peers.len()).for_each(|peer| _ = self.take_answers(now, peer));
+            }
             // The followers start on what was submitted while the leader looks at its inputs.
             self.host.unsent = 0;
             self.end_turn(now, &mut complete);

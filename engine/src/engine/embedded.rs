@@ -18,8 +18,10 @@ impl Engine {
         (token, group, slot): (Token, GroupId, Slot),
         command: &Command<'_>,
     ) -> Option<()> {
-        let position = self.position(group).filter(|_| command.is_plain_set() && self.offers.is_empty())?;
-        self.drain_buffer(position);
+        let position = self.position(group).filter(|_| command.is_plain_set())?;
+        if self.buffers.is_open(position) || !self.offers.is_empty() {
+            return None;
+        }
         self.groups[position].try_append_set(&mut self.shared, now, (token, slot), command)?;
         self.queue_turn(position);
         Some(())

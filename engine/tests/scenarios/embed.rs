@@ -326,33 +326,48 @@ fn what_the_driving_thread_is_refused_is_told_by_the_next_turn() {
     assert!(driver.stop().digests_agree());
 }
 
-/// Submits a write and turns only until it is completed.
-fn write_and_wait(driver: &mut Driver) {
-    driver.submit(0, set(b"k", b"v")).expect("nothing is in flight");
+/// Turns only until what was submitted has succeeded.
+fn complete(driver: &mut Driver) {
     while driver.in_flight() > 0 {
-        if !driver.turn(|completion| assert!(completion.result.is_ok())) {
+        if !driver.turn(|completion| assert_eq!(completion.result.err(), None)) {
             thread::yield_now();
         }
     }
 }
 
+/// Writes, and lets the followers answer before the first turn.
+fn write_and_wait(driver: &mut Driver) {
+    driver.submit(0, set(b"k", b"v")).expect("nothing is in flight");
+    (0..2).for_each(|_| drop(driver.status()));
+    complete(driver);
+}
+
 #[test]
 fn a_driving_thread_that_never_pauses_starves_no_follower_and_no_other_client() {
-    // Far more writes than a follower may leave unacknowledged.
+    // A follower may leave about 50 of these writes unacknowledged.
     let config = Config { window_bytes: 4 << 10, ..Config::default() };
     let mut driver = Cluster::builder().config(config).build_driven().unwrap();
-    (0..2_000).for_each(|_| write_and_wait(&mut driver));
-    let deadline = late();
-    while driver.status().iter().any(|node| node.groups[0].applied.0 < 2_000) {
-        assert!(Instant::now() < deadline, "a follower is left behind");
-        write_and_wait(&mut driver);
-    }
+    (0..200).for_each(|_| write_and_wait(&mut driver));
+    assert!(driver.status().iter().all(|node| node.groups[0].applied.0 > 190));
     let mut pipeline = driver.pipeline();
     pipeline.submit(1, set(b"other", b"v")).unwrap();
     pipeline.flush();
-    while pipeline.poll(1, |completion| assert!(completion.result.is_ok())) == 0 {
-        assert!(Instant::now() < deadline, "the other client is not served");
-        write_and_wait(&mut driver);
+    (0..3).for_each(|_| write_and_wait(&mut driver));
+    assert_eq!(pipeline.poll(1, |completion| assert!(completion.result.is_ok())), 1);
+    assert!(driver.stop().digests_agree());
+}
+
+#[test]
+fn a_driving_thread_that_sleeps_between_requests_does_not_take_its_followers_for_silent() {
+    let millis = Duration::from_millis;
+    let config = Config { quorum_silence: millis(900), read_lease: millis(600), ..Config::default() };
+    let mut driver = Cluster::builder().config(config).build_driven().unwrap();
+    write_and_wait(&mut driver);
+    // The first read makes the leader ask for an echo. By the second, the echo is queued and its deadline has passed.
+    for pause in [350, 650] {
+        thread::sleep(millis(pause));
+        driver.submit(0, Command::new(Op::Get, b"k")).unwrap();
+        complete(&mut driver);
     }
     assert!(driver.stop().digests_agree());
 }
