@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::admission::RETRY_AFTER;
 use super::leader::{NewEntry, Status};
 use super::{Leading, Shared};
-use crate::entry::EntryKind;
 use crate::ids::{LogIndex, Slot};
 use crate::lazy_box::Empty;
 use crate::log::LogFull;
@@ -154,7 +153,8 @@ impl Leading<'_> {
                 self.append_end(shared, now, end)?;
             }
         }
-        let entry = NewEntry { kind: EntryKind::Command, slot, body: &[&bytes], growth: 0 };
+        let body = [&bytes[..]];
+        let entry = NewEntry::command(slot, &body, 0);
         let index = self.append(shared, now, &entry)?.index;
         let at = (slot, self.leader.log_time(now));
         self.leader.expiry.record_write(&self.replica.state, index, at, &command);
@@ -190,7 +190,8 @@ impl Leading<'_> {
         if let Some(index) = self.leader.expiry.ends.get(&end) {
             return Ok(*index);
         }
-        let entry = NewEntry { kind: EntryKind::Command, slot: end.0, body: &[&end.1], growth: 0 };
+        let body = [&end.1[..]];
+        let entry = NewEntry::command(end.0, &body, 0);
         let index = self.append(shared, now, &entry)?.index;
         self.leader.expiry.ends.insert(end.clone(), index);
         self.leader.expiry.ends_in_order.push_back((index, end));

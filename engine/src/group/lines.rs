@@ -18,7 +18,6 @@ use core::hash::{Hash, Hasher};
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::entry::EntryKind;
 use crate::ids::{EntryId, LogIndex, Slot};
 use crate::lazy_box::Empty;
 use crate::log::LogFull;
@@ -268,7 +267,7 @@ impl Leading<'_> {
     ) -> Result<(), (Waiter, LogFull)> {
         let (slot, body) = (waiter.what.slot(), [&waiter.command[..]]);
         let growth = growth_max(&waiter.command());
-        let entry = NewEntry { kind: EntryKind::Command, slot, body: &body, growth };
+        let entry = NewEntry::command(slot, &body, growth);
         let id = match self.append(shared, now, &entry) {
             Ok(id) => id,
             Err(full) => return Err((waiter, full)),

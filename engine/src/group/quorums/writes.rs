@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 
 use super::{Queues, Waiter};
-use crate::entry::EntryKind;
 use crate::group::leader::NewEntry;
 use crate::group::{Leading, Level, Request, Shared, Submitted};
 use crate::ids::{LogIndex, NodeId};
@@ -150,7 +149,8 @@ impl Leading<'_> {
         // Local readers and databases follow commits, and a token or request id is checked only when the entry is applied.
         goal.needs_commit |= request.level != Level::Commit || command.op != Op::Machine;
         let growth = self.check_room(shared, &command)?;
-        let entry = NewEntry { kind: EntryKind::Command, slot: request.slot, body: &[request.command], growth };
+        let body = [request.command];
+        let entry = NewEntry::command(request.slot, &body, growth);
         let Ok(id) = self.append(shared, now, &entry) else { return Ok(Submitted::LogFull) };
         let (deadline, is_coherent) =
             (now.saturating_add(shared.settings.request_timeout), request.level == Level::Coherent);
