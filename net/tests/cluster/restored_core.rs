@@ -70,14 +70,15 @@ fn cor_5_a_core_whose_majority_is_lost_is_restored_from_the_node_that_is_left() 
     until("node 1 says what can be done", || {
         cluster.node(1).log().contains("restart this node with --restore").then_some(())
     });
-    let refused = cluster.connect(4).ask(&["CORE.SET", "owner", "b"]);
+    // Probes use a key that is never read: a write with an unknown outcome may be in the log that survives.
+    let refused = cluster.connect(4).ask(&["CORE.SET", "probe", "b"]);
     assert!(refused.is_error("UNKNOWN") || refused.is_error("UNAVAILABLE"), "nobody can decide: {refused:?}");
     cluster.node_mut(1).kill();
     cluster.node_mut(1).start_with(&["--restore"]);
     wait_for_restoration(&cluster);
     [(1, 3), (2, 2), (3, 2)].into_iter().for_each(|(node, count)| wait_for_registration(&cluster, node, count));
     until("it is known that nobody serves", || {
-        let refused = cluster.connect(4).ask(&["SET", "k", "2"]);
+        let refused = cluster.connect(4).ask(&["SET", "probe", "2"]);
         assert!(matches!(refused, Reply::Error(_)), "nobody has accepted a loss: {refused:?}");
         ["UNAVAILABLE", "NOQUORUM"].into_iter().any(|code| refused.is_error(code)).then_some(())
     });
