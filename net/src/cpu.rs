@@ -303,6 +303,7 @@ impl Cpu {
             && !self.front.backlog.has_reads()
             && !self.front.listings.is_due()
             && !self.front.gathers.has_due()
+            && !self.front.conns.has_busy_native_client(self.front.now)
             && !is_waiting;
         // Followers are told what was committed last: nobody will be there to tell them later.
         is_idle && self.versions.is_idle() && !self.engine.owes_notices() && self.front.all_flushed()

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_engine::time::Instant;
+
 use crate::access::User;
 use crate::transport::ConnId;
 
@@ -72,6 +74,10 @@ impl Conns {
     pub(super) fn remove(&mut self, id: ConnId) -> Option<Conn> {
         self.get(id)?;
         self.rows[id.index()].take().map(|(_, conn)| conn)
+    }
+
+    pub(super) fn has_busy_native_client(&self, now: Instant) -> bool {
+        self.rows.iter().flatten().any(|(_, conn)| matches!(conn, Conn::Native(native) if native.is_busy_client(now)))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ConnId, &mut Conn)> {

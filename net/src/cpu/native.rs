@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_engine::engine::{Engine, Upcoming};
 use quorate_engine::ids::{CpuId, GroupId, Incarnation, NodeId, ReplicaId};
@@ -12,6 +13,7 @@ use quorate_engine::machine::command::Op;
 use quorate_engine::output::Token;
 use quorate_engine::router::Router;
 use quorate_engine::router::leaders::{self, Leader};
+use quorate_engine::time::Instant;
 use quorate_engine::versions::Versions;
 
 use crate::access::User;
@@ -32,6 +34,10 @@ use super::peers::Greeted;
 use super::timing::Stamp;
 use super::{Cpu, Task, task_of};
 
+/// A stopping node keeps a client's connection open for this long after the last request that it accepted. A busy client then gets
+/// a refusal and leaves. If the connection closed first, the outcome of its writes in transit would be unknown.
+const LINGER: Duration = Duration::from_millis(250);
+
 /// One connection.
 #[derive(Debug)]
 pub(super) struct Native {
@@ -42,6 +48,8 @@ pub(super) struct Native {
     pub(super) user: Option<Arc<User>>,
     /// Whether it takes no more bytes for now.
     pub(super) is_congested: bool,
+    /// When bytes last arrived, before the node began to stop.
+    active_at: Instant,
 }
 
 /// Who is at the other end.
@@ -75,7 +83,12 @@ enum Next {
 
 impl Native {
     pub(super) fn new(reader: FrameReader, party: Party) -> Self {
-        Self { reader: Some(reader), party, user: None, is_congested: false }
+        Self { reader: Some(reader), party, user: None, is_congested: false, active_at: Instant(0) }
+    }
+
+    /// Whether this is a client that probably has requests in transit.
+    pub(super) fn is_busy_client(&self, now: Instant) -> bool {
+        self.party == Party::Client && now.since(self.active_at) < LINGER
     }
 
     /// Returns the replica at the other end, if it is a node.
@@ -173,6 +186,9 @@ impl Cpu {
         drop(frames);
         if let Some(native) = self.front.conns.native_mut(conn) {
             native.reader = Some(reader);
+            if !self.front.is_stopping {
+                native.active_at = self.front.now;
+            }
         }
     }
 

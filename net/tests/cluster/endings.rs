@@ -22,6 +22,21 @@ fn a_follower_that_is_asked_to_end_does_so_and_costs_nothing() {
     cluster.assert_equal(&[1, 3]);
 }
 
+/// A node that leads nothing has no handover, during which its clients would learn that it is stopping.
+#[test]
+fn busy_clients_of_a_stopping_follower_get_no_unknown_outcome() {
+    let mut cluster = Cluster::start(&Shape::three());
+    let options = ClientOptions { addresses: vec![cluster.native(2), cluster.native(1)], ..cluster.client(2) };
+    let loads: Vec<Load> = (0..4).map(|_| Load::start_forwarded(options.clone())).collect();
+    loads.iter().for_each(|load| load.advance(1_000));
+    cluster.node(2).signal(Signal::SIGTERM);
+    assert_eq!(cluster.node_mut(2).end().code(), Some(0));
+    for load in loads {
+        load.advance(1_000);
+        assert_eq!(load.stop().problems, [""; 0]);
+    }
+}
+
 #[test]
 fn a_leader_that_is_asked_to_end_leaves_what_it_acknowledged_with_the_others() {
     let mut cluster = Cluster::start(&Shape::three().set_text("limits", "request_timeout", "300 ms"));
