@@ -32,6 +32,7 @@ pub(crate) mod commands;
 mod completion;
 mod conns;
 mod core_status;
+mod corks;
 mod dispatch;
 mod ending;
 mod events;
@@ -288,6 +289,7 @@ impl Cpu {
             self.front.run.and_then(|_| self.front.peers.next_dial(&self.front.facts, self.front.id)),
             self.outflow.as_ref().and_then(Outflow::wakes_at),
             self.front.awaiting.next_deadline(),
+            self.front.corks.next_deadline(),
             self.front.readers.next_deadline(),
             self.front.questions.next_deadline(),
             self.front.trackers.wakes_at(),

@@ -25,6 +25,7 @@ use super::backlog::Backlog;
 use super::budget::Budget;
 use super::calls::Callers;
 use super::conns::{Conn, Conns};
+use super::corks::Corks;
 use super::events::Watchers;
 use super::gathers::Gathers;
 use super::links::Link;
@@ -80,6 +81,7 @@ pub(super) struct Front {
     pub(super) wall_now_ns: u64,
     /// RESP connections that may go on with what they have received.
     pub(super) backlog: Backlog<ConnId>,
+    pub(super) corks: Corks,
     pub(super) is_stopping: bool,
     pub(super) mailboxes: Mailboxes,
     /// Peers that take no more bytes for now, of which the engine must be told.
@@ -142,6 +144,7 @@ impl Front {
             now: Instant(0),
             wall_now_ns: clock::wall_clock_ns(),
             backlog: Backlog::new(),
+            corks: Corks::new(),
             is_stopping: false,
             mailboxes: Mailboxes::new(id, links),
             newly_busy: Vec::new(),
@@ -307,6 +310,7 @@ impl Front {
 
     pub(super) fn end_turn(&mut self) {
         self.record_timings();
+        self.expire_corks();
         self.backlog.end_turn(self.router.remote_len());
         self.mailboxes.flush();
     }

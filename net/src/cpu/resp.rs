@@ -36,6 +36,7 @@ use crate::transport::{Close, ConnId, PeerAddr};
 use super::brings::Brings;
 use super::commands::{self, plan};
 use super::conns::Conn;
+use super::corks::{Appended, Cork};
 use super::ending::Ending;
 use super::front::Front;
 use super::replies::{Parts as ReplyParts, Read, Replies, Waiting};
@@ -78,6 +79,7 @@ pub(super) struct Resp {
     pub(super) own_writes: VecDeque<(GroupId, LogIndex)>,
     spares_own: bool,
     pub(super) replies: Replies,
+    cork: Cork,
     /// Whether it takes no more bytes for now.
     pub(super) is_congested: bool,
     /// Whether reading waits for replies to leave.
@@ -142,6 +144,7 @@ impl Front {
             own_writes: VecDeque::new(),
             spares_own: false,
             replies: Replies::new(self.budget.held_counter()),
+            cork: Cork::default(),
             is_congested: false,
             is_stalled: false,
             has_ended: false,
@@ -248,18 +251,20 @@ impl Front {
             self.timings.push(conn, waiting.effect, started);
         }
         if resp.replies.is_first(place) {
-            match self.outbox.buffer(conn) {
-                Ok(buffer) => {
-                    if let Some(waiting) = resp.replies.waiting(place).filter(|waiting| waiting.is_wanted) {
-                        waiting.write_reply(ending, protocol, buffer.as_vec());
-                    }
-                    resp.replies.pop_first();
-                    while let Some(ready) = resp.replies.take_ready() {
-                        buffer.extend_from_slice(&ready);
-                        resp.replies.recycle(ready);
-                    }
-                }
-                Err(_) => return self.outbox.close(conn, Close::Now),
+            let Ok(buffer) = self.outbox.corked_buffer(conn) else { return self.outbox.close(conn, Close::Now) };
+            let is_first = buffer.is_empty();
+            if let Some(waiting) = resp.replies.waiting(place).filter(|waiting| waiting.is_wanted) {
+                waiting.write_reply(ending, protocol, buffer.as_vec());
+            }
+            resp.replies.pop_first();
+            while let Some(ready) = resp.replies.take_ready() {
+                buffer.extend_from_slice(&ready);
+                resp.replies.recycle(ready);
+            }
+            let (count, owed) = (resp.replies.first() - place, resp.replies.len() as u64);
+            let appended = Appended { count, is_first, output_bytes: buffer.len(), owed };
+            if !self.corks.hold(self.now, conn, &mut resp.cork, appended) {
+                self.outbox.uncork(conn);
             }
         } else {
             let mut buffer = resp.replies.buffer();
@@ -275,6 +280,16 @@ impl Front {
             self.record_timings();
         }
         self.after_replies(conn);
+    }
+
+    /// Sends the replies that were held back for long enough.
+    #[inline]
+    pub(super) fn expire_corks(&mut self) {
+        while let Some(conn) = self.corks.pop_due(self.now) {
+            if self.conns.resp_mut(conn).is_some_and(|resp| resp.cork.expire(self.now)) {
+                self.outbox.uncork(conn);
+            }
+        }
     }
 
     /// Lets a connection go on, or closes it, after some of its requests were answered.

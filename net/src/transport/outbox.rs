@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //! O1. An index is named again only when the kernel holds nothing of its former connection.
-//! O2. A connection that needs something from the transport is in `touched` exactly once.
+//! O2. A connection that needs something from the transport is in `touched` exactly once. Corked output does not count.
 //! O3. `total` is the sum of `counted` over all entries, and `counted` what was queued at the last look.
 //!
 //! # Bounds
@@ -137,6 +137,25 @@ impl Outbox {
     /// until [`drained`](super::Handler::drained), answer `-OVERLOAD`, or close.
     #[inline]
     pub fn buffer(&mut self, conn: ConnId) -> Result<&mut SendBuffer, Refused> {
+        self.output_of(conn, true)
+    }
+
+    /// As [`buffer`](Self::buffer), but the message may wait until [`uncork`](Self::uncork) is called.
+    #[inline]
+    pub(crate) fn corked_buffer(&mut self, conn: ConnId) -> Result<&mut SendBuffer, Refused> {
+        self.output_of(conn, false)
+    }
+
+    /// Has the output of `conn` sent at the next flush.
+    #[inline]
+    pub(crate) fn uncork(&mut self, conn: ConnId) {
+        if self.named(conn).is_some() {
+            self.touch(conn.index);
+        }
+    }
+
+    #[inline]
+    fn output_of(&mut self, conn: ConnId, needs_flush: bool) -> Result<&mut SendBuffer, Refused> {
         let entry = self.entries.get_mut(conn.index()).ok_or(Refused::Gone)?;
         if entry.generation != conn.generation || entry.phase != Phase::Live {
             return Err(Refused::Gone);
@@ -148,7 +167,7 @@ impl Outbox {
         if entry.counted > 0 && self.total >= self.limits.all && !entry.is_preferred {
             return Err(Refused::Full { queued: self.total, limit: self.limits.all });
         }
-        if !entry.touched {
+        if needs_flush && !entry.touched {
             entry.touched = true;
             self.touched.push(conn.index);
         }

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::daemons::{Cluster, Shape, until};
-use super::resp::{Reply, Resp};
+use super::resp::{Reply, Resp, push_request};
 
 /// One change: its id, and its fields by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,6 +168,21 @@ fn many_streams_are_read_at_once_and_whoever_waits_hears_of_the_first_change() {
         let group = quorate_engine::slots::slot_of(b"match:7").0 / (16_384 / 8);
         assert_eq!(*name, Reply::bulk(format!("log:{group}:match:")));
         assert_eq!(Told::read(&changes[0]).field("value"), "1-0");
+    }
+}
+
+/// The first reply is corked, since many are owed, and only its deadline sends it.
+#[test]
+fn a_blocked_read_does_not_hold_back_the_reply_before_it() {
+    let cluster = Cluster::start(&Shape::three().io(&["auto", "mio", "auto"]));
+    for node in [1, 2] {
+        let (mut resp, mut pipeline) = (cluster.connect(node), Vec::new());
+        push_request(&mut pipeline, &["SET", "k", "v"]);
+        push_request(&mut pipeline, &["XREAD", "BLOCK", "0", "STREAMS", "log:0:never:", "$"]);
+        (0..32).for_each(|_| push_request(&mut pipeline, &["PING"]));
+        resp.send_bytes(&pipeline);
+        assert_eq!(resp.receive(), Reply::ok());
+        assert!(resp.is_silent(Duration::from_millis(20)));
     }
 }
 
