@@ -93,6 +93,11 @@ impl<C: Copy + Ord> Backlog<C> {
         true
     }
 
+    /// Returns how many requests this turn has been charged.
+    pub(super) fn spent(&self) -> usize {
+        (REQUESTS_PER_TURN - self.requests_left) as usize
+    }
+
     /// Charges a large reply to this turn. Returns whether it counts as progress for the failure detector.
     pub(super) fn charge_reply(&mut self, bytes: usize) -> bool {
         let requests = u32::try_from(bytes / REPLY_BYTES_PER_REQUEST).unwrap_or(u32::MAX);
