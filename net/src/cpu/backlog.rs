@@ -21,6 +21,16 @@ const REPLY_BYTES_PER_TURN_MAX: usize = 256 << 20;
 const ELSEWHERE_MAX: usize = 8192;
 /// So many replies a connection may always be owed: who asks for little does not wait for those who ask for much.
 const CROWDED_PIPELINE_MAX: usize = 16;
+/// A pass over queued reads begins no further connection after this many, so that clients work on their replies while the next pass
+/// answers the others. Otherwise all connections move in lockstep, and node and clients wait for each other.
+const READS_PER_FLUSH: usize = 256;
+
+/// The limits of one pass over the connections with queued reads.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadPass {
+    pub(super) conn_count: usize,
+    pub(super) flush_after: usize,
+}
 
 /// See the module; `C` names a connection.
 #[derive(Debug)]
@@ -34,6 +44,7 @@ pub(super) struct Backlog<C> {
     /// Connections whose queued reads wait for a read index or for their turn, and whether some may go on.
     reading: VecDeque<C>,
     has_due_reads: bool,
+    were_reads_interrupted: bool,
     requests_left: u32,
     /// The large replies of this turn.
     reply_bytes: usize,
@@ -48,6 +59,7 @@ impl<C: Copy + Ord> Backlog<C> {
             paused: Vec::new(),
             reading: VecDeque::new(),
             has_due_reads: false,
+            were_reads_interrupted: false,
             requests_left: REQUESTS_PER_TURN,
             reply_bytes: 0,
         }
@@ -93,11 +105,6 @@ impl<C: Copy + Ord> Backlog<C> {
         true
     }
 
-    /// Returns how many requests this turn has been charged.
-    pub(super) fn spent(&self) -> usize {
-        (REQUESTS_PER_TURN - self.requests_left) as usize
-    }
-
     /// Charges a large reply to this turn. Returns whether it counts as progress for the failure detector.
     pub(super) fn charge_reply(&mut self, bytes: usize) -> bool {
         let requests = u32::try_from(bytes / REPLY_BYTES_PER_REQUEST).unwrap_or(u32::MAX);
@@ -134,10 +141,18 @@ impl<C: Copy + Ord> Backlog<C> {
         self.has_due_reads = self.has_reads();
     }
 
-    /// Starts a pass over the connections with queued reads; returns how many there are.
-    pub(super) fn begin_reads(&mut self) -> usize {
+    /// Starts a pass over the connections with queued reads. One that follows an interrupted pass does not flush early, so reads keep up
+    /// when other work makes turns long.
+    pub(super) fn begin_reads(&mut self) -> ReadPass {
         self.has_due_reads = false;
-        self.reading.len()
+        let flush_after = if core::mem::take(&mut self.were_reads_interrupted) { usize::MAX } else { READS_PER_FLUSH };
+        ReadPass { conn_count: self.reading.len(), flush_after }
+    }
+
+    /// Leaves the remaining connections of a pass to the next turn.
+    pub(super) fn interrupt_reads(&mut self) {
+        self.retry_reads();
+        self.were_reads_interrupted = self.has_due_reads;
     }
 
     pub(super) fn has_reads(&self) -> bool {
@@ -170,6 +185,17 @@ impl<C: Copy + Ord> Backlog<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_early_flush_delays_reads_by_one_turn_only() {
+        let mut backlog = Backlog::new();
+        backlog.push_reading('a');
+        assert_eq!(backlog.begin_reads().flush_after, READS_PER_FLUSH);
+        backlog.interrupt_reads();
+        assert!(backlog.has_due_reads());
+        assert_eq!(backlog.begin_reads().flush_after, usize::MAX);
+        assert_eq!(backlog.begin_reads().flush_after, READS_PER_FLUSH);
+    }
 
     #[test]
     fn connections_that_never_run_dry_take_turns_however_often_they_are_named() {

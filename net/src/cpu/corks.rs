@@ -4,7 +4,8 @@
 //! a dozen requests, and wakes a client that is still waiting for the rest.
 //!
 //! # Bounds
-//! A reply is held for at most [`HOLD_MAX`] and one turn. At most [`DEADLINES_MAX`] connections are corked.
+//! A reply is held for at most [`HOLD_MAX`] and one turn; mio rounds that up to the next millisecond. At most
+//! [`DEADLINES_MAX`] connections are corked.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -263,7 +263,8 @@ impl Front {
             }
             let (count, owed) = (resp.replies.first() - place, resp.replies.len() as u64);
             let appended = Appended { count, is_first, output_bytes: buffer.len(), owed };
-            if !self.corks.hold(self.now, conn, &mut resp.cork, appended) {
+            // The delay of an invalidation counts from now, and assumes that the reply leaves in this turn.
+            if resp.is_tracking || !self.corks.hold(self.now, conn, &mut resp.cork, appended) {
                 self.outbox.uncork(conn);
             }
         } else {

@@ -1,7 +1,8 @@
 //! Hosts the [`ReadQueue`] of a RESP connection.
 //!
 //! # Bounds
-//! A pass over the connections answers [`READS_PER_PASS`] reads or [`BYTES_PER_PASS`]. A congested connection gets no answers.
+//! A pass over the connections answers [`READS_PER_PASS`] reads or [`BYTES_PER_PASS`], and the backlog may end it earlier.
+//! A congested connection gets no answers.
 
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::GroupId;
@@ -17,9 +18,6 @@ use crate::transport::ConnId;
 
 const READS_PER_PASS: usize = 4096;
 const BYTES_PER_PASS: usize = 2 << 20;
-/// A pass begins no further connection after this many reads, so that clients work on their replies while it answers the others.
-/// Otherwise all connections fall into step, and node and clients wait for each other.
-const READS_PER_FLUSH: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct QueuedReads {
@@ -88,9 +86,8 @@ impl Cpu {
     #[inline(never)]
     pub(in crate::cpu) fn answer_queued_reads(&mut self) -> bool {
         let mut allowance = Allowance::default();
-        // Reads keep their share of a turn that other requests have made long.
-        let flush_after = READS_PER_FLUSH.max(self.front.backlog.spent());
-        for _ in 0..self.front.backlog.begin_reads() {
+        let pass = self.front.backlog.begin_reads();
+        for _ in 0..pass.conn_count {
             let Some(conn) = self.front.backlog.pop_reading() else { break };
             self.answer_reads(conn, &mut allowance);
             let is_congested = self.front.is_above_high_water(conn);
@@ -100,8 +97,8 @@ impl Cpu {
             if resp.reads.is_listed {
                 self.front.backlog.push_reading(conn);
             }
-            if allowance.is_spent() || allowance.reads >= flush_after {
-                self.front.backlog.retry_reads();
+            if allowance.is_spent() || allowance.reads >= pass.flush_after {
+                self.front.backlog.interrupt_reads();
                 break;
             }
         }
