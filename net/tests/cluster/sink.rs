@@ -359,6 +359,8 @@ fn a_row_that_the_database_refuses_is_told_and_holds_up_no_other() {
         set(&mut client, &format!("stock:{number}"), if number == 37 { "-1" } else { "5" });
     }
     until("all others are there", || (database.ask("SELECT key FROM quorate.keys").len() == 99).then_some(()));
+    // The node counts the refusal after the transaction has committed.
+    until("the refusal is counted", || (status(&cluster, 1, "refused") != Reply::Int(0)).then_some(()));
     assert_eq!(status(&cluster, 1, "refused"), Reply::Int(1));
     // A name that no index holds, a deletion that a trigger stops, and the groups forgotten by hand: none of them holds up others.
     let long: String =
