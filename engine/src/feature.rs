@@ -17,8 +17,10 @@ impl FeatureVersion {
     pub const V1: Self = Self(1);
     /// Adds extension commands, such as transactions, bundles of appends, and core store format 4.
     pub const V2: Self = Self(2);
+    /// Adds core store format 5, and the commands, messages and records that `docs/upgrading.md` lists.
+    pub const V3: Self = Self(3);
     /// The newest version this build supports.
-    pub const LATEST: Self = Self::V2;
+    pub const LATEST: Self = Self::V3;
 
     /// Returns the version with this number, which may be newer than [`Self::LATEST`].
     #[must_use]

@@ -287,7 +287,13 @@ impl<'a> Command<'a> {
     #[inline]
     #[must_use]
     pub fn needs_upgrade(&self, version: FeatureVersion) -> bool {
-        version == FeatureVersion::V1 && self.executed().is_extension()
+        version < FeatureVersion::LATEST && version < self.min_version()
+    }
+
+    /// Returns the oldest feature version that has this valid command and every command nested in it.
+    #[must_use]
+    pub fn min_version(&self) -> FeatureVersion {
+        Extension::of(&self.executed()).map_or(FeatureVersion::V1, |extension| extension.min_version())
     }
 
     /// Whether only a leader appends it: it ends what is due.

@@ -1,4 +1,4 @@
-//! The extension envelope: the encoding of every command that needs feature version 2.
+//! The extension envelope: the encoding of every command that needs feature version 2 or later.
 //!
 //! [`Op`] is closed, so a new command is an [`Op::Machine`] (a write) or an [`Op::MachineInfo`] (a read) with a
 //! reserved flags value. [`Op::is_write`] therefore classifies it correctly.
@@ -15,8 +15,7 @@
 //! module id names either a `Wrapper`, which adds a rule to commands on keys and is listed in `wrapper_of`, or a `Module`
 //! with state of its own, listed in `machine::registry`.
 //!
-//! Replicas always decode and apply an envelope. A host must not submit one below feature version 2: see
-//! [`Command::needs_upgrade`].
+//! Replicas always decode and apply an envelope. A host must not submit one below its [`Command::min_version`].
 
 pub mod conditional;
 pub mod decimal;
@@ -30,6 +29,7 @@ use super::kv::{Kv, Moment, digest_of_record};
 use super::module::Access;
 use super::registry::{access_of, module_of};
 use super::request;
+use crate::feature::FeatureVersion;
 use crate::ids::Slot;
 
 /// Marks an envelope. Must include neither [`Flags::TTL`] nor [`Flags::ABSOLUTE`].
@@ -60,6 +60,11 @@ impl Access {
 trait Wrapper {
     /// Classifies a subcommand; `None` if it does not exist.
     fn access(&self, subcommand: u8) -> Option<Access>;
+
+    /// Returns the feature version that added a subcommand.
+    fn min_version(&self, _subcommand: u8) -> FeatureVersion {
+        FeatureVersion::V2
+    }
 
     /// Checks the arguments and which commands are nested. This must bound the nesting depth: the nested commands are
     /// validated afterwards, recursively.
@@ -194,6 +199,14 @@ impl<'a> Extension<'a> {
     fn only_command(&self) -> Option<Command<'a>> {
         let mut commands = self.commands();
         commands.next().filter(|command| commands.next().is_none() && command.routing_key() == self.command.key)
+    }
+
+    pub(super) fn min_version(&self) -> FeatureVersion {
+        let own = match wrapper_of(self.module) {
+            Some(wrapper) => wrapper.min_version(self.subcommand),
+            None => module_of(&self.command).map_or(FeatureVersion::LATEST, |module| module.min_version(&self.command)),
+        };
+        self.commands().map(|nested| nested.min_version()).fold(own, Ord::max)
     }
 
     pub(super) fn is_valid(&self) -> bool {

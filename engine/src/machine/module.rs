@@ -17,6 +17,7 @@ use super::command::Command;
 use super::kv::{Kv, Moment};
 use super::lease::{self, At, Lease};
 use super::table::{AnyTable, Table, Totals};
+use crate::feature::FeatureVersion;
 use crate::ids::Slot;
 use crate::time::LogTime;
 
@@ -24,6 +25,11 @@ use crate::time::LogTime;
 pub(super) trait Module: Sync {
     /// Classifies a command; `None` if the family has no such command.
     fn classify(&self, command: &Command<'_>) -> Option<Access>;
+
+    /// Returns the feature version that added an envelope's command, nested commands excluded.
+    fn min_version(&self, _command: &Command<'_>) -> FeatureVersion {
+        FeatureVersion::V2
+    }
 
     /// Checks the arguments of an untrusted command, and which commands are nested in it.
     fn is_valid(&self, command: &Command<'_>) -> bool;

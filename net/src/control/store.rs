@@ -23,7 +23,7 @@
 //! | `about` | `pledge` | from which store alone the core may be restored with it, if it has heard that; until it is in an era: [`Pledge`] |
 //! | `about` | `era` | the era of the core in which it takes part, once there is one: [`Era`] |
 //! | `registers` | `promise`, `accepted`, `decided`, `compacted`, `image`, `stop` | those of OmniPaxos, absent if not set |
-//! | `images` | `image` | in format 4, the image, unless `registers` still has one |
+//! | `images` | `image` | from format 4 on, the image, unless `registers` still has one |
 //! | `log` | index, from 0 | an entry, from the index `compacted` on |
 //!
 //! # Limits
@@ -131,7 +131,7 @@ pub enum StoreError {
     },
     /// It was written by another version of this program.
     #[error(
-        "{path} has format {found} but this build reads formats {FORMAT} to {FORMAT_V2}; start the version that wrote it"
+        "{path} has format {found} but this build reads formats {FORMAT} to {FORMAT_V3}; start the version that wrote it"
     )]
     OtherFormat {
         /// The file.
@@ -239,7 +239,7 @@ impl Store {
         let mut store = Self { database: Arc::new(database), path: path.into(), number: 0, fallback };
         let damaged = |source| StoreError::Damaged { path: path.to_owned(), source };
         let format: u32 = store.about("format").map_err(damaged)?;
-        if !(FORMAT..=FORMAT_V2).contains(&format) {
+        if !(FORMAT..=FORMAT_V3).contains(&format) {
             return Err(StoreError::OtherFormat { path: path.to_owned(), found: format });
         }
         let (path, expected) = (path.to_owned(), identity.clone());
@@ -432,8 +432,13 @@ impl Store {
 
 impl EraStore for Store {
     fn require(&mut self, version: FeatureVersion) {
-        if version >= FeatureVersion::V2 && self.must(self.about::<u32>("format")) < FORMAT_V2 {
-            self.set_about("format", &FORMAT_V2);
+        let format = match version {
+            FeatureVersion::V1 => FORMAT,
+            FeatureVersion::V2 => FORMAT_V2,
+            _ => FORMAT_V3,
+        };
+        if self.must(self.about::<u32>("format")) < format {
+            self.set_about("format", &format);
         }
     }
 
@@ -673,8 +678,10 @@ const IMAGE: &str = "image";
 const STOP: &str = "stop";
 /// The format at feature version 1, and of a new store.
 const FORMAT: u32 = 3;
-/// The format from feature version 2 on.
+/// The format at feature version 2.
 const FORMAT_V2: u32 = 4;
+/// The format at feature version 3. It has the same tables, but entries that older builds would misapply.
+const FORMAT_V3: u32 = 5;
 /// What is kept in memory of the file: the log is short, and read when the process starts.
 const CACHE_BYTES: usize = 1 << 20;
 

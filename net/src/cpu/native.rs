@@ -361,11 +361,9 @@ impl Cpu {
         if !request.command.needs_upgrade(self.front.shared.feature_version()) {
             return self.handle_request(origin, group, request);
         }
-        let (code, error) = match self.front.run {
-            Some(_) => (RefusalCode::NotBuilt, PlanError::NeedsUpgrade),
-            None => (RefusalCode::Unavailable, PlanError::Starting),
-        };
-        self.refuse(origin, code, &error.to_string());
+        let is_starting = self.front.run.is_none();
+        let code = if is_starting { RefusalCode::Unavailable } else { RefusalCode::NotBuilt };
+        self.refuse(origin, code, &PlanError::below_version(request.command.min_version(), is_starting).to_string());
     }
 
     fn handle_request(&mut self, origin: Origin, group: GroupId, request: &Request<'_>) {

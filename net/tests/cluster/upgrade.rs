@@ -68,7 +68,7 @@ fn replace_under_load(cluster: &mut Cluster, node: u16, binary: Option<PathBuf>)
 #[test]
 fn a_new_cluster_starts_at_the_latest_version() {
     let cluster = Cluster::start(&Shape::three().core(&[1]));
-    wait_for_status(&cluster, 3, 2, &json!({"1": 2, "2": 2, "3": 2}));
+    wait_for_status(&cluster, 3, 3, &json!({"1": 3, "2": 3, "3": 3}));
     assert!(cli(&cluster, 3, &["upgrade", "finalize"]).unwrap().contains("up to date"));
     assert_eq!(cluster.connect(1).ask(&["CORE.GET", "quorate:upgrade"]), Reply::Nil);
 }
@@ -84,18 +84,18 @@ fn released_core_stores_open_whole_and_can_be_finalized() {
         std::io::copy(&mut GzDecoder::new(File::open(fixture).unwrap()), &mut store).unwrap();
     }
     (1..=2).for_each(|node| cluster.node_mut(node).start());
-    wait_for_status(&cluster, 1, 1, &json!({"1": 2, "2": 2, "3": 1}));
+    wait_for_status(&cluster, 1, 1, &json!({"1": 3, "2": 3, "3": 1}));
     assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
     super::transactions::assert_refused_before_finalize(&cluster);
     super::quorums::assert_refused_before_finalize(&cluster);
 
     cluster.node_mut(3).start();
-    let upgraded = json!({"1": 2, "2": 2, "3": 2});
+    let upgraded = json!({"1": 3, "2": 3, "3": 3});
     wait_for_status(&cluster, 1, 1, &upgraded);
     cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
     (1..=3).for_each(|node| cluster.node_mut(node).kill());
     (1..=3).for_each(|node| cluster.node_mut(node).start());
-    (1..=3).for_each(|node| wait_for_status(&cluster, node, 2, &upgraded));
+    (1..=3).for_each(|node| wait_for_status(&cluster, node, 3, &upgraded));
     let read = |key| until("the core answers", || cli(&cluster, 2, &["core", "get", key]).ok());
     assert_eq!(read("in-snapshot"), "Köln\nversion 1\n");
     assert_eq!(read("in-log"), "last\nversion 1102\n");
@@ -150,12 +150,12 @@ fn released_cluster_is_upgraded_under_load() {
 
     // The released build can neither join nor open a core store now.
     cluster.node_mut(4).start_with(&[]);
-    until("node 4 is refused", || cluster.node(4).log().contains("requires feature version 2").then_some(()));
+    until("node 4 is refused", || cluster.node(4).log().contains("requires feature version 3").then_some(()));
     let daemon = cluster.node_mut(3);
     daemon.kill();
     daemon.binary = Some(released());
     daemon.start();
-    assert!(!daemon.end().success() && daemon.log().contains("has format 4"));
+    assert!(!daemon.end().success() && daemon.log().contains("has format 5"));
 }
 
 #[test]

@@ -72,7 +72,7 @@ mod tests {
     use crate::slots::SlotMap;
 
     const OLD: FeatureVersion = FeatureVersion::V1;
-    const NEW: FeatureVersion = FeatureVersion::V2;
+    const NEW: FeatureVersion = FeatureVersion::LATEST;
 
     fn cluster(builds: [FeatureVersion; 3]) -> State {
         let (slots, nodes) = (SlotMap::new(2).unwrap(), (1..=3).map(NodeId).collect());
@@ -148,6 +148,6 @@ mod tests {
     fn a_replaced_store_must_confirm_again() {
         let stores = BTreeMap::from([(NodeId(1), 7), (NodeId(2), 8), (NodeId(3), 7)]);
         assert_eq!(confirmed().upgrade_step(NodeId(1), &stores), None);
-        assert_eq!(confirmed().upgrade_step(NodeId(2), &stores), Some(set("quorate:upgrade:2", "2 8")));
+        assert_eq!(confirmed().upgrade_step(NodeId(2), &stores), Some(set("quorate:upgrade:2", "3 8")));
     }
 }

@@ -148,6 +148,14 @@ pub enum PlanError {
     /// N, R and W do not fit together.
     #[error(transparent)]
     Quorum(#[from] quorate_engine::quorum::QuorumError),
+    /// A command of feature version 3 or later before that upgrade is finalized.
+    #[error(
+        "ERR this command needs cluster feature version {required}; upgrade every node, then run `quorate upgrade finalize`"
+    )]
+    NeedsVersion {
+        /// The minimum version of the command.
+        required: FeatureVersion,
+    },
 }
 
 /// The beginning of a word of a client, for an error text.
@@ -191,10 +199,15 @@ const REJECTED_BYTES_MAX: usize = 64;
 impl PlanError {
     /// Checks that a cluster at `version` has extension commands.
     pub(crate) fn check_version(version: FeatureVersion, is_starting: bool) -> Result<(), Self> {
-        if version >= FeatureVersion::V2 {
-            Ok(())
-        } else {
-            Err(if is_starting { Self::Starting } else { Self::NeedsUpgrade })
+        if version >= FeatureVersion::V2 { Ok(()) } else { Err(Self::below_version(FeatureVersion::V2, is_starting)) }
+    }
+
+    /// Returns the error for a command that needs a newer feature version than this node knows to be active.
+    pub(crate) fn below_version(required: FeatureVersion, is_starting: bool) -> Self {
+        match required {
+            _ if is_starting => Self::Starting,
+            FeatureVersion::V2 => Self::NeedsUpgrade,
+            _ => Self::NeedsVersion { required },
         }
     }
 }

@@ -144,8 +144,10 @@ impl Parts {
 
     /// Appends an extension command. Planners add them only this way, so that the feature version is checked.
     pub(crate) fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
-        self.check_extensions()?;
         let command = extension.command();
+        if command.needs_upgrade(self.version) {
+            return Err(PlanError::below_version(command.min_version(), self.is_starting));
+        }
         if command.encoded_len() > EXTENSION_BYTES_MAX || command.validate().is_err() {
             return Err(PlanError::TooLarge);
         }
