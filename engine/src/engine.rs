@@ -43,6 +43,7 @@ use std::collections::BTreeMap;
 use crate::cache::Cache;
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
+use crate::feature::FeatureVersion;
 use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Timer};
 use crate::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
 use crate::links::Links;
@@ -200,6 +201,7 @@ impl Engine {
             notices: Notices::new(settings.commit_notice, groups.len()),
             settings,
             me,
+            feature_version: FeatureVersion::V1,
             outputs: OutputQueue::default(),
             waiter_count: 0,
             parked_count: 0,
@@ -259,6 +261,14 @@ impl Engine {
         let me = self.shared.me;
         assert!(me.node == run.node && me.incarnation == Incarnation(0), "{me:?} cannot become {run:?}");
         self.shared.me = run;
+    }
+
+    /// Records that every node of the cluster supports `version`. A lower version than before is ignored.
+    ///
+    /// Until this is called, the engine produces nothing that feature version 3 or later has added.
+    #[inline]
+    pub fn advance_feature_version(&mut self, version: FeatureVersion) {
+        self.shared.feature_version = self.shared.feature_version.max(version);
     }
 
     /// Handles one input; performs nothing.

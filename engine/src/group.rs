@@ -43,6 +43,7 @@ mod write_buffer;
 
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
+use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use crate::links::Links;
 use crate::log::LogFull;
@@ -84,6 +85,8 @@ pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) me: ReplicaId,
+    /// Decides which entries, messages and records this CPU may produce.
+    pub(crate) feature_version: FeatureVersion,
     pub(crate) pool: Pool,
     pub(crate) outputs: OutputQueue,
     /// Waiters of all groups, but for those in lines.

@@ -19,6 +19,7 @@ use super::link::{link, shared_link};
 use super::reader::Reader;
 use crate::config::{Config, ConfigError, GroupConfig, Member, Settings};
 use crate::engine::{Engine, Input};
+use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::slots::{SLOT_COUNT, SlotMap};
 use crate::sync::lines::LineReader;
@@ -265,6 +266,7 @@ impl Builder {
         let work = move || -> Vec<NodeStatus> {
             let replicas = ends.into_iter().map(|(replica, outlet)| {
                 let mut engine = Engine::new(settings_inside.clone(), replica, groups_inside.clone());
+                engine.advance_feature_version(FeatureVersion::LATEST);
                 let _ = engine.handle(Instant(0), Input::PeerConnected(leader));
                 Follower { node: replica.node, engine, outlet, now: Instant(0) }
             });
@@ -274,6 +276,7 @@ impl Builder {
         let thread = spawn(format!("{}-follow", self.name), self.cpus.map(|cpus| cpus[1]), work)?;
         let followers = Worker { inbox: followers_inbox, stop: || followers::Ask::Stop, thread: Some(thread) };
         let mut engine = Engine::new(settings, leader, groups);
+        engine.advance_feature_version(FeatureVersion::LATEST);
         let lines = (0..connector.map.group_count()).map(GroupId).filter(|_| self.lines_max > 0);
         let lines: Vec<LineReader> = lines.filter_map(|group| engine.share(group, self.lines_max)).collect();
         let reader = Reader::new(connector.map, lines);

@@ -569,7 +569,9 @@ impl Cluster {
                 (me, groups.filter(|group| group.has_node(node)).collect())
             }
         };
-        self.nodes.insert(place, (me, Engine::new(settings, me, groups)));
+        let mut engine = Engine::new(settings, me, groups);
+        engine.advance_feature_version(FeatureVersion::LATEST);
+        self.nodes.insert(place, (me, engine));
         self.stage.places.insert(me, place);
         self.tell();
     }

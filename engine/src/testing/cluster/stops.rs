@@ -48,6 +48,7 @@ impl Cluster {
         let groups =
             (0..slots.group_count()).map(GroupId).map(|group| GroupConfig::undecided(group, slots.slots_of(group)));
         let mut engine = Engine::new(settings, *run, groups.collect());
+        engine.advance_feature_version(FeatureVersion::LATEST);
         recovery.fit(&engine)?;
         self.next_token += 1;
         let new = FeatureVersion::LATEST.nonce(self.next_token);

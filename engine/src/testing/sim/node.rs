@@ -268,6 +268,7 @@ impl Sim {
         });
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
         let mut engine = Engine::new(settings, me, groups.collect());
+        engine.advance_feature_version(FeatureVersion::LATEST);
         if self.plan.pipelines > 0 {
             // As the daemon does.
             engine.defer_applying();
