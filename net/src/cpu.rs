@@ -184,6 +184,7 @@ impl Cpu {
         self.front.count_turn();
         self.front.backlog.end_receiving();
         self.front.follow_users();
+        self.engine.advance_feature_version(self.front.shared.feature_version());
         let mut has_worked = self.receive_records() || has_received;
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         self.front.now = clock::now();
