@@ -68,6 +68,7 @@ impl Engine {
         } = self;
         // What has a timer says until when it waits.
         let Shared {
+            feature_version: _,
             notices: _,
             batching: _,
             bundles: _,
