@@ -111,6 +111,9 @@ pub struct Progress {
     pub planned_count: usize,
     /// The groups that the balancer leaves alone.
     pub pinned: Vec<GroupId>,
+    /// How many other groups are changing their members or write quorum, as after `QUORUM CONFIG` or a restart.
+    #[serde(default)]
+    pub reconfiguring_count: usize,
 }
 
 /// Decides which groups move, from the core's state and the nodes' load.
@@ -218,6 +221,7 @@ impl Balancer {
             planned,
             planned_count,
             pinned: state.pinned().collect(),
+            reconfiguring_count: group_ids(state).filter(|group| state.is_reconfiguring(*group)).count(),
         }
     }
 

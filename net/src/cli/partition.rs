@@ -40,7 +40,7 @@ enum Command {
     Load(Report),
     /// Show the moves, splits and merges in progress, and the moves that would even out the counts
     Plan {
-        /// Wait until no move is left, or none is in progress while rebalancing is paused
+        /// Wait until no group is moving or changing its members or quorum, and, unless paused, no move is planned
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
@@ -139,7 +139,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         Command::Plan { wait, report } => {
             if *wait {
                 wait_until(&report.endpoint, |it| {
-                    it.moving.is_empty() && it.reshaping.is_empty() && (it.paused || it.planned_count == 0)
+                    it.moving.is_empty()
+                        && it.reshaping.is_empty()
+                        && it.reconfiguring_count == 0
+                        && (it.paused || it.planned_count == 0)
                 })?;
             }
             report.show(&["PLAN"], |progress| plan_text(&progress))?
@@ -229,11 +232,7 @@ fn wait_until(endpoint: &Door, is_done: impl Fn(&Progress) -> bool) -> Result<()
             spinner.finish_and_clear();
             return Ok(());
         }
-        spinner.set_message(format!(
-            "{} groups moving, {} moves planned",
-            progress.moving.len(),
-            progress.planned_count
-        ));
+        spinner.set_message(summary(&progress));
         spinner.tick();
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -288,16 +287,24 @@ fn load_table(cpus: &[CpuReport]) -> String {
     format!("NODE  CPU  BUSY           MEMORY  BUSIEST GROUPS{}", cpus.iter().map(row).collect::<String>())
 }
 
+pub(super) fn summary(progress: &Progress) -> String {
+    let moves = format!("{} moving, {} planned", progress.moving.len(), progress.planned_count);
+    match progress.reconfiguring_count {
+        0 => moves,
+        count => format!("{moves}, {count} changing members or quorum"),
+    }
+}
+
 fn plan_text(progress: &Progress) -> String {
-    let Progress { paused, moving, reshaping, planned, planned_count, pinned } = progress;
+    let Progress { paused, moving, reshaping, planned, pinned, .. } = progress;
     let lines = |label: &str, moves: &[Move]| moves.iter().map(|step| format!("{label}  {step}\n")).collect::<String>();
     let pinned = if pinned.is_empty() { String::new() } else { format!("; pinned groups: {}", list(pinned)) };
     let state = if *paused { "paused or off" } else { "automatic" };
     format!(
-        "{}{}{}rebalancing is {state}: {} moving, {planned_count} planned{pinned}",
+        "{}{}{}rebalancing is {state}: {}{pinned}",
         reshaping.iter().map(|reshape| format!("begun    {reshape}\n")).collect::<String>(),
         lines("moving ", moving),
         lines("planned", planned),
-        moving.len()
+        summary(progress)
     )
 }

@@ -2,6 +2,7 @@
 
 pub mod ask;
 
+mod modes;
 mod stream;
 mod table;
 
@@ -16,6 +17,7 @@ use super::terminal::{Paint, Stream, write_output};
 use super::{Exit, Failure};
 use crate::report::{Answer, Report};
 use ask::{AskError, Asker};
+use modes::Modes;
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -32,11 +34,20 @@ pub struct Arguments {
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let report = ask_cluster(&arguments.door).map_err(failure)?;
+    let (asked, answers) = ask_nodes(&arguments.door).map_err(failure)?;
+    let modes = Modes::of(&asked, &answers);
+    let mut report = asked.join(&answers);
+    if let Some(weakest) = modes.weakest(&report.groups) {
+        weakest.clone_into(&mut report.durability);
+    }
     let text = if arguments.json {
-        serde_json::to_string(&report).map_err(|error| Failure::new(Exit::Failed, error))?
+        let mut json = serde_json::to_value(&report).map_err(|error| Failure::new(Exit::Failed, error))?;
+        for (index, node) in report.nodes.iter().enumerate() {
+            json["nodes"][index]["durability"] = modes.get(node.id).into();
+        }
+        json.to_string()
     } else {
-        table::render(&report, Paint::of(Stream::Output))
+        table::render(&report, &modes, Paint::of(Stream::Output))
     };
     write_output(&text)?;
     Ok(if report.is_serving() { Exit::Done } else { Exit::NoQuorum })
@@ -77,6 +88,11 @@ pub(super) fn ask_expected_node(asker: &mut Asker, expected: Option<(&str, u16)>
 
 /// Asks one node, then at the same time all the nodes it knows, and puts the answers together.
 pub(super) fn ask_cluster(door: &Door) -> Result<Report, AskError> {
+    ask_nodes(door).map(|(report, answers)| report.join(&answers))
+}
+
+/// Returns the report of the given node, and the answers of the others.
+fn ask_nodes(door: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskError> {
     let mut report = ask_node(&mut door.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
@@ -94,7 +110,7 @@ pub(super) fn ask_cluster(door: &Door) -> Result<Report, AskError> {
             .map(|(id, thread)| (id, thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()))));
         joined.collect()
     });
-    Ok(report.join(&answers))
+    Ok((report, answers))
 }
 
 fn ask_other(id: u16, address: &str, door: &Door) -> Answer {

@@ -52,6 +52,7 @@ mod rolling_restart;
 mod security;
 mod sink;
 mod starting;
+mod status;
 mod stopping;
 mod streams;
 mod takeover;

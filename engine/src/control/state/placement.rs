@@ -156,6 +156,18 @@ impl State {
         })
     }
 
+    /// Whether a group is gaining or dropping members, or changing its write quorum, outside a move. Changes that wait for a node
+    /// that is down or for an operator do not count.
+    pub(in crate::control) fn is_reconfiguring(&self, group: GroupId) -> bool {
+        let Some(Group { record, nodes, .. }) = self.placement(group) else { return false };
+        let (active, write_quorum) = (record.active(), self.quorum_config().write_quorum());
+        let live = || nodes.iter().filter_map(|node| self.live_incarnation(*node));
+        let differs = active.write_quorum != write_quorum
+            || live().any(|replica| !active.counts(replica))
+            || active.members.iter().any(|member| !nodes.contains(&member.node));
+        differs && live().count() >= write_quorum && self.is_led(group) && self.move_of(group).is_none()
+    }
+
     /// Returns what is left of a group's move.
     pub(in crate::control) fn move_of(&self, group: GroupId) -> Option<Move> {
         let Group { record, nodes, preferred, newest, .. } = self.placement(group)?;

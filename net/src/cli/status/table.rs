@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use super::Modes;
 use crate::cli::terminal::{Paint, Tone, escaped};
 use crate::report::{DRAINED, DRAINING, GroupEntry, NodeEntry, Report, UP};
 
 /// Writes the table.
 #[must_use]
-pub(super) fn render(report: &Report, paint: Paint) -> String {
+pub(super) fn render(report: &Report, modes: &Modes, paint: Paint) -> String {
     let mut out = String::new();
     let io = report.io_driver.as_deref().unwrap_or("-");
     // Writing to a string cannot fail, here and below.
@@ -17,11 +18,11 @@ pub(super) fn render(report: &Report, paint: Paint) -> String {
         "cluster {}, asked node {} ({io}), durability {}, loss generation {}\n",
         escaped(&report.cluster),
         report.node,
-        report.durability,
+        escaped(&report.durability),
         report.loss_gen
     );
-    let nodes = report.nodes.iter().map(|node| node_row(report, node));
-    push_table(&mut out, &["NODE", "STATE", "LEADS", "ADDRESS", "INCARNATION"], nodes, paint);
+    let nodes = report.nodes.iter().map(|node| node_row(report, node, modes));
+    push_table(&mut out, &["NODE", "STATE", "LEADS", "ADDRESS", "INCARNATION", "DURABILITY"], nodes, paint);
     for node in &report.nodes {
         for text in node.error.iter().chain(&node.note) {
             let _ = writeln!(out, "{}", paint.text(Tone::Faint, &format!("node {}: {}", node.id, escaped(text))));
@@ -46,10 +47,12 @@ struct Line {
     tone: Tone,
 }
 
-fn node_row(report: &Report, node: &NodeEntry) -> Line {
+fn node_row(report: &Report, node: &NodeEntry, modes: &Modes) -> Line {
     let leads = report.groups.iter().filter(|group| group.leader == node.id).count();
     let incarnation = node.incarnation.map_or_else(|| "-".to_owned(), |incarnation| incarnation.to_string());
-    let cells = vec![node.id.to_string(), node.state.clone(), leads.to_string(), node.address.clone(), incarnation];
+    let mode = escaped(modes.get(node.id).unwrap_or("-"));
+    let cells =
+        vec![node.id.to_string(), node.state.clone(), leads.to_string(), node.address.clone(), incarnation, mode];
     let tone = match node.state.as_str() {
         UP => Tone::Good,
         DRAINED | DRAINING => Tone::Note,
@@ -207,7 +210,7 @@ mod tests {
             nodes: Vec::new(),
             groups: groups.to_vec(),
         };
-        let text = render(&report, Paint::PLAIN);
+        let text = render(&report, &Modes::default(), Paint::PLAIN);
         let rows: Vec<Vec<&str>> = text.lines().skip(5).map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[0], ["0,2-3", "serving", "1,3", "1,2,3", "-", "-", "6", "15", "12"]);
         assert_eq!(rows[1][..2], ["1", "unavailable:"]);

@@ -7,8 +7,8 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Cell, Paragraph, RenderDirection, Row, Sparkline, Table, Widget as _, Wrap};
 
 use super::sample::{Activity, NodeRow, Overview, quantile};
-use crate::cli::happenings;
 use crate::cli::terminal::escaped;
+use crate::cli::{happenings, partition};
 use crate::report::stats::Latencies;
 
 const TEXT_WIDTH: u16 = 120;
@@ -114,7 +114,7 @@ fn node_row(NodeRow { id, address, activity }: &NodeRow, total: &Activity) -> Ro
 fn move_lines(overview: &Overview) -> Vec<Line<'static>> {
     let Some(progress) = &overview.moves else { return vec!["no answer from the consistent core".red().into()] };
     let paused = if progress.paused { "; paused" } else { "" };
-    let summary = format!("{} moving, {} planned{paused}", progress.moving.len(), progress.planned_count);
+    let summary = format!("{}{paused}", partition::summary(progress));
     let running =
         progress.reshaping.iter().map(ToString::to_string).chain(progress.moving.iter().map(ToString::to_string));
     [summary].into_iter().chain(running).map(Line::from).collect()
