@@ -4,6 +4,7 @@
 //! I1. Between `MULTI` and `EXEC` nothing is executed, and after any refusal `EXEC` executes nothing either. Clients
 //! pipeline the whole block, so `MULTI` itself is never refused: the commands after it would run on their own.
 //! I2. While `WATCH` is in flight, no other request of the connection is.
+//! I3. A command that stalls is handled again, and finds the transaction as it was.
 //!
 //! # Bounds
 //! [`COMMANDS_MAX`] queued commands, as many watched keys, and [`BYTES_MAX`] for both together.
@@ -244,11 +245,17 @@ impl Cpu {
         let finished = if is_exec { core::mem::take(state) } else { TransactionState::default() };
         match action {
             Action::Run(plan) => {
-                resp.brings.set_request(finished.request_id);
+                resp.brings.set_request(finished.request_id.clone());
                 let parts = core::mem::take(&mut self.parts);
                 let step = self.run_plan(conn, Wish::new(plan, spec, (is_wanted, finished.is_tracked)), &parts);
-                debug_assert!(!matches!(step, Step::Stall), "`must_stall` covers every reason to stall");
                 self.parts = parts;
+                if let (Step::Stall, Some(resp)) = (&step, self.front.conns.resp_mut(conn)) {
+                    // I3. A `WATCH` is simply planned again.
+                    resp.transaction.watching.clear();
+                    if is_exec {
+                        resp.transaction = finished;
+                    }
+                }
                 return step;
             }
             _ if !is_wanted => {}
@@ -258,7 +265,7 @@ impl Cpu {
         Step::Handled
     }
 
-    /// Whether a command must wait. Decided before any state changes, because a stalled command is handled again.
+    /// Whether a command must wait, as far as that is known before the cost of planning it.
     fn must_stall(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return false };
         match spec.name {

@@ -9,6 +9,7 @@
 //! | `handshakes` | what go-redis and Lettuce send when they connect, played over a socket |
 //! | `same_as_redis` | a table of commands sent to redis-server and to us, compared byte by byte |
 //! | `random_commands` | long random sequences of commands, compared the same way |
+//! | `random_pipelines` | the same with transactions, large values and limits that make requests wait |
 //!
 //! The Rust clients' checks run against redis-server as well, so that what they expect is what Redis does.
 //!
@@ -20,6 +21,7 @@ mod cut;
 mod fred_rs;
 mod handshakes;
 mod random_commands;
+mod random_pipelines;
 mod raw;
 mod redis_benchmark;
 mod redis_cli;

@@ -111,22 +111,22 @@ const FILLINGS: &[(&str, &[&str])] = &[
 ];
 
 /// A sequence of numbers that depends on its seed alone (SplitMix64).
-struct Random(u64);
+pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    fn below(&mut self, bound: usize) -> usize {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("below a usize")
     }
 
-    fn one_of(&mut self, list: &[&'static str]) -> &'static str {
+    pub(crate) fn one_of(&mut self, list: &[&'static str]) -> &'static str {
         list[self.below(list.len())]
     }
 
     /// Draws a command.
-    fn line(&mut self) -> String {
+    pub(crate) fn line(&mut self) -> String {
         let mut line = self.one_of(TEMPLATES).to_owned();
         for (name, list) in FILLINGS {
             let hole = format!("{{{name}}}");
@@ -145,7 +145,7 @@ fn is_unordered(line: &str) -> bool {
 
 /// In RESP2 a hash is a list of fields and values in turn: sorted, it still tells most of what can be wrong. The end of a
 /// life is told to the nearest 10 seconds: it is kept by the clock of the group, and read by that of the node.
-fn comparable(line: &str, reply: Vec<u8>) -> Vec<u8> {
+pub(crate) fn comparable(line: &str, reply: Vec<u8>) -> Vec<u8> {
     let seconds = match integer(&reply) {
         Some(time) if line.starts_with("EXPIRETIME") => Some(time),
         Some(time) if line.starts_with("PEXPIRETIME") => Some(time / 1000),

@@ -24,6 +24,15 @@ impl Raw {
         self.stream.write_all(bytes).expect("it takes what we send");
     }
 
+    /// Sends a pipeline of any size while reading its `count` replies.
+    pub(crate) fn pipeline(&mut self, bytes: &[u8], count: usize) -> Vec<Vec<u8>> {
+        let mut writer = self.stream.try_clone().expect("it is connected");
+        std::thread::scope(|scope| {
+            scope.spawn(move || writer.write_all(bytes).expect("it takes what we send"));
+            (0..count).map(|_| self.reply()).collect()
+        })
+    }
+
     /// Waits for one whole reply.
     pub(crate) fn reply(&mut self) -> Vec<u8> {
         loop {
