@@ -6,6 +6,30 @@ pub mod resp_reply;
 mod script;
 pub mod wire_decode;
 
+/// Defines a fuzz target from a function that takes the input.
+///
+/// An ordinary build compiles the same function into a program that replays the files it is given, so the compiler checks
+/// every target without libFuzzer.
+#[macro_export]
+macro_rules! target {
+    ($run:path) => {
+        fn check(input: &[u8]) {
+            let _ = $run(input);
+        }
+
+        #[cfg(fuzzing)]
+        libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
+
+        #[cfg(not(fuzzing))]
+        fn main() -> std::io::Result<()> {
+            if std::env::args_os().len() == 1 {
+                eprintln!("name inputs to replay, or fuzz with `cargo fuzz run {}`", env!("CARGO_BIN_NAME"));
+            }
+            std::env::args_os().skip(1).try_for_each(|path| std::fs::read(path).map(|input| check(&input)))
+        }
+    };
+}
+
 /// Runs `check` on every input that is kept for a fuzz target in `regressions`.
 ///
 /// # Panics
