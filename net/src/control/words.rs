@@ -198,13 +198,14 @@ mod tests {
 
     #[test]
     fn released_messages_are_read_and_written_unchanged() {
-        for line in include_str!("../../tests/fixtures/v1/control.ndjson").lines() {
+        let first = include_str!("../../tests/fixtures/v1/control.ndjson");
+        for line in first.lines().chain(include_str!("../../tests/fixtures/v2/control.ndjson").lines()) {
             let written = match serde_json::from_str::<ToCore>(line) {
                 Ok(message) => serde_json::to_value(message),
                 Err(_) => serde_json::to_value(serde_json::from_str::<FromCore>(line).expect(line)),
             };
             let mut expected: Value = serde_json::from_str(line).unwrap();
-            if let Some(store) = expected.get_mut("Store") {
+            if let Some(store) = expected.get_mut("Store").filter(|store| store["supported"].is_null()) {
                 store["supported"] = 1.into();
             }
             assert_eq!(written.unwrap(), expected);

@@ -1,4 +1,6 @@
-//! Rolling upgrades from the first release. `bash .ci/run upgrade` builds that release and runs the ignored tests.
+//! Rolling upgrades from each release. `bash .ci/run upgrade` builds the releases and runs the ignored tests.
+
+mod from_version_2;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -17,8 +19,8 @@ use super::load::Load;
 use super::rebalancing::cutovers::split_spread_and_merge;
 use super::resp::Reply;
 
-fn released() -> PathBuf {
-    std::env::var_os("QUORATE_RELEASED").expect("QUORATE_RELEASED names the released binary").into()
+fn first_release() -> PathBuf {
+    std::env::var_os("QUORATE_FIRST_RELEASE").expect("QUORATE_FIRST_RELEASE names a binary of feature version 1").into()
 }
 
 /// Runs the command line against a node. Returns its output, or its error output if it fails.
@@ -105,7 +107,7 @@ fn released_core_stores_open_whole_and_can_be_finalized() {
 #[ignore = "needs the released binary"]
 fn released_cluster_is_upgraded_under_load() {
     let mut cluster = Cluster::launch(&Shape::three().partitions(64).suspicion("1 s").joiners(1), &[false; 4]);
-    (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(released()));
+    (1..=4).for_each(|node| cluster.node_mut(node).binary = Some(first_release()));
     (1..=3).for_each(|node| cluster.node_mut(node).start());
     wait_for_full_membership(&cluster);
     let ask = |cluster: &Cluster, line: &str| cluster.connect(2).ask(&line.split(' ').collect::<Vec<_>>());
@@ -118,7 +120,7 @@ fn released_cluster_is_upgraded_under_load() {
     assert!(cli(&cluster, 1, &["upgrade", "status"]).unwrap_err().contains("feature version 1"));
 
     // Node 1 is rolled back once.
-    for (node, binary) in [(1, None), (1, Some(released())), (1, None), (2, None)] {
+    for (node, binary) in [(1, None), (1, Some(first_release())), (1, None), (2, None)] {
         replace_under_load(&mut cluster, node, binary);
     }
     assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
@@ -144,7 +146,7 @@ fn released_cluster_is_upgraded_under_load() {
     let file = cluster.folder().join("prices.csv");
     fs::write(&file, "k,v\nACME,100.25\n").unwrap();
     let options = ["--key", "px:{k}", "--value", "{v}", "--speed", "max", "--connect", &cluster.native(1)];
-    assert!(Command::new(released()).arg("replay").arg(file).args(options).output().unwrap().status.success());
+    assert!(Command::new(first_release()).arg("replay").arg(file).args(options).output().unwrap().status.success());
     assert_eq!(ask(&cluster, "GET px:ACME"), Reply::bulk("100.25"));
     cluster.assert_equal(&[1, 2, 3]);
 
@@ -153,7 +155,7 @@ fn released_cluster_is_upgraded_under_load() {
     until("node 4 is refused", || cluster.node(4).log().contains("requires feature version 3").then_some(()));
     let daemon = cluster.node_mut(3);
     daemon.kill();
-    daemon.binary = Some(released());
+    daemon.binary = Some(first_release());
     daemon.start();
     assert!(!daemon.end().success() && daemon.log().contains("has format 5"));
 }
@@ -168,7 +170,7 @@ fn the_released_native_client_works_through_splits_moves_and_merges() {
     let (is_over, mut resp, address) = (AtomicBool::new(false), cluster.connect(1), cluster.native(2));
     let replay = |round: usize| {
         let key = format!("{round}:{{id}}");
-        let mut command = Command::new(released());
+        let mut command = Command::new(first_release());
         command.arg("replay").arg(&file).args(["--key", &key, "--value", "{id}", "--speed", "max", "--connect"]);
         let output = command.arg(&address).output().expect("the binary is built");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,0 +1,98 @@
+//! Upgrades of a `sync` cluster at feature version 2.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+
+use super::{cli, replace_under_load, wait_for_full_membership, wait_for_status};
+use crate::daemons::{Cluster, Shape, until};
+use crate::leases::{field, text};
+use crate::load::Load;
+use crate::resp::Reply;
+use crate::stopping::{ask, assert_everything, saved, start, unpack_fixture, write_everything};
+use crate::transactions::check;
+
+const ALL: [u16; 3] = [1, 2, 3];
+
+fn released() -> Option<PathBuf> {
+    Some(std::env::var_os("QUORATE_RELEASED").expect("QUORATE_RELEASED names a binary of feature version 2").into())
+}
+
+fn shape() -> Shape {
+    Shape::three().core(&ALL).suspicion("1 s").set_text("node", "durability", "sync")
+}
+
+fn kill_and_start(cluster: &mut Cluster) {
+    ALL.into_iter().for_each(|node| cluster.node_mut(node).kill());
+    start(cluster, &ALL);
+    ALL.into_iter().for_each(|node| _ = ask(cluster, node, "DBSIZE"));
+}
+
+/// The fixture has a user, a split partition and extension commands, and its three nodes were killed.
+#[test]
+fn the_disks_of_a_killed_cluster_open_whole_before_and_after_finalizing() {
+    let mut cluster = Cluster::launch(&shape().partitions(2).set_text("cluster", "id", "fixture"), &[false; 3]);
+    for node in ALL {
+        unpack_fixture(&format!("cluster/core-{node}"), &cluster.folder().join(format!("data-{node}")));
+        unpack_fixture(&format!("cluster/saved-{node}"), &saved(&cluster, node));
+    }
+    let assert_whole = |cluster: &Cluster, version| {
+        wait_for_status(cluster, 1, version, &json!({"1": 3, "2": 3, "3": 3}));
+        assert_eq!(ask(cluster, 1, "DBSIZE"), Reply::Int(103));
+        for (read, value) in [("GET px:0", "new"), ("GET {t}a", "3.3"), ("HGET book f1999", "1999"), ("GET last", "v")]
+        {
+            assert_eq!(ask(cluster, 1, read), Reply::bulk(value));
+        }
+        assert_eq!(text(&ask(cluster, 1, "SM.STATE press")), "shutdown");
+        assert_eq!(field(&ask(cluster, 1, "EVENT.PENDING feed"), "held"), Reply::Int(1));
+        assert_eq!(ask(cluster, 1, "AUTH desk pw"), Reply::ok());
+        assert!(until("the core answers", || cli(cluster, 1, &["core", "get", "venue"]).ok()).starts_with("Köln\n"));
+    };
+    start(&mut cluster, &ALL);
+    assert_whole(&cluster, 2);
+    assert!(ask(&cluster, 1, "EVENT.CONFIG feed").error().contains("needs cluster feature version 3"));
+    cli(&cluster, 1, &["upgrade", "finalize"]).unwrap();
+    kill_and_start(&mut cluster);
+    assert_whole(&cluster, 3);
+    assert_eq!(field(&ask(&cluster, 1, "EVENT.CONFIG feed"), "lag"), Reply::Int(5000));
+}
+
+#[test]
+#[ignore = "needs the released binary"]
+fn a_sync_cluster_is_upgraded_under_load() {
+    let mut cluster = Cluster::launch(&shape().partitions(64).joiners(1), &[false; 4]);
+    (1..=4).for_each(|node| cluster.node_mut(node).binary = released());
+    start(&mut cluster, &ALL);
+    wait_for_full_membership(&cluster);
+    let written = write_everything(&cluster);
+    let (value, fields) = ("v".repeat(10_000), (0..300).map(|field| field.to_string()).collect::<Vec<_>>());
+    cluster.connect(1).pipeline(fields.iter().map(|field| vec!["HSET", "large", field, &value]));
+
+    // Node 1 is rolled back once.
+    for (node, binary) in [(1, None), (1, released()), (1, None), (2, None)] {
+        replace_under_load(&mut cluster, node, binary);
+    }
+    assert!(cli(&cluster, 1, &["upgrade", "finalize"]).unwrap_err().contains("not supported by node 3"));
+    // Version 3 revises these commands, so upgraded leaders must still log them in their old form.
+    for key in 0..32 {
+        let line = format!("MULTI; INCR n{key}; EXEC; EVENT.CONFIG s{key} LAG 5");
+        check(&mut cluster.connect(2), &[(&line, "OK [1] OK")]);
+    }
+    cluster.assert_equal(&ALL);
+    replace_under_load(&mut cluster, 3, None);
+    let load = Load::start(cluster.client(1), 100);
+    cli(&cluster, 2, &["upgrade", "finalize"]).unwrap();
+    load.advance(2_000);
+    kill_and_start(&mut cluster);
+    load.stop().assert_held(&cluster, 3);
+    assert_everything(&cluster, &written);
+    assert_eq!((ask(&cluster, 3, "HLEN large"), cluster.loss_gen_of_a_reply(1)), (Reply::Int(300), 0));
+
+    cluster.node_mut(4).start_with(&[]);
+    until("node 4 is refused", || cluster.node(4).log().contains("requires feature version 3").then_some(()));
+    let daemon = cluster.node_mut(3);
+    daemon.kill();
+    daemon.binary = released();
+    daemon.start();
+    assert!(!daemon.end().success() && daemon.log().contains("format"), "{}", daemon.log());
+}
