@@ -3,6 +3,7 @@
 //! # Time and units
 //! Deadlines are on the leader's monotonic clock, counted from when it received the request.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use crate::config::MEMBERS_MAX;
@@ -11,7 +12,7 @@ use crate::log::LogFull;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op, limit_at};
 use crate::machine::extension::quorum::QuorumCommand;
-use crate::machine::extension::transaction;
+use crate::machine::extension::{self, transaction};
 use crate::machine::proposed;
 use crate::output::{Bottleneck, Ended, Refusal, Token};
 use crate::planted;
@@ -164,10 +165,10 @@ impl Leading<'_> {
         if command.op == Op::LeaseRenew && self.renew(shared, now, request.token, command.value) {
             return Ok(Submitted::Taken);
         }
-        let limit = (shared.settings.value_bytes_max as u64).to_le_bytes();
-        let body: &[&[u8]] = match limit_at(&command) {
+        let patch = leader_patch(shared, &command);
+        let body: &[&[u8]] = match &patch {
             None => &[request.command],
-            Some(at) => &[&request.command[..at.start], &limit, &request.command[at.end..]],
+            Some((at, bytes)) => &[&request.command[..at.start], bytes, &request.command[at.end..]],
         };
         let entry = NewEntry::command(request.slot, body, growth);
         let Ok(id) = self.append_write(shared, now, (request.token, request.level), &entry) else {
@@ -217,8 +218,8 @@ impl Leading<'_> {
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
         let mut write = request.command.to_vec();
-        if let Some(at) = limit_at(command) {
-            write[at].copy_from_slice(&(shared.settings.value_bytes_max as u64).to_le_bytes());
+        if let Some((at, bytes)) = leader_patch(shared, command) {
+            write[at].copy_from_slice(&bytes);
         }
         let mut proposal = Vec::new();
         proposed::proposing(command, &write).encode_into(&mut proposal);
@@ -380,6 +381,14 @@ impl Leading<'_> {
             AnswerSink::into(out).count(count);
             self.replica.applied
         });
+    }
+}
+
+/// Returns the field of an encoded write that the leader fills in, with its bytes.
+fn leader_patch(shared: &Shared, command: &Command<'_>) -> Option<(Range<usize>, [u8; 8])> {
+    match limit_at(command) {
+        Some(at) => Some((at, (shared.settings.value_bytes_max as u64).to_le_bytes())),
+        None => extension::revision(command, shared.feature_version),
     }
 }
 

@@ -47,7 +47,7 @@ mod valve;
 
 pub(super) use command::{Events, MODULE};
 pub use command::{
-    Heartbeat, InvalidEvent, List, Logged, NewEvent, drop_stream, name_of, pending, read, watermark, why,
+    Heartbeat, InvalidEvent, List, Logged, NewEvent, drop_stream, name_of, options, pending, read, watermark, why,
 };
 pub use options::{LatePolicy, MissingPolicy, StreamOptions};
 pub use streams::EventCounts;

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  flags   0x80
-//!  number  module id << 8 | subcommand id
+//!  number  revised << 16 | module id << 8 | subcommand id
 //!  time    free for the module; not compared when a request is retried
 //!  key     decides the slot
 //!  value   items: the module's arguments, then any number of nested commands
@@ -16,12 +16,17 @@
 //! with state of its own, listed in `machine::registry`.
 //!
 //! Replicas always decode and apply an envelope. A host must not submit one below its [`Command::min_version`].
+//!
+//! Applying an existing entry never changes. Where feature version 3 corrects the rules of a command, the leader marks its
+//! entry as *revised*. Clients need not know, and a retry that spans the upgrade is still the same request.
 
 pub mod conditional;
 pub mod decimal;
 pub mod quorum;
 pub(crate) mod routing;
 pub mod transaction;
+
+use core::ops::Range;
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, items, limit_at, push_item};
@@ -34,6 +39,9 @@ use crate::ids::Slot;
 
 /// Marks an envelope. Must include neither [`Flags::TTL`] nor [`Flags::ABSOLUTE`].
 pub(super) const ENVELOPE: Flags = Flags(0x80);
+
+/// The bit of `number` that selects the rules of feature version 3.
+const REVISED: i64 = 1 << 16;
 
 /// Returns the wrapper with this module id. Ids are part of the log format.
 fn wrapper_of(id: u8) -> Option<&'static dyn Wrapper> {
@@ -201,8 +209,18 @@ impl<'a> Extension<'a> {
         commands.next().filter(|command| commands.next().is_none() && command.routing_key() == self.command.key)
     }
 
+    /// Whether the entry is applied by the rules of feature version 3.
+    pub(super) fn is_revised(&self) -> bool {
+        self.command.number & REVISED != 0
+    }
+
+    fn has_revision(&self) -> bool {
+        self.is_transaction() || module_of(&self.command).is_some_and(|module| module.has_revision(&self.command))
+    }
+
     pub(super) fn min_version(&self) -> FeatureVersion {
         let own = match wrapper_of(self.module) {
+            _ if self.is_revised() => FeatureVersion::V3,
             Some(wrapper) => wrapper.min_version(self.subcommand),
             None => module_of(&self.command).map_or(FeatureVersion::LATEST, |module| module.min_version(&self.command)),
         };
@@ -212,7 +230,8 @@ impl<'a> Extension<'a> {
     pub(super) fn is_valid(&self) -> bool {
         let (module, wrapper) = (module_of(&self.command), wrapper_of(self.module));
         let access = wrapper.map_or_else(|| access_of(&self.command), |wrapper| wrapper.access(self.subcommand));
-        u16::try_from(self.command.number).is_ok()
+        u16::try_from(self.command.number & !REVISED).is_ok()
+            && (!self.is_revised() || self.has_revision())
             && access.map(Access::op) == Some(self.command.op)
             && count_items(self.command.value) == Some(1 + self.commands().count())
             && wrapper.is_none_or(|wrapper| wrapper.is_valid(self))
@@ -263,6 +282,15 @@ pub(crate) fn for_each_plain<'a>(command: &Command<'a>, visit: &mut dyn FnMut(&C
         Some(extension) => extension.commands().for_each(|nested| for_each_plain(&nested, visit)),
         None => visit(command),
     }
+}
+
+/// Returns the offset and the new bytes of the field that marks a write, carried or not, as revised; `None` if it has no
+/// revision at `version`.
+pub(crate) fn revision(command: &Command<'_>, version: FeatureVersion) -> Option<(Range<usize>, [u8; 8])> {
+    let executed = command.executed();
+    Extension::of(&executed).filter(|extension| version >= FeatureVersion::V3 && extension.has_revision())?;
+    let start = command.encoded_len() - executed.encoded_len();
+    Some((start + NUMBER_AT..start + TIME_AT, (executed.number | REVISED).to_le_bytes()))
 }
 
 /// Puts the longest value into each [`Op::Append`] of an encoded command.

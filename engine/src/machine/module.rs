@@ -31,6 +31,11 @@ pub(super) trait Module: Sync {
         FeatureVersion::V2
     }
 
+    /// Whether feature version 3 has [revised](super::extension) the rules of a write.
+    fn has_revision(&self, _command: &Command<'_>) -> bool {
+        false
+    }
+
     /// Checks the arguments of an untrusted command, and which commands are nested in it.
     fn is_valid(&self, command: &Command<'_>) -> bool;
 

@@ -22,7 +22,7 @@
 
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Flags, Op};
-use super::extension::Extension;
+use super::extension::{Extension, transaction};
 use super::kv::digest_of_record;
 use super::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
@@ -39,6 +39,7 @@ pub const ANSWER_BYTES_MAX: usize = 1024;
 /// How many are forgotten with one entry: no more than take as long as a few writes.
 const FORGOTTEN_AT_ONCE: usize = 1_000;
 const SPREAD_NS: u64 = 1_000_000_000;
+const ABORTED: &str = "ABORTED a watched key changed, so the transaction had no effect";
 
 /// Returns when the session of an id was opened, in milliseconds of logged time; `None` if it names none.
 #[must_use]
@@ -66,6 +67,8 @@ enum Kept {
     Answer(Box<[u8]>),
     TooLong,
     Closed,
+    /// A transaction whose watched key had changed. Its answer, nil, is also that of writes that did execute.
+    Aborted,
 }
 
 /// Not delayed in a merge: the end of a session is part of its name. It may come early, but a session never revives.
@@ -79,6 +82,7 @@ impl Record for Answered {
         match &self.kept {
             Kept::Closed => out.push(0),
             Kept::TooLong => out.push(1),
+            Kept::Aborted => out.push(3),
             Kept::Answer(answer) => {
                 out.push(2);
                 out.extend_from_slice(answer);
@@ -92,6 +96,7 @@ impl Record for Answered {
             (0, []) => Kept::Closed,
             (1, []) => Kept::TooLong,
             (2, answer) => Kept::Answer(answer.into()),
+            (3, []) => Kept::Aborted,
             _ => return None,
         };
         let id = EntryId { epoch: Epoch(epoch), index: LogIndex(index) };
@@ -144,7 +149,13 @@ pub(super) fn keep(
     if refusal(answer).is_some_and(|text| text.starts_with(b"OVERLOAD")) {
         return;
     }
-    let kept = if answer.len() > ANSWER_BYTES_MAX { Kept::TooLong } else { Kept::Answer(answer.into()) };
+    let transaction = transaction::within(command).filter(Extension::is_revised);
+    let kept = match (transaction, refusal(answer)) {
+        (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
+        (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,
+        _ if answer.len() > ANSWER_BYTES_MAX => Kept::TooLong,
+        _ => Kept::Answer(answer.into()),
+    };
     put(answered, at, name, digest_of(command), kept);
 }
 
@@ -174,10 +185,11 @@ impl Answered {
     pub(super) fn repeat(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let is_same = self.command == digest_of(command);
         match &self.kept {
-            Kept::Answer(_) | Kept::TooLong if !is_same => answer.error_with(|| {
+            Kept::Answer(_) | Kept::TooLong | Kept::Aborted if !is_same => answer.error_with(|| {
                 format!("DUPLICATE this id was used for another command, in entry {}; nothing was done now", self.id)
             }),
             Kept::Answer(bytes) => answer.whole(bytes),
+            Kept::Aborted => answer.nil(),
             Kept::TooLong => answer.error_with(|| {
                 format!(
                     "EXECUTED this request had its effect, as entry {}; its answer was too long to be kept",
@@ -254,7 +266,11 @@ pub(super) fn read(answered: &Table<Answered>, slot: Slot, time: LogTime, name: 
     match verdict(answered, slot, time, name) {
         Verdict::Known(Answered { kept: Kept::Closed, .. }) => answer.word("NEVER"),
         Verdict::Known(Answered { id, kept, .. }) => {
-            let refusal = if let Kept::Answer(bytes) = kept { refusal(bytes) } else { None };
+            let refusal = match kept {
+                Kept::Answer(bytes) => refusal(bytes),
+                Kept::Aborted => Some(ABORTED.as_bytes()),
+                Kept::TooLong | Kept::Closed => None,
+            };
             answer.array(2 + usize::from(refusal.is_some()));
             answer.word(if refusal.is_some() { "REFUSED" } else { "COMMITTED" });
             answer.bulk(id.to_string().as_bytes());

@@ -1,6 +1,7 @@
 //! The delay buffer: order, dependencies, idle sources, gaps and policies.
 
 mod faults;
+mod punctual;
 
 use std::time::Duration;
 

@@ -158,6 +158,26 @@ fn a_retry_gets_the_stored_answer_though_its_watch_is_stale() {
 }
 
 #[test]
+fn the_status_of_a_transaction_says_whether_it_had_an_effect() {
+    let mut cluster = three(Config { value_bytes_max: 1000, answer_bytes_max: 1 << 16, ..Config::default() });
+    let aborted = guarded(watch(&mut cluster));
+    run(&mut cluster, set(X, &[0; 900]));
+    let oversized = multi(&[&[get(X); 100][..], &[increment(Y)]].concat());
+    for (id, transaction, reply, status) in
+        [(b"0-a", aborted, "nil", "[REFUSED"), (b"0-b", oversized, "EXECUTED", "[COMMITTED")]
+    {
+        for op in [Op::RequestInfo, Op::RequestClose] {
+            let got = run(&mut cluster, Carried { fence: None, request: Some(id) }.around(&bytes_of(&transaction)));
+            assert!(got.starts_with(reply), "{got}");
+            let got = run(&mut cluster, Command { value: id, ..Command::new(op, X) });
+            assert!(got.starts_with(status), "{got}");
+        }
+    }
+    assert_eq!(run(&mut cluster, get(Y)), "1");
+    cluster.check();
+}
+
+#[test]
 fn limits_apply_to_the_commands_inside() {
     let limits =
         Config { value_bytes_max: 1000, memory_bytes_max: 2500, answer_bytes_max: 1 << 16, ..Config::default() };

@@ -26,6 +26,7 @@ fn the_documented_session_runs_as_written() {
             ("EVENT.WATERMARK shop 1002 SOURCE web; EVENT.WATERMARK shop 1002 SOURCE ads", "1000 1002"),
         ],
     );
+    assert_eq!(client.ask(&["EVENT.CONFIG", "shop"]).number("hold"), 60_000);
     let order = client.ask(&["EVENT.WHY", "shop", "order", "BLOCK", "30000"]);
     let word = |text: &str| Reply::Word(text.into());
     let expected = [
@@ -68,6 +69,8 @@ fn bad_input_is_refused_and_creates_nothing() {
         ("EVENT.ADD s 1 p DO SET {s}k v FENCE 1-1", "FENCE"),
         ("EVENT.CONFIG s LATE never", "reject|apply|side"),
         ("EVENT.CONFIG s MEMORY 67108865", "MEMORY"),
+        ("EVENT.CONFIG s LAG 5", "without SOURCES"),
+        ("EVENT.CONFIG s", "no such stream"),
         ("EVENT.CONFIG s IDLE 0", "at least 1 ms"),
         ("EVENT.CONFIG s LAG 9223372036854775807", "366 days"),
         ("EVENT.CONFIG s SOURCES a,a", "distinct"),

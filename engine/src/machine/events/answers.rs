@@ -3,7 +3,8 @@
 use super::command::{Cursor, List, Query};
 use super::event::{Event, Gap, Reason};
 use super::history::Finished;
-use super::stream::Stream;
+use super::options::{LatePolicy, MS, MissingPolicy, Options};
+use super::stream::{Refused, Stream};
 use crate::machine::answer::AnswerSink;
 use crate::time::LogTime;
 
@@ -25,12 +26,14 @@ pub(super) fn blocks_on(stream: &Stream, query: Query<'_>) -> Option<Vec<u8>> {
             (!is_reset && position == stream.history().list(list).last()).then(|| list_topic(list))
         }
         Query::Why { id } => stream.buffer().find(id).map(|_| id_topic(id)),
-        Query::Watermark | Query::Pending { .. } => None,
+        Query::Options | Query::Watermark | Query::Pending { .. } => None,
     }
 }
 
 pub(super) fn answer(stream: &Stream, time: LogTime, query: Query<'_>, answer: &mut AnswerSink<'_>) {
     match query {
+        Query::Options if stream.created().0 == 0 => answer.error_with(|| Refused::NoStream.to_string()),
+        Query::Options => write_options(stream.options(), answer),
         Query::Watermark => number(answer, stream.sources().watermark()),
         Query::Pending { count } => {
             let counts = stream.counts();
@@ -61,6 +64,31 @@ pub(super) fn answer(stream: &Stream, time: LogTime, query: Query<'_>, answer: &
             None => answer.nil(),
         },
     }
+}
+
+fn write_options(options: &Options, answer: &mut AnswerSink<'_>) {
+    let Options { lag, idle, gap, hold, ahead, until, memory, .. } = *options;
+    answer.map(10);
+    answer.word("sources");
+    answer.array(options.sources.len());
+    options.sources.iter().for_each(|source| answer.bulk(source));
+    let durations = [("lag", lag), ("idle", idle), ("gap", gap), ("hold", hold), ("ahead", ahead)];
+    let durations = durations.map(|(name, ns)| (name, ns / MS));
+    for (name, value) in durations.into_iter().chain([("until", until), ("memory", memory as u64)]) {
+        answer.word(name);
+        number(answer, value);
+    }
+    answer.word("late");
+    answer.word(match options.late {
+        LatePolicy::Reject => "reject",
+        LatePolicy::Apply => "apply",
+        LatePolicy::Side => "side",
+    });
+    answer.word("missing");
+    answer.word(match options.missing {
+        MissingPolicy::Side => "side",
+        MissingPolicy::Apply => "apply",
+    });
 }
 
 pub(super) fn number(answer: &mut AnswerSink<'_>, number: u64) {

@@ -11,6 +11,7 @@ use super::streams::{STREAM_OVERHEAD_BYTES, Streams};
 use super::{
     DEPENDENCIES_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, PAGE_LEN_MAX, SEQUENCE_MAX, StreamOptions, TIMESTAMP_MAX,
 };
+use crate::feature::FeatureVersion;
 use crate::ids::LogIndex;
 use crate::machine::command::{Command, Flags, Items, count_items, items, push_item};
 use crate::machine::extension::transaction::Transaction;
@@ -34,6 +35,7 @@ const WATERMARK: u8 = 6;
 const PENDING: u8 = 7;
 const READ: u8 = 8;
 const WHY: u8 = 9;
+const OPTIONS: u8 = 10;
 
 /// Encodes "the leader's wall clock" as a timestamp.
 const NOW: u64 = u64::MAX;
@@ -297,6 +299,14 @@ pub fn watermark(stream: &[u8]) -> Result<Encoded, InvalidEvent> {
     build(WATERMARK, stream, &[], None)
 }
 
+/// Builds a read of the stream's options. It answers a map with the names and units of `EVENT.CONFIG`.
+///
+/// # Errors
+/// The stream name is empty or too long.
+pub fn options(stream: &[u8]) -> Result<Encoded, InvalidEvent> {
+    build(OPTIONS, stream, &[], None)
+}
+
 /// Builds the command that deletes a stream with its held events. It answers 1, or 0 if there was none.
 ///
 /// # Errors
@@ -342,7 +352,7 @@ fn build(
 #[must_use]
 pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
     Some(match Extension::of(command).filter(|extension| extension.module() == MODULE)?.subcommand() {
-        CONFIGURE => "event.config",
+        CONFIGURE | OPTIONS => "event.config",
         ADD => "event.add",
         HEARTBEAT | WATERMARK => "event.watermark",
         DROP => "event.drop",
@@ -358,7 +368,7 @@ fn access_of(subcommand: u8) -> Option<Access> {
     match subcommand {
         CONFIGURE | ADD | HEARTBEAT | DROP => Some(Access::Write),
         TICK | RELEASE => Some(Access::Internal),
-        WATERMARK | PENDING => Some(Access::Read),
+        WATERMARK | PENDING | OPTIONS => Some(Access::Read),
         READ | WHY => Some(Access::BlockingRead),
         _ => None,
     }
@@ -424,6 +434,7 @@ impl<'a> Logged<'a> {
 /// A decoded read.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Query<'a> {
+    Options,
     Watermark,
     Pending { count: usize },
     Read { list: List, cursor: Cursor, count: usize },
@@ -436,6 +447,7 @@ impl<'a> Query<'a> {
         let arguments = extension.arguments();
         let count_of = |count| usize::try_from(count).ok().filter(|count| *count <= PAGE_LEN_MAX);
         match extension.subcommand() {
+            OPTIONS => Some(Self::Options),
             WATERMARK => Some(Self::Watermark),
             PENDING => Some(Self::Pending { count: count_of(numbers::<1>(arguments)?.0[0])? }),
             READ => {
@@ -458,6 +470,14 @@ pub(in crate::machine) struct Events;
 impl Module for Events {
     fn classify(&self, command: &Command<'_>) -> Option<Access> {
         access_of(Extension::of(command)?.subcommand())
+    }
+
+    fn min_version(&self, command: &Command<'_>) -> FeatureVersion {
+        if matches!(Query::of(command), Some(Query::Options)) { FeatureVersion::V3 } else { FeatureVersion::V2 }
+    }
+
+    fn has_revision(&self, command: &Command<'_>) -> bool {
+        Extension::of(command).is_some_and(|extension| matches!(extension.subcommand(), CONFIGURE | ADD))
     }
 
     fn is_valid(&self, command: &Command<'_>) -> bool {

@@ -10,7 +10,8 @@ use crate::machine::extension::Encoded;
 use crate::machine::table::numbers;
 use crate::time::nanos;
 
-const MS: u64 = 1_000_000;
+pub(super) const MS: u64 = 1_000_000;
+const IDLE_NS_DEFAULT: u64 = 100 * MS;
 const DURATION_NS_MAX: u64 = 366 * 86_400_000 * MS;
 const MEMORY_BYTES: core::ops::RangeInclusive<u64> = 4096..=64 << 20;
 /// Encodes an option that is not given.
@@ -47,9 +48,9 @@ const MISSING_POLICIES: [MissingPolicy; 2] = [MissingPolicy::Side, MissingPolicy
 pub struct StreamOptions {
     /// The producers, each with a mark of its own. Sources can be added but not removed. Default: none.
     pub sources: Option<Vec<Vec<u8>>>,
-    /// How far the events of one source may be out of order; without sources it has no effect. Default: 0.
+    /// How far the events of one source may be out of order. Needs `sources`. Default: 0.
     pub lag: Option<Duration>,
-    /// How long a silent source holds the watermark back. Default: 100 ms.
+    /// How long a silent source holds the watermark back. Default: `lag`, but at least 100 ms.
     pub idle: Option<Duration>,
     /// How long a missing sequence number is awaited. Default: 100 ms.
     pub gap: Option<Duration>,
@@ -146,7 +147,7 @@ impl Default for Options {
         Self {
             sources: Vec::new(),
             lag: 0,
-            idle: 100 * MS,
+            idle: IDLE_NS_DEFAULT,
             gap: 100 * MS,
             hold: 2000 * MS,
             ahead: 5000 * MS,
@@ -180,6 +181,12 @@ impl Options {
             late: changes.late.unwrap_or(self.late),
             missing: changes.missing.unwrap_or(self.missing),
         })
+    }
+
+    /// Returns the `idle` that goes with a new `lag`, unless another one than the default is in effect.
+    pub(super) fn default_idle(&self, lag: Duration) -> Option<Duration> {
+        let is_default = self.idle == IDLE_NS_DEFAULT || self.idle == self.lag.max(IDLE_NS_DEFAULT);
+        is_default.then(|| lag.max(Duration::from_nanos(IDLE_NS_DEFAULT)))
     }
 
     /// Writes the form that [`StreamOptions::decode`] reads.

@@ -194,6 +194,11 @@ impl Sources {
         fills_gap || (self.event_bytes(origin) == 0 && self.slowest().any(|source| source == origin.source))
     }
 
+    /// Whether the watermark cannot rise while `source` is active, unless that advances.
+    pub(super) fn is_at_watermark(&self, source: u8) -> bool {
+        self.valve.inputs()[usize::from(source)].mark == self.watermark()
+    }
+
     /// Returns the first open gap of a source, and when the record behind it arrived.
     pub(super) fn gap(&self, source: u8) -> Option<(Gap, LogTime)> {
         let (key, early) = self.early.range(keys_of(source)).next()?;

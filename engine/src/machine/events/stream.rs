@@ -62,9 +62,11 @@ pub(super) struct Entry<'a, 'b> {
     pub(super) wall: u64,
     /// Whether the streams of the slot may grow.
     pub(super) has_room: bool,
+    /// Whether the rules of feature version 3 apply.
+    pub(super) is_revised: bool,
 }
 
-/// Why a command changed nothing. The texts can enter digests as stored answers, so they must not change.
+/// Why a command was refused. The texts can enter digests as stored answers, so they must not change.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refused {
     #[error("ERR no such stream; create it with EVENT.CONFIG or EVENT.ADD")]
@@ -75,6 +77,8 @@ pub(super) enum Refused {
     NoSource,
     #[error("ERR source '{0}' cannot be removed; keep it in SOURCES, or drop the stream")]
     RemovedSource(String),
+    #[error("ERR LAG has no effect without SOURCES; declare them, or set IDLE to hold every event")]
+    LagWithoutSources,
     #[error("TOOEARLY timestamp {ts} is after {limit}; check the producer's clock and unit (ns), or raise {option}")]
     TooEarly { ts: u64, limit: u64, option: &'static str },
     #[error("FORGOTTEN sequence number {0} is too old to tell whether it has arrived; send the event with a new one")]
@@ -103,7 +107,13 @@ impl Stream {
 
     // ---- commands ----
 
-    pub(super) fn configure(&mut self, entry: &mut Entry<'_, '_>, changes: StreamOptions) -> Result<(), Refused> {
+    pub(super) fn configure(&mut self, entry: &mut Entry<'_, '_>, mut changes: StreamOptions) -> Result<(), Refused> {
+        if let Some(lag) = changes.lag.filter(|_| entry.is_revised) {
+            if !lag.is_zero() && self.options.sources.is_empty() && changes.sources.is_none() {
+                return Err(Refused::LagWithoutSources);
+            }
+            changes.idle = changes.idle.or(self.options.default_idle(lag));
+        }
         self.options = self.options.with(changes).map_err(|source| Refused::RemovedSource(shown(source)))?;
         self.sources.grow_to(self.options.sources.len());
         self.sources.trim(0, self.options.share(SKIPPED));
@@ -116,12 +126,15 @@ impl Stream {
     pub(super) fn add(&mut self, entry: &mut Entry<'_, '_>, new: &NewEvent<'_>) -> Result<Option<Admission>, Refused> {
         let (id, time) = (entry.context.at.id, self.own_time(entry.context.at.time));
         let (ts, origin) = self.check_origin(&new.origin, entry.wall)?;
+        // An earlier leader's clock may have been ahead. Just below the watermark, the event is released at once and in order.
+        let is_stamped = entry.is_revised && new.origin.ts.is_none();
+        let ts = if is_stamped { ts.max(self.sources.watermark().saturating_sub(1)) } else { ts };
         let seen = origin.map_or(Seen::No, |origin| self.sources.seen(origin));
         let is_awaited = new.id.is_some_and(|id| self.buffer.is_awaited(id));
         let admission = match (seen, self.options.late) {
             (Seen::Forgotten, _) => return Err(Refused::Forgotten(new.origin.sequence.unwrap_or(0))),
             _ if seen == Seen::Yes || new.id.is_some_and(|id| self.knows(id)) => Some(Admission::Duplicate),
-            _ if ts >= self.sources.watermark() => Some(Admission::Accepted),
+            _ if is_stamped || ts >= self.sources.watermark() => Some(Admission::Accepted),
             (_, late) if is_awaited || late == LatePolicy::Apply => Some(Admission::Late),
             (_, late) => (late == LatePolicy::Side).then_some(Admission::Side),
         };
@@ -133,10 +146,12 @@ impl Stream {
         let early = unseen.map_or(0, |origin| self.sources.event_bytes(origin));
         let held = early + if admission == Some(Admission::Side) { 0 } else { size };
         let is_urgent = || is_awaited || origin.is_some_and(|origin| self.sources.is_urgent(origin));
-        if early + size > 0 && !entry.has_room {
-            return Err(Refused::SlotFull);
-        } else if !(self.fits(held, HELD_ORDINARY) || (self.fits(held, HELD) && is_urgent())) {
-            return Err(Refused::Full);
+        let is_slot_full = early + size > 0 && !entry.has_room;
+        if is_slot_full || !(self.fits(held, HELD_ORDINARY) || (self.fits(held, HELD) && is_urgent())) {
+            if let Some(origin) = origin.filter(|_| entry.is_revised) {
+                self.record_backpressure(entry.context.at, origin.source);
+            }
+            return Err(if is_slot_full { Refused::SlotFull } else { Refused::Full });
         }
 
         self.begin(entry.context.at);
@@ -163,6 +178,17 @@ impl Stream {
         }
         self.advance(entry, STEPS_PER_ENTRY);
         Ok(admission)
+    }
+
+    /// Keeps a source active while it retries an event, which would be late if the watermark went on without it.
+    ///
+    /// If every held event waits for this very source, only its idleness can drain the buffer, so it is left to time out.
+    fn record_backpressure(&mut self, at: At, source: u8) {
+        let can_drain = self.is_busy() || self.buffer.oldest_aside().is_some() || self.buffer.len() == 0;
+        if can_drain || !self.sources.is_at_watermark(source) {
+            self.begin(at);
+            self.sources.hear(source, self.clock.now);
+        }
     }
 
     fn hold(&mut self, key: u128, origin: Option<Origin>, mut event: Box<Event>) {
@@ -323,6 +349,10 @@ impl Stream {
         self.can_publish() || self.sources.can_advance() || self.buffer.can_advance(self.sources.watermark())
     }
 
+    fn is_busy(&self) -> bool {
+        self.buffer.ready().next().is_some() || self.can_advance()
+    }
+
     fn next_timeout(&self) -> Option<(LogTime, Timeout)> {
         let after = |since: LogTime, ns| since.max(self.clock.resumed).after(ns);
         let sources = self.sources.awaited().map(|(source, gap, since)| match gap {
@@ -338,8 +368,7 @@ impl Stream {
     /// Returns when the leader must append an entry. Work that is left is due as of the last entry, so busy streams
     /// take turns.
     pub(super) fn due(&self) -> Option<LogTime> {
-        let is_busy = self.buffer.ready().next().is_some() || self.can_advance();
-        let due = if is_busy { Some(self.clock.now) } else { self.next_timeout().map(|(due, _)| due) };
+        let due = if self.is_busy() { Some(self.clock.now) } else { self.next_timeout().map(|(due, _)| due) };
         due.map(|due| due.after(self.clock.behind))
     }
 

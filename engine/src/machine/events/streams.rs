@@ -9,7 +9,7 @@ use super::{TIMESTAMP_MAX, answers};
 use crate::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::extension::UNKNOWN;
+use crate::machine::extension::{Extension, UNKNOWN};
 use crate::machine::key::Key;
 use crate::machine::kv::digest_of_record;
 use crate::machine::module::{Append, Context, ModuleState};
@@ -168,10 +168,12 @@ impl Streams {
         answer: &mut AnswerSink<'_>,
     ) -> Result<(), Refused> {
         if let Some(row) = self.rows.get_mut(&name) {
-            execute(&mut row.stream, entry, logged, answer)?;
+            // A refused event can still count as activity of its source.
+            let result = execute(&mut row.stream, entry, logged, answer);
             let summary = Summary::of(&name, &row.stream, &mut self.scratch);
             assert!(summary.counts.is_balanced(), "I11: {:?}", summary.counts);
             self.sums.replace(&name, &core::mem::replace(&mut row.summary, summary), &summary);
+            return result;
         } else if matches!(logged, Logged::Tick | Logged::Release { .. }) {
             answer.ok();
         } else if matches!(logged, Logged::Heartbeat(_)) {
@@ -252,7 +254,8 @@ impl ModuleState for Streams {
             Some(logged) => {
                 let has_room = self.sums.slot_bytes.get(&name.0).is_none_or(|bytes| *bytes < SLOT_BYTES_MAX);
                 let wall = command.time.unsigned_abs().min(TIMESTAMP_MAX);
-                let entry = &mut Entry { context, stream: command.key, wall, has_room };
+                let is_revised = Extension::of(command).is_some_and(|extension| extension.is_revised());
+                let entry = &mut Entry { context, stream: command.key, wall, has_room, is_revised };
                 if let Err(refused) = self.change(name, entry, logged, answer) {
                     answer.error_with(|| refused.to_string());
                 }

@@ -83,6 +83,9 @@ fn timestamp(text: &[u8]) -> Result<Option<u64>, PlanError> {
 }
 
 fn configure(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    if request.args.len() == 2 {
+        return submit(events::options(request.key()), Level::Commit, parts);
+    }
     let known = "SOURCES, LAG, IDLE, GAP, HOLD, AHEAD, UNTIL, MEMORY, LATE reject|apply|side and MISSING side|apply";
     let (mut options, mut changes) = (Options::new(request.args.skip(2), known), StreamOptions::default());
     while let Some(name) = options.next_name() {

@@ -22,7 +22,11 @@ pub(super) static SPECS: &[CommandSpec] = &[
                 .optional(),
         ]),
     write("event.config", -2)
-        .docs("0.2.0", "O(N) in the events evicted", "Creates a stream or changes its options.")
+        .docs(
+            "0.2.0",
+            "O(N) in the events evicted",
+            "Creates a stream or changes its options; without options, returns them.",
+        )
         .args(&[
             STREAM,
             Argument::string("names").token("SOURCES").optional(),
