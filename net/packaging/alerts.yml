@@ -1,7 +1,33 @@
-# Prometheus alert rules. Scrape each cluster as a job of its own.
+# Prometheus alert rules. Scrape each cluster as a job of its own, with "quorate" in its name.
+# A job with another name is recognized for a day after its last successful scrape.
 groups:
   - name: quorate
     rules:
+      - alert: QuorateScrapeFailing
+        expr: up{job=~".*quorate.*"} == 0 or (up == 0 and on (job) last_over_time(quorate_build_info[1d]))
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped. Check the process and its admin port."
+      # Service discovery removes dead targets, and their `up` with them.
+      - alert: QuorateClusterDown
+        expr: group by (job) (up{job=~".*quorate.*"} or last_over_time(quorate_build_info[1d])) unless on (job) quorate_build_info
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} can be scraped."
+      - alert: QuorateGroupsUnavailable
+        expr: quorate_groups_unavailable > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} groups do not serve through {{ $labels.instance }}. Its /readyz has the reasons."
+      - alert: QuorateThreadStuck
+        expr: quorate_cpus_unresponsive > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A data thread of {{ $labels.instance }} does not respond. Restart the node."
       - alert: QuorateNodeDown
         expr: min by (job, node) (quorate_node_up) == 0
         for: 1m
@@ -53,4 +79,4 @@ groups:
         expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within 14 days. Renew it and send SIGHUP."
+          summary: "The certificate of {{ $labels.instance }}, or its CA, expires within 14 days. Renew it and send SIGHUP."

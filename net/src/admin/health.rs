@@ -45,14 +45,19 @@ pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>
         reasons
             .push(format!("the node lost its core store and does not vote; run `quorate core replace {}`", facts.node));
     }
-    let nodes = shared.exchange.nodes();
-    let is_down = |node: NodeId| nodes.get(&node).is_some_and(|run| !run.is_up);
-    reasons.extend(groups(census).filter_map(|group| obstacle(facts.node, group, is_down)));
+    reasons.extend(unavailable_groups(facts, shared, census));
     let copying = groups(census).filter(|group| is_copying(group)).count();
     if copying > 0 {
         reasons.push(format!("the node is not a full member yet; groups left to copy: {copying}"));
     }
     reasons
+}
+
+/// Returns one reason for each group that does not serve through this node.
+pub(super) fn unavailable_groups(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    let nodes = shared.exchange.nodes();
+    let is_down = |node: NodeId| nodes.get(&node).is_some_and(|run| !run.is_up);
+    groups(census).filter_map(|group| obstacle(facts.node, group, is_down)).collect()
 }
 
 /// Returns what keeps a node from becoming ready for the first time, beside [`obstacles`].

@@ -18,9 +18,10 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::machine::events::EventCounts;
 use quorate_engine::{GroupState, GroupStatus};
 
+use super::health::unavailable_groups;
 use crate::cli::version::{COMMIT, VERSION};
 use crate::clock;
-use crate::context::census::{Census, GroupCensus, replica_lags};
+use crate::context::census::{Census, GroupCensus, Lead, replica_lags};
 use crate::context::exchange::{CoreLog, CorePart, CoreView};
 use crate::context::facts::Facts;
 use crate::context::{Counters, Shared};
@@ -43,6 +44,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     let groups: Vec<&GroupCensus> = census.iter().flatten().flat_map(|census| &census.groups).collect();
     page.versions(census);
     page.groups(&groups);
+    page.availability(facts, shared, census);
     page.replicas(facts.node, census);
     page.events(census.iter().flatten().map(|census| census.events).sum());
     let mut registry = Registry::with_prefix("quorate");
@@ -117,7 +119,7 @@ impl Page {
             shared.security.failure_counts().map(|(listener, count)| (labelled("port", listener.name()), whole(count)));
         self.counter("handshake_failures", "Connections that failed TLS or the cluster secret", failures);
         if let Some(credentials) = shared.security.credentials() {
-            let help = "When this node's certificate expires, in seconds since the Unix epoch";
+            let help = "When this node's certificate or its CA expires, in seconds since the Unix epoch";
             self.one("tls_certificate_expiry_timestamp_seconds", help, credentials.expires_at as f64);
         }
     }
@@ -228,6 +230,19 @@ impl Page {
         self.counter("rebalance_decisions", help, Cause::ALL.iter().map(count));
     }
 
+    fn availability(&mut self, facts: &Facts, shared: &Shared, census: &[Option<Census>]) {
+        let unavailable = unavailable_groups(facts, shared, census).len();
+        self.one("groups_unavailable", "Groups that do not serve through this node", whole(unavailable as u64));
+        let unresponsive = census.iter().filter(|census| census.is_none()).count();
+        self.one("cpus_unresponsive", "Data threads that did not answer this scrape", whole(unresponsive as u64));
+        let groups = || census.iter().flatten().flat_map(|census| &census.groups);
+        // The highest of only some groups would rise again after a restart, which looks like a new loss.
+        if unresponsive == 0 && groups().all(|group| group.lead != Lead::Unformed) {
+            let loss_gen = groups().map(|group| group.loss_gen).max().unwrap_or(0);
+            self.one("loss_gen", "Highest number of accepted data losses of any group", whole(loss_gen));
+        }
+    }
+
     fn groups(&mut self, groups: &[&GroupCensus]) {
         let held = || groups.iter().filter_map(|group| group.held.as_ref());
         let led = || held().filter(|status| status.state == GroupState::Serving);
@@ -235,9 +250,6 @@ impl Page {
         self.one("groups_led", "Groups that are led here, and served", whole(led().count() as u64));
         let leases = led().map(|status| status.lease_count as u64).sum();
         self.one("leases_held", "Active leases in groups led by this node", whole(leases));
-        let loss_gen = groups.iter().map(|group| group.loss_gen).max().unwrap_or(0);
-        let help = "Highest number of accepted data losses of any group";
-        self.one("loss_gen", help, whole(loss_gen));
         let waiting = held().map(|status| status.waiter_count as u64).sum();
         self.one("requests_waiting_for_quorum", "Requests at leaders here that wait for their quorum", whole(waiting));
         let mut of_each = |name, help, value: fn(&GroupStatus) -> u64| {

@@ -1,5 +1,7 @@
 //! Latency histograms, `SLOWLOG`, `quorate top` and the alert rules.
 
+mod alerts;
+
 use super::admin::{get, scrape};
 use super::daemons::{Cluster, Shape, until};
 use super::ingest::processes::program;

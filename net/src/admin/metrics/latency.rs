@@ -49,8 +49,7 @@ impl Collector for Requests {
         let help = "Time from receipt to reply of clients' data requests that cannot block";
         let mut metric = encoder.encode_descriptor("request_duration_seconds", help, None, MetricType::Histogram)?;
         for (kind, Summed { sum_us, counts }) in &self.0 {
-            // The library writes the largest number as +Inf.
-            let seconds = |bound_us: u64| if bound_us == u64::MAX { f64::MAX } else { whole(bound_us) / 1e6 };
+            let seconds = |bound_us: u64| if bound_us == u64::MAX { f64::INFINITY } else { whole(bound_us) / 1e6 };
             let buckets: Vec<(f64, u64)> =
                 counts.iter().map(|(bound_us, count)| (seconds(*bound_us), *count)).collect();
             let labels = [("kind", *kind)];
