@@ -1,5 +1,7 @@
 //! `quorate start`: runs one node until it is told to stop.
 
+mod cgroup;
+
 use clap::Args;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
@@ -44,6 +46,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     if !notes.is_empty() {
         eprint!("{notes}");
     }
+    cgroup::warn_of_limits(&settings);
     raise_file_limit();
     // Before any thread is started, so that all of them inherit it: the signals come to `wait` alone.
     let signals = Signal::SIGTERM | Signal::SIGINT | Signal::SIGHUP;
