@@ -1,4 +1,4 @@
-//! Encrypts connections and authenticates nodes: TLS for clients, and mutual TLS or a shared secret between nodes.
+//! Encrypts connections and authenticates nodes: TLS for clients, and mutual TLS, a shared secret or both between nodes.
 //!
 //! Each port takes every method that is enabled, and tells them apart by the first byte. A node dials with its strongest
 //! method. While weaker ones are still allowed, a failed handshake makes it use the next for a moment, so that a cluster can be
@@ -14,14 +14,16 @@
 pub(crate) mod certificates;
 mod handshake;
 mod secret;
+mod secret_in_tls;
 pub(crate) mod tls;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 use ring::hmac;
@@ -51,6 +53,8 @@ pub(crate) struct Security {
     node: NodeId,
     protection: Protection,
     secret: Option<hmac::Key>,
+    /// Whether every node of the cluster can prove the secret inside TLS. Relaxed: it guards no other memory.
+    is_upgraded: AtomicBool,
     credentials: RwLock<Option<Credentials>>,
     /// The weakest method that has failed with a node, and until when it is skipped.
     failed: Mutex<HashMap<NodeId, (Method, Instant)>>,
@@ -68,6 +72,7 @@ impl Security {
             node: settings.node().id,
             secret: protection.secret.as_ref().map(key),
             protection,
+            is_upgraded: AtomicBool::new(false),
             credentials: RwLock::default(),
             failed: Mutex::default(),
             failure_counts: Default::default(),
@@ -78,9 +83,14 @@ impl Security {
     /// Reads the files of `[tls]` for new connections; `false` if there are none. After an error the previous ones stay in use.
     pub(crate) fn load(&self) -> Result<bool, TlsError> {
         let Some(files) = &self.protection.files else { return Ok(false) };
-        let credentials = Credentials::load(files, self.node)?;
+        let credentials = Credentials::load(files, (self.protection.peer_tls != Mode::Off).then_some(self.node))?;
+        credentials.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         *self.credentials.write() = Some(credentials);
         Ok(true)
+    }
+
+    pub(crate) fn record_version(&self, version: FeatureVersion) {
+        self.is_upgraded.store(version >= FeatureVersion::V3, Ordering::Relaxed);
     }
 
     /// Returns the layer for a connection that `listener` has accepted, if it needs one.
@@ -118,9 +128,17 @@ impl Security {
         counts
             .filter(|(known, _)| **known == listener)
             .for_each(|(_, count)| _ = count.fetch_add(1, Ordering::Relaxed));
+        self.warn(from, format!("handshake failed on the {} port: {why}", listener.name()));
+    }
+
+    /// Whether a node is refused whose release cannot prove the secret inside TLS.
+    fn refuses_old_releases(&self) -> bool {
+        self.protection.is_secret_required && self.is_upgraded.load(Ordering::Relaxed)
+    }
+
+    fn warn(&self, from: &dyn std::fmt::Display, text: String) {
         let (now, mut warned) = (clock::now(), self.warned.lock());
         warned.retain(|_, at| now.since(*at) < WARN_EVERY);
-        let text = format!("handshake failed on the {} port: {why}", listener.name());
         if warned.len() < WARNINGS_MAX && !warned.contains_key(&text) {
             tracing::warn!(remote = %from, "{text}");
             warned.insert(text, now);

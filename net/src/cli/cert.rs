@@ -1,13 +1,15 @@
 //! `quorate cert create`: a certificate authority and node certificates.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::net::IpAddr;
+use std::ops::Range;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use quorate_engine::ids::NodeId;
 use rcgen::{
@@ -15,10 +17,14 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use rustls::pki_types::{ServerName, UnixTime};
+use x509_parser::extensions::GeneralName;
 
 use super::terminal::write_output;
 use super::{Exit, Failure};
-use crate::security::certificates::{node_name, read, read_identity};
+use crate::security::certificates::{
+    TlsError, check_validity, node_name, parse, read, read_certificates, read_identity,
+};
+use crate::security::tls::explain;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const CA_DAYS: u32 = 3650;
@@ -40,10 +46,10 @@ pub(super) struct Create {
     /// Directory for ca.crt, ca.key, node-ID.crt and node-ID.key
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
-    /// How long the node certificates are valid
+    /// How long the node certificates are valid, at most until the certificate authority expires
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=i64::from(CA_DAYS)))]
     days: u32,
-    /// Replace existing node certificates and keys
+    /// Replace existing node certificates and keys. They keep their owner and mode, and their hosts unless you list some
     #[arg(long)]
     renew: bool,
 }
@@ -58,7 +64,7 @@ fn subject(text: &str) -> Result<Subject, String> {
     let (id, hosts) = text.split_once('=').map_or((text, None), |(id, hosts)| (id, Some(hosts)));
     let node = id.parse().ok().filter(|id| *id > 0).map(NodeId).ok_or("expected a node id from 1 to 65535")?;
     let hosts: Vec<String> = hosts.into_iter().flat_map(|hosts| hosts.split(',')).map(str::to_owned).collect();
-    let is_host = |host: &str| ServerName::try_from(host).is_ok() && !host.to_ascii_lowercase().ends_with(".quorate");
+    let is_host = |host: &str| ServerName::try_from(host).is_ok() && !is_node_name(host);
     match hosts.iter().find(|host| !is_host(host)) {
         Some(host) => Err(format!("{host:?} is not a host name or IP address; give it without a port")),
         None => Ok(Subject { node, hosts }),
@@ -66,11 +72,8 @@ fn subject(text: &str) -> Result<Subject, String> {
 }
 
 pub(super) fn run(Command::Create(arguments): &Command) -> Result<Exit, Failure> {
-    let files = issue(arguments).map_err(|error| Failure::new(Exit::Failed, error))?;
+    let files = issue(arguments).and_then(replace_all).map_err(|error| Failure::new(Exit::Failed, error))?;
     for file in &files {
-        file.write()
-            .with_context(|| format!("cannot write {}", file.path.display()))
-            .map_err(|error| Failure::new(Exit::Failed, error))?;
         write_output(&format!("wrote {}", file.path.display()))?;
     }
     let (dir, node) = (&arguments.dir, arguments.nodes[0].node);
@@ -86,7 +89,20 @@ pub(super) fn run(Command::Create(arguments): &Command) -> Result<Exit, Failure>
 /// Returns the files to write. Nothing is written before all of them are known.
 fn issue(Create { nodes, dir, days, renew }: &Create) -> anyhow::Result<Vec<NewFile>> {
     let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
-    let issuer = authority(dir, &mut files)?;
+    ensure!(
+        !renew || dir.join("ca.crt").exists(),
+        "{} has no ca.crt to renew with; pass the --dir of the CA, or omit --renew to create a new CA",
+        dir.display()
+    );
+    let now = Duration::from_secs(UnixTime::now().as_secs());
+    let (issuer, ca_lifetime) = authority(dir, now, &mut files)?;
+    let lifetime = ca_lifetime.min(DAY * *days);
+    if lifetime < DAY * *days {
+        let days_left = lifetime.as_secs().div_ceil(DAY.as_secs());
+        eprintln!(
+            "warning: the CA expires within {days_left} days, and these certificates with it; replace the CA before then"
+        );
+    }
     for Subject { node, hosts } in nodes {
         ensure!(seen.insert(node), "node {node} is given twice; list its hosts together, separated by commas");
         let paths = pair(dir, &format!("node-{node}"));
@@ -94,8 +110,15 @@ fn issue(Create { nodes, dir, days, renew }: &Create) -> anyhow::Result<Vec<NewF
             bail!("{} exists; pass --renew to replace it", path.display());
         }
         let name = node_name(*node).to_str().into_owned();
-        let names = [&name, "localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().chain(hosts.clone());
-        let mut params = parameters(&name, names.collect(), *days)?;
+        let hosts = if *renew && hosts.is_empty() {
+            hosts_in(&paths[0])
+                .map_err(|error| anyhow!("{error}; list the hosts to renew, like {node}=db.example.com"))?
+        } else {
+            hosts.clone()
+        };
+        let own = [&name, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        let names = own.iter().chain(hosts.iter().filter(|host| !own.contains(host)));
+        let mut params = parameters(&name, names.cloned().collect(), now..now + lifetime)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
@@ -105,38 +128,81 @@ fn issue(Create { nodes, dir, days, renew }: &Create) -> anyhow::Result<Vec<NewF
     Ok(files)
 }
 
-/// Reads the authority in `dir`, or adds a new one to `files`.
-fn authority(dir: &Path, files: &mut Vec<NewFile>) -> anyhow::Result<Issuer<'static, KeyPair>> {
+/// Returns the host names and IP addresses of a certificate, without the names that identify nodes.
+fn hosts_in(path: &Path) -> Result<Vec<String>, TlsError> {
+    let chain = read_certificates(path)?;
+    let certificate = parse(&chain[0]).map_err(|error| TlsError::new(path, explain(&error)))?;
+    let names = certificate.subject_alternative_name().map_err(|error| TlsError::new(path, error))?;
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) if !is_node_name(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let address = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            Some(address.or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+        }
+        _ => None,
+    };
+    Ok(names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect())
+}
+
+fn is_node_name(host: &str) -> bool {
+    host.to_ascii_lowercase().ends_with(".quorate")
+}
+
+/// Reads the authority in `dir`, or adds a new one to `files`. Returns it with the time it has left at `now`, a Unix time.
+fn authority(
+    dir: &Path,
+    now: Duration,
+    files: &mut Vec<NewFile>,
+) -> anyhow::Result<(Issuer<'static, KeyPair>, Duration)> {
     let paths = pair(dir, "ca");
     if paths.iter().any(|path| path.exists()) {
         let [cert, key] = &paths;
-        read_identity(cert, key)?;
+        // The file may hold other authorities behind the one with this key.
+        let expires_at = check_validity(&read_identity(cert, key)?.cert[..1]).map_err(|error| {
+            anyhow!("{}: {}, or create a new CA in an empty --dir", cert.display(), explain(&error))
+        })?;
         let pair =
             KeyPair::from_pem(&read(key)?).with_context(|| format!("{}: expected a PKCS#8 key", key.display()))?;
-        return Issuer::from_ca_cert_pem(&read(cert)?, pair).with_context(|| cert.display().to_string());
+        let issuer = Issuer::from_ca_cert_pem(&read(cert)?, pair).with_context(|| cert.display().to_string())?;
+        return Ok((issuer, Duration::from_secs(expires_at.cast_unsigned()).saturating_sub(now)));
     }
     // Two authorities in one bundle need different names.
     let name = format!("Quorate CA {:016x}", crate::control::store::draw()?);
-    let mut params = parameters(&name, Vec::new(), CA_DAYS)?;
+    let mut params = parameters(&name, Vec::new(), now..now + DAY * CA_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = KeyPair::generate()?;
     files.extend(NewFile::pair(paths, params.self_signed(&key)?.pem(), &key));
-    Ok(Issuer::new(params, key))
+    Ok((Issuer::new(params, key), DAY * CA_DAYS))
 }
 
-fn parameters(common_name: &str, names: Vec<String>, days: u32) -> Result<CertificateParams, rcgen::Error> {
+fn parameters(
+    common_name: &str,
+    names: Vec<String>,
+    unix_time: Range<Duration>,
+) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs());
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
     // The clocks of the nodes may be behind.
-    (params.not_before, params.not_after) = (now - DAY, now + DAY * days);
+    (params.not_before, params.not_after) = (epoch + unix_time.start - DAY, epoch + unix_time.end);
     Ok(params)
 }
 
 fn pair(dir: &Path, name: &str) -> [PathBuf; 2] {
     ["crt", "key"].map(|extension| dir.join(format!("{name}.{extension}")))
+}
+
+/// Writes all files before it replaces any, so that a failure leaves matching pairs and a node never reads half a file.
+fn replace_all(files: Vec<NewFile>) -> anyhow::Result<Vec<NewFile>> {
+    let for_all = |step: fn(&NewFile) -> anyhow::Result<()>| {
+        files.iter().try_for_each(|file| step(file).with_context(|| format!("cannot write {}", file.path.display())))
+    };
+    for_all(NewFile::write_temporary)
+        .and_then(|()| for_all(|file| Ok(fs::rename(file.temporary(), &file.path)?)))
+        .inspect_err(|_| files.iter().for_each(|file| _ = fs::remove_file(file.temporary())))?;
+    Ok(files)
 }
 
 struct NewFile {
@@ -153,13 +219,22 @@ impl NewFile {
         ]
     }
 
-    /// A node that reloads meanwhile never reads half a file.
-    fn write(&self) -> std::io::Result<()> {
+    fn temporary(&self) -> PathBuf {
+        let mut name = self.path.clone().into_os_string();
+        name.push(format!(".{}.tmp", std::process::id()));
+        name.into()
+    }
+
+    fn write_temporary(&self) -> anyhow::Result<()> {
         self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let temporary = self.path.with_extension(format!("{}.tmp", std::process::id()));
-        let mut file = File::options().write(true).create_new(true).mode(self.mode).open(&temporary)?;
+        let mut file = File::options().write(true).create_new(true).mode(self.mode).open(self.temporary())?;
+        if let Ok(old) = fs::metadata(&self.path) {
+            fchown(&file, Some(old.uid()), Some(old.gid()))
+                .context("cannot keep its owner; run as that user or as root")?;
+            // A key never becomes readable by all.
+            file.set_permissions(Permissions::from_mode(old.mode() & (self.mode | 0o660)))?;
+        }
         file.write_all(self.text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(temporary, &self.path)
+        Ok(file.sync_all()?)
     }
 }

@@ -1,6 +1,6 @@
 //! `quorate config check | print | schema`.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -9,8 +9,12 @@ use serde_json::json;
 use super::start_flags::StartFlags;
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
+use crate::clock;
 use crate::config::print::{Origins, json_schema, reference, to_json, to_toml};
-use crate::config::{ConfigError, ConfigErrors, Note, Origin};
+use crate::config::{ConfigError, ConfigErrors, Note, Origin, Settings};
+use crate::context::facts::Facts;
+use crate::node::StartError;
+use crate::security::Security;
 
 /// Arguments of `quorate config`.
 #[derive(Debug, Args)]
@@ -21,7 +25,7 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Validate a configuration file and the environment, as `start` would
+    /// Validate a configuration file, the environment and the TLS files, as `start` would
     Check {
         /// Configuration file
         file: PathBuf,
@@ -91,17 +95,31 @@ pub fn render_errors(errors: &ConfigErrors, paint: Paint) -> String {
 /// Writes what is allowed and should be known, one line each.
 #[must_use]
 pub fn render_notes(notes: &[Note], paint: Paint) -> String {
+    note_lines(notes, paint)
+}
+
+fn note_lines(notes: &[impl Display], paint: Paint) -> String {
     notes.iter().map(|note| format!("{} {note}\n", paint.text(Tone::Note, "note:"))).collect()
+}
+
+/// Makes the checks of a start that need no port and no data directory. Returns all notes.
+fn check_start(settings: &Settings) -> Result<Vec<String>, StartError> {
+    Facts::new(settings.clone(), clock::now())?;
+    let security = Security::new(settings);
+    security.load()?;
+    let warnings = security.credentials().into_iter().flat_map(|credentials| credentials.warnings);
+    Ok(settings.notes().iter().map(ToString::to_string).chain(warnings).collect())
 }
 
 fn check(file: PathBuf) -> Result<Exit, Failure> {
     let name = file.display().to_string();
     let settings = StartFlags { file: Some(file), flags: Vec::new() }.load().build()?;
+    let notes = check_start(&settings).map_err(|error| Failure::new(Exit::Failed, error))?;
     let paint = Paint::of(Stream::Output);
     let node = settings.node().id;
     let text = format!(
         "{}{name}: {}: node {node} of cluster {}, {} replicas, write quorum {}\n",
-        render_notes(settings.notes(), paint),
+        note_lines(&notes, paint),
         paint.text(Tone::Good, "correct"),
         settings.cluster().id,
         settings.cluster().replicas,
@@ -114,19 +132,16 @@ fn check(file: PathBuf) -> Result<Exit, Failure> {
 fn check_json(file: PathBuf) -> Result<Exit, Failure> {
     let name = file.display().to_string();
     let checked = StartFlags { file: Some(file), flags: Vec::new() }.load().build();
-    let (exit, object) = match checked {
-        Ok(settings) => {
-            let notes: Vec<String> = settings.notes().iter().map(ToString::to_string).collect();
-            (Exit::Done, json!({"file": name, "correct": true, "errors": [], "error_count": 0, "notes": notes}))
+    let (errors, count, notes) = match checked.map(|settings| check_start(&settings)) {
+        Ok(Ok(notes)) => (Vec::new(), 0, notes),
+        Ok(Err(error)) => {
+            (vec![json!({"line": null, "column": null, "origin": name, "message": error.to_string()})], 1, Vec::new())
         }
-        Err(errors) => {
-            let list: Vec<serde_json::Value> = errors.errors().iter().map(error_json).collect();
-            let count = errors.count();
-            (Exit::Failed, json!({"file": name, "correct": false, "errors": list, "error_count": count, "notes": []}))
-        }
+        Err(errors) => (errors.errors().iter().map(error_json).collect(), errors.count(), Vec::new()),
     };
+    let object = json!({"file": name, "correct": count == 0, "errors": errors, "error_count": count, "notes": notes});
     write_output(&object.to_string())?;
-    Ok(exit)
+    Ok(if count == 0 { Exit::Done } else { Exit::Failed })
 }
 
 fn error_json(error: &ConfigError) -> serde_json::Value {

@@ -19,14 +19,13 @@ pub(crate) struct Protection {
     pub(crate) client_tls: Mode,
     pub(crate) peer_tls: Mode,
     pub(crate) secret: Option<Secret>,
-    is_secret_required: bool,
+    pub(crate) is_secret_required: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct TlsFiles {
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
-    /// `None` unless nodes use TLS.
     pub(crate) ca: Option<PathBuf>,
 }
 
@@ -46,7 +45,7 @@ impl Protection {
             Some(Value::Word("optional")) => Mode::Optional,
             _ => Mode::Off,
         };
-        let ca = path(&TLS_CA).filter(|_| mode(&TLS_PEERS) != Mode::Off);
+        let ca = path(&TLS_CA);
         let secret = if let Some(Value::Secret(secret)) = value(&CLUSTER_SECRET) { Some(secret) } else { None };
         Self {
             files: path(&TLS_CERT).zip(path(&TLS_KEY)).map(|(cert, key)| TlsFiles { cert, key, ca }),

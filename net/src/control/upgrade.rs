@@ -64,6 +64,7 @@ impl Upgrade {
 impl Control {
     /// Follows the local core's state and sends a changed status or quorum policy to all connected nodes.
     pub(super) fn advance_upgrade(&mut self) {
+        self.shared.security.record_version(self.shared.feature_version());
         let Some(core) = self.core() else { return };
         let Some(state) = core.state().filter(|state| state.journal().next() != self.upgrade.index) else { return };
         let (index, status, step) = (state.journal().next(), state.upgrade_status(), core.upgrade_step());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use quorate_engine::ids::NodeId;
 use rustls::client::danger::ServerCertVerifier as _;
-use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -18,8 +18,10 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, CipherSuite, ClientConfig, Error, RootCertStore, ServerConfig};
+use x509_parser::certificate::X509Certificate;
 
-use super::tls::explain;
+use super::secret_in_tls::PROTOCOL;
+use super::tls::{CA_AS_SERVER, KEY_TYPES, explain};
 use crate::config::security::TlsFiles;
 
 /// Several times a system's bundle of authorities.
@@ -46,17 +48,37 @@ pub(crate) struct Credentials {
     pub(crate) clients: Arc<ServerConfig>,
     /// To accept and to dial nodes.
     pub(super) peers: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
-    /// When the first certificate of the chain expires, in seconds since the Unix epoch.
+    /// When the first certificate of the chain or its CA expires, in seconds since the Unix epoch.
     pub(crate) expires_at: i64,
+    /// Why some clients will refuse the certificate.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Credentials {
-    pub(crate) fn load(files: &TlsFiles, node: NodeId) -> Result<Self, TlsError> {
+    /// `node` is `None` unless nodes use TLS with each other.
+    pub(crate) fn load(files: &TlsFiles, node: Option<NodeId>) -> Result<Self, TlsError> {
         let identity = Arc::new(read_identity(&files.cert, &files.key)?);
         let invalid = |error: Error| TlsError::new(&files.cert, explain(&error));
-        let expires_at = check_validity(&identity.cert).map_err(invalid)?;
+        let (mut expires_at, mut warnings) = (check_validity(&identity.cert).map_err(invalid)?, Vec::new());
+        if parse(&identity.cert[0]).map_err(invalid)?.is_ca() {
+            warnings.push(format!("{}: {CA_AS_SERVER}", files.cert.display()));
+        }
+        if let Some(ca) = &files.ca
+            && let Some(ca_expires_at) = authority_expiry(ca, &identity.cert)
+        {
+            expires_at = expires_at.min(ca_expires_at);
+            // Not an error: nodes must be able to load the old CA beside the new one while it is replaced.
+            if ca_expires_at < UnixTime::now().as_secs().cast_signed() {
+                warnings.push(format!(
+                    "{}: the CA has expired, so clients that use OpenSSL refuse this node; replace the CA",
+                    ca.display()
+                ));
+            }
+        }
         let clients = server_config(&identity, WebPkiClientVerifier::no_client_auth());
-        let Some(ca) = &files.ca else { return Ok(Self { clients, peers: None, expires_at }) };
+        let Some((ca, node)) = files.ca.as_ref().zip(node) else {
+            return Ok(Self { clients, peers: None, expires_at, warnings });
+        };
 
         let (roots, now) = (Arc::new(read_roots(ca)?), UnixTime::now());
         let unusable = |error| TlsError::new(ca, error);
@@ -66,8 +88,10 @@ impl Credentials {
         let (own, intermediates) = (&identity.cert[0], &identity.cert[1..]);
         as_server.verify_server_cert(own, intermediates, &node_name(node), &[], now).map_err(invalid)?;
         as_client.verify_client_cert(own, intermediates, now).map_err(invalid)?;
-        let peers = (server_config(&identity, as_client), client_config(roots, Some(identity)));
-        Ok(Self { clients, peers: Some(peers), expires_at })
+        let mut peers = (server_config(&identity, as_client), client_config(roots, Some(identity)));
+        Arc::make_mut(&mut peers.0).alpn_protocols = vec![PROTOCOL.to_vec()];
+        Arc::make_mut(&mut peers.1).alpn_protocols = vec![PROTOCOL.to_vec()];
+        Ok(Self { clients, peers: Some(peers), expires_at, warnings })
     }
 }
 
@@ -111,7 +135,7 @@ fn provider() -> Arc<CryptoProvider> {
 pub(crate) fn read_roots(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in read_certificates(path)? {
-        roots.add(certificate).map_err(|error| TlsError::new(path, format_args!("invalid CA certificate: {error}")))?;
+        roots.add(certificate).map_err(|error| TlsError::new(path, format_args!("invalid CA: {}", explain(&error))))?;
     }
     Ok(roots)
 }
@@ -127,11 +151,11 @@ pub(crate) fn read_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, Tls
             format_args!("is not the key of {}; use the pair that was issued together", cert.display()),
         ),
         Error::InvalidCertificate(_) => TlsError::new(cert, explain(&error)),
-        other => TlsError::new(key, other),
+        _ => TlsError::new(key, format_args!("the key is damaged or of an unsupported type; use {KEY_TYPES}")),
     })
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(path)?.as_bytes()).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
@@ -152,12 +176,29 @@ pub(crate) fn read(path: &Path) -> Result<String, TlsError> {
     Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
 }
 
+pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
+    Ok(x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?.1)
+}
+
+/// Returns when the last CA in `bundle` expires that verifies `chain`. rustls ignores that date, but OpenSSL does not.
+fn authority_expiry(bundle: &Path, chain: &[CertificateDer<'_>]) -> Option<i64> {
+    let (own, algorithms) =
+        (ParsedCertificate::try_from(&chain[0]).ok()?, provider().signature_verification_algorithms);
+    let expiry = |authority: CertificateDer<'_>| {
+        let (expires_at, mut roots) =
+            (parse(&authority).ok()?.validity().not_after.timestamp(), RootCertStore::empty());
+        roots.add(authority).ok()?;
+        verify_server_cert_signed_by_trust_anchor(&own, &roots, &chain[1..], UnixTime::now(), algorithms.all).ok()?;
+        Some(expires_at)
+    };
+    read_certificates(bundle).ok()?.into_iter().filter_map(expiry).max()
+}
+
 /// Returns when the first certificate of a chain expires.
-fn check_validity(chain: &[CertificateDer<'_>]) -> Result<i64, Error> {
+pub(crate) fn check_validity(chain: &[CertificateDer<'_>]) -> Result<i64, Error> {
     let now = UnixTime::now().as_secs().cast_signed();
     chain.iter().try_fold(i64::MAX, |first, certificate| {
-        let (_, parsed) =
-            x509_parser::parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        let parsed = parse(certificate)?;
         match (parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp()) {
             (from, _) if now < from => Err(CertificateError::NotValidYet.into()),
             (_, until) if until < now => Err(CertificateError::Expired.into()),

@@ -7,6 +7,7 @@ use quorate_engine::ids::NodeId;
 
 use super::certificates::{is_for_node, node_name};
 use super::secret::{self, Exchange, Side};
+use super::secret_in_tls::{EXPORTER_LABEL, PROTOCOL, Proofs};
 use super::tls::{self, Session};
 use super::{Method, Security};
 use crate::config::Door;
@@ -31,10 +32,27 @@ enum Remote {
 enum Stage {
     /// Nothing was received yet.
     Silent,
-    Tls(Box<Session>),
+    Tls(Box<Session>, SecretCheck),
     Secret(Box<Exchange>),
     /// It has been removed, or its failure has been reported.
     Over,
+}
+
+/// How far `cluster.secret` is checked inside TLS.
+#[derive(Debug)]
+enum SecretCheck {
+    AwaitsTls,
+    AwaitsProof(Box<Proofs>),
+    /// The other node's release cannot prove it.
+    Unsupported,
+    /// It has passed, or the other end is a client.
+    Done,
+}
+
+impl SecretCheck {
+    fn is_pending(&self) -> bool {
+        matches!(self, Self::AwaitsTls | Self::AwaitsProof(_))
+    }
 }
 
 impl Handshake {
@@ -67,7 +85,8 @@ impl Handshake {
             (Remote::Accepted(_), Some((config, _))) => Session::server(config),
             (_, None) => Session::server(credentials.clients),
         };
-        self.stage = Stage::Tls(Box::new(session.map_err(|error| tls::explain(&error))?));
+        let check = if self.listener == Door::Peer { SecretCheck::AwaitsTls } else { SecretCheck::Done };
+        self.stage = Stage::Tls(Box::new(session.map_err(|error| tls::explain(&error))?), check);
         Ok(())
     }
 
@@ -89,8 +108,11 @@ impl Handshake {
                 self.begin(method)?;
                 self.advance(bytes, plain, wire)
             }
-            Stage::Tls(session) => {
+            Stage::Tls(session, check) => {
                 let has_ended = session.receive(bytes, plain, wire).map_err(|error| tls::explain(&error))?;
+                if !matches!(check, SecretCheck::Done) && !session.is_handshaking() {
+                    self.check_secret(plain, wire)?;
+                }
                 Ok(if has_ended { Progress::End } else { Progress::Continue })
             }
             Stage::Secret(exchange) => {
@@ -101,6 +123,52 @@ impl Handshake {
             }
             Stage::Over => Ok(Progress::Fail),
         }
+    }
+
+    /// Advances the check of the secret after the TLS handshake. `plain` stays empty until it is over.
+    fn check_secret(&mut self, plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Result<(), String> {
+        let Self { security, remote, stage: Stage::Tls(session, check), .. } = self else { return Ok(()) };
+        let side = if let Remote::Dialled(..) = remote { Side::Dialer } else { Side::Listener };
+        let is_required = security.protection.is_secret_required;
+        match check {
+            SecretCheck::AwaitsTls if session.protocol() == Some(PROTOCOL) => {
+                let material = session.keying_material(EXPORTER_LABEL).map_err(|error| tls::explain(&error))?;
+                let proofs = Proofs::new(security.secret.clone(), side, material);
+                if side == Side::Dialer {
+                    session.send(&proofs.own(), wire);
+                }
+                *check = SecretCheck::AwaitsProof(Box::new(proofs));
+            }
+            SecretCheck::AwaitsTls => {
+                if is_required && !security.refuses_old_releases() {
+                    let text =
+                        "cluster.secret is not checked for a node that runs an older release; finish the upgrade";
+                    security.warn(remote, text.to_owned());
+                }
+                *check = SecretCheck::Unsupported;
+            }
+            _ => {}
+        }
+        if let SecretCheck::AwaitsProof(proofs) = check
+            && proofs.receive(plain)
+        {
+            if is_required && !proofs.is_proved() {
+                return Err("wrong or missing cluster.secret; set the same one on all nodes".to_owned());
+            }
+            if side == Side::Listener {
+                session.send(&proofs.own(), wire);
+            }
+            *check = SecretCheck::Done;
+        }
+        // Checked on every receive: a node that has just started learns the feature version later.
+        if matches!(check, SecretCheck::Unsupported) && security.refuses_old_releases() {
+            let text = "an older release cannot prove cluster.secret over TLS; run the current release on all nodes";
+            let mut frame = Vec::new();
+            Reject { code: RejectCode::WrongVersion, theirs: 0, ours: 0, text }.encode(&mut frame);
+            session.send(&frame, wire);
+            return Err(text.to_owned());
+        }
+        Ok(())
     }
 
     /// Tells the other end, in the protocol of the port, that it has used the wrong method.
@@ -145,7 +213,8 @@ impl Layer for Handshake {
 
     fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> bool {
         match &mut self.stage {
-            Stage::Tls(session) => return session.send(plain, wire),
+            Stage::Tls(session, check) if check.is_pending() => session.drain(wire),
+            Stage::Tls(session, _) => return session.send(plain, wire),
             Stage::Secret(exchange) => exchange.drain_output(wire),
             Stage::Silent | Stage::Over => {}
         }
@@ -153,7 +222,7 @@ impl Layer for Handshake {
     }
 
     fn close(&mut self, wire: &mut Vec<u8>) {
-        if let Stage::Tls(session) = &mut self.stage {
+        if let Stage::Tls(session, _) = &mut self.stage {
             session.close(wire);
         }
     }
@@ -162,13 +231,13 @@ impl Layer for Handshake {
         match &self.stage {
             // A plaintext client may be idle from the start.
             Stage::Silent => !self.security.allows(self.listener, Method::Plaintext),
-            Stage::Tls(session) => session.is_handshaking(),
+            Stage::Tls(session, check) => session.is_handshaking() || check.is_pending(),
             Stage::Secret(_) | Stage::Over => true,
         }
     }
 
     fn permits(&self, node: NodeId) -> bool {
-        let Stage::Tls(session) = &self.stage else { return false };
+        let Stage::Tls(session, _) = &self.stage else { return false };
         session.peer_certificate().is_some_and(|certificate| is_for_node(certificate, node))
     }
 }
@@ -177,8 +246,10 @@ impl Layer for Handshake {
 impl Drop for Handshake {
     fn drop(&mut self) {
         match &self.stage {
-            Stage::Tls(session) if session.is_handshaking() => self.fail("the TLS handshake was closed or timed out"),
-            Stage::Secret(_) => {
+            Stage::Tls(session, _) if session.is_handshaking() => {
+                self.fail("the TLS handshake was closed or timed out")
+            }
+            Stage::Secret(_) | Stage::Tls(_, SecretCheck::AwaitsProof(_)) => {
                 self.fail("the handshake was closed or timed out; check that cluster.secret is the same on all nodes");
             }
             _ => {}

@@ -18,7 +18,7 @@ use ring::rand::{SystemRandom, generate};
 pub(super) const MAGIC: [u8; 4] = [0xA8, b'Q', b'R', b'S'];
 /// Longer than a frame header, so that a node without a secret rejects it at once.
 const CHALLENGE_BYTES: usize = MAGIC.len() + 32;
-const PROOF_BYTES: usize = 32;
+pub(super) const PROOF_BYTES: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {

@@ -12,6 +12,10 @@ pub(crate) const FIRST_BYTE: u8 = 0x16;
 /// Plaintext that is encrypted at a time, so that it is copied out while cached.
 const CHUNK_BYTES: usize = 32 << 10;
 
+pub(super) const KEY_TYPES: &str = "an RSA (2048 to 4096 bits), ECDSA P-256 or P-384, or Ed25519 key";
+pub(super) const CA_AS_SERVER: &str = "the certificate is marked as a CA, so nodes, the command line and the native client refuse it; \
+                                       issue it with basicConstraints=CA:FALSE";
+
 #[derive(Debug)]
 pub(crate) struct Session(Connection);
 
@@ -36,6 +40,16 @@ impl Session {
 
     pub(super) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.0.peer_certificates()?.first()
+    }
+
+    /// Returns the protocol that ALPN has negotiated.
+    pub(super) fn protocol(&self) -> Option<&[u8]> {
+        self.0.alpn_protocol()
+    }
+
+    /// Returns bytes that only the two ends of this session know.
+    pub(super) fn keying_material(&self, label: &[u8]) -> Result<[u8; 32], Error> {
+        self.0.export_keying_material([0; 32], label, None)
     }
 
     /// Decrypts `bytes` into `plain`. Replies of the handshake, and the alert for an error, go to `wire`. Returns whether the other
@@ -79,7 +93,7 @@ impl Session {
         self.drain(wire);
     }
 
-    fn drain(&mut self, wire: &mut Vec<u8>) {
+    pub(super) fn drain(&mut self, wire: &mut Vec<u8>) {
         while self.0.wants_write() {
             self.0.write_tls(wire).expect("a vector takes everything");
         }
@@ -114,6 +128,28 @@ pub(crate) fn explain(error: &Error) -> String {
         Error::InvalidCertificate(names @ Certificate::NotValidForNameContext { .. }) => {
             return format!("{names}; issue one with that name");
         }
+        Error::InvalidCertificate(
+            Certificate::UnsupportedSignatureAlgorithmContext { .. }
+            | Certificate::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => {
+            return format!(
+                "the certificate's signature algorithm is not supported; sign it with SHA-256 or SHA-384 and {KEY_TYPES}"
+            );
+        }
+        Error::InvalidCertificate(purpose @ Certificate::InvalidPurposeContext { .. }) => {
+            return format!("{purpose}; issue one with extendedKeyUsage=serverAuth,clientAuth");
+        }
+        // rustls has no variants for these errors of its verifier.
+        Error::InvalidCertificate(Certificate::Other(other)) => match other.to_string().as_str() {
+            "UnsupportedCertVersion" => {
+                ("the certificate is not X.509 version 3", "issue it with a subjectAltName extension")
+            }
+            "CaUsedAsEndEntity" => return CA_AS_SERVER.to_owned(),
+            "EndEntityUsedAsCa" => ("the certificate's issuer is not a CA", "give the issuer basicConstraints=CA:TRUE"),
+            name => {
+                return format!("the certificate is invalid ({name}); issue another, as with `quorate cert create`");
+            }
+        },
         Error::NoCertificatesPresented => ("no certificate was presented", "set [tls] on that node"),
         Error::AlertReceived(Alert::CertificateExpired) => {
             ("the other end says our certificate has expired", "renew it")

@@ -11,7 +11,7 @@ use super::outbox::ConnId;
 
 /// Transforms the bytes of one connection. `wire` takes what is to be sent to the socket.
 pub(crate) trait Layer: Debug + Send + Sync {
-    /// Takes bytes from the socket, and appends those for the handler to `plain`.
+    /// Takes bytes from the socket, and puts those for the handler into `plain`, which is empty.
     fn receive(&mut self, bytes: &[u8], plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Progress;
 
     /// Takes the handler's output. Returns `false`, and takes nothing, during the handshake.

@@ -1,6 +1,8 @@
 //! TLS and the cluster secret: who gets in, who is refused and why, and how a running cluster is switched over.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod certificates;
+
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -314,4 +316,61 @@ fn the_secret_is_turned_on_node_by_node_and_then_required() {
     switch_over(&mut cluster, |_, is_required| settings(SECRET, is_required), refused);
     let printed = run(quorate().args(["config", "print"]).envs(settings(SECRET, true))).unwrap();
     assert!(!printed.contains(SECRET) && (1..=3).all(|id| !cluster.node(id).log().contains(SECRET)));
+}
+
+fn tls_with_secret(authority: &Authority, id: u16, secret: Option<&str>, is_required: bool) -> Variables {
+    let mut variables = authority.variables(id);
+    variables.push(("QUORATE_TLS__CLIENTS", "optional".to_owned()));
+    variables.push(("QUORATE_CLUSTER__SECRET_REQUIRED", is_required.to_string()));
+    variables.extend(secret.map(|secret| ("QUORATE_CLUSTER__SECRET", secret.to_owned())));
+    variables
+}
+
+#[test]
+fn the_secret_is_also_checked_inside_tls() {
+    let mut cluster = Cluster::launch(&Shape::three().suspicion("1 s").io(&["mio", "auto", "auto"]), &[false; 3]);
+    let authority = Authority::create(cluster.folder().join("certs"));
+    let other = Some("another secret of some length");
+    for (id, secret) in [(1, None), (2, None), (3, other)] {
+        cluster.node_mut(id).environment = tls_with_secret(&authority, id, secret, false);
+        cluster.node_mut(id).start();
+    }
+    (1..=3).for_each(|id| super::admin::wait_until_ready(&cluster, id));
+    let refused = vec![(tls_with_secret(&authority, 3, other, true), "wrong or missing cluster.secret")];
+    let settings = |id, is_required| tls_with_secret(&authority, id, Some(SECRET), is_required);
+    switch_over(&mut cluster, settings, refused);
+    for (secret, is_required) in [(other, false), (None, true)] {
+        let logged = cluster.node(3).log().len();
+        restart(&mut cluster, 3, tls_with_secret(&authority, 3, secret, is_required));
+        until("node 3 is refused", || {
+            cluster.node(3).log()[logged..].contains("check that cluster.secret").then_some(())
+        });
+        assert!(!cluster.node(3).log()[logged..].contains("registered with the consistent core"));
+    }
+    // A peer that negotiates no proof, like an older release.
+    authority.exchange(&cluster.control(1), Some(3), "hello");
+    wait_for_log(&cluster, 1, "an older release cannot prove cluster.secret");
+}
+
+mod upgrade {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs the released binary"]
+    fn a_cluster_with_tls_and_a_secret_upgrades_node_by_node() {
+        let mut cluster = Cluster::launch(&Shape::three().suspicion("1 s"), &[false; 3]);
+        let authority = Authority::create(cluster.folder().join("certs"));
+        let settings = |id, _| tls_with_secret(&authority, id, Some(SECRET), true);
+        for id in 1..=3 {
+            let node = cluster.node_mut(id);
+            (node.binary, node.environment) =
+                (Some(std::env::var_os("QUORATE_RELEASED").unwrap().into()), settings(id, true));
+            node.start();
+            node.binary = None;
+        }
+        (1..=3).for_each(|id| crate::admin::wait_until_ready(&cluster, id));
+        let refused = (tls_with_secret(&authority, 3, None, true), "wrong or missing cluster.secret");
+        switch_over(&mut cluster, settings, vec![refused]);
+        wait_for_log(&cluster, 2, "cluster.secret is not checked for a node that runs an older release");
+    }
 }
