@@ -6,6 +6,8 @@
 //! # Threads
 //! The control thread publishes immutable snapshots. A CPU checks for a newer one before it handles what it has received.
 
+pub(crate) mod in_use;
+pub(crate) mod log;
 pub(crate) mod needs;
 
 use std::collections::{BTreeMap, HashSet};
@@ -36,6 +38,8 @@ pub(crate) struct User {
 pub(crate) struct Denial {
     /// As in `ACL LOG`.
     pub(crate) reason: &'static str,
+    /// The command, key or channel, cut to [`QUOTED_BYTES_MAX`].
+    pub(crate) object: Vec<u8>,
     /// The error without its code.
     pub(crate) text: String,
 }
@@ -58,29 +62,18 @@ impl User {
         &self.rules
     }
 
-    pub(crate) fn has_all_keys(&self) -> bool {
-        self.allows(Need::Prefix(b"", Right::Both))
-    }
-
     pub(crate) fn allows(&self, need: Need<'_>) -> bool {
         match need {
             Need::Command(name) => self.commands.contains(name),
-            Need::Key(key, right) => self.has_key_rule(right, |pattern| glob::matches(pattern.as_bytes(), key)),
-            Need::Prefix(prefix, right) => self.has_key_rule(right, |pattern| covers(pattern, prefix)),
-            Need::Matching(glob) => {
-                let literal = glob.split(|byte| !glob::is_literal(&[*byte])).next().unwrap_or_default();
-                (literal == glob && self.allows(Need::Key(glob, Right::Read)))
-                    || self.has_key_rule(Right::Read, |pattern| pattern.as_bytes() == glob || covers(pattern, literal))
+            Need::Key(_, right) | Need::Prefix(_, right) => {
+                self.has_key_rule(right, |pattern| satisfies(pattern, need))
             }
+            Need::Matching(_) => self.has_key_rule(Right::Read, |pattern| satisfies(pattern, need)),
             Need::Channel(channel) => glob::matches_any(&self.rules.channels, channel),
             Need::ChannelPattern(glob) => {
                 self.rules.channels.iter().any(|known| known == "*" || known.as_bytes() == glob)
             }
         }
-    }
-
-    pub(crate) fn check(&self, need: Need<'_>) -> Result<(), Denial> {
-        if self.allows(need) { Ok(()) } else { Err(self.denial(need)) }
     }
 
     /// Whether it may do everything that `other` may, as far as the rules show without comparing globs.
@@ -102,7 +95,7 @@ impl User {
 
     #[cold]
     fn denial(&self, need: Need<'_>) -> Denial {
-        let quoted = |bytes: &[u8]| bytes[..bytes.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string();
+        let quoted = |bytes: &[u8]| cut(bytes).escape_ascii().to_string();
         let (reason, what) = match need {
             Need::Command(name) => ("command", format!("run the '{name}' command")),
             Need::Key(key, _) => ("key", format!("access the '{}' key", quoted(key))),
@@ -115,7 +108,33 @@ impl User {
                 ("channel", format!("access the '{}' channel", quoted(name)))
             }
         };
-        Denial { reason, text: format!("User {} has no permissions to {what}", self.name) }
+        let object = match need {
+            Need::Command(name) => name.into(),
+            Need::Prefix(prefix, _) => [cut(prefix), b"*"].concat(),
+            Need::Key(name, _) | Need::Matching(name) | Need::Channel(name) | Need::ChannelPattern(name) => {
+                cut(name).to_vec()
+            }
+        };
+        Denial { reason, object, text: format!("User {} has no permissions to {what}", self.name) }
+    }
+}
+
+fn cut(name: &[u8]) -> &[u8] {
+    &name[..name.len().min(QUOTED_BYTES_MAX)]
+}
+
+/// Whether a key pattern matches all keys of `need`.
+fn satisfies(pattern: &str, need: Need<'_>) -> bool {
+    match need {
+        Need::Key(key, _) => glob::matches(pattern.as_bytes(), key),
+        Need::Prefix(prefix, _) => covers(pattern, prefix),
+        Need::Matching(glob) => {
+            let literal = glob.split(|byte| !glob::is_literal(&[*byte])).next().unwrap_or_default();
+            (literal == glob && glob::matches(pattern.as_bytes(), glob))
+                || pattern.as_bytes() == glob
+                || covers(pattern, literal)
+        }
+        Need::Command(_) | Need::Channel(_) | Need::ChannelPattern(_) => false,
     }
 }
 
@@ -180,13 +199,19 @@ impl Directory {
         };
         let users = Arc::new(Users { index, by_name: rules.iter().map(user).collect() });
         *self.users.lock() = users;
-        // Release: pairs with `newer_than`.
+        // Release: pairs with `index`.
         self.index.store(index, Ordering::Release);
+    }
+
+    /// Returns the index of the newest users. Acquire: pairs with `record`.
+    #[inline]
+    pub(crate) fn index(&self) -> u64 {
+        self.index.load(Ordering::Acquire)
     }
 
     #[inline]
     pub(crate) fn newer_than(&self, known: &Users) -> Option<Arc<Users>> {
-        (self.index.load(Ordering::Acquire) > known.index).then(|| Arc::clone(&self.users.lock()))
+        (self.index() > known.index).then(|| Arc::clone(&self.users.lock()))
     }
 }
 
@@ -195,7 +220,7 @@ mod tests {
     use super::*;
     use crate::cpu::commands::CATALOG;
 
-    fn user(rules: &str) -> User {
+    pub(super) fn user(rules: &str) -> User {
         User::new("u", Rules::default().with(rules).unwrap(), &CATALOG)
     }
 

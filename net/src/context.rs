@@ -19,7 +19,6 @@ pub(crate) mod slow_log;
 mod tally;
 mod upgrade;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -32,7 +31,8 @@ use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::sync::lines::leased::LeasedReader;
 
 use crate::access::Directory;
-use crate::resp::session::{AclLogEntry, ClientRecord, Password, Pause};
+use crate::access::log::AclLog;
+use crate::resp::session::{ClientRecord, Password, Pause};
 use crate::security::Security;
 use crate::sink::Outlet;
 use crate::transport::Choice;
@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     /// Grows with each change of `kills`.
     pub kill_count: AtomicU64,
     /// Logins and commands that were refused, newest first.
-    pub denials: Mutex<VecDeque<AclLogEntry>>,
+    pub denials: Mutex<AclLog>,
     /// Clients that keep copies of what they read.
     pub trackers: AtomicUsize,
     /// By first group of a partition: whether the CPU on which it lives hears of all its changes.
@@ -122,7 +122,7 @@ impl Shared {
             security: Arc::new(Security::new(&facts.settings)),
             kills: Mutex::new(Vec::new()),
             kill_count: AtomicU64::new(0),
-            denials: Mutex::new(VecDeque::new()),
+            denials: Mutex::default(),
             trackers: AtomicUsize::new(0),
             heard: facts.groups().map(|_| AtomicBool::new(false)).collect(),
             heard_successors: DashSet::new(),

@@ -213,6 +213,7 @@ impl Control {
         [self.beat_due()]
             .into_iter()
             .chain(wish_at)
+            .chain(self.sent_users.deadline())
             .chain(dial_at)
             .chain(register_at)
             .chain(core_at)

@@ -65,10 +65,7 @@ impl Control {
                     self.say_to_node(latest.node, &FromCore::Current { run: latest });
                     self.hear_current(latest);
                 }
-                CoreOutput::Operated { to, number, outcome } => {
-                    self.say_to_node(to.node, &FromCore::Operated { to, number, outcome: outcome.clone() });
-                    self.hear_outcome(to, number, outcome);
-                }
+                CoreOutput::Operated { to, number, outcome } => self.send_outcome((to, number, outcome)),
                 CoreOutput::Unwelcome { node, why } => {
                     self.say_to_node(node, &FromCore::Unwelcome(why));
                     if node == self.facts.node {

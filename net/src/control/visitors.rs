@@ -162,6 +162,7 @@ impl Control {
                 self.input(CoreInput::Operate { from: run, number, operation });
             }
             ToCore::Load { from: run, report } if run.node == from => self.record_load(run, report),
+            ToCore::UsersApplied { index } => self.sent_users.record_applied(from, index),
             ToCore::Store(store) => self.hear_visitor(index, from, store.standing),
             ToCore::Era(era) => self.hear_era(from, era),
             ToCore::Consensus { era, message } => self.input(CoreInput::Message { from, era, message }),

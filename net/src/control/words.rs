@@ -71,6 +71,11 @@ pub(super) enum ToCore {
         /// By CPU.
         report: LoadReport,
     },
+    /// It enforces the users of a roster. Needs feature version 3.
+    UsersApplied {
+        /// The index that they came with.
+        index: u64,
+    },
     /// From one node of the core to another, first of all: which store it has.
     Store(StoreInfo),
     /// From one node of the core to another: in which era it is.

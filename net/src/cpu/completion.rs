@@ -101,6 +101,7 @@ impl Front {
                 self.orphans.note(conn, number, ending);
             }
             Origin::Native { conn, number, stamp } => {
+                self.conns.record_native_reply(conn);
                 self.time_native(conn, stamp);
                 self.orphans.forget(conn, number);
                 self.send_frame(conn, |out| ending.encode(number, out));

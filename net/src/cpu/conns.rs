@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_engine::time::Instant;
 
 use crate::access::User;
+use crate::access::in_use::RightsInUse;
 use crate::transport::ConnId;
 
 use super::native::Native;
@@ -33,9 +34,39 @@ impl Conn {
 #[derive(Debug, Default)]
 pub(super) struct Conns {
     rows: Vec<Option<(ConnId, Conn)>>,
+    /// Indexed like `rows`. Only named users make it grow.
+    admitted: Vec<Admitted>,
+}
+
+/// The requests in flight of a named user's connection.
+#[derive(Debug, Default)]
+pub(super) struct Admitted {
+    pub(super) rights: RightsInUse,
+    /// Unanswered native requests. A RESP connection has its queue of replies instead.
+    pub(super) native_count: usize,
 }
 
 impl Conns {
+    /// Returns what was admitted on a connection; no rights are in use if it is idle.
+    pub(super) fn admitted(&mut self, id: ConnId) -> &mut Admitted {
+        let is_busy = self.resp_mut(id).is_some_and(|resp| !resp.replies.is_empty() || resp.transaction.is_open());
+        if self.admitted.len() <= id.index() {
+            self.admitted.resize_with(id.index() + 1, Admitted::default);
+        }
+        let admitted = &mut self.admitted[id.index()];
+        if !is_busy && admitted.native_count == 0 {
+            admitted.rights.clear();
+        }
+        admitted
+    }
+
+    #[inline]
+    pub(super) fn record_native_reply(&mut self, id: ConnId) {
+        if let Some(admitted) = self.admitted.get_mut(id.index()) {
+            admitted.native_count = admitted.native_count.saturating_sub(1);
+        }
+    }
+
     pub(super) fn insert(&mut self, id: ConnId, conn: Conn) {
         if self.rows.len() <= id.index() {
             self.rows.resize_with(id.index() + 1, || None);
@@ -73,6 +104,9 @@ impl Conns {
 
     pub(super) fn remove(&mut self, id: ConnId) -> Option<Conn> {
         self.get(id)?;
+        if let Some(admitted) = self.admitted.get_mut(id.index()) {
+            *admitted = Admitted::default();
+        }
         self.rows[id.index()].take().map(|(_, conn)| conn)
     }
 

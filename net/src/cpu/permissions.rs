@@ -1,9 +1,9 @@
 //! Enforces the permissions of named users on the connections of one CPU. Connections of `default` pay one branch per request.
 //!
-//! A request is checked when it is received; one that is in flight finishes. A connection is closed when its user is deleted or
-//! disabled, and when it loses a right while it holds something that was granted earlier: a subscription, tracking, or an open
-//! transaction.
+//! A request is checked when it is dispatched. A connection is closed when its user is deleted or disabled, when it loses a right
+//! that a request in flight has used, and when it loses any right while it has a subscription, tracking, or an open transaction.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use quorate_engine::machine::command::Command;
@@ -11,17 +11,16 @@ use quorate_engine::router::leaders;
 
 use super::Cpu;
 use super::commands::{CATALOG, plan};
-use super::conns::Conn;
 use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::resp::{Resp, Step};
-use super::view::View;
-use crate::access::needs::{self, Need};
+use crate::access::in_use::RightsInUse;
+use crate::access::needs::{self, Need, Right};
 use crate::access::{Denial, User};
 use crate::clock;
 use crate::context::greeting::{self, Objection};
 use crate::resp::plan::Plan;
-use crate::resp::session::{AclLogEntry, DEFAULT_USER, ServerView as _};
+use crate::resp::session::{AclLogEntry, AclLogRecord, DEFAULT_USER};
 use crate::resp::{Args, CommandId, CommandSpec};
 use crate::transport::{Close, ConnId};
 use crate::wire::{Body, Frame, Hello, RefusalCode, RejectCode, Request, Role, split_login};
@@ -32,8 +31,16 @@ impl Cpu {
     pub(super) fn deny_request(&mut self, conn: ConnId, user: &User, args: Args<'_>) -> Option<Step> {
         // The session refuses what is unknown.
         let spec = CATALOG.resolve(args).ok()?;
-        let Denial { reason, text } = self.check_request(user, spec, args).err()?;
+        let mut rights = core::mem::take(&mut self.front.conns.admitted(conn).rights);
+        let checked = self.check_request((user, &mut rights), spec, args);
+        // A user who revokes its own rights gets the reply. `ACL` starts only once all earlier requests are answered.
+        if spec.id == CommandId::AclSetuser {
+            rights.clear();
+        }
+        self.front.conns.admitted(conn).rights = rights;
+        let Denial { reason, object, text } = checked.err()?;
         let resp = self.front.conns.resp_mut(conn)?;
+        let context = if resp.transaction.is_open() { "multi" } else { "toplevel" };
         resp.transaction.record_denial(spec, resp.is_pipelined);
         // A write must not run without the id that its client has sent for it.
         resp.brings.set_request((spec.id == CommandId::RequestId).then(Vec::new));
@@ -42,23 +49,26 @@ impl Cpu {
         if session.skip_request() {
             self.front.reply_now(conn, |out| out.error_args(format_args!("NOPERM {text}")));
         }
-        self.front.log_denial((reason, spec.name), user.name().as_bytes(), client);
+        let record = log_record((reason, spec.name), user.name().as_bytes(), client);
+        self.front.shared.denials.lock().record(AclLogRecord { object, context, ..record });
         Some(Step::Handled)
     }
 
     pub(super) fn check_request(
         &mut self,
-        user: &User,
+        (user, rights): (&User, &mut RightsInUse),
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Result<(), Denial> {
-        if needs::of_request(spec, args, &CATALOG, &|need| user.check(need))? || user.has_all_keys() {
+        let rights = RefCell::new(rights);
+        let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
+        if needs::of_request(spec, args, &CATALOG, &check)? || rights.borrow_mut().try_use(user, ALL_KEYS) {
             return Ok(());
         }
         let context = self.plan_context();
         // A request that cannot be planned now fails the same way when it is dispatched.
         if plan(spec, args, &context, &mut self.parts).is_ok_and(|plan| plan != Plan::Elsewhere) {
-            let check_key = |need: Need<'_>| if let Need::Command(_) = need { Ok(()) } else { user.check(need) };
+            let check_key = |need: Need<'_>| if let Need::Command(_) = need { Ok(()) } else { check(need) };
             for part in self.parts.iter() {
                 needs::of_command(&Command::decode(part.command).expect("planners encode commands"), &check_key)?;
             }
@@ -71,20 +81,27 @@ impl Front {
     /// Refuses a request of a native client that its user may not make. Returns whether it did.
     #[inline(never)]
     pub(super) fn deny_frame(&mut self, conn: ConnId, user: &User, frame: &Frame<'_>) -> bool {
-        let check = |need: Need<'_>| user.check(need);
+        let admitted = self.conns.admitted(conn);
+        let rights = RefCell::new(&mut admitted.rights);
+        let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
         let (number, checked) = match &frame.body {
-            // Every client may ask where the leaders are.
             Body::Request(Request { head, command, .. }) if leaders::known_version(command).is_none() => {
                 (head.number, needs::of_command(command, &check).map_err(|denial| (needs::label(command), denial)))
             }
+            // Every client may ask where the leaders are.
+            Body::Request(request) => (request.head.number, Ok(())),
             Body::Status(status) => (status.number, check(Need::Command(STATUS)).map_err(|denial| (STATUS, denial))),
             _ => return false,
         };
-        let Err((name, Denial { reason, text })) = checked else { return false };
+        let Err((name, Denial { reason, object, text })) = checked else {
+            admitted.native_count += usize::from(matches!(frame.body, Body::Request(_)));
+            return false;
+        };
         // The protocol has no code for this. Clients do not retry the one that is used.
         let ending = Ending::Failed(Failed::never(RefusalCode::NotBuilt, [0; 2], format!("NOPERM {text}")));
         self.send_frame(conn, |out| ending.encode(number, out));
-        self.log_denial((reason, name), user.name().as_bytes(), NATIVE_CLIENT.to_owned());
+        let record = log_record((reason, name), user.name().as_bytes(), NATIVE_CLIENT.to_owned());
+        self.shared.denials.lock().record(AclLogRecord { object, ..record });
         true
     }
 
@@ -102,15 +119,10 @@ impl Front {
                 Err((RejectCode::NotRegistered, [0; 2], "this node has not loaded the users yet; retry".to_owned()))
             }
             None => {
-                self.log_denial(("auth", "HELLO"), name, NATIVE_CLIENT.to_owned());
+                self.shared.denials.lock().record(log_record(("auth", "HELLO"), name, NATIVE_CLIENT.to_owned()));
                 Err((RejectCode::WrongPassword, [0; 2], "wrong user or password, or the user is disabled".to_owned()))
             }
         }
-    }
-
-    fn log_denial(&self, (reason, object): (&'static str, &'static str), user: &[u8], client: String) {
-        let (username, at_us) = (String::from_utf8_lossy(user).into_owned(), clock::wall_clock_ns() / 1000);
-        View::new(self).record_denial(AclLogEntry { reason, object, username, at_us, client });
     }
 
     /// Applies changes of users to the open connections.
@@ -150,8 +162,13 @@ impl Front {
     fn rebind(&mut self, conn: ConnId, user: Option<Arc<User>>) {
         let Some(state) = self.conns.get_mut(conn) else { return };
         let before = core::mem::replace(state.user_mut(), user.clone());
+        let rights = core::mem::take(&mut self.conns.admitted(conn).rights);
+        if let Some((before, after)) = before.as_ref().zip(user.as_ref()) {
+            let Some(rights) = rights.after_change(before, after) else { return self.outbox.close(conn, Close::Now) };
+            self.conns.admitted(conn).rights = rights;
+        }
         let has_lost_rights = user.is_some_and(|user| before.is_none_or(|before| !user.includes(&before)));
-        let Conn::Resp(resp) = state else { return };
+        let Some(resp) = self.conns.resp_mut(conn) else { return };
         let holds_grant = !resp.subscriptions.is_empty()
             || resp.is_tracking
             || resp.transaction.is_open()
@@ -163,6 +180,12 @@ impl Front {
     }
 }
 
+fn log_record((reason, command): (&'static str, &'static str), user: &[u8], client: String) -> AclLogRecord {
+    let (username, at_us) = (String::from_utf8_lossy(user).into_owned(), clock::wall_clock_ns() / 1000);
+    AclLogRecord::new(AclLogEntry { reason, object: command, username, at_us, client })
+}
+
+const ALL_KEYS: Need<'static> = Need::Prefix(b"", Right::Both);
 /// What `ACL LOG` shows in place of a row of `CLIENT LIST`.
 const NATIVE_CLIENT: &str = "protocol=native";
 const STATUS: &str = "node|status";

@@ -4,12 +4,11 @@ use std::sync::atomic::Ordering;
 
 use crate::clock;
 use crate::context::{Counters, slow_log};
-use crate::resp::session::{AclLogEntry, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings};
+use crate::resp::session::{
+    AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
+};
 
 use super::front::Front;
-
-/// Refusals that are kept, as in Redis.
-const DENIALS_MAX: usize = 128;
 
 /// What `CONFIG GET` shows in place of the password.
 const HIDDEN: &str = "(hidden)";
@@ -171,13 +170,15 @@ impl ServerView for View<'_> {
     }
 
     fn record_denial(&mut self, entry: AclLogEntry) {
-        let mut denials = self.front.shared.denials.lock();
-        denials.push_front(entry);
-        denials.truncate(DENIALS_MAX);
+        self.front.shared.denials.lock().record(AclLogRecord::new(entry));
     }
 
     fn denials(&self, count: usize) -> Vec<AclLogEntry> {
-        self.front.shared.denials.lock().iter().take(count).cloned().collect()
+        self.acl_log(count).into_iter().map(|record| record.latest).collect()
+    }
+
+    fn acl_log(&self, count: usize) -> Vec<AclLogRecord> {
+        self.front.shared.denials.lock().newest(count)
     }
 
     fn forget_denials(&mut self) {

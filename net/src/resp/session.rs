@@ -34,7 +34,8 @@ pub(crate) use hello::{DEFAULT_USER, REDIS_VERSION};
 pub use password::Password;
 pub use tracking::{Choice, Tracked, Tracking};
 pub use view::{
-    AclLogEntry, ClientKind, ClientRecord, ConfigError, Pause, RoleReport, ServerView, Settings, Subscriptions,
+    AclLogEntry, AclLogRecord, ClientKind, ClientRecord, ConfigError, Pause, RoleReport, ServerView, Settings,
+    Subscriptions,
 };
 
 use super::catalog::{BASE, Catalog};

@@ -34,6 +34,7 @@ mod waitlist;
 pub use argument::{Argument, ArgumentKind};
 pub use bits::{Categories, Flags, KeyFlags};
 pub use ids::CommandId;
+pub(crate) use refused::is_missing;
 pub use refused::{NOT_BUILT_FAMILIES, REFUSED, RefusedFamily};
 pub use spec::{CommandSpec, Deprecated, Group, KeySpec, split_trailing_ack};
 

@@ -1,6 +1,8 @@
 //! Users: every command is checked, on both protocols and on all nodes, wherever it names a key.
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod revocation;
+
 use nix::sys::signal::Signal;
 use quorate::client::ClientOptions;
 use quorate::client::Security;
@@ -254,6 +256,37 @@ fn users_reach_all_nodes_and_survive_a_restart() {
         });
         assert!(!cluster.node(node).log().contains(PASSWORD));
     }
+}
+
+#[test]
+fn rules_may_name_commands_that_only_valkey_has() {
+    let cluster = Cluster::start(&Shape::one());
+    create(&cluster, "app", "+@all -DEBUG -config|rewrite -script|flush +memory|usage -commandlog|reset -client|capa");
+    assert!(matches!(ask(&mut log_in(&cluster, 1, "app"), "CONFIG GET maxmemory"), Reply::Array(_)));
+    for rule in ["-debgu", "-config|sett", "-get|key", "-watch|key", "-script|"] {
+        assert!(cluster.connect(1).ask(&["ACL", "SETUSER", "app", rule]).error().contains("Unknown command"), "{rule}");
+    }
+}
+
+#[test]
+fn the_log_names_what_was_denied_and_counts_repetitions() {
+    let cluster = Cluster::start(&Shape::one());
+    create(&cluster, "app", "~own +@all -del");
+    let resp = &mut log_in(&cluster, 1, "app");
+    for line in ["GET other", "PUBLISH news m", "MGET own other", "MULTI", "DEL own", "DISCARD"] {
+        ask(resp, line);
+    }
+    let summary = |entry: &Reply| {
+        let [reason, context, object] = ["reason", "context", "object"].map(|name| text(field(entry, name).unwrap()));
+        let [Some(Reply::Int(count)), Some(Reply::Int(id))] = ["count", "entry-id"].map(|name| field(entry, name))
+        else {
+            panic!("{entry:?}")
+        };
+        format!("{reason} {context} {object} x{count} #{id}")
+    };
+    let log = ask(resp, "ACL LOG");
+    let expected = ["command multi del x1 #2", "key toplevel other x2 #0", "channel toplevel news x1 #1"];
+    assert_eq!(items(&log).iter().map(summary).collect::<Vec<_>>(), expected);
 }
 
 fn flatten(reply: &Reply) -> Vec<String> {

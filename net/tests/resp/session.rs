@@ -467,7 +467,7 @@ fn refused_logins_are_on_record() {
     connection.server.now_us += 1_500_000;
     let log = connection.say("ACL LOG");
     assert!(
-        log.starts_with("*2|*14|$6|reason|$4|auth|$7|context|$8|toplevel|$6|object|$5|HELLO|$8|username|$7|default|")
+        log.starts_with("*2|*20|$6|reason|$4|auth|$7|context|$8|toplevel|$6|object|$5|HELLO|$8|username|$7|default|")
     );
     assert!(log.contains("|$11|age-seconds|$3|1.5|"), "{log}");
     assert!(log.contains("|$8|username|$6|nobody|"), "{log}");

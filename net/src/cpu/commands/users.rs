@@ -7,6 +7,7 @@ use quorate_engine::control::users::{self, Rules, USERS_MAX, UserError};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::{CATALOG, Family};
+use crate::access::in_use::RightsInUse;
 use crate::cpu::Cpu;
 use crate::cpu::origin::Origin;
 use crate::cpu::replies::{Parts, Waiting};
@@ -15,7 +16,7 @@ use crate::cpu::server::Finish;
 use crate::resp::Args;
 use crate::resp::render::Shape;
 use crate::resp::session::{DEFAULT_USER, Password, described, shown_rule, write_user};
-use crate::resp::table::{Argument, Categories, CommandSpec, Flags, Group, REFUSED};
+use crate::resp::table::{Argument, Categories, CommandSpec, Flags, Group, is_missing};
 use crate::transport::ConnId;
 
 pub(super) struct Users;
@@ -99,10 +100,7 @@ fn is_known(name: &[u8]) -> bool {
             Categories::named(category).is_some()
                 || ABSENT_CATEGORIES.iter().chain(&["all"]).any(|known| is(known, category))
         }
-        _ => {
-            CATALOG.find_full(name).is_some()
-                || REFUSED.iter().flat_map(|family| family.names).any(|known| is(known, name))
-        }
+        _ => CATALOG.find_full(name).is_some() || is_missing(&String::from_utf8_lossy(name).to_ascii_lowercase()),
     }
 }
 
@@ -139,7 +137,8 @@ fn dry_run(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
         return Err(format!("ERR User '{}' not found", shown_rule(&args[2]).escape_ascii()));
     }
     let request = args.skip(3);
-    match CATALOG.resolve(request).map(|spec| user.and_then(|user| cpu.check_request(&user, spec, request).err())) {
+    let denial = |spec| cpu.check_request((&*user?, &mut RightsInUse::default()), spec, request).err();
+    match CATALOG.resolve(request).map(denial) {
         Ok(None) => cpu.front.reply_now(conn, |out| out.ok()),
         Ok(Some(denial)) => cpu.front.reply_now(conn, |out| out.text(&denial.text)),
         Err(reject) if reject.closes() => return Err("ERR unknown command".to_owned()),

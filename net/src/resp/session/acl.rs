@@ -1,7 +1,7 @@
 //! `ACL` and its subcommands, as far as they concern this node or the user `default`.
 
 use super::hello::DEFAULT_USER;
-use super::{AclLogEntry, Password, Reply, Request, ServerView, Session, parse_integer};
+use super::{AclLogRecord, Password, Reply, Request, ServerView, Session, parse_integer};
 use crate::resp::table::{Categories, CommandId};
 use crate::resp::{Args, Encoder, ReplyBuffer};
 
@@ -147,27 +147,39 @@ fn log(args: Args<'_>, view: &mut dyn ServerView, out: &mut Reply<'_>) {
         },
     };
     let now_us = view.now_us();
-    let entries = view.denials(count);
+    let entries = view.acl_log(count);
     out.array(entries.len());
     entries.iter().for_each(|entry| write_entry(entry, now_us, out));
 }
 
-fn write_entry(entry: &AclLogEntry, now_us: u64, out: &mut Reply<'_>) {
+/// Redis has `count` first. Here it follows the fields that earlier releases had, so that those keep their positions.
+fn write_entry(record: &AclLogRecord, now_us: u64, out: &mut Reply<'_>) {
+    let entry = &record.latest;
     let age_ms = now_us.saturating_sub(entry.at_us) / 1000;
-    out.map(7);
-    for (field, text) in
-        [("reason", entry.reason), ("context", "toplevel"), ("object", entry.object), ("username", &entry.username)]
-    {
+    out.map(10);
+    for (field, value) in [
+        ("reason", entry.reason.as_bytes()),
+        ("context", record.context.as_bytes()),
+        ("object", &record.object),
+        ("username", entry.username.as_bytes()),
+    ] {
         out.text(field);
-        out.text(text);
+        out.bulk(value);
     }
     out.text("age-seconds");
     // Milliseconds since a refusal are far below 2^53, where doubles are exact.
     out.double(u32::try_from(age_ms).map_or(f64::INFINITY, f64::from) / 1000.0);
     out.text("client-info");
     out.text(&entry.client);
-    out.text("timestamp-created");
-    out.count(entry.at_us / 1000);
+    for (field, number) in [
+        ("timestamp-created", record.created_us / 1000),
+        ("timestamp-last-updated", entry.at_us / 1000),
+        ("entry-id", record.id),
+        ("count", record.count),
+    ] {
+        out.text(field);
+        out.count(number);
+    }
 }
 
 /// Entries of `ACL LOG` without a count.

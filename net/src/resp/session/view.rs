@@ -78,6 +78,14 @@ pub trait ServerView {
     /// The latest refusals, newest first, at most `count`.
     fn denials(&self, count: usize) -> Vec<AclLogEntry>;
 
+    /// As [`ServerView::denials`], with all that `ACL LOG` shows.
+    #[doc(hidden)]
+    fn acl_log(&self, count: usize) -> Vec<AclLogRecord> {
+        let denials = self.denials(usize::MAX);
+        let ids = (0..denials.len() as u64).rev();
+        ids.zip(denials).take(count).map(|(id, entry)| AclLogRecord { id, ..AclLogRecord::new(entry) }).collect()
+    }
+
     /// Forgets all refusals.
     fn forget_denials(&mut self);
 }
@@ -327,4 +335,24 @@ pub struct AclLogEntry {
     pub at_us: u64,
     /// The connection's line at that time.
     pub client: String,
+}
+
+/// Repeated denials of one thing to one user. Not a stable API.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct AclLogRecord {
+    pub(crate) latest: AclLogEntry,
+    /// The command, key or channel that was denied.
+    pub(crate) object: Vec<u8>,
+    /// `toplevel` or `multi`.
+    pub(crate) context: &'static str,
+    pub(crate) id: u64,
+    pub(crate) count: u64,
+    pub(crate) created_us: u64,
+}
+
+impl AclLogRecord {
+    pub(crate) fn new(latest: AclLogEntry) -> Self {
+        Self { object: latest.object.into(), context: "toplevel", id: 0, count: 1, created_us: latest.at_us, latest }
+    }
 }

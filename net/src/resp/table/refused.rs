@@ -34,6 +34,40 @@ pub(super) fn subcommand_advice(container: &str, verb: &[u8]) -> Option<&'static
     SUBCOMMANDS.iter().find(|(name, verbs, _)| *name == container && has_verb(verbs)).map(|(.., advice)| *advice)
 }
 
+/// Whether a command or `container|subcommand` is one of Redis 7.4 or Valkey 9.1 that is missing here. ACL rules may name it, so
+/// that existing ones load. The subcommands of a missing container are not checked.
+pub(crate) fn is_missing(name: &str) -> bool {
+    let is_listed =
+        |name: &str| REFUSED.iter().flat_map(|family| family.names).chain(UNEXPLAINED).any(|it| *it == name);
+    let is_subcommand = |(container, verb): (&str, &str)| {
+        (is_listed(container) && !TRANSACTIONS.contains(&container) && !verb.is_empty())
+            || subcommand_advice(container, verb.as_bytes()).is_some()
+    };
+    is_listed(name) || name.split_once('|').is_some_and(is_subcommand)
+}
+
+/// Missing commands for which there is no advice.
+const UNEXPLAINED: &[&str] = &[
+    "client|capa",
+    "client|import-source",
+    "cluster|cancelslotmigrations",
+    "cluster|flushslot",
+    "cluster|getslotmigrations",
+    "cluster|migrateslots",
+    "cluster|slot-stats",
+    "cluster|syncslots",
+    "clusterscan",
+    "commandlog",
+    "debug",
+    "hgetdel",
+    "hgetex",
+    "hsetex",
+    "msetex",
+];
+
+/// Refused by the public table alone; a node has them.
+const TRANSACTIONS: &[&str] = &["multi", "exec", "discard", "watch", "unwatch"];
+
 /// Container, subcommands and advice.
 const SUBCOMMANDS: &[(&str, &str, &str)] = &[
     ("acl", "load save", "ACL SETUSER stores users durably in the consistent core"),
@@ -208,7 +242,7 @@ pub const REFUSED: &[RefusedFamily] = &[
                   compare-and-set, and LEASE.GRANT / LEASE.RELEASE for locks",
     },
     RefusedFamily {
-        names: &["multi", "exec", "discard", "watch", "unwatch"],
+        names: TRANSACTIONS,
         instead: "this server has no transactions; use MSET to set the keys of one slot atomically",
     },
     RefusedFamily { names: &["sort", "sort_ro"], instead: "sort in the client" },
