@@ -1,13 +1,13 @@
-//! The native client: commands to a cluster over the native door, with an outcome for each of them.
+//! The client for the native protocol.
 //!
-//! It has two shapes over one engine. [`polling`] never waits: the caller's own loop submits, polls, and gets completions
-//! as they come, many at a time and in any order. [`blocking`] submits one command and waits for it.
+//! [`polling`] never blocks: the caller submits commands and polls for completions, which arrive in any order.
+//! [`blocking`] wraps it and executes one command at a time.
 //!
-//! Each command that was submitted ends in exactly one [`Outcome`], and the client never guesses: *done* and *accepted*
-//! carry the [`Token`] of the entry, *refused* means that the command never happened and never will, and *unknown* that
-//! nobody here can tell, as when the connection was lost after the command had been sent. What certainly was not
-//! appended is tried again until its deadline: after an overload, with growing pauses; when a node goes down; and reads
-//! whose connection was lost.
+//! Every submitted command ends in exactly one [`Outcome`]. *Done* and *accepted* carry the [`Token`] of the log entry.
+//! *Refused* means that the command had no effect and never will. *Unknown* means that it may have had one, for example
+//! because the connection was lost after it was sent. The client retries until the deadline when that is safe: after a
+//! refusal for overload, shutdown or a leader change (with exponential backoff), and for reads whose connection was
+//! lost.
 //!
 //! ```text
 //!             submit                 flush                   reply
@@ -19,14 +19,16 @@
 //! A busy client also connects to the leaders and [routes by key](polling::Client::set_direct_routing).
 //!
 //! # Invariants
-//! C1. A ticket completes exactly once. C2. A write is sent again only after a refusal that says it never happened, or with the id that
-//! it had before ([`blocking::Client::execute_once`]).
+//! - C1. A ticket completes exactly once.
+//! - C2. A write is resent only after a refusal that rules out any effect, or with the same request id
+//!   ([`blocking::Client::execute_once`]).
+//!
 //! # Time and units
-//! Deadlines count from the first poll after the submission, because nothing is sent before: a submission reads no clock.
-//! They are looked at once a millisecond.
+//! A timeout starts at the first poll after submission, so submitting reads no clock. Deadlines are checked once per
+//! millisecond.
 //! # Bounds
-//! At most `window` commands are outstanding; one more is refused as a value. Sizes are checked before anything is
-//! queued. Pauses between attempts are bounded, and end with the deadline.
+//! At most `window` commands are outstanding; submitting another returns an error. Sizes are checked before a command
+//! is queued. Backoff is capped and never extends past the deadline.
 //! # Threads
 //! Single owner; a client is `Send`.
 
@@ -67,32 +69,31 @@ pub use backoff::Backoff;
 pub use copies::{CopyCounts, CopyOptions};
 pub use security::Security;
 
-/// Most commands that may be outstanding at one client.
+/// Maximum number of outstanding commands per client.
 pub const WINDOW_MAX: usize = 1 << 20;
 
-/// How to reach a cluster, and how much to ask of it.
+/// Connection settings and limits of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientOptions {
-    /// Native doors, tried in turn: `host:port` or `unix:/path`. Names are resolved once, at the start.
+    /// Native listener addresses, tried in order: `host:port` or `unix:/path`. Names are resolved once, at startup.
     pub addresses: Vec<String>,
-    /// The cluster that must answer; empty: any.
+    /// The expected cluster name. If empty, any cluster is accepted.
     pub cluster: String,
     /// The password; empty without one.
     pub password: String,
     /// How many commands may be outstanding, 1 to [`WINDOW_MAX`].
     pub window: usize,
-    /// Deadline of a command that names none, and the longest there is.
+    /// The default and maximum timeout of a command.
     pub request_timeout: Duration,
-    /// How long an attempt to connect may take, greeting included; and how long [`polling::Client::connect`] goes on
-    /// trying.
+    /// Timeout of one connection attempt, including the handshake, and of [`polling::Client::connect`] as a whole.
     pub connect_timeout: Duration,
-    /// Pauses between attempts.
+    /// Delays between retries.
     pub backoff: Backoff,
-    /// Longest key, in bytes. Nodes have a limit of their own; this saves the way to it.
+    /// Maximum key length in bytes. Nodes enforce their own limit; this check saves a round trip.
     pub key_bytes_max: usize,
-    /// Longest value, in bytes.
+    /// Maximum value length in bytes.
     pub value_bytes_max: usize,
-    /// Longest frames.
+    /// Maximum frame sizes.
     pub limits: BodyLimits,
 }
 
@@ -166,7 +167,7 @@ impl ClientOptions {
     }
 }
 
-/// Room left in a request for what stands in front of the command.
+/// Bytes reserved in a request for the head that precedes the command.
 const REQUEST_HEAD_BYTES: usize = 64;
 
 /// Whether the value of a command is a list of items, each of which is a value or key by itself.
@@ -174,27 +175,27 @@ fn is_list(op: Op) -> bool {
     op.keys_are_items() || matches!(op, Op::HashSet | Op::HashDelete | Op::HashGetMany)
 }
 
-/// Names one submitted command. Never used again by the same client.
+/// Identifies a submitted command. A client never reuses a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A command and how it is to be executed.
+/// A command with its execution options.
 #[derive(Clone, Copy, Debug)]
 pub struct Submission<'a> {
     /// The command.
     pub command: Command<'a>,
-    /// What must have happened before it is answered.
+    /// The acknowledgement level to wait for.
     pub level: Level,
-    /// How long it may take; cut to [`ClientOptions::request_timeout`].
+    /// The timeout, capped at [`ClientOptions::request_timeout`].
     pub timeout: Option<Duration>,
-    /// A read must see at least this. Tokens of other groups are ignored.
+    /// A log position that a read must observe. Tokens of other groups are ignored.
     pub read_after: Option<Token>,
     /// The group, for commands that name no key; otherwise the key decides.
     pub group: Option<GroupId>,
 }
 
 impl<'a> Submission<'a> {
-    /// A command to be answered when it is committed, within the usual time.
+    /// Creates a submission with level `Commit` and the default timeout.
     #[must_use]
     pub const fn new(command: Command<'a>) -> Self {
         Self { command, level: Level::Commit, timeout: None, read_after: None, group: None }
@@ -222,62 +223,62 @@ fn request_head(group: GroupId, level: Level, read_after: Option<Token>) -> (Abo
     (About { group, epoch }, RequestHead { level, read_after, ..RequestHead::default() })
 }
 
-/// Where in a group's log something happened: proof of a write, and what a later read must see.
+/// A position in a group's log. Pass a write's token to a later read to make sure that it observes the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Token {
     /// The group.
     pub group: GroupId,
-    /// The epoch at which it was answered.
+    /// The group's epoch at the time of the reply.
     pub epoch: Epoch,
-    /// The entry.
+    /// The log index.
     pub index: LogIndex,
-    /// How often the group has lost data for good.
+    /// How many times the group has permanently lost data.
     pub loss_gen: u64,
 }
 
-/// A command that ended.
+/// A completed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Completion<'a> {
-    /// Which.
+    /// The ticket returned on submission.
     pub ticket: Ticket,
-    /// How.
+    /// The result.
     pub outcome: Outcome<'a>,
 }
 
-/// How a command ended. Borrows from the receive buffer.
+/// The result of a command. Borrows from the receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome<'a> {
-    /// It was executed on what a write quorum holds. The exception is a quorum write whose answer says `ACCEPTED`.
+    /// The command was executed on committed state, unless it is a quorum write whose reply says `ACCEPTED`.
     Done {
-        /// Where.
+        /// The log position that was written or read.
         token: Token,
-        /// What the state machine answered; an error of its own, such as a wrong type, is an answer.
+        /// The state machine's reply, which may be an error such as `WRONGTYPE`.
         answer: Answer<'a>,
     },
-    /// The leader has appended it.
+    /// The leader has appended the command to its log.
     Accepted {
-        /// Where.
+        /// The log position of the write.
         token: Token,
     },
-    /// The state of a node, as asked for by [`polling::Client::submit_status`].
+    /// The node status requested by [`polling::Client::submit_status`].
     Status {
         /// One JSON object.
         json: &'a str,
     },
-    /// It never happened and never will.
+    /// The command had no effect and never will.
     Refused(RefusedBy<'a>),
-    /// It may or may not have happened.
+    /// The command may or may not have taken effect.
     Unknown(UnknownCause),
 }
 
-/// A refusal.
+/// Why a command was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RefusedBy<'a> {
-    /// Why.
+    /// The reason.
     pub code: RefusalCode,
-    /// Two numbers; see the code.
+    /// Two numbers whose meaning depends on `code`.
     pub details: [u64; 2],
-    /// The same for people.
+    /// A human-readable message.
     pub text: &'a str,
 }
 
@@ -290,7 +291,7 @@ impl RefusedBy<'static> {
     };
 }
 
-/// Why nobody can tell whether a command happened.
+/// Why the outcome of a command is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UnknownCause {
     /// The connection was lost after the command was sent.
@@ -299,54 +300,54 @@ pub enum UnknownCause {
     /// No answer came in time.
     #[error("the request timed out")]
     Deadline,
-    /// The node says so.
+    /// The node reported that it does not know the outcome.
     #[error("the node could not confirm the write: {0:?}")]
     Node(RefusalCode),
 }
 
-/// Why a command was not taken. It never happens.
+/// Why a command was not queued. It has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum SubmitError {
-    /// As many commands are outstanding as may be: poll, and submit it again.
+    /// The window is full. Poll for completions, then submit again.
     #[error("the window is full ({window} commands in flight); poll for completions and retry")]
     Full {
-        /// How many may be.
+        /// The window size.
         window: usize,
     },
-    /// Longer than it may be.
+    /// The command, or a part of it, exceeds a size limit.
     #[error("{what} of {given} bytes is longer than the limit of {limit}")]
     TooLarge {
-        /// The part.
+        /// The part that is too large.
         what: &'static str,
-        /// Its bytes.
+        /// Its length in bytes.
         given: usize,
-        /// Most there may be.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// It cannot carry an id.
+    /// The command cannot carry a request id, so it cannot be made idempotent.
     #[error("{op:?} cannot be made idempotent; only single-slot writes other than lease commands can")]
     NotOnce {
-        /// What it does.
+        /// The command's operation.
         op: Op,
     },
 }
 
-/// Why there is no connection.
+/// Why a connection failed or was closed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ConnectError {
     /// The options name no address.
     #[error("no address to connect to")]
     NoAddress,
-    /// The options hold something longer than it may be.
+    /// An option exceeds its length limit.
     #[error("{what} of {given} bytes is longer than {limit}")]
     TooLong {
-        /// The part.
+        /// The option.
         what: &'static str,
-        /// Its bytes.
+        /// Its length in bytes.
         given: usize,
-        /// Most there may be.
+        /// The limit in bytes.
         limit: usize,
     },
     /// The window is not 1 to [`WINDOW_MAX`].
@@ -355,63 +356,63 @@ pub enum ConnectError {
         /// The window.
         window: usize,
     },
-    /// The address has no form that we know, or its name no address.
+    /// The address is malformed, or its host name does not resolve.
     #[error("{address}: cannot resolve: {source}")]
     Resolve {
-        /// As given.
+        /// The configured address.
         address: String,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Nobody is there, or the connection broke before it stood.
+    /// The connection could not be established, or it broke.
     #[error("{address}: cannot connect: {source}")]
     Unreachable {
-        /// As given.
+        /// The configured address.
         address: String,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// No greeting came in time.
+    /// The node did not respond in time.
     #[error("{address}: no answer within {timeout:?}")]
     Silent {
-        /// As given.
+        /// The configured address.
         address: String,
         /// How long we waited.
         timeout: Duration,
     },
-    /// The node refuses us.
+    /// The node rejected the connection.
     #[error("{address}: refused: {text}")]
     Rejected {
-        /// As given.
+        /// The configured address.
         address: String,
-        /// Why.
+        /// The reason.
         code: RejectCode,
-        /// Why, for people.
+        /// A human-readable message.
         text: String,
     },
-    /// The node answered for another cluster than the one asked for.
+    /// The node belongs to a different cluster.
     #[error("{address}: belongs to cluster {found}, not {expected}")]
     WrongCluster {
-        /// As given.
+        /// The configured address.
         address: String,
-        /// The cluster that answers.
+        /// The node's cluster.
         found: String,
         /// The cluster in the options.
         expected: String,
     },
-    /// What came is not our protocol, or not our version of it.
+    /// The node sent bytes that are invalid in this version of the native protocol.
     #[error("{address}: {source}")]
     Wire {
-        /// As given.
+        /// The configured address.
         address: String,
-        /// What is wrong with it.
+        /// The decoding error.
         source: DecodeError,
     },
     /// The node's certificate is not accepted, or it does not speak TLS.
     #[error("{address}: TLS failed: {source}")]
     #[non_exhaustive]
     Tls {
-        /// As given.
+        /// The configured address.
         address: String,
         /// The cause and its remedy.
         source: io::Error,
@@ -419,7 +420,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Whether trying again cannot help until someone changes the options or the node.
+    /// Whether retrying is pointless until the options or the node change.
     #[must_use]
     pub const fn is_permanent(&self) -> bool {
         match self {
@@ -439,7 +440,7 @@ impl ConnectError {
     }
 }
 
-/// The cluster as the node at the other end describes it.
+/// Cluster metadata received in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// Its name.
@@ -452,7 +453,7 @@ pub struct Cluster {
     pub replicas: u16,
     /// How many of them made a write quorum.
     pub write_quorum: u16,
-    /// The native doors of its nodes.
+    /// The native listener address of each node.
     pub addresses: Vec<(NodeId, String)>,
 }
 

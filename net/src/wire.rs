@@ -1,9 +1,8 @@
-//! The native wire format: what lies between two nodes, and between a node and a native client, as bytes.
+//! The native wire format, used between nodes and by native clients.
 //!
-//! A *frame* is a header of 32 bytes and a body; a body is one archived head of fixed size, which the kind in the
-//! header names, and behind it a tail of raw bytes: entries, a command, an answer, a text. There are no pointers in a
-//! frame and no alignment, so frames are read where they lie in the receive buffer and written straight behind whatever
-//! the send buffer holds already.
+//! A *frame* is a 32-byte header and a body. The body is a fixed-size archived *head*, whose type depends on the
+//! frame's kind, followed by a *tail* of raw bytes: log entries, a command, a reply or text. Frames have no pointers
+//! and need no alignment, so they are decoded in place and encoded directly into the send buffer.
 //!
 //! ```text
 //!  0       4        8         10     12       16      20         24      32
@@ -14,19 +13,19 @@
 //!                                                                      └──── `length` bytes ─────┘
 //! ```
 //!
-//! The checksum covers all that follows it, except the entries of an `Append`, which bring their own.
+//! The checksum covers everything after it, except the entries of an `Append`, which have their own.
 //!
-//! The first frame of each end is a [`Hello`] or, in answer, a [`Welcome`] or [`Reject`]. They fix the cluster, the wire
-//! version and (node, incarnation, CPU) of both ends, so that no later frame has to name them. A node of another wire
-//! version is refused with both numbers; for that, magic and version stay where they are in every version to come.
+//! A connection starts with a handshake: a [`Hello`], answered by a [`Welcome`] or a [`Reject`]. It fixes the cluster,
+//! the wire version and the (node, incarnation, CPU) of both ends, so later frames omit them. A version mismatch is
+//! reported with both numbers, so the magic and version fields must never move.
 //!
-//! Bytes are hostile until [`Frames::next`] or [`decode`] has returned them as a [`Frame`]. Every check is made there,
-//! once, and nothing behind it looks at lengths again. A frame has exactly one encoding: what is reserved must be zero.
+//! Input is untrusted until [`Frames::next`] or [`decode`] returns it as a [`Frame`]. All validation happens there, and
+//! later code does not check lengths again. Encoding is canonical: reserved fields must be zero.
 //!
 //! # Bounds
-//! [`BodyLimits`] for kinds that carry what users store, say or are told, constants for the others; a longer frame is
-//! refused by its header, before its body has arrived. Which kinds a connection may send at all depends on its [`Stage`]:
-//! before it has said who it is, nothing but a `Hello` of at most 1 KiB is read.
+//! [`BodyLimits`] bounds the kinds that carry user data, and constants bound the rest. An oversized frame is rejected
+//! from its header, before its body arrives. A connection's [`Stage`] determines which kinds it may send. Before the
+//! handshake, only a `Hello` of at most 1 KiB is accepted.
 //!
 //! # Source
 //! CRC-32C: RFC 3720, appendix B.4.
@@ -65,19 +64,19 @@ pub use request::{
 };
 pub use status::{StatusReply, StatusRequest};
 
-/// What a frame carries. The numbers are part of the wire format.
+/// The type of a frame. The discriminants are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u16)]
 pub enum Kind {
-    /// The first frame of whoever connects.
+    /// Starts the handshake.
     Hello = 1,
-    /// The answer to it: the connection stands.
+    /// Accepts the connection.
     Welcome = 2,
-    /// The connection is refused, or about to be closed, and why.
+    /// Rejects the connection, or announces that it will close.
     Reject = 3,
     /// Leader to replica: entries.
     Append = 16,
-    /// Replica to leader: the prefix it shares.
+    /// Replica to leader: acknowledges a prefix of the log.
     Ack = 17,
     /// Replica to leader: another leader is followed.
     Refused = 18,
@@ -85,11 +84,11 @@ pub enum Kind {
     Mismatch = 19,
     /// Leader to replica: part of a snapshot.
     Chunk = 20,
-    /// Replica to leader: how far the snapshot has come.
+    /// Replica to leader: snapshot progress.
     ChunkAck = 21,
     /// Candidate to replica: promise an epoch.
     Seal = 22,
-    /// Replica to candidate: what it holds.
+    /// Replica to candidate: the promise, with its log position.
     Sealed = 23,
     /// Candidate to replica: send entries.
     Fetch = 24,
@@ -99,29 +98,29 @@ pub enum Kind {
     Unfetchable = 26,
     /// Between a leader and a replica: the replica's state is wrong.
     Diverged = 27,
-    /// Leader to replica: who has renewed leases, and when.
+    /// Leader to replica: lease renewals and their times.
     Renewals = 28,
-    /// Replica to leader: it knows that.
+    /// Replica to leader: acknowledges renewals.
     Renewed = 29,
-    /// Replica to leader: it wants to answer reads.
+    /// Replica to leader: requests a read lease.
     WantsLease = 30,
-    /// Leader to replica: up to where all who answer reads agree, and perhaps a lease.
+    /// Leader to replica: the index through which all readers agree, and optionally a read lease.
     Coherent = 31,
-    /// A command of a client, from the client or passed on by a node.
+    /// A client's command, sent directly or forwarded by a node.
     Request = 32,
     /// The request was done, or accepted.
     Reply = 33,
     /// The request was refused, or its outcome is not known.
     Refusal = 34,
-    /// Cache to leader: through which entry it keeps nothing that may have changed, and perhaps that it wants to answer reads.
+    /// Cache to leader: acknowledges invalidations through an index, and optionally requests a read lease.
     Seen = 40,
-    /// Leader to cache: what entries may change.
+    /// Leader to cache: invalidations.
     Touched = 41,
     /// A message for the subscribers at another node.
     Publish = 48,
-    /// Asks a node about itself.
+    /// Requests a node's status.
     Status = 64,
-    /// What it says.
+    /// A node's status.
     StatusReply = 65,
     /// Between a node and a node of the consistent core.
     Control = 80,
@@ -232,7 +231,7 @@ impl Kind {
     }
 }
 
-/// Which group a frame is about, and at which epoch.
+/// The group and epoch in a frame's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct About {
     /// The group.
@@ -243,29 +242,29 @@ pub struct About {
 }
 
 impl About {
-    /// What frames say that are about no group.
+    /// The value for frames that concern no group.
     pub const NOTHING: Self = Self { group: GroupId(0), epoch: Epoch(0) };
 }
 
-/// One frame, checked. Borrows from the bytes it was read from.
+/// A validated frame. Borrows from the bytes it was decoded from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     /// The group and epoch in its header.
     pub about: About,
-    /// What it carries.
+    /// The decoded body.
     pub body: Body<'a>,
 }
 
-/// What a frame carries, decoded.
+/// The decoded body of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body<'a> {
-    /// The first frame of whoever connects.
+    /// Starts the handshake.
     Hello(Hello<'a>),
-    /// The connection stands.
+    /// Accepts the connection.
     Welcome(Welcome<'a>),
     /// The connection is refused.
     Reject(Reject<'a>),
-    /// One replica to another.
+    /// A replication message.
     Message(Message<'a>),
     /// A command.
     Request(Request<'a>),
@@ -273,7 +272,7 @@ pub enum Body<'a> {
     Reply(Reply<'a>),
     /// Its outcome: refused or unknown.
     Refusal(Refusal<'a>),
-    /// For subscribers.
+    /// A pub/sub message.
     Publish(Publish<'a>),
     /// Asks for the state of a node.
     Status(StatusRequest),
@@ -319,8 +318,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Returns the message of a replica in its envelope, given which replica the connection belongs to. `None` if it is
-    /// none.
+    /// Wraps a replication message in an envelope with sender `from`. Returns `None` for other frames.
     #[must_use]
     pub fn envelope(&self, from: ReplicaId) -> Option<Envelope<'a>> {
         let Body::Message(message) = self.body else { return None };
@@ -347,12 +345,12 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// What the other end of a connection may send, by who it is and how far the greeting has come.
+/// The role and handshake state of a connection's remote end, which determine the frames that it may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// It has connected to us and not said who it is: `Hello`.
+    /// An inbound connection before the handshake: `Hello`.
     Greeting,
-    /// We have connected to it and wait for its answer: `Welcome` or `Reject`.
+    /// An outbound connection that awaits the handshake reply: `Welcome` or `Reject`.
     Answering,
     /// It is a client: `Request` and `Status`.
     Client,
@@ -360,12 +358,12 @@ pub enum Stage {
     Server,
     /// One end is a node of the consistent core, and the other one any node: `Control` and `Reject`.
     Core,
-    /// Both ends are nodes: what replicas say, requests passed on and their outcomes, `Publish` and `Reject`.
+    /// Both ends are nodes: replication messages, forwarded requests and their outcomes, `Publish` and `Reject`.
     Peer,
 }
 
 impl Stage {
-    /// Whether a frame of this kind may come.
+    /// Whether frames of this kind are allowed.
     #[must_use]
     pub const fn allows(self, kind: Kind) -> bool {
         match self {
@@ -404,19 +402,19 @@ impl Stage {
     }
 }
 
-/// Longest bodies a reader takes, in bytes, where a constant would not do.
+/// Configurable limits on the size of frame bodies, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BodyLimits {
     /// `Request` and `Publish`.
     pub request_bytes_max: u32,
     /// `Reply`, `Refusal` and `StatusReply`.
     pub reply_bytes_max: u32,
-    /// `Append`, `Chunk`, `Fetched`, `Renewals`, `Sealed` and `Touched`: the peers of one cluster agree on larger things than a client may send.
+    /// `Append`, `Chunk`, `Fetched`, `Renewals`, `Sealed` and `Touched`, which can be larger than any client request.
     pub peer_bytes_max: u32,
 }
 
 impl BodyLimits {
-    /// What a reader takes unless it is told otherwise.
+    /// The default limits.
     pub const DEFAULT: Self = Self {
         // A request of a client has up to 16 MiB, and nodes put a head, an id and a token around it.
         request_bytes_max: (16 << 20) + (64 << 10),

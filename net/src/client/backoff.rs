@@ -1,14 +1,13 @@
-//! How long to pause before the next attempt.
+//! Retry delays.
 
 use std::time::Duration;
 
-/// Pauses that double with each attempt, up to a bound, and are spread by a seeded jitter so that many clients that were
-/// refused together do not come back together.
+/// Capped exponential backoff. Seeded jitter keeps clients that were refused together from retrying together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// The first pause, unless the node names a longer one.
+    /// The initial delay, unless the node asks for a longer one.
     pub first: Duration,
-    /// The longest pause.
+    /// The maximum delay.
     pub max: Duration,
     /// Seed of the jitter: the same seed gives the same pauses.
     pub seed: u64,
@@ -20,14 +19,13 @@ impl Default for Backoff {
     }
 }
 
-/// Doublings after which the bound is long reached.
+/// Caps the exponent; `max` is normally reached much earlier.
 const DOUBLINGS_MAX: u32 = 20;
 
 impl Backoff {
-    /// Returns the pause before attempt `attempt` (from 0) at what `number` names: between half of the doubled pause
-    /// and all of it.
+    /// Returns the delay before retry `attempt` (from 0) of request `number`: 50% to 100% of the exponential delay.
     ///
-    /// `hint`: what the node asked for; a first pause is not shorter.
+    /// `hint` is the delay that the node asked for. It replaces `first` if it is longer.
     #[must_use]
     pub fn pause(&self, hint: Duration, number: u64, attempt: u32) -> Duration {
         let first = self.first.max(hint).min(self.max);

@@ -1,7 +1,6 @@
-//! The client that waits: one command, one answer.
+//! A blocking client that executes one command at a time.
 //!
-//! It waits by polling and yielding for a little while, because an answer usually comes within tens of microseconds, and
-//! then in the kernel.
+//! Replies usually arrive within tens of microseconds, so it polls and yields briefly before it sleeps in the kernel.
 
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ const YIELD_TIME: Duration = Duration::from_micros(200);
 /// Longest single wait in the kernel.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// A client whose calls return when the command has ended.
+/// A client whose calls block until the command completes.
 ///
 /// ```no_run
 /// use quorate::client::{blocking::Client, ClientOptions};
@@ -44,12 +43,12 @@ pub struct Client {
 /// Fields of a hash with their values, in no particular order.
 pub type FieldList = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What came back for a command that was done.
+/// The response to a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// Where it was done.
+    /// The log position that was written or read.
     pub token: Token,
-    /// What the state machine answered; `None` with [`Level::Accepted`].
+    /// The state machine's reply; `None` with [`Level::Accepted`].
     pub value: Option<Value>,
 }
 
@@ -64,58 +63,59 @@ impl Response {
     }
 }
 
-/// An answer that owns its bytes.
+/// An owned reply value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// Done, nothing to say.
+    /// Success without a value.
     Ok,
-    /// There is no such thing.
+    /// A missing value.
     Nil,
-    /// A number.
+    /// An integer.
     Int(i64),
-    /// Bytes of a user.
+    /// A byte string.
     Bulk(Vec<u8>),
     /// A short word, such as the name of a type.
     Word(String),
-    /// Values in a row.
+    /// A list of values.
     Array(Vec<Value>),
     /// Pairs of values.
     Map(Vec<(Value, Value)>),
 }
 
-/// Why a command was not done.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// It was not even queued.
+    /// The command was not queued.
     #[error(transparent)]
     Submit(#[from] SubmitError),
-    /// It never happened and never will.
+    /// The command had no effect and never will.
     #[error("{text}")]
     Refused {
-        /// Why.
+        /// The reason.
         code: RefusalCode,
-        /// Two numbers; see the code.
+        /// Two numbers whose meaning depends on `code`.
         details: [u64; 2],
-        /// The same for people.
+        /// A human-readable message.
         text: String,
     },
-    /// It may or may not have happened.
+    /// The command may or may not have taken effect.
     #[error("outcome unknown: {0}")]
     Unknown(UnknownCause),
-    /// It was executed and changed nothing: a wrong type, an overflow.
+    /// The state machine returned an error, such as a wrong type or an overflow, and changed nothing.
     #[error("{text}")]
     Answer {
-        /// What the state machine says, beginning with an upper-case code.
+        /// The error message, which starts with an upper-case code.
         text: String,
     },
-    /// [`Client::execute_once`] only: it had its effect, but its answer was lost on the way, and was too long to be kept.
+    /// [`Client::execute_once`] only: the command took effect, but its reply was lost and was too large to be stored
+    /// for retries.
     #[error("{text}")]
     Executed {
-        /// As which entry.
+        /// A message that names the log entry.
         text: String,
     },
-    /// The answer has another form than this command's answers have.
+    /// The reply has an unexpected type for this command.
     #[error("unexpected reply type for this command")]
     Unexpected,
     /// A command of the delay buffer was not sent, because an argument is out of range.
@@ -124,7 +124,7 @@ pub enum RequestError {
     /// [`Client::quorum_set`] only: the write is committed, but fewer replicas hold it than requested.
     #[error("{text}")]
     Underreplicated {
-        /// How many do.
+        /// A message with the number of replicas that hold it.
         text: String,
     },
 }
@@ -146,9 +146,10 @@ impl Client {
         Ok(Self { inner: polling::Client::connect_with(options, security)?, sessions: Sessions::new(), keeper: None })
     }
 
-    /// Keeps copies of what is read from now on, and answers with them for as long as they are right: a read that finds one asks nobody. It
-    /// may be what was there a moment ago, at most [`age_max`](CopyOptions::age_max); [`Client::execute_with`] with another level than
-    /// `Commit`, or with `read_after`, always asks.
+    /// Enables client-side caching. Reads are served locally until the cluster invalidates them.
+    ///
+    /// A cached reply is stale by at most [`age_max`](CopyOptions::age_max). [`Client::execute_with`] bypasses the
+    /// cache if `read_after` is set or the level is not `Commit`.
     ///
     /// ```no_run
     /// # let mut client = quorate::client::blocking::Client::connect(quorate::client::ClientOptions::default())?;
@@ -168,13 +169,13 @@ impl Client {
         self.inner.set_direct_routing(is_enabled);
     }
 
-    /// Returns what has become of reads since [`Client::keep_copies`].
+    /// Returns cache statistics since the call to [`Client::keep_copies`].
     #[must_use]
     pub fn copy_counts(&self) -> CopyCounts {
         self.keeper.as_ref().map_or(CopyCounts::default(), |keeper| keeper.counts)
     }
 
-    /// Executes one command within the usual time.
+    /// Executes one command with the default timeout.
     ///
     /// # Errors
     /// See [`RequestError`]. Only after `Unknown` the command may have happened.
@@ -202,7 +203,7 @@ impl Client {
                 keeper.keep(*token, command, &answer);
             }
             _ if command.op.is_write() => {
-                // Whatever has come of it.
+                // Invalidate regardless of the outcome.
                 let group = submission.group.or_else(|| self.inner.group_of(command.routing_key()));
                 let group = group.unwrap_or_default();
                 keeper.forget_written(group, command);
@@ -213,7 +214,7 @@ impl Client {
         executed
     }
 
-    /// Returns what a read was answered before, if that is right still, as far as is known by now.
+    /// Applies pending invalidations, then returns the cached reply to a read if it is still fresh.
     fn find_copy(&mut self, command: &Command<'_>) -> Option<Response> {
         let (keeper, group) = (self.keeper.as_mut()?, self.inner.group_of(command.routing_key())?);
         self.inner.poll(|completion| keeper.hear(&completion));
@@ -230,7 +231,7 @@ impl Client {
         self.wait_for(ticket, response_of)
     }
 
-    /// Returns the state of the node at the other end, one JSON object.
+    /// Returns the status of the connected node as a JSON object.
     ///
     /// # Errors
     /// As [`Client::execute`].
@@ -244,7 +245,7 @@ impl Client {
         })
     }
 
-    /// Returns the client underneath, to look at the connection.
+    /// Returns the underlying polling client, for inspecting the connection.
     #[must_use]
     pub fn polling(&self) -> &polling::Client {
         &self.inner
@@ -285,7 +286,7 @@ impl Client {
     }
 }
 
-/// One method for each of the usual commands.
+/// Typed methods for common commands.
 ///
 /// # Errors
 /// As [`Client::execute`].
@@ -296,12 +297,12 @@ impl Client {
         self.optional(&Command::new(Op::Get, key))
     }
 
-    /// Sets `key` to `value`; an expiry it had ends.
+    /// Sets `key` to `value` and clears any expiry.
     pub fn set(&mut self, key: &[u8], value: &[u8]) -> Result<Token, RequestError> {
         Ok(self.execute(&Command { value, ..Command::new(Op::Set, key) })?.token)
     }
 
-    /// Sets `key` to `value` for so long.
+    /// Sets `key` to `value`, to expire after `ttl`.
     pub fn set_for(&mut self, key: &[u8], value: &[u8], ttl: Duration) -> Result<Token, RequestError> {
         let (flags, time) = (Flags::TTL, ttl_ns(ttl));
         Ok(self.execute(&Command { value, flags, time, ..Command::new(Op::Set, key) })?.token)
@@ -330,7 +331,7 @@ impl Client {
         self.integer(&Command { number: by, ..Command::new(Op::Increment, key) })
     }
 
-    /// Lets `key` end after `ttl`. Returns whether there is such a key.
+    /// Makes `key` expire after `ttl`. Returns whether the key exists.
     pub fn expire(&mut self, key: &[u8], ttl: Duration) -> Result<bool, RequestError> {
         let (flags, time) = (Flags::TTL, ttl_ns(ttl));
         Ok(self.integer(&Command { flags, time, ..Command::new(Op::Expire, key) })? != 0)
@@ -380,8 +381,8 @@ impl Client {
 }
 
 impl Value {
-    /// Copies an answer whose head was read, given what stands behind that head; returns what stands behind all of it.
-    /// `None` for an error inside of an array or map.
+    /// Copies a reply, given its parsed head and the bytes after that head. Also returns the unread bytes. Returns
+    /// `None` if the reply contains an error.
     fn copy<'a>(answer: Answer<'a>, behind: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let value = match answer {
             Answer::Ok => Self::Ok,
@@ -408,7 +409,7 @@ impl Value {
         Some((value, behind))
     }
 
-    /// Encodes the answer that this is a copy of.
+    /// Encodes the value in the engine's reply format.
     pub(super) fn to_answer(&self) -> Vec<u8> {
         let mut answer = Vec::new();
         self.write(&mut AnswerSink::into(&mut answer));

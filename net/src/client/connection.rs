@@ -1,10 +1,11 @@
-//! One connection to a node: opened without waiting, greeted, then frames both ways.
+//! A non-blocking connection to one node: connect, handshake, then frames in both directions.
 //!
-//! Nothing here knows of commands; it moves bytes, and stops sending to a node that says that it goes down. Output collects in one buffer and leaves in one write for each flush.
+//! This layer knows nothing about commands. It buffers output so that a flush takes one write, and stops accepting
+//! requests once the node announces its shutdown.
 //!
 //! # Bounds
-//! Output is at most [`OUTPUT_BYTES_MAX`] and one frame. A call to [`Connection::receive`] reads at most
-//! [`READS_MAX`] times, so that a fast node cannot keep its caller.
+//! Output is limited to [`OUTPUT_BYTES_MAX`] plus one frame. [`Connection::receive`] reads at most [`READS_MAX`] times
+//! per call, so that a fast node cannot starve the caller.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -31,17 +32,17 @@ pub(super) struct Connection {
     name: String,
     socket: Socket,
     phase: Phase,
-    /// While it does not stand: when to give up.
+    /// Deadline for connecting and completing the handshake.
     deadline: Instant,
     timeout: Duration,
-    /// When a command was sent that has ended without an answer, if nothing has come since.
+    /// Send time of a command that timed out, if nothing has been received since.
     unanswered: Option<Instant>,
-    /// When something came last.
+    /// When bytes were last received.
     heard: Instant,
     reader: FrameReader,
     input: Box<[u8]>,
     tunnel: Option<Box<Tunnel>>,
-    /// As it goes to the socket.
+    /// Bytes for the socket, already encrypted if TLS is on.
     output: Vec<u8>,
     /// Bytes at the front of `output` that are sent.
     sent: usize,
@@ -49,15 +50,15 @@ pub(super) struct Connection {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The system has not opened it yet.
+    /// The socket is still connecting.
     Opening,
-    /// The greeting is on its way.
+    /// The handshake is in progress.
     Greeting,
-    /// It stands.
+    /// Established.
     Up,
-    /// The node goes down: it answers what it was sent, and is sent nothing more, as that might get lost.
+    /// The node is shutting down. It answers requests in flight, but new ones might be lost, so none are sent.
     Leaving {
-        /// What the node said, for people.
+        /// The node's message.
         text: String,
     },
 }
@@ -105,17 +106,17 @@ impl Connection {
         })
     }
 
-    /// Whether the greeting is over.
+    /// Whether the connection is established and the node is not shutting down.
     pub(super) fn is_up(&self) -> bool {
         self.phase == Phase::Up
     }
 
-    /// Returns when an attempt that has come to nothing by then is given up.
+    /// Returns the connect deadline, if the handshake is incomplete.
     pub(super) fn ends_at(&self) -> Option<Instant> {
         matches!(self.phase, Phase::Opening | Phase::Greeting).then_some(self.deadline)
     }
 
-    /// Moves an attempt on; does nothing once the connection stands.
+    /// Drives a connection attempt. Does nothing once the connection is established.
     pub(super) fn advance(&mut self, now: Instant) -> Result<(), ConnectError> {
         if matches!(self.phase, Phase::Up | Phase::Leaving { .. }) {
             return Ok(());
@@ -140,13 +141,13 @@ impl Connection {
         }
     }
 
-    /// Returns why the connection is to end as soon as what was sent is answered, if it is.
+    /// If the node is shutting down, returns the error to close with once no request is in flight.
     pub(super) fn farewell(&self) -> Option<ConnectError> {
         let Phase::Leaving { text } = &self.phase else { return None };
         Some(ConnectError::Rejected { address: self.name.clone(), code: RejectCode::Stopping, text: text.clone() })
     }
 
-    /// Whether requests can be written: the connection stands, and less is queued than may be.
+    /// Whether the connection is established and the output buffer is below its limit.
     pub(super) fn has_room(&self) -> bool {
         let plain_len = self.tunnel.as_ref().map_or(0, |tunnel| tunnel.plain.len());
         self.phase == Phase::Up && plain_len + self.output.len() - self.sent < OUTPUT_BYTES_MAX
@@ -157,14 +158,14 @@ impl Connection {
         self.has_room().then(|| self.tunnel.as_mut().map_or(&mut self.output, |tunnel| &mut tunnel.plain))
     }
 
-    /// Whether output waits for the system to take it.
+    /// Whether to poll the socket for writability.
     pub(super) fn wants_write(&self) -> bool {
         self.phase == Phase::Opening
             || self.sent < self.output.len()
             || self.tunnel.as_deref().is_some_and(Tunnel::has_output)
     }
 
-    /// Hands over what is queued, as far as the system takes it.
+    /// Writes as much buffered output as the socket accepts.
     pub(super) fn flush(&mut self) -> Result<(), ConnectError> {
         if self.phase == Phase::Opening {
             return Ok(());
@@ -181,7 +182,7 @@ impl Connection {
                 Err(error) => return Err(self.unreachable(error)),
             }
         }
-        // What is sent makes room as soon as that is cheap: when it is all, or half.
+        // Compact only when it is cheap: once at least half of the buffer is sent.
         if self.sent * 2 >= self.output.len() {
             self.output.drain(..self.sent);
             self.sent = 0;
@@ -189,8 +190,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what is there, without waiting, and passes on each frame behind the greeting. Returns the cluster if the
-    /// greeting came to its end.
+    /// Reads without blocking and passes each post-handshake frame to `on_frame`. Returns the cluster metadata if this
+    /// call completed the handshake.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -242,7 +243,7 @@ impl Connection {
         Ok(cluster)
     }
 
-    /// Notes that a command which left at `sent` has ended without an answer.
+    /// Records that a command sent at `sent` has timed out.
     pub(super) fn note_unanswered(&mut self, sent: Instant) {
         self.unanswered = self.unanswered.or(Some(sent));
     }
@@ -252,12 +253,12 @@ impl Connection {
         self.heard
     }
 
-    /// Whether nothing has come for `timeout` though there should have.
+    /// Whether a command has timed out and nothing has been received for `timeout`.
     pub(super) fn is_silent(&self, now: Instant, timeout: Duration) -> bool {
         self.unanswered.is_some_and(|sent| now.since(sent.max(self.heard)) >= timeout)
     }
 
-    /// Says that nothing came for so long.
+    /// Returns the error for an unresponsive node.
     pub(super) fn silence(&self, timeout: Duration) -> ConnectError {
         ConnectError::Silent { address: self.name.clone(), timeout }
     }

@@ -1,23 +1,23 @@
-//! Copies that a client keeps of what it reads, and how it knows that they are right.
+//! The client-side read cache and its invalidation.
 //!
-//! For each group of which it keeps something, the client asks the leader what entries have changed behind the last one it knows, and the
-//! leader answers when there is one, or after a while. Each answer joins the one before: so the client has missed nothing, whoever leads
-//! meanwhile. Where the log does not go back that far, it forgets the group, and nothing else.
+//! For each cached group, the client long-polls the leader for the keys changed after the last log index that it knows.
+//! Each poll resumes where the previous one ended, so no invalidation is missed, even across a failover. If the log no
+//! longer reaches back that far, only that group's entries are dropped.
 //!
 //! ```text
-//!   read ──▶ a copy, and the last answer was asked for less than `age_max` ago? ── yes ──▶ the copy
+//!   read ──▶ cached, and the last answered poll was sent less than `age_max` ago? ── yes ──▶ cached reply
 //!                                   │ no
 //!                                   ▼
-//!                     the cluster; its answer is kept, unless something newer was heard of
+//!                     read from the cluster; cache the reply unless a poll has seen a later index
 //! ```
 //!
 //! # Time and units
-//! The client's monotonic clock. A copy is what the cluster held at most `age_max` ago, counted from when a question was asked; with a link
-//! that works it is as old as the way of a message. What this client has written itself it never reads as it was before.
+//! Uses the client's monotonic clock. Staleness is at most `age_max`, measured from when a poll was sent, and is
+//! normally one network delay. A client always reads its own writes.
 //!
 //! # Bounds
-//! See [`CopyOptions`]; one question for each group, and for no more than half of the client's window: what is read of other groups is not
-//! kept.
+//! See [`CopyOptions`]. There is one poll per group, and polls take at most half of the client's window. Groups beyond
+//! that are not served from the cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,12 +33,12 @@ use quorate_engine::time::Instant;
 use super::{Completion, Outcome, Submission, Ticket, Token, polling};
 use crate::wire::RefusalCode;
 
-/// How much to keep, and for how long without news.
+/// Size and staleness limits of the client-side cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CopyOptions {
-    /// Memory for copies, in bytes; what was not read for longest goes first.
+    /// Cache capacity in bytes. The least recently read entries are evicted first.
     pub bytes_max: usize,
-    /// How old a copy can be at most: without news for so long, the cluster is asked again.
+    /// Maximum staleness. If the leader has not confirmed the cache for this long, reads go to the cluster.
     pub age_max: Duration,
 }
 
@@ -48,18 +48,18 @@ impl Default for CopyOptions {
     }
 }
 
-/// What has become of reads since copies are kept.
+/// Statistics of the client-side cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyCounts {
-    /// Answered from a copy.
+    /// Reads served from the cache.
     pub hits: u64,
-    /// Answered by the cluster.
+    /// Reads served by the cluster.
     pub misses: u64,
-    /// Groups that were forgotten because something may have been missed.
+    /// Times a group's entries were dropped because an invalidation may have been missed.
     pub gaps: u64,
 }
 
-/// See the module.
+/// The cached replies and the polls that invalidate them.
 #[derive(Debug)]
 pub(super) struct Keeper {
     options: CopyOptions,
@@ -71,16 +71,16 @@ pub(super) struct Keeper {
     pub(super) counts: CopyCounts,
 }
 
-/// What is known of a group.
+/// Invalidation state of one group.
 #[derive(Clone, Copy, Debug)]
 struct Following {
     /// All changes through this entry are known.
     through: Token,
-    /// When the last question was asked that was answered.
+    /// When the last answered poll was sent.
     confirmed: Option<Instant>,
-    /// When the present one was, if there is one.
+    /// When the poll in flight was sent, if there is one.
     asked: Option<Instant>,
-    /// Whether anything was read since then.
+    /// Whether the group has been read since the last poll was sent.
     is_used: bool,
 }
 
@@ -108,7 +108,7 @@ impl Keeper {
         if self.successors.is_empty() { None } else { self.successors.get(&slot_of(command.routing_key())).copied() }
     }
 
-    /// Returns what a read was answered, and where, if that is known to be so still.
+    /// Returns the cached reply to a read and its token, if the cache is fresh.
     pub(super) fn find(&mut self, now: Instant, partition: GroupId, command: &Command<'_>) -> Option<(Token, &[u8])> {
         let group = self.successor_for(command).unwrap_or(partition);
         let following = self.groups.get_mut(&group)?;
@@ -119,24 +119,24 @@ impl Keeper {
         Some((Token { epoch: id.epoch, index: id.index, ..following.through }, answer))
     }
 
-    /// Keeps what a read was answered.
+    /// Caches the reply to a read.
     pub(super) fn keep(&mut self, token: Token, command: &Command<'_>, answer: &[u8]) {
         self.counts.misses += 1;
         let begun = Following { through: token, confirmed: None, asked: None, is_used: true };
         let following = self.groups.entry(token.group).or_insert(begun);
         following.is_used = true;
         if following.through.loss_gen != token.loss_gen {
-            // What was counted before says nothing of entries now.
+            // Log indexes from before a data loss are not comparable with later ones.
             *following = begun;
             self.copies.forget(token.group);
         }
-        // An answer that has seen less than is known may be what was there before.
+        // An older reply may have missed its invalidation.
         if token.index >= following.through.index {
             self.copies.put(token.group, command, EntryId { epoch: token.epoch, index: token.index }, answer);
         }
     }
 
-    /// Forgets what a write of this client may change.
+    /// Invalidates the entries that this client's own write may change.
     pub(super) fn forget_written(&mut self, partition: GroupId, command: &Command<'_>) {
         if command.op.is_keyless() {
             self.successors.values().collect::<BTreeSet<_>>().into_iter().for_each(|group| self.copies.forget(*group));
@@ -149,30 +149,30 @@ impl Keeper {
         });
     }
 
-    /// Asks what has changed in groups that are read and of which nothing is being asked.
+    /// Starts a poll for each recently read group that has none in flight.
     pub(super) fn ask(&mut self, now: Instant, client: &mut polling::Client) {
         let patience = (self.options.age_max / 3).min(client.request_timeout() / 2);
         for (group, following) in &mut self.groups {
-            // The other half of what may be outstanding is for commands.
+            // Reserve half of the window for commands.
             if 2 * (self.questions.len() + 1) > client.window() {
                 return;
             }
             if following.asked.is_some() || !following.is_used {
                 continue;
             }
-            // Whoever does not know whether its copies are right waits for nothing.
+            // A stale cache needs confirmation at once, so this poll must not block.
             let is_fresh = following.is_fresh(now, self.options.age_max);
             let patience = if is_fresh { patience } else { Duration::ZERO };
             let command = Command::touched_behind(following.through.index, patience);
             let question = Submission { group: Some(*group), ..Submission::new(command) };
-            // If there is no room, the next time.
+            // If the window is full, the next call retries.
             let Ok(ticket) = client.submit_with(&question) else { return };
             (following.asked, following.is_used) = (Some(now), false);
             self.questions.insert(ticket, *group);
         }
     }
 
-    /// Hears what has changed, if that is what has ended.
+    /// Applies the invalidations in `completion`, if it belongs to a poll.
     pub(super) fn hear(&mut self, completion: &Completion<'_>) {
         let Some(group) = self.questions.remove(&completion.ticket) else { return };
         let Some(following) = self.groups.get_mut(&group) else { return };
@@ -181,7 +181,7 @@ impl Keeper {
         if matches!(completion.outcome, Outcome::Refused(refusal) if refusal.code == RefusalCode::NotBuilt) {
             return self.give_up(group);
         }
-        // If nobody knows, it is asked again, from the same entry on.
+        // A failed poll is retried from the same index.
         let Outcome::Done { token, answer: Answer::Bulk(told) } = completion.outcome else { return };
         let (after, through) = (following.through.index, token.index);
         if token.loss_gen != following.through.loss_gen || !touched::is_valid(after, through, told) {
@@ -202,7 +202,7 @@ impl Keeper {
 }
 
 impl Following {
-    /// Whether copies are not older than they may be.
+    /// Whether the cache was confirmed within `age_max`.
     fn is_fresh(&self, now: Instant, age_max: Duration) -> bool {
         self.confirmed.is_some_and(|confirmed| now < confirmed.saturating_add(age_max))
     }

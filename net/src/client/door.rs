@@ -9,7 +9,7 @@ use socket2::SockAddr;
 
 use super::{Backoff, ConnectError, Security};
 
-/// What any attempt may take: two round trips to the other side of the world.
+/// Minimum timeout of a connection attempt: two round trips to the other side of the world.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
 
 /// One address, resolved.
@@ -21,12 +21,12 @@ pub(super) struct Door {
     pub(super) security: Security,
 }
 
-/// Which door comes next, and when.
+/// Round-robin choice of the next address, with backoff.
 #[derive(Debug)]
 pub(super) struct Doors {
     doors: Vec<Door>,
     next: usize,
-    /// Attempts that failed since the last connection stood.
+    /// Failures since the last successful handshake.
     failures: u32,
     /// No attempt before this.
     not_before: Instant,
@@ -67,13 +67,13 @@ impl Doors {
         door.name == name || name.parse().is_ok_and(|address| door.address.as_socket() == Some(address))
     }
 
-    /// Returns the door to try now, if it is time.
+    /// Returns the address to try, unless still backing off.
     pub(super) fn due(&self, now: Instant) -> Option<&Door> {
         (now >= self.not_before).then(|| &self.doors[self.next])
     }
 
-    /// Returns how long an attempt may take, so that each door has its turn within `timeout`: one that is silent is not waited for while
-    /// others would answer. The way may be long, so each round has twice the time of the one before.
+    /// Returns the timeout of one attempt. `timeout` is divided among the addresses so that an unresponsive one cannot
+    /// use it all. The share doubles in each round, to allow for slow networks.
     pub(super) fn share_of(&self, timeout: Duration) -> Duration {
         let door_count = u32::try_from(self.doors.len()).unwrap_or(u32::MAX);
         let share = (timeout / door_count).max(ATTEMPT_MIN.min(timeout / 2));
@@ -90,18 +90,18 @@ impl Doors {
         self.last_error.as_ref()
     }
 
-    /// Gives that away.
+    /// Takes the last error.
     pub(super) fn take_error(&mut self) -> Option<ConnectError> {
         self.last_error.take()
     }
 
-    /// Notes that a connection stands.
+    /// Records a successful handshake.
     pub(super) fn record_success(&mut self) {
         self.failures = 0;
     }
 
-    /// Notes that an attempt failed or a connection ended: the next door is next, at once as long as there is one that
-    /// was not tried since, then after growing pauses.
+    /// Records a failed attempt or a closed connection, and moves to the next address. Backoff starts once every
+    /// address has been tried.
     pub(super) fn record_end(&mut self, now: Instant, error: ConnectError, backoff: &Backoff) {
         self.next = (self.next + 1) % self.doors.len();
         self.failures = self.failures.saturating_add(1);

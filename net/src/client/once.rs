@@ -1,15 +1,15 @@
-//! Commands that have their effect once, however often they have to be sent.
+//! Idempotent writes, which take effect once however often they are retried.
 //!
-//! Each carries an id, which it keeps when it is sent again: the cluster executes one of them and answers all with what that one was
-//! answered with, whoever leads meanwhile ([`quorate_engine::machine::request`]). An id belongs to a session, which the cluster
-//! opens by its own clock, for each group anew; one that has become old is left before it is over.
+//! Every attempt carries the same request id. The cluster executes one attempt and returns its reply to all of them,
+//! even across a failover ([`quorate_engine::machine::request`]). An id belongs to a per-group session, which expires
+//! by the cluster's clock. The client opens a new session before that happens.
 //!
 //! # Time and units
-//! How old a session is counts on this client's monotonic clock, from before it was asked for.
+//! A session's age is measured on the client's monotonic clock, from just before it was requested.
 //!
 //! # Bounds
-//! One session for each group that was asked. The cluster keeps each answer for ten minutes, which takes memory there: this is for
-//! what must not happen twice, like a payment, and not for what may, like a price.
+//! One session per group used. The cluster keeps each reply in memory for ten minutes, so use this for writes that must
+//! not repeat, such as payments, and not for price updates.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,14 +44,13 @@ impl Sessions {
 }
 
 impl Client {
-    /// Executes a write that must not happen twice: where others end as unknown, because a connection or a leader was lost, this one
-    /// is sent again, and has its effect once. Only if that takes longer than
-    /// [`request_timeout`](super::ClientOptions::request_timeout) it is not known what has become of it.
+    /// Executes a write at most once, retrying if a connection or a leader is lost. The outcome is unknown only if the
+    /// retries take longer than [`request_timeout`](super::ClientOptions::request_timeout).
     ///
-    /// Cost: some bytes more on the way and in the log, and memory of the cluster for ten minutes.
+    /// Cost: a few more bytes on the wire and in the log, and cluster memory for ten minutes.
     ///
     /// # Errors
-    /// As [`Client::execute`]. A command that is no write, or names no key, is refused here.
+    /// As [`Client::execute`]. Reads, keyless commands and lease commands are rejected without being sent.
     pub fn execute_once(&mut self, command: &Command<'_>) -> Result<Response, RequestError> {
         if !command.op.is_write() || command.op.is_keyless() || matches!(command.op, Op::Carry | Op::Lease) {
             return Err(RequestError::Submit(SubmitError::NotOnce { op: command.op }));
@@ -62,7 +61,7 @@ impl Client {
         loop {
             let (group, id) = self.next_id(command, deadline)?;
             match self.insist(&id, &bytes, deadline) {
-                // Nothing has happened: no other has come with this id.
+                // This was the only attempt with this id, so it is safe to retry in a new session.
                 Err(RequestError::Answer { text }) if has_no_session(&text) && now() < deadline => {
                     self.sessions.open.remove(&group);
                 }
@@ -71,7 +70,7 @@ impl Client {
         }
     }
 
-    /// Sends a command until it is known what has become of it, or there is no time left.
+    /// Retries a command until its outcome is known or the deadline passes.
     fn insist(&mut self, id: &[u8], command: &[u8], deadline: Instant) -> Result<Response, RequestError> {
         let command = Carried { fence: None, request: Some(id) }.around(command);
         let mut is_first = true;
@@ -81,7 +80,7 @@ impl Client {
                     return Err(RequestError::Executed { text });
                 }
                 Err(RequestError::Unknown(_)) => {}
-                // That it is refused now says nothing of the time before.
+                // An earlier attempt may still have taken effect.
                 Err(RequestError::Refused { .. }) if !is_first => std::thread::sleep(PAUSE),
                 Err(RequestError::Answer { text }) if !is_first && has_no_session(&text) => {
                     return Err(RequestError::Unknown(UnknownCause::Deadline));
@@ -95,22 +94,22 @@ impl Client {
         }
     }
 
-    /// Sends a command once. That takes a part of the time only: a node that has died with its machine says nothing, and the next
-    /// attempt is made with another one.
+    /// Makes one attempt with a fraction of the timeout. A crashed machine never responds, so time must remain to try
+    /// another node.
     fn attempt(&mut self, command: Command<'_>, deadline: Instant) -> Result<Response, RequestError> {
         let left = Duration::from_nanos(deadline.0.saturating_sub(now().0));
         let timeout = Some(left.min(self.polling().request_timeout() / ATTEMPTS));
         self.execute_with(&Submission { timeout, ..Submission::new(command) })
     }
 
-    /// Returns an id that no request has had, in a session of the group that owns the key.
+    /// Returns a fresh request id in a session of the group that owns the key.
     fn next_id(&mut self, command: &Command<'_>, deadline: Instant) -> Result<(GroupId, Vec<u8>), RequestError> {
         let key = command.routing_key();
         let group = self.polling().group_of(key).unwrap_or_default();
         let is_young = |session: &Session| now().since(session.asked_at) < Duration::from_nanos(SESSION_NS / 2);
         if !self.sessions.open.get(&group).is_some_and(is_young) {
             let asked_at = now();
-            // Opened twice, it is another one.
+            // Safe to retry: each attempt opens a separate session.
             let name = loop {
                 match self.attempt(Command::new(Op::SessionTime, key), deadline) {
                     Ok(Response { value: Some(Value::Bulk(name)), .. }) => break name,
@@ -134,12 +133,12 @@ impl Client {
     }
 }
 
-/// Whether an answer says that the session of a request is over, or, after a loss that was accepted, never was.
+/// Whether an error says that the session has expired, or is unknown after an accepted data loss.
 fn has_no_session(text: &str) -> bool {
     text.starts_with("FORGOTTEN") || text.starts_with("NOSESSION")
 }
 
-/// Into how many attempts the time of a command is divided at least.
+/// Minimum number of attempts that fit in the request timeout.
 const ATTEMPTS: u32 = 4;
-/// Between two attempts, when a node says that it cannot take the command just now.
+/// Delay after a retry is refused.
 const PAUSE: Duration = Duration::from_millis(5);

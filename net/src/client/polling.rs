@@ -1,4 +1,4 @@
-//! The client that never waits: the caller's own loop submits, polls, and does something else when nothing came.
+//! A non-blocking client, driven by the caller's event loop.
 
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,7 +50,7 @@ pub struct Client {
     doors: Doors,
     connection: Option<Connection>,
     seed_read_at: Instant,
-    /// Set by [`Client::wait`], which the seed connection may have ended.
+    /// Set by [`Client::wait`], since the seed connection may be what woke it.
     has_waited: AtomicBool,
     cluster: Option<Cluster>,
     map: Option<SlotMap>,
@@ -65,10 +65,10 @@ pub struct Client {
 impl Client {
     /// Creates a client that begins to connect with the first poll. Commands can be submitted at once.
     ///
-    /// Waits for the name service, if an address is a name.
+    /// Blocks to resolve host names.
     ///
     /// # Errors
-    /// The options cannot be used, or a name has no address.
+    /// The options are invalid, or a host name does not resolve.
     pub fn start(options: ClientOptions) -> Result<Self, ConnectError> {
         Self::start_with(options, &Security::default())
     }
@@ -101,8 +101,8 @@ impl Client {
     /// Creates a client and waits until it is connected, at most [`ClientOptions::connect_timeout`].
     ///
     /// # Errors
-    /// As [`Client::start`]. What trying again cannot help, such as a wrong password, is returned at once; when the time
-    /// is up, the end of the last attempt.
+    /// As [`Client::start`]. Permanent errors, such as a wrong password, are returned immediately. On timeout, returns
+    /// the error of the last attempt.
     pub fn connect(options: ClientOptions) -> Result<Self, ConnectError> {
         Self::connect_with(options, &Security::default())
     }
@@ -132,10 +132,10 @@ impl Client {
         Ok(client)
     }
 
-    /// Queues a command, to be answered when it is committed. It leaves with the next poll.
+    /// Queues a command with level `Commit`. The next poll sends it.
     ///
     /// # Errors
-    /// `Full`: poll, and submit it again. `TooLarge`: it never can be.
+    /// `Full`: poll, then submit again. `TooLarge`: retrying cannot help.
     pub fn submit(&mut self, command: &Command<'_>) -> Result<Ticket, SubmitError> {
         self.submit_with(&Submission::new(*command))
     }
@@ -152,7 +152,7 @@ impl Client {
         self.window.submit(submission, timeout)
     }
 
-    /// Queues a question for the state of the node at the other end.
+    /// Queues a request for the status of the connected node.
     ///
     /// # Errors
     /// `Full`: poll, and submit it again.
@@ -160,7 +160,8 @@ impl Client {
         self.window.submit_status(self.options.request_timeout)
     }
 
-    /// Sends what is queued, takes what has come, and passes on what ended. Never waits. Returns how many commands ended.
+    /// Sends queued commands, reads replies and calls `on_completion` for each completed command. Never blocks. Returns
+    /// the number of completions.
     ///
     /// Cost: a write and a read for each connection in use; no allocation in steady state.
     pub fn poll(&mut self, mut on_completion: impl FnMut(Completion<'_>)) -> usize {
@@ -185,8 +186,8 @@ impl Client {
         count
     }
 
-    /// Waits until something may have come, or something falls due, or `timeout` has passed. Returns at once if
-    /// something is queued that the next poll can send.
+    /// Blocks until a socket is ready, a timer is due or `timeout` elapses. Returns immediately if a queued command can
+    /// be sent.
     pub fn wait(&self, timeout: Duration) {
         if self.window.has_queued() && !self.is_blocked && self.connection.as_ref().is_some_and(Connection::has_room) {
             return;
@@ -233,7 +234,7 @@ impl Client {
         self.reports_sink_refusals = true;
     }
 
-    /// Whether a connection stands.
+    /// Whether the client is connected.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.connection.as_ref().is_some_and(Connection::is_up)
@@ -245,13 +246,13 @@ impl Client {
         self.window.len()
     }
 
-    /// Returns how often a node has said that it was overloaded and the command was tried again.
+    /// Returns how many retries followed a refusal for overload, shutdown or a leader change.
     #[must_use]
     pub fn overload_count(&self) -> u64 {
         self.overload_count
     }
 
-    /// Returns what the node last connected to said about the cluster.
+    /// Returns the cluster metadata from the latest handshake.
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref()
@@ -263,7 +264,7 @@ impl Client {
         self.doors.last_error()
     }
 
-    /// Gives up a connection whose other end did not answer in time, and may never do: the next one is to another node.
+    /// Drops an unresponsive seed connection, so that the next attempt uses the next address.
     pub(super) fn leave(&mut self) {
         if let Some(connection) = self.connection.take() {
             self.doors.record_end(now(), connection.silence(self.options.request_timeout), &self.options.backoff);
@@ -276,12 +277,12 @@ impl Client {
         self.options.window
     }
 
-    /// Returns how long a command may take that says nothing else.
+    /// Returns the default command timeout.
     pub(super) fn request_timeout(&self) -> Duration {
         self.options.request_timeout
     }
 
-    /// Returns the group that owns `key`, once a connection has stood.
+    /// Returns the group that owns `key`, or `None` before the first handshake.
     #[must_use]
     pub fn group_of(&self, key: &[u8]) -> Option<GroupId> {
         self.map.map(|map| map.group_of(quorate_engine::slots::slot_of(key)))
@@ -301,7 +302,7 @@ impl Client {
             .min()
     }
 
-    /// Moves the connection on: opens it, sends, receives. An error is its end.
+    /// Drives the seed connection: connects, sends and receives. On error, the caller closes it.
     fn exchange(&mut self, now: Instant, completions: Completions<'_>) -> Result<(), ConnectError> {
         if self.connection.is_none() {
             let Some(door) = self.doors.due(now) else { return Ok(()) };
@@ -338,7 +339,7 @@ impl Client {
             self.cluster = Some(cluster);
             self.doors.record_success();
         }
-        // What was read just now may answer others.
+        // Checked after the read, because any reply shows that the node is alive.
         if connection.is_silent(now, self.options.connect_timeout) {
             return Err(connection.silence(self.options.connect_timeout));
         }
@@ -370,7 +371,7 @@ impl Client {
         }
     }
 
-    /// Moves on the direct connections that have commands in flight, or else the others.
+    /// Drives the direct connections that have commands in flight if `is_busy`, and the idle ones otherwise.
     fn exchange_direct(&mut self, now: Instant, is_busy: bool, completions: Completions<'_>) {
         let Some(cluster) = &self.cluster else { return };
         for (link, target) in self.routes.links_mut() {

@@ -1,4 +1,4 @@
-//! What a node's reply means for the command that it answers.
+//! Classifies a node's reply as a final outcome or a reason to retry.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use crate::wire::{About, Body, Certainty, Frame, Level, Refusal, RefusalCode, Re
 
 /// What a frame means for a command.
 pub(crate) enum Verdict<'a> {
-    /// It has ended.
+    /// The command has completed.
     Ended(Outcome<'a>),
-    /// It certainly did not happen, and may a little later.
+    /// The command had no effect and can be retried.
     TryAgain {
-        /// How much later, as the node has it.
+        /// The delay that the node suggests.
         hint: Duration,
     },
 }
 
 impl<'a> Verdict<'a> {
-    /// Returns which command a frame is about and what it means; `None` for frames about none.
+    /// Returns the request number and the verdict, or `None` if the frame is not a reply.
     pub(crate) fn of(frame: &Frame<'a>, reports_sink_refusals: bool) -> Option<(u64, Self)> {
         match frame.body {
             Body::Reply(reply) => Some((reply.head.number, Verdict::Ended(outcome_of_reply(frame.about, reply)?))),
@@ -56,7 +56,7 @@ fn outcome_of_refusal(refusal: Refusal<'_>) -> Verdict<'_> {
         (Certainty::Never, RefusalCode::Overload) => {
             Verdict::TryAgain { hint: Duration::from_micros(refusal.details[0]) }
         }
-        // Somebody else takes over, or has.
+        // Another node is taking over, or already has.
         (Certainty::Never, RefusalCode::Stopping | RefusalCode::NotLeader) => {
             Verdict::TryAgain { hint: Duration::ZERO }
         }

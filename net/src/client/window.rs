@@ -1,13 +1,14 @@
-//! The commands that are outstanding: what each of them waits for, and how each of them ends.
+//! Tracks outstanding commands from submission to completion.
 //!
-//! A ticket's number holds the place of its command in the low bits and a running count above, so that an outcome finds
-//! its command without a search, in whatever order outcomes come, and one that comes too late finds nothing.
+//! A ticket holds its command's table index in the low bits and a counter in the high bits. Replies therefore find
+//! their command without a search, in any order, and a late reply matches nothing.
 //!
 //! # Invariants
-//! W1. A command is in one phase, and leaves the window exactly when its completion is passed on.
-//! W2. A command in phase `Queued` stands in `queue` once; numbers of others there are stale and skipped.
+//! - W1. A command is in one phase, and leaves the window exactly when its completion is delivered.
+//! - W2. A `Queued` command appears in `queue` once. Other numbers there are stale and are skipped.
+//!
 //! # Bounds
-//! As many commands as there are places. `queue` and `pauses` hold stale numbers only until the next sweep.
+//! One command per table entry. `queue` and `pauses` hold stale numbers only until the next sweep.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -21,17 +22,17 @@ use super::lanes::{Lane, Lanes, Link};
 use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
 use crate::wire::{Level, RequestHead, StatusRequest, encode_request_bytes};
 
-/// Capacity that a place keeps for the next command, in bytes: larger commands allocate.
+/// Buffer capacity that an entry retains for reuse, in bytes. Larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
 /// No command is sent while so many bytes of writes are in flight. A node holds 16 MiB during a move, and a group takes 8 MiB
 /// uncommitted by default; what they refuse is retried out of order.
 const SENT_BYTES_MAX: usize = 2 << 20;
-/// How often deadlines are looked at.
+/// How often deadlines are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(1);
-/// Longest time that the node gets less than there is, so that its word on a timeout still arrives in time.
+/// Maximum margin taken off the timeout sent to the node, so that its timeout reply arrives before our deadline.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// What takes completions.
+/// The completion callback.
 pub(super) type Completions<'f> = &'f mut dyn FnMut(Completion<'_>);
 
 /// All outstanding commands of a client.
@@ -39,12 +40,12 @@ pub(super) type Completions<'f> = &'f mut dyn FnMut(Completion<'_>);
 pub(super) struct Window {
     places: Vec<Place>,
     free: Vec<u32>,
-    /// Places taken since the last poll, whose deadline is still the time they have.
+    /// Entries submitted since the last poll, which have no deadline yet.
     fresh: Vec<u32>,
     count: u64,
     /// Numbers to be sent, in order of submission.
     queue: VecDeque<u64>,
-    /// When which number is to be queued again.
+    /// Retry times, with their request numbers.
     pauses: BinaryHeap<Reverse<(Instant, u64)>>,
     lanes: Lanes,
     /// The `counted_bytes` of the commands in phase `Sent`.
@@ -69,7 +70,7 @@ struct Place {
     sent: Instant,
     /// Where it was sent.
     lane: Lane,
-    /// Times it was refused and may be tried again.
+    /// Number of retryable refusals so far.
     attempts: u32,
 }
 
@@ -138,7 +139,7 @@ impl Window {
         }
     }
 
-    /// Returns when the last command was sent that has ended without an answer, if any has since this was asked last.
+    /// Returns the send time of the latest command that timed out on `link` since the previous call.
     pub(super) fn take_unanswered(&mut self, link: Link) -> Option<Instant> {
         self.unanswered.remove(&link.0)
     }
@@ -162,7 +163,7 @@ impl Window {
         &self.lanes
     }
 
-    /// Queues a command. Its sizes are checked.
+    /// Queues a command whose sizes the caller has checked.
     pub(super) fn submit(&mut self, submission: &Submission<'_>, timeout: Duration) -> Result<Ticket, SubmitError> {
         let task = Task::Command {
             level: submission.level,
@@ -181,7 +182,7 @@ impl Window {
         Ok(ticket)
     }
 
-    /// Queues a question for the state of the node.
+    /// Queues a status request.
     pub(super) fn submit_status(&mut self, timeout: Duration) -> Result<Ticket, SubmitError> {
         self.take_place(Task::Status, timeout).map(|(ticket, _)| ticket)
     }
@@ -233,7 +234,7 @@ impl Window {
         place.encode(out, map, now);
     }
 
-    /// Ends a command with the outcome that came for it. One that nobody waits for any more is dropped.
+    /// Completes a command. An outcome for a command that is no longer in flight is dropped.
     pub(super) fn complete(&mut self, number: u64, outcome: Outcome<'_>, completions: Completions<'_>) {
         let is_status = matches!(outcome, Outcome::Status { .. });
         let is_awaited =
@@ -244,11 +245,11 @@ impl Window {
         }
     }
 
-    /// Lets a command that certainly did not happen pause, and try again after it. `pause`: given the number and how
-    /// often it was refused before.
+    /// Schedules the retry of a command that had no effect. `pause` computes the delay from the request number and the
+    /// count of earlier refusals.
     pub(super) fn pause(&mut self, number: u64, now: Instant, pause: impl FnOnce(u64, u32) -> Duration) {
         let Some(place) = self.find(number).filter(|place| place.phase == Phase::Sent) else { return };
-        // Not beyond its deadline, which ends it: so stale pauses do not pile up.
+        // Capped at the deadline, so that stale entries do not accumulate.
         let until = now.saturating_add(pause(number, place.attempts)).min(place.deadline);
         place.attempts += 1;
         place.phase = Phase::Pausing;
@@ -256,7 +257,7 @@ impl Window {
         self.pauses.push(Reverse((until, number)));
     }
 
-    /// Ends what was on its way when a connection was lost; reads, which never happen twice, are queued again.
+    /// Completes the writes in flight on a lost connection as unknown, and requeues the reads.
     pub(super) fn lose_connection(&mut self, link: Link, completions: Completions<'_>) {
         for index in 0..self.places.len() {
             let place = &mut self.places[index];
@@ -276,7 +277,7 @@ impl Window {
         }
     }
 
-    /// Queues what has paused long enough, and ends what is past its deadline.
+    /// Requeues commands whose backoff has elapsed, and times out those past their deadline.
     pub(super) fn advance(&mut self, now: Instant, completions: Completions<'_>) {
         for index in self.fresh.drain(..) {
             let place = &mut self.places[index as usize];
@@ -328,7 +329,7 @@ impl Window {
     /// Returns when [`Window::advance`] has something to do next, as far as that is known; at most a sweep too early.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         if !self.fresh.is_empty() {
-            // Their time begins with the next poll.
+            // Their timeouts start at the next poll.
             return Some(Instant(0));
         }
         let pause = self.pauses.peek().map(|Reverse((until, _))| *until);
@@ -364,7 +365,7 @@ impl Window {
     }
 }
 
-/// Low bits of a number: the place.
+/// Number of low bits of a ticket that hold the table index.
 const PLACE_BITS: u32 = 20;
 const _: () = assert!(1 << PLACE_BITS == super::WINDOW_MAX, "a number must hold every place");
 
@@ -387,7 +388,7 @@ impl Place {
         );
     }
 
-    /// What is left until the deadline, less what the answer takes; at least a microsecond, because 0 means no limit.
+    /// Returns the remaining time less a margin for the reply. At least 1, because 0 selects the node's own limit.
     fn timeout_us(&self, now: Instant) -> u32 {
         let left = self.deadline.since(now);
         let left = left - (left / 8).min(ANSWER_TIME_MAX);

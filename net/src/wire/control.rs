@@ -1,4 +1,4 @@
-//! What nodes and the consistent core say to each other.
+//! Control frames, exchanged between nodes and the consistent core.
 
 use super::header::push_frame;
 use super::{About, Kind};
@@ -6,7 +6,7 @@ use super::{About, Kind};
 /// Longest text, in bytes. The state of a core with 16384 groups of seven members has some 20 MiB.
 pub(super) const CONTROL_BYTES_MAX: u32 = 64 << 20;
 
-/// One JSON object. It is rare, and it is read by the control thread alone, which knows what may stand in it.
+/// A control message as a JSON object. These are infrequent, and only the control thread parses them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Control<'a> {
     /// The object.

@@ -1,10 +1,10 @@
-//! Every check on hostile bytes of the native protocol, in the order in which the bytes arrive.
+//! Decodes and validates untrusted frames. Checks run in the order in which the bytes arrive:
 //!
-//! 1. The header alone: magic, version, kind, whether the kind may come now, length, what is reserved. After this the
-//!    reader knows how much to wait for, and that it is not too much.
-//! 2. The whole frame: checksum, once over all of it.
-//! 3. The head of the kind, as an archive, and its fields.
-//! 4. The tail: that it is what the head says, whole commands, answers, entries and texts included.
+//! 1. The header: magic, version, kind, whether the stage allows the kind, length and reserved fields. The reader then
+//!    knows the frame's length, and that it is within the limit.
+//! 2. The checksum.
+//! 3. The archived head and its fields.
+//! 4. The tail, which must match the head and hold complete commands, replies, entries or text.
 //!
 //! Frames that pass are canonical: [`Frame::encode`] gives the same bytes again.
 
@@ -48,18 +48,17 @@ use super::request::{
 use super::status::{ArchivedStatusHead, StatusReply, StatusRequest};
 use super::{About, Body, BodyLimits, Frame, Kind, Stage};
 
-/// Largest index, epoch and logged time taken from outside: out of reach at any speed, and far enough from the end of 64 bits that
-/// nobody behind this has to mind overflow.
+/// The largest index, epoch or log time accepted as input. It is unreachable in practice, and low enough that later
+/// arithmetic cannot overflow.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-/// Decodes the frame at the front of `bytes`; returns it with the number of bytes it takes. What follows is not looked
-/// at. Connections use a [`FrameReader`](super::FrameReader), which also puts together what arrives in pieces.
+/// Decodes the first frame in `bytes` and returns it with its length, ignoring the rest. Connections use a
+/// [`FrameReader`](super::FrameReader), which also reassembles split frames.
 ///
 /// Cost: O(frame), no allocation.
 ///
 /// # Errors
-/// `Truncated`: `bytes` ends before the frame does, and nothing is wrong with it so far. All others: this is no frame
-/// that may come at this stage.
+/// `Truncated` if the frame is incomplete but valid so far. Any other error means that it is invalid at this stage.
 pub fn decode<'a>(bytes: &'a [u8], stage: Stage, limits: &BodyLimits) -> Result<(Frame<'a>, usize), DecodeError> {
     let announced = announce(bytes, stage, limits)?;
     let needed = announced.frame_bytes();
@@ -69,15 +68,15 @@ pub fn decode<'a>(bytes: &'a [u8], stage: Stage, limits: &BodyLimits) -> Result<
     }
 }
 
-/// A header that may stand here: how long its frame is, and of what kind.
+/// A validated header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Announced {
     header: Header,
     kind: Kind,
 }
 
-/// Checks the header at the front of `bytes`; also what has come of an incomplete one, so that whoever speaks another
-/// protocol is told at once, however little it sends.
+/// Validates the header at the start of `bytes`. A partial header is checked too, so that a client of another protocol
+/// gets an error however little it sends.
 #[inline]
 pub(super) fn announce(bytes: &[u8], stage: Stage, limits: &BodyLimits) -> Result<Announced, DecodeError> {
     let Some(header) = bytes.first_chunk().and_then(Header::read) else {
@@ -102,7 +101,7 @@ pub(super) fn announce(bytes: &[u8], stage: Stage, limits: &BodyLimits) -> Resul
     Ok(Announced { header, kind })
 }
 
-/// Returns what is wrong with the magic and version at the front of `bytes`, as far as they have come.
+/// Checks as much of the magic and version as has arrived.
 fn check_beginning(bytes: &[u8]) -> Option<DecodeError> {
     let magic = MAGIC.to_le_bytes();
     let len = bytes.len().min(magic.len());
@@ -174,14 +173,14 @@ impl Announced {
     }
 }
 
-/// A body whose checksum is right, and nothing else is known of.
+/// A body that has passed only the checksum.
 #[derive(Clone, Copy)]
 struct Raw<'a> {
     kind: Kind,
     bytes: &'a [u8],
 }
 
-/// The greeting.
+/// Handshake frames.
 impl<'a> Raw<'a> {
     fn hello(self) -> Result<Hello<'a>, DecodeError> {
         let (head, password) = self.split::<ArchivedHelloHead>()?;
@@ -251,7 +250,7 @@ impl<'a> Raw<'a> {
         })
     }
 
-    /// Checks who a node says it is.
+    /// Validates a node's identity fields.
     fn check_end(self, cluster: &str, node: NodeId, (cpu, cpu_count): (CpuId, u16)) -> Result<(), DecodeError> {
         if cluster.is_empty() {
             return Err(self.field("the length of the cluster id", 0));
@@ -265,7 +264,7 @@ impl<'a> Raw<'a> {
         Ok(())
     }
 
-    /// Checks how a node says the cluster is laid out.
+    /// Validates the cluster layout that a node reports.
     fn check_layout(self, partitions: u32, replicas: u16, write_quorum: u16) -> Result<(), DecodeError> {
         if partitions == 0 || partitions > u32::from(SLOT_COUNT) {
             return Err(self.field("the number of partitions", u64::from(partitions)));
@@ -285,7 +284,7 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// What replicas say.
+/// Replication messages.
 impl<'a> Raw<'a> {
     #[inline(always)]
     fn append(self, epoch: Epoch) -> Result<Append<'a>, DecodeError> {
@@ -398,7 +397,7 @@ impl<'a> Raw<'a> {
         }
         let grant_left = Duration::from_nanos(head.grant_left_ns.to_native());
         if grant_left > READ_LEASE_MAX {
-            // A candidate waits for it: this one would have it wait for longer than any lease lasts.
+            // The candidate waits this long, so it must not exceed the longest possible lease.
             return Err(self.field("the remaining lease time", head.grant_left_ns.to_native()));
         }
         Ok(Sealed { tail, commit, grant_left, renewals })
@@ -452,13 +451,13 @@ impl<'a> Raw<'a> {
         Ok(Fetched { prev, entries })
     }
 
-    /// As [`Raw::entry_id`], of an entry that is held by whoever sends a message of `epoch`: nobody holds what was born later.
+    /// As [`Raw::entry_id`], for an entry that the sender holds. Its epoch cannot exceed the message's `epoch`.
     fn held(self, epoch: Epoch, born: u64, index: u64) -> Result<EntryId, DecodeError> {
         let id = self.entry_id(born, index)?;
         if id.epoch > epoch { Err(self.field("the epoch of an entry", born)) } else { Ok(id) }
     }
 
-    /// Checks that an entry is named whole, or is the place before the first one.
+    /// Checks that epoch and index are both nonzero, or both zero (the position before the log).
     fn entry_id(self, epoch: u64, index: u64) -> Result<EntryId, DecodeError> {
         if (epoch == 0) != (index == 0) {
             return Err(self.field("the epoch of an entry", epoch));
@@ -467,7 +466,7 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// What clients and nodes say.
+/// Client requests and replies.
 impl<'a> Raw<'a> {
     #[inline(always)]
     fn request(self) -> Result<Request<'a>, DecodeError> {
@@ -539,7 +538,7 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// Parts that kinds have in common.
+/// Checks shared by all kinds.
 impl<'a> Raw<'a> {
     /// Splits the body into its head, checked as an archive, and its tail.
     #[inline]
@@ -565,7 +564,7 @@ impl<'a> Raw<'a> {
         Ok(head)
     }
 
-    /// Checks that the tail has the length that the head says, and no more than it may.
+    /// Checks that the tail has the declared length and is within `limit`.
     #[inline]
     fn tail_len(self, tail: &[u8], said: u64, limit: usize) -> Result<(), DecodeError> {
         if tail.len() as u64 != said {
@@ -613,9 +612,8 @@ impl<'a> Raw<'a> {
     }
 }
 
-/// Checks the tail of an `Append` of message epoch `epoch`: whole entries with right checksums, each directly behind the
-/// one before, born in an epoch that is neither below that of the one before nor above the leader's, and with valid
-/// commands whose keys lie in the entry's slot.
+/// Validates the tail of an `Append`. Entries must be complete and consecutive, with correct checksums and
+/// non-decreasing epochs of at most `epoch`. Commands must be valid, with their keys in the entry's slot.
 fn check_entries(prev: EntryId, epoch: Epoch, entries: &[u8]) -> Result<(), DecodeError> {
     let mut previous = prev;
     for entry in Entries::new(entries) {

@@ -1,4 +1,4 @@
-//! Why bytes are not a frame.
+//! Frame decoding errors.
 
 use quorate_engine::entry::EntryError;
 use quorate_engine::ids::{EntryId, Epoch};
@@ -8,22 +8,22 @@ use thiserror::Error;
 use super::header::MAGIC;
 use super::{Kind, Stage};
 
-/// Why bytes are not a frame that may come here. The connection has lost its place in the stream and must be closed.
+/// Why a frame could not be decoded. Framing is lost, so the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// Whoever sends this speaks something else.
+    /// The sender uses a different protocol.
     #[error("not the native protocol: expected magic {MAGIC:#010x}, found {found:#010x}; check the port")]
     Magic {
-        /// The first four bytes, as far as they have come.
+        /// The first four bytes, zero-padded if fewer have arrived.
         found: u32,
     },
-    /// A node or client of another release.
+    /// The sender uses a different wire version.
     #[error("the peer uses wire version {theirs} but this build uses {ours}; run compatible releases")]
     Version {
-        /// What the other end speaks.
+        /// The remote version.
         theirs: u16,
-        /// What this end speaks.
+        /// The local version.
         ours: u16,
     },
     /// No kind has this number.
@@ -32,30 +32,30 @@ pub enum DecodeError {
         /// The number.
         number: u16,
     },
-    /// The kind exists, but not here and now.
+    /// The kind is not allowed at this stage of the connection.
     #[error("unexpected {kind:?} frame at connection stage {stage:?}")]
     Unexpected {
         /// The kind.
         kind: Kind,
-        /// Where the connection stands.
+        /// The connection's stage.
         stage: Stage,
     },
-    /// The header announces more than the kind may have.
+    /// The declared length exceeds the limit for this kind.
     #[error("a {kind:?} frame of {length} bytes is longer than {limit}")]
     TooLong {
         /// The kind.
         kind: Kind,
         /// Bytes of the body, as announced.
         length: u32,
-        /// Most there may be.
+        /// The limit in bytes.
         limit: u32,
     },
-    /// The body does not hold its head and what that announces, exactly.
+    /// The body's length does not match its head.
     #[error("a {kind:?} frame should have {said} bytes and has {length}")]
     Length {
         /// The kind.
         kind: Kind,
-        /// Bytes there should be: the head alone, if not even that is whole.
+        /// The expected length, or the size of the head if that is incomplete.
         said: u64,
         /// Bytes of the body.
         length: usize,
@@ -68,33 +68,33 @@ pub enum DecodeError {
         /// Bytes given.
         have: usize,
     },
-    /// The frame is not what was sent.
+    /// The checksum does not match.
     #[error("checksum mismatch in a {kind:?} frame: stored {stored:#010x}, computed {computed:#010x}")]
     Checksum {
-        /// The kind it says it is.
+        /// The kind in the header.
         kind: Kind,
-        /// What the header says.
+        /// The checksum in the header.
         stored: u32,
-        /// What the bytes give.
+        /// The checksum of the received bytes.
         computed: u32,
     },
-    /// The head holds a value that its type does not have.
+    /// The head contains a value that is invalid for its type.
     #[error("the header of a {kind:?} frame is malformed")]
     Head {
         /// The kind.
         kind: Kind,
     },
-    /// A field holds a number that cannot be.
+    /// A field is out of range.
     #[error("{field} of a {kind:?} frame cannot be {value}")]
     Field {
         /// The kind.
         kind: Kind,
         /// The field.
         field: &'static str,
-        /// What it holds.
+        /// Its value.
         value: u64,
     },
-    /// What is reserved is not zero.
+    /// A reserved field is not zero.
     #[error("a reserved field of a {kind:?} frame is not zero")]
     NotZero {
         /// The kind.
@@ -108,7 +108,7 @@ pub enum DecodeError {
         /// The field.
         field: &'static str,
     },
-    /// The tail of an `Append` is not whole entries.
+    /// An `Append` contains a truncated or corrupt entry.
     #[error(transparent)]
     Entry(#[from] EntryError),
     /// The entries of an `Append` do not follow one another.
@@ -116,7 +116,7 @@ pub enum DecodeError {
     Order {
         /// The entry before.
         previous: EntryId,
-        /// The entry that stands there.
+        /// The out-of-order entry.
         found: EntryId,
         /// The epoch of the leader that sends.
         epoch: Epoch,
@@ -124,7 +124,7 @@ pub enum DecodeError {
     /// The tail of a request is not a command.
     #[error(transparent)]
     Command(#[from] CommandError),
-    /// A command that leaders append themselves and nobody may send.
+    /// A request contains an internal command, which only leaders may append.
     #[error("{op:?} is an internal operation and cannot be requested")]
     Internal {
         /// Its operation.

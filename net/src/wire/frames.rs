@@ -1,8 +1,7 @@
-//! Frames out of a stream of bytes that is cut anywhere.
+//! Reassembles frames from a byte stream.
 //!
-//! A connection owns a [`FrameReader`]. Each piece that the transport delivers is walked with [`FrameReader::frames`]:
-//! frames that lie in it whole are decoded where they are; only one that is cut off at the end is copied, and put
-//! together when the rest has come.
+//! Each connection owns a [`FrameReader`] and passes every received buffer to [`FrameReader::frames`]. Complete frames
+//! are decoded in place. Only a partial frame at the end is copied, to be completed by later input.
 //!
 //! ```text
 //!   delivered:  ┌ ─ ─ ─ ┬─────────┬─────────┬────── ┐      ┌ ──────┬─────────┬ ─ ─ ─
@@ -12,11 +11,12 @@
 //! ```
 //!
 //! # Invariants
-//! F1. A frame is returned once, in the order of the stream, whatever the cuts.
-//! F2. After an error nothing is returned any more.
+//! - F1. Each frame is returned once, in stream order, however the stream is split.
+//! - F2. Nothing is returned after an error.
+//!
 //! # Bounds
-//! The remainder is less than one frame, so at most the header and the limit of its kind; memory is taken as bytes
-//! arrive, not as the header announces them. Above [`REMAINDER_KEPT_BYTES`] it is given back after use.
+//! The remainder is shorter than one frame: a header plus the limit of its kind. Memory is allocated as bytes arrive,
+//! not from the declared length. Capacity above [`REMAINDER_KEPT_BYTES`] is released after use.
 
 use quorate_engine::engine::Upcoming;
 use quorate_engine::ids::{GroupId, LogIndex};
@@ -30,7 +30,7 @@ use super::{BodyLimits, Frame, Kind, Stage};
 /// Capacity that a reader keeps between frames, in bytes: enough that values up to this size cost no allocation.
 pub const REMAINDER_KEPT_BYTES: usize = 256 << 10;
 
-/// Puts the frames of one connection together and decodes them.
+/// Reassembles and decodes the frames of one connection.
 ///
 /// ```
 /// use quorate::wire::{Body, BodyLimits, FrameReader, Stage, StatusRequest};
@@ -78,8 +78,8 @@ impl FrameReader {
         self.stage = stage;
     }
 
-    /// Walks the frames in `received`, the next bytes of the stream. What is not taken from the result stays in the
-    /// stream: it is copied and comes first the next time.
+    /// Iterates over the frames in `received`, the next bytes of the stream. Unconsumed bytes are buffered for the next
+    /// call.
     pub fn frames<'r>(&'r mut self, received: &'r [u8]) -> Frames<'r> {
         Frames { reader: self, received, taken: 0 }
     }
@@ -96,7 +96,7 @@ impl FrameReader {
     }
 }
 
-/// The frames in one piece of a stream. Each borrows the walk, so it must be done with before the next.
+/// A lending iterator over received frames. Each frame must be dropped before the next is requested.
 #[derive(Debug)]
 pub struct Frames<'r> {
     reader: &'r mut FrameReader,
@@ -108,7 +108,7 @@ pub struct Frames<'r> {
 impl Frames<'_> {
     /// Returns the next whole frame.
     ///
-    /// Cost: O(frame); no allocation if it lies whole in what was received, or fits what the remainder has kept.
+    /// Cost: O(frame). Allocates only if a split frame outgrows the reassembly buffer.
     #[expect(clippy::should_implement_trait, reason = "the frame borrows the walk, which `Iterator` cannot say")]
     pub fn next(&mut self) -> Option<Result<Frame<'_>, DecodeError>> {
         if self.reader.is_broken {
@@ -155,13 +155,13 @@ impl Frames<'_> {
         (frames, len)
     }
 
-    /// Enters another stage in the middle of a piece: a greeting and what follows it may arrive together.
+    /// Changes the stage during iteration, since the handshake and later frames may arrive together.
     pub fn enter(&mut self, stage: Stage) {
         self.reader.enter(stage);
     }
 }
 
-/// What becomes of the bytes that were not returned as frames.
+/// Buffers the bytes that were not returned as frames.
 impl Drop for Frames<'_> {
     fn drop(&mut self) {
         let remainder = &mut self.reader.remainder;

@@ -1,8 +1,8 @@
-//! The header of a frame, and how a frame is put together: the one way in which bytes leave.
+//! The frame header, and the encoder that every outgoing frame passes through.
 //!
-//! The checksum covers everything behind itself, in one run: the magic in front of it is compared, which is a stronger
-//! check. The entries of an `Append` are left out: they have checksums of their own, which the leader computed when it
-//! appended them, so a leader with four followers does not read each value four times more.
+//! The checksum covers one contiguous range after its own field. The magic before it is compared directly, which is a
+//! stronger check. The entries of an `Append` are excluded: the leader checksummed them when it appended them, and need
+//! not do so again for each follower.
 
 use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::{Failure, Strategy};
@@ -59,7 +59,7 @@ impl Header {
     }
 }
 
-/// What checks archives: they have no pointers, so the part of the usual validator that follows shared ones is left out.
+/// Validates archives. They contain no pointers, so shared-pointer validation is omitted.
 pub(super) type Validator<'a> = Strategy<ArchiveValidator<'a>, Failure>;
 
 /// Reads an archived value of fixed size from exactly its bytes, checked.
@@ -85,10 +85,10 @@ where
 
 /// Appends a frame whose body is written by `write_body`.
 ///
-/// Length and checksum are filled in behind it.
+/// The length and checksum are filled in afterwards.
 ///
 /// # Panics
-/// If the body is longer than 32 bits say; limits are checked long before.
+/// If the body's length does not fit in 32 bits. Callers enforce lower limits.
 pub(super) fn push_frame(out: &mut Vec<u8>, kind: Kind, about: About, write_body: impl FnOnce(&mut Vec<u8>)) {
     debug_assert!(kind.is_about_group() || about == About::NOTHING, "{kind:?} about {about:?}");
     let start = out.len();

@@ -1,4 +1,4 @@
-//! How a connection begins: who is there, to which cluster both belong, and why not.
+//! The connection handshake: `Hello`, `Welcome` and `Reject`.
 
 use quorate_engine::ids::{CpuId, Incarnation, NodeId};
 use rkyv::bytecheck::CheckBytes;
@@ -28,7 +28,7 @@ const _: () = {
     assert!(size_of::<ArchivedRejectHead>() + REJECT_TEXT_BYTES_MAX <= REJECT_BYTES_MAX as usize);
 };
 
-/// What the end that connects is.
+/// The role of the connecting side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Portable, CheckBytes)]
 #[rkyv(as = Role)]
 #[bytecheck(crate = rkyv::bytecheck)]
@@ -38,20 +38,20 @@ pub enum Role {
     Peer,
     /// A native client.
     Client,
-    /// The control thread of a node, which comes to a node of the consistent core.
+    /// A node's control thread, connecting to the consistent core.
     Control,
 }
 
-/// The first frame of whoever connects. The wire version is the one in its header.
+/// The first frame that the connecting side sends. Its header carries the wire version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello<'a> {
-    /// The cluster it belongs to, at most [`CLUSTER_BYTES_MAX`] bytes. Empty: a client that takes any.
+    /// The cluster name, at most [`CLUSTER_BYTES_MAX`] bytes. A client may leave it empty to accept any cluster.
     pub cluster: &'a str,
-    /// What it is.
+    /// The sender's role.
     pub role: Role,
     /// The node; 0 for a client.
     pub node: NodeId,
-    /// Which run of the node; 0 for a client.
+    /// The node's incarnation; 0 for a client.
     pub incarnation: Incarnation,
     /// The CPU of the node that owns this connection.
     pub cpu: CpuId,
@@ -88,7 +88,7 @@ pub(super) struct HelloHead {
 }
 
 impl<'a> Hello<'a> {
-    /// Creates the greeting of a client.
+    /// Creates a client's `Hello`.
     #[must_use]
     pub const fn client(cluster: &'a str, password: &'a [u8]) -> Self {
         Self {
@@ -146,17 +146,16 @@ pub(crate) fn split_login(login: &[u8]) -> Option<(&[u8], &[u8])> {
     parts.next().zip(parts.next())
 }
 
-/// The answer to a [`Hello`]: who is at this end, and how the cluster is laid out.
+/// The reply that accepts a [`Hello`], with the node's identity and the cluster layout.
 ///
-/// With it a client computes by itself in which group a key lives: its slot, and the partition and group of that. Which node
-/// leads the group changes; any node passes a request on.
+/// The layout lets a client map a key to its slot, partition and group. Leaders change, so any node forwards requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome<'a> {
     /// The cluster, at most [`CLUSTER_BYTES_MAX`] bytes.
     pub cluster: &'a str,
     /// The node.
     pub node: NodeId,
-    /// Which run of it.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
     /// The CPU that owns this connection.
     pub cpu: CpuId,
@@ -170,7 +169,7 @@ pub struct Welcome<'a> {
     pub write_quorum: u16,
     /// Digest of those settings that must be equal on all nodes.
     pub fingerprint: u64,
-    /// To a client: where the native doors of the nodes are. To a peer: empty.
+    /// The native listener address of each node. Empty when sent to a peer.
     pub addresses: AddressList<'a>,
 }
 
@@ -221,7 +220,7 @@ impl Welcome<'_> {
     }
 }
 
-/// Node ids and addresses, packed: a 16-bit id, a 16-bit length and the text, again and again.
+/// A packed list of node addresses. Each item is a 16-bit node id, a 16-bit length and the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct AddressList<'a> {
     bytes: &'a [u8],
@@ -234,7 +233,7 @@ impl<'a> AddressList<'a> {
         Self { bytes }
     }
 
-    /// Walks the list; stops at the first address that is not whole.
+    /// Iterates over the list, stopping at the first malformed item.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &'a str)> + use<'a> {
         let mut rest = self.bytes;
         std::iter::from_fn(move || {
@@ -285,42 +284,42 @@ fn split_address(bytes: &[u8]) -> Option<(NodeId, &str, &[u8])> {
 #[bytecheck(crate = rkyv::bytecheck)]
 #[repr(u8)]
 pub enum RejectCode {
-    /// Another cluster.
+    /// The cluster names differ.
     WrongCluster,
-    /// Another wire version; `theirs` is the one of the end that is refused, `ours` that of the end that refuses.
+    /// The wire versions differ. `theirs` is the rejected side's, and `ours` the rejecting side's.
     WrongVersion,
     /// A wrong password, or none.
     WrongPassword,
     /// A node that this one does not know.
     UnknownNode,
-    /// The other end says it is the node it has connected to.
+    /// The connecting node claims this node's id.
     OwnNode,
-    /// A peer at the door for clients, or a client at that for peers.
+    /// A peer connected to the client listener, or a client to the peer listener.
     NoSuchDoor,
     /// Settings that must be equal are not; `theirs` and `ours` are the fingerprints.
     WrongSettings,
-    /// The node is known, but as another run: this one has lost its memory.
+    /// The node is known under another incarnation; this one has lost its data.
     WrongIncarnation,
-    /// Bytes that are no frame.
+    /// A frame could not be decoded.
     Malformed,
-    /// As many connections as may be; `ours` is the limit.
+    /// The connection limit is reached; `ours` is the limit.
     TooManyConnections,
-    /// The node is going down.
+    /// The node is shutting down.
     Stopping,
-    /// The consistent core has not registered this run of the node yet: try again.
+    /// The consistent core has not registered this incarnation yet. Retry later.
     NotRegistered,
 }
 
-/// Refuses a connection. The end that gets it closes.
+/// Rejects a connection. The receiver closes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reject<'a> {
-    /// Why.
+    /// The reason.
     pub code: RejectCode,
-    /// A number of the end that is refused, if the code has one.
+    /// The rejected side's value, if `code` defines one.
     pub theirs: u64,
-    /// The number of the end that refuses.
+    /// The rejecting side's value.
     pub ours: u64,
-    /// The same for people. What is longer than 512 bytes is cut.
+    /// A human-readable message, truncated to 512 bytes.
     pub text: &'a str,
 }
 

@@ -1,6 +1,6 @@
-//! What replicas say to each other, as bytes: one head for each message of [`quorate_engine::message`].
+//! Encodes replication messages, with one head type for each message of [`quorate_engine::message`].
 //!
-//! Group and message epoch stand in the header; the incarnations of both ends were fixed by the greeting.
+//! The group and message epoch are in the frame header. The handshake fixes the incarnations of both ends.
 
 use quorate_engine::message::{
     Ack, Append, Chunk, ChunkAck, ChunkProgress, Coherent, Fetched, Message, Mismatch, Refused, Sealed, Seen,
@@ -13,7 +13,7 @@ use rkyv::{Archive, Portable, Serialize};
 use super::header::{push_archived, push_frame};
 use super::{About, Kind};
 
-/// Appends what one replica says to another.
+/// Appends a replication message to `out` as one frame.
 pub fn encode_message(out: &mut Vec<u8>, about: About, message: &Message<'_>) {
     match message {
         Message::Append(append) => encode_append_with(out, about, append, |_| ()),
@@ -68,8 +68,8 @@ pub fn encode_message(out: &mut Vec<u8>, about: About, message: &Message<'_>) {
     }
 }
 
-/// Appends an `Append` whose entries are those of `append` and behind them what `write_entries` appends: for a log that
-/// holds them in several places.
+/// Encodes an `Append` with the entries of `append`, followed by those that `write_entries` writes. Use it for entries
+/// that are not contiguous in memory.
 pub fn encode_append_with(
     out: &mut Vec<u8>,
     about: About,
@@ -144,7 +144,7 @@ pub(super) struct WantsLeaseHead {
     pub(super) asked: u64,
 }
 
-/// Head of a `Coherent`. Without a lease its length is 0, and so is all that belongs to it.
+/// Head of a `Coherent`. Without a lease, all lease fields are 0.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct CoherentHead {
     pub(super) through: u64,
@@ -175,7 +175,7 @@ impl From<&Seen> for SeenHead {
     }
 }
 
-/// Head of a `Touched`; what entries may change is the tail.
+/// Head of a `Touched`; the invalidations are the tail.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
 pub(super) struct TouchedHead {
     pub(super) after: u64,
@@ -253,7 +253,7 @@ impl From<&Chunk<'_>> for ChunkHead {
     }
 }
 
-/// How a snapshot stands at its receiver.
+/// The state of a snapshot transfer at its receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Portable, CheckBytes)]
 #[rkyv(as = ChunkState)]
 #[bytecheck(crate = rkyv::bytecheck)]

@@ -6,7 +6,7 @@ use rkyv::{Archive, Portable, Serialize};
 use super::header::{push_archived, push_frame};
 use super::{About, Kind};
 
-/// Who hears a published message.
+/// Which subscribers receive a published message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Portable, CheckBytes)]
 #[rkyv(as = Audience)]
 #[bytecheck(crate = rkyv::bytecheck)]
@@ -21,11 +21,11 @@ pub enum Audience {
 /// A message published at one node, for the subscribers of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Publish<'a> {
-    /// Who hears it.
+    /// Which subscribers receive it.
     pub audience: Audience,
     /// The channel.
     pub channel: &'a [u8],
-    /// What is said.
+    /// The message.
     pub payload: &'a [u8],
 }
 
@@ -42,7 +42,7 @@ impl Publish<'_> {
     /// Appends the frame to `out`.
     ///
     /// # Panics
-    /// If channel or payload is longer than 32 bits say; limits are checked long before.
+    /// If the length of the channel or payload does not fit in 32 bits. Callers enforce lower limits.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let head = PublishHead {
             channel_len: u32::try_from(self.channel.len()).expect("limits keep channels below 4 GiB"),

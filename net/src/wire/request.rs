@@ -1,11 +1,10 @@
-//! Requests and their outcomes: from a client to a node, and from the node it reached to the one that can answer.
+//! Request and response frames, used by clients and by nodes that forward requests.
 //!
-//! A request ends in exactly one frame: a [`Reply`] (done, or accepted by the leader), or a [`Refusal`], which says
-//! whether the request certainly never happened or whether nobody knows. Outcomes of one connection come in any order;
-//! `number` tells them apart.
+//! Each request gets exactly one response: a [`Reply`] (done, or accepted by the leader) or a [`Refusal`] (no effect,
+//! or outcome unknown). Responses arrive in any order and are matched to requests by `number`.
 //!
 //! # Time and units
-//! `timeout_us` counts from the arrival at the first node, which subtracts what has passed when it passes the request on.
+//! `timeout_us` starts on arrival at the first node, which subtracts the elapsed time when it forwards the request.
 
 use quorate_engine::ids::LogIndex;
 use quorate_engine::machine::answer::AnswerSink;
@@ -20,7 +19,7 @@ use super::{About, Kind};
 /// Longest text of a [`Refusal`], in bytes.
 pub(super) const REFUSAL_TEXT_BYTES_MAX: usize = 1024;
 
-/// What must have happened before a request is answered.
+/// The acknowledgement level: how far a request must progress before it is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Archive, Serialize, Portable, CheckBytes)]
 #[rkyv(as = Level)]
 #[bytecheck(crate = rkyv::bytecheck)]
@@ -31,11 +30,11 @@ pub enum Level {
     /// A write quorum holds it and it has been applied.
     #[default]
     Commit,
-    /// Besides, nobody answers with anything older any more, at whatever node. A read at this level agrees with those.
+    /// As `Commit`, and no node serves an older value any more. A read at this level is consistent with such writes.
     Coherent,
-    /// As `Commit`; besides, the database has it that the node writes to.
+    /// As `Commit`, and the sink database has stored the write.
     Sink,
-    /// As `Commit`, for what a node brings back from its database after a loss: none is waited for.
+    /// As `Commit`, for data restored from the database after a loss. It does not wait for the sink.
     Restored,
 }
 
@@ -46,7 +45,7 @@ impl From<quorate_engine::Level> for Level {
             quorate_engine::Level::Commit => Self::Commit,
             quorate_engine::Level::Coherent => Self::Coherent,
             quorate_engine::Level::Restored => Self::Restored,
-            // Whoever leads has decided that; others ask for no more than that the database has it.
+            // Only the leader chooses `Decided`; other nodes request `Sink`.
             quorate_engine::Level::Sink | quorate_engine::Level::Decided => Self::Sink,
         }
     }
@@ -64,30 +63,31 @@ impl From<Level> for quorate_engine::Level {
     }
 }
 
-/// How a command is to be executed.
+/// The number and options of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RequestHead {
-    /// Comes back in the outcome. Chosen by whoever sends the frame, unique among what it has outstanding here.
+    /// The request number, echoed in the response. The sender keeps it unique among its requests in flight on this
+    /// connection.
     pub number: u64,
-    /// What must have happened before it is answered.
+    /// The acknowledgement level.
     pub level: Level,
-    /// How many nodes have passed it on.
+    /// How many nodes have forwarded the request.
     pub hops: u8,
-    /// How long it may take, in microseconds; 0: as long as the node allows.
+    /// The timeout in microseconds; 0 selects the node's limit.
     pub timeout_us: u32,
-    /// A read must see at least this entry of the group; its epoch stands in the header. 0: the latest committed state
-    /// is enough.
+    /// A log index that a read must observe; its epoch is in the frame header. With 0, the latest committed state
+    /// suffices.
     pub read_after: LogIndex,
 }
 
 /// A command and how it is to be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// How.
+    /// The request number and options.
     pub head: RequestHead,
     /// The command, checked.
     pub command: Command<'a>,
-    /// Its bytes: what goes into the log.
+    /// The encoded command, as stored in the log.
     pub encoded: &'a [u8],
 }
 
@@ -125,7 +125,7 @@ impl RequestHead {
     }
 }
 
-/// Appends a request for a command that is encoded already, as when it is passed on.
+/// Appends a request for an already encoded command, for example to forward it.
 pub fn encode_request_bytes(out: &mut Vec<u8>, about: About, head: &RequestHead, command: &[u8]) {
     push_frame(out, Kind::Request, about, |out| {
         push_archived(out, &RequestWire::from(head));
@@ -133,10 +133,10 @@ pub fn encode_request_bytes(out: &mut Vec<u8>, about: About, head: &RequestHead,
     });
 }
 
-/// The outcome of a request that happened. Its header names group and epoch.
+/// The response to a request that was executed or accepted. The frame header carries the group and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reply<'a> {
-    /// Which request, how far it came, and where.
+    /// The request number, level and log position.
     pub head: ReplyHead,
     /// With [`Level::Commit`] the answer of the state machine, to be read with
     /// [`Answer::read`](quorate_engine::machine::answer::Answer::read); with [`Level::Accepted`] empty.
@@ -146,13 +146,13 @@ pub struct Reply<'a> {
 /// Which request was answered, and with which token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ReplyHead {
-    /// That of the request.
+    /// The request number.
     pub number: u64,
-    /// How far it came.
+    /// The acknowledgement level reached.
     pub level: Level,
     /// Of a write: its entry. Of a read: the last entry it saw.
     pub index: LogIndex,
-    /// How often the group has lost data for good; a token of another number proves nothing.
+    /// How many times the group has permanently lost data. Tokens from another generation prove nothing.
     pub loss_gen: u64,
 }
 
@@ -194,62 +194,63 @@ impl Reply<'_> {
     }
 }
 
-/// Whether a request that was not answered may have happened.
+/// Whether a failed request may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Portable, CheckBytes)]
 #[rkyv(as = Certainty)]
 #[bytecheck(crate = rkyv::bytecheck)]
 #[repr(u8)]
 pub enum Certainty {
-    /// It never happened and never will: it was not appended.
+    /// It was not appended, so it had no effect and never will.
     Never,
-    /// Nobody knows yet: it was appended, or may have been.
+    /// It was or may have been appended, and its outcome is not yet known.
     Unknown,
 }
 
-/// Why a request was not answered. In brackets: what the two numbers of the [`Refusal`] say; 0 where nothing is said.
+/// Why a request failed. Parentheses give the meaning of the [`Refusal`]'s `details`; unused details are 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Archive, Serialize, Portable, CheckBytes)]
 #[rkyv(as = RefusalCode)]
 #[bytecheck(crate = rkyv::bytecheck)]
 #[repr(u8)]
 pub enum RefusalCode {
-    /// A queue, window or log is full; try again (after so many microseconds).
+    /// A queue, window or log is full (retry delay in microseconds).
     Overload,
-    /// Too few replicas answer (how many do, how many it takes).
+    /// Too few replicas respond (number responding, number required).
     NoQuorum,
-    /// Another node leads the group (which; 0: not known).
+    /// Another node leads the group (its id, or 0 if unknown).
     NotLeader,
-    /// The group cannot be served until someone decides about it (how many replicas are missing).
+    /// The group is unavailable until an operator intervenes (number of missing replicas).
     Unavailable,
-    /// The memory for values is full (bytes used, bytes there may be).
+    /// The memory limit is reached (bytes used, limit).
     OutOfMemory,
-    /// Key, value or command is too long (bytes given, bytes there may be).
+    /// The key, value or command is too long (length in bytes, limit).
     TooLarge,
     /// The keys belong to different slots.
     CrossSlot,
-    /// The time allowed has passed (microseconds allowed).
+    /// The request timed out (timeout in microseconds).
     Timeout,
-    /// The leader was lost while the request was under way.
+    /// The leader was lost while the request was in flight.
     LeaderLost,
-    /// The request was passed on more often than it may be (how often).
+    /// The request was forwarded too many times (hop count).
     TooManyHops,
-    /// This release does not do that.
+    /// The node does not support the request.
     NotBuilt,
-    /// The node is going down.
+    /// The node is shutting down.
     Stopping,
 }
 
-/// The outcome of a request that was refused or whose fate is not known. Its header names group and epoch.
+/// The response to a request that was refused or whose outcome is unknown. The frame header carries the group and
+/// epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal<'a> {
-    /// That of the request.
+    /// The request number.
     pub number: u64,
     /// Whether it may have happened.
     pub certainty: Certainty,
-    /// Why.
+    /// The reason.
     pub code: RefusalCode,
-    /// Two numbers; see the code.
+    /// Two numbers whose meaning depends on `code`.
     pub details: [u64; 2],
-    /// The same for people, beginning with an upper-case code. What is longer than 1 KiB is cut.
+    /// A human-readable message that starts with an upper-case code, truncated to 1 KiB.
     pub text: &'a str,
 }
 

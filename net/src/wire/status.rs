@@ -1,4 +1,4 @@
-//! Asking a node about itself.
+//! Node status requests and replies.
 
 use rkyv::{Archive, Serialize};
 
@@ -8,7 +8,7 @@ use super::{About, Kind};
 /// Asks a node for its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusRequest {
-    /// Comes back in the answer.
+    /// The request number, echoed in the reply.
     pub number: u64,
 }
 
@@ -28,7 +28,7 @@ impl StatusRequest {
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusReply<'a> {
-    /// That of the request.
+    /// The request number.
     pub number: u64,
     /// One JSON object.
     pub json: &'a str,
