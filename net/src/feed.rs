@@ -29,6 +29,7 @@ mod itch;
 mod ndjson;
 mod table;
 
+use std::collections::VecDeque;
 use std::io::{BufRead as _, Read};
 use std::path::Path;
 
@@ -124,6 +125,8 @@ pub struct Reader {
     source: Box<dyn Source>,
     mapping: Mapping,
     is_done: bool,
+    /// Rows that [`Reader::detect_time_form`] has read.
+    ahead: VecDeque<Result<Row, FeedError>>,
 }
 
 impl Reader {
@@ -166,6 +169,9 @@ impl Reader {
         let mut input = input::decode(name, input, dialect.encoding)?;
         let head = input.fill_buf().map_err(|error| input::unreadable(name, error))?;
         let format = options.format.unwrap_or_else(|| recognise_format(name, head));
+        if format != Format::Csv && !dialect.columns.is_empty() {
+            return Err(FeedError::Mapping { file: name.to_owned(), problem: MappingProblem::ColumnsWithoutCsv });
+        }
         let lines = |input| Lines::new(name, input, dialect.skip_lines.unwrap_or(0));
         let mut source: Box<dyn Source> = match format {
             Format::Csv => Box::new(csv::CsvSource::new(lines(input)?, options, dialect)?),
@@ -173,13 +179,13 @@ impl Reader {
             Format::Itch => Box::new(itch::ItchSource::new(name, input)),
         };
         let mapping = Mapping::new(name, source.as_mut(), options, dialect)?;
-        Ok(Self { name: name.to_owned(), format, source, mapping, is_done: false })
+        Ok(Self { name: name.to_owned(), format, source, mapping, is_done: false, ahead: VecDeque::new() })
     }
 
     /// Returns the guesses made since the last call that the user should know of, such as skipped title lines.
     pub fn take_warnings(&mut self) -> Vec<String> {
         let mut warnings = self.source.take_warnings();
-        warnings.extend(self.mapping.take_warning().map(|warning| format!("{}:{warning}", self.name)));
+        warnings.extend(self.mapping.take_warnings().iter().map(|warning| format!("{}:{warning}", self.name)));
         warnings
     }
 
@@ -193,6 +199,16 @@ impl Reader {
     #[must_use]
     pub fn mapping(&self) -> &Mapping {
         &self.mapping
+    }
+
+    /// Reads ahead to the first time, so that its unit and any doubt about it can be shown before a replay waits on it.
+    pub(crate) fn detect_time_form(&mut self) {
+        let mut ahead = std::mem::take(&mut self.ahead);
+        while self.mapping.has_time() && self.mapping.time_form().is_empty() && ahead.len() < ROWS_AHEAD_MAX {
+            let Some(row) = self.next() else { break };
+            ahead.push_back(row);
+        }
+        self.ahead = ahead;
     }
 
     fn read_inner(&mut self, row: &mut Row) -> Result<bool, FeedError> {
@@ -209,6 +225,10 @@ impl Reader {
 impl Feed for Reader {
     fn read(&mut self, row: &mut Row) -> Result<bool, FeedError> {
         row.clear();
+        if let Some(ahead) = self.ahead.pop_front() {
+            *row = ahead?;
+            return Ok(true);
+        }
         if self.is_done {
             return Ok(false);
         }
@@ -292,6 +312,10 @@ trait Source: Send {
         Ok(())
     }
 
+    fn notation(&self) -> time::Notation {
+        time::Notation::Point
+    }
+
     /// See [`Reader::take_warnings`].
     fn take_warnings(&mut self) -> Vec<String> {
         Vec::new()
@@ -354,6 +378,9 @@ pub const ROW_BYTES_MAX: usize = 1 << 20;
 
 /// The most writes of one row.
 pub const WRITES_MAX: usize = 16;
+
+/// Enough to pass a row of units below the header.
+const ROWS_AHEAD_MAX: usize = 4;
 
 /// Tells the format from the ending of the name, else from the first bytes.
 fn recognise_format(name: &str, head: &[u8]) -> Format {

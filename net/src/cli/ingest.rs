@@ -74,7 +74,7 @@ impl Arguments {
         if !matches!(origin, Source::Other(Origin::Lines))
             && (self.format != FormatName::Ndjson || self.text != TextOptions::default())
         {
-            return Err("--format, --delimiter, --encoding and --skip-lines apply only to standard input");
+            return Err("--format, --delimiter, --encoding, --columns and --skip-lines apply only to standard input");
         }
         Ok(origin)
     }

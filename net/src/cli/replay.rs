@@ -75,6 +75,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     if !arguments.json {
         let mapping = arguments.stream.description().unwrap_or_else(|| reader.mapping().to_string());
+        let mapping = mapping + &reader.mapping().time_form();
         write_output(&introduction(&arguments.file.display().to_string(), &client, &mapping, speed))?;
     }
     let mut watcher = ReplayWatcher::new(Progress::new(arguments.json), clock::now(), Arc::clone(&is_interrupted));

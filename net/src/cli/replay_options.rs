@@ -23,8 +23,8 @@ pub struct ReplayOptions {
     /// object
     #[arg(long, value_name = "TEMPLATE")]
     value: Vec<String>,
-    /// Column with each row's time: a date, or a number in ns, us, ms or s. Without UNIT, the unit is inferred from the
-    /// column name or the magnitude
+    /// Column with each row's time: a date, a time of day, or a number in ns, us, ms, s, min, h or days. Without UNIT, the
+    /// unit is inferred from the column name or the magnitude, and printed
     #[arg(long, value_name = "COLUMN[:UNIT]")]
     time: Option<String>,
     /// How to read dates like 01/02/2024 in the time column: dmy or mdy
@@ -49,12 +49,21 @@ pub(crate) struct TextOptions {
     /// Number of lines to skip above the header [default: title and comment lines are detected]
     #[arg(long, value_name = "COUNT")]
     skip_lines: Option<u64>,
+    /// Column names of a CSV file without a header, like time,price,size. To replace a header, add --skip-lines 1
+    #[arg(long, value_name = "NAME,..", value_parser = columns)]
+    columns: Option<&'static [&'static str]>,
 }
 
 impl TextOptions {
     pub(crate) fn dialect(&self) -> Dialect {
-        let Self { delimiter, encoding, skip_lines } = *self;
-        Dialect { delimiter, encoding: encoding.unwrap_or_default(), skip_lines, date_order: None }
+        let Self { delimiter, encoding, skip_lines, columns } = *self;
+        Dialect {
+            delimiter,
+            encoding: encoding.unwrap_or_default(),
+            skip_lines,
+            date_order: None,
+            columns: columns.unwrap_or_default(),
+        }
     }
 }
 
@@ -64,6 +73,13 @@ fn delimiter(text: &str) -> Result<u8, &'static str> {
         [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
         _ => Err("expected 'tab' or one ASCII character other than a quote"),
     }
+}
+
+/// Leaks the names, which are parsed once per process, because a [`Dialect`] is `Copy`.
+fn columns(text: &str) -> Result<&'static [&'static str], &'static str> {
+    let names: Vec<&str> = text.to_owned().leak().split(',').map(str::trim).collect();
+    let is_valid = names.iter().enumerate().all(|(index, name)| !name.is_empty() && !names[..index].contains(name));
+    if is_valid { Ok(names.leak()) } else { Err("expected distinct names separated by commas, like time,price,size") }
 }
 
 fn encoding(text: &str) -> Result<Encoding, &'static str> {
@@ -88,7 +104,7 @@ pub(crate) fn warn(warnings: impl IntoIterator<Item = String>) {
 /// The formats by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum FormatName {
-    /// Delimited values with a header line
+    /// Delimited values with a header line, or with --columns
     Csv,
     /// One JSON object per line
     Ndjson,
@@ -171,6 +187,7 @@ impl ReplayOptions {
         let options = Options { format: self.format.map(FormatName::format), writes, time: self.time.clone() };
         let dialect = Dialect { date_order: self.date_order, ..self.text.dialect() };
         let mut reader = Reader::open_with(path, &options, &dialect).map_err(usage)?;
+        reader.detect_time_form();
         warn(reader.take_warnings());
         let speed = self.speed.unwrap_or(if reader.mapping().has_time() { speed_default } else { Speed::Max });
         if speed != Speed::Max && !reader.mapping().has_time() {
@@ -206,6 +223,15 @@ mod tests {
         let replay = open("id,bid,t\n1,2,3\n", &flags).expect("the flags fit the file");
         assert_eq!(replay.speed, Speed::Thousandths(100_000));
         assert_eq!(replay.reader.mapping().to_string(), "tick:{id} = {bid}; last:X = {bid}; time from t");
+    }
+
+    #[test]
+    fn the_unit_is_known_before_the_first_row_is_taken() {
+        let flags = ["--columns", "id, timeMs", "--key", "id", "--time", "timeMs"];
+        let Replay { reader, .. } = open("-,ms\n1,1000\n2,3000\n", &flags).expect("the flags fit the file");
+        assert_eq!(reader.mapping().time_form(), ", read as a number of milliseconds (by the column's name)");
+        let times: Vec<_> = reader.map(|row| row.ok()?.time_ns).collect();
+        assert_eq!(times, [None, Some(1_000_000_000), Some(3_000_000_000)]);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 use super::error::{FeedError, MappingProblem};
 use super::input::Lines;
 use super::mapping::{Recognised, WriteText, columns_used};
+use super::time::Notation;
 use super::{Dialect, Field, Options, Slot, Source, Table};
 
 /// A CSV file at one of its lines.
@@ -99,6 +100,10 @@ impl Source for CsvSource {
             Slot::Column(index) => out.extend_from_slice(self.table.field(index)),
         }
         if self.is_raw || std::str::from_utf8(&out[start..]).is_ok() { Field::Written } else { Field::NotUtf8 }
+    }
+
+    fn notation(&self) -> Notation {
+        if self.table.allows_decimal_comma() { Notation::PointOrComma } else { Notation::Point }
     }
 
     fn take_warnings(&mut self) -> Vec<String> {

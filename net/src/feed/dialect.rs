@@ -12,6 +12,8 @@ pub struct Dialect {
     pub skip_lines: Option<u64>,
     /// How to read a date like `01/02/2024`. Without it such a date is an error.
     pub date_order: Option<DateOrder>,
+    /// The column names of a CSV file that has no header; empty if it has one.
+    pub columns: &'static [&'static str],
 }
 
 /// The order of day and month in a date that ends with the year.

@@ -253,6 +253,32 @@ pub enum MappingProblem {
         /// The line of the header.
         line: u64,
     },
+    /// The first line holds numbers or times, like the rows below it.
+    #[error(
+        "line {line} looks like data, not a header; name the columns with --columns A,B,..., or confirm the header with \
+         --skip-lines {}", .line.saturating_sub(1)
+    )]
+    #[non_exhaustive]
+    HeaderIsData {
+        /// The line, from 1.
+        line: u64,
+    },
+    /// The given column names do not fit the first row.
+    #[error(
+        "--columns has {names} names, but line {line} has {fields} fields; name each, or set --delimiter or --skip-lines"
+    )]
+    #[non_exhaustive]
+    ColumnCount {
+        /// How many were given.
+        names: usize,
+        /// The line of the first row, from 1.
+        line: u64,
+        /// How many it has.
+        fields: usize,
+    },
+    /// Column names were given for a format that has its own.
+    #[error("--columns applies only to CSV; remove it, or set --format csv")]
+    ColumnsWithoutCsv,
 }
 
 impl MappingProblem {

@@ -6,8 +6,8 @@ use std::fmt;
 
 use super::error::{FeedError, MappingProblem, RowProblem, shown};
 use super::template::{Part, Template};
-use super::time::TimeUnit;
-use super::{DateOrder, Dialect, Field, Options, ROW_BYTES_MAX, Row, Slot, Source, WRITES_MAX};
+use super::time::{TimeColumn, column_name};
+use super::{Dialect, Field, Options, ROW_BYTES_MAX, Row, Slot, Source, WRITES_MAX};
 
 /// A key and a value as templates, as a user writes them. See [`super::template`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(super) struct Recognised {
 #[derive(Clone, Debug)]
 pub struct Mapping {
     writes: Vec<CompiledWrite>,
-    time: Option<TimeColumn>,
+    time: Option<(Slot, TimeColumn)>,
     /// Memory for the text of a time.
     scratch: Vec<u8>,
 }
@@ -68,15 +68,24 @@ impl Mapping {
         self.time.is_some()
     }
 
-    /// Returns a warning about the time column, as `LINE: TEXT`.
-    pub(super) fn take_warning(&mut self) -> Option<String> {
-        self.time.as_mut()?.warning.take()
+    /// Describes how times are read, such as ", read as a date"; empty while that is not known.
+    pub(crate) fn time_form(&self) -> String {
+        let form = self.time.as_ref().and_then(|(_, time)| time.form());
+        form.map_or_else(String::new, |form| format!(", read as {form}"))
+    }
+
+    /// Returns the warnings about the time column, as `LINE: TEXT`.
+    pub(super) fn take_warnings(&mut self) -> Vec<String> {
+        self.time.as_mut().map_or_else(Vec::new, |(_, time)| time.take_warnings())
     }
 
     /// Makes `row` from the record that `source` is at.
     pub(super) fn fill(&mut self, source: &dyn Source, row: &mut Row) -> Result<(), RowProblem> {
-        if let Some(time) = &mut self.time {
-            row.time_ns = time.read(source, &mut self.scratch)?;
+        if let Some((slot, time)) = &mut self.time {
+            self.scratch.clear();
+            source.write_field(*slot, &mut self.scratch).require(time.name())?;
+            row.time_ns =
+                Some(time.read(&String::from_utf8_lossy(&self.scratch), source.notation(), source.number())?);
         }
         for write in &self.writes {
             let into = row.push();
@@ -109,7 +118,7 @@ impl Mapping {
             writes.push(CompiledWrite { key, value });
         }
         let time = match options.time.as_ref().or(recognised.time.as_ref()) {
-            Some(text) => Some(TimeColumn::new(text, source, dialect.date_order)?),
+            Some(text) => Some((resolve(source, column_name(text))?, TimeColumn::new(text, dialect.date_order))),
             None => None,
         };
         Ok(Self { writes, time, scratch: Vec::new() })
@@ -123,7 +132,7 @@ impl fmt::Display for Mapping {
             write!(f, "{separator}{} = {}", write.key.text, write.value.text)?;
         }
         match &self.time {
-            Some(time) => write!(f, "; time from {}", time.name),
+            Some((_, time)) => write!(f, "; time from {}", time.name()),
             None => f.write_str("; no time"),
         }
     }
@@ -204,71 +213,12 @@ impl Compiled {
     }
 }
 
-#[derive(Clone, Debug)]
-struct TimeColumn {
-    name: String,
-    slot: Slot,
-    unit: TimeUnit,
-    date_order: Option<DateOrder>,
-    is_first: bool,
-    warning: Option<String>,
-}
-
-impl TimeColumn {
-    fn new(text: &str, source: &mut dyn Source, date_order: Option<DateOrder>) -> Result<Self, MappingProblem> {
-        let (name, unit) = split_unit(text);
-        Ok(Self {
-            name: name.to_owned(),
-            slot: resolve(source, name)?,
-            unit,
-            date_order,
-            is_first: true,
-            warning: None,
-        })
-    }
-
-    fn read(&mut self, source: &dyn Source, scratch: &mut Vec<u8>) -> Result<Option<i64>, RowProblem> {
-        let name = &self.name;
-        scratch.clear();
-        source.write_field(self.slot, scratch).require(name)?;
-        let text = String::from_utf8_lossy(scratch);
-        let Some(time_ns) = self.unit.read_in_order(scratch, self.date_order) else {
-            let mut orders = [DateOrder::DayFirst, DateOrder::MonthFirst].into_iter();
-            if orders.any(|order| self.unit.read_in_order(scratch, Some(order)).is_some()) {
-                return Err(RowProblem::DateOrder { name: name.clone(), found: shown(&text) });
-            }
-            return Err(RowProblem::NotATime {
-                name: name.clone(),
-                expected: self.unit.expected(),
-                found: shown(&text),
-            });
-        };
-        if std::mem::take(&mut self.is_first)
-            && self.unit == TimeUnit::Unknown
-            && text.parse::<f64>().is_ok_and(|days| SPREADSHEET_DAYS.contains(&days))
-        {
-            self.warning = Some(format!(
-                "{}: {text} in `{name}` was read as seconds but may be a spreadsheet date; export dates as text, or \
-                 confirm with --time {name}:s",
-                source.number()
-            ));
-        }
-        Ok(Some(time_ns))
-    }
-}
-
-/// Splits `NAME` or `NAME:UNIT`.
-fn split_unit(text: &str) -> (&str, TimeUnit) {
-    let with_unit = text.rsplit_once(':').and_then(|(name, unit)| Some((name, TimeUnit::parse(unit)?)));
-    with_unit.unwrap_or_else(|| (text, TimeUnit::of_column(text)))
-}
-
 /// Returns the columns of the file that `options` refer to. Invalid templates are reported when they are compiled.
 pub(super) fn columns_used(options: &Options) -> Vec<String> {
     let texts = options.writes.iter().flat_map(|write| std::iter::once(&write.key).chain(&write.value));
     let parts = texts.filter_map(|text| Template::parse(text).ok()).flat_map(|template| template.parts().to_vec());
     let names = parts.filter_map(|part| if let Part::Column { name, .. } = part { Some(name) } else { None });
-    let time = options.time.as_deref().map(|text| split_unit(text).0.to_owned());
+    let time = options.time.as_deref().map(|text| column_name(text).to_owned());
     names.chain(time).filter(|name| Slot::common(name).is_none()).collect()
 }
 
@@ -277,6 +227,3 @@ fn resolve(source: &mut dyn Source, name: &str) -> Result<Slot, MappingProblem> 
     let slot = Slot::common(name).or_else(|| source.resolve(name));
     slot.ok_or_else(|| MappingProblem::unknown_column(name, source.columns()))
 }
-
-/// The years 2000 to 2049 as spreadsheet serial numbers.
-const SPREADSHEET_DAYS: std::ops::Range<f64> = 36_526.0..54_789.0;

@@ -1,4 +1,4 @@
-//! A delimited text file with a header: the one CSV reader behind `replay`, `ingest` and the demos.
+//! A delimited text file: the one CSV reader behind `replay`, `ingest` and the demos.
 
 mod header;
 mod record;
@@ -8,6 +8,7 @@ use std::path::Path;
 use super::error::{FeedError, MappingProblem, RowPlace, RowProblem, shown};
 use super::input::{self, Lines};
 use super::{Dialect, ROW_BYTES_MAX};
+use header::Layout;
 use record::{Record, Split};
 
 /// A table, positioned at one of its rows.
@@ -51,21 +52,10 @@ impl Table {
             is_total: false,
             warnings: Vec::new(),
         };
-        if !table.read_record()? {
-            return Err(table.header_error(MappingProblem::NoHeader));
-        }
-        table.columns = table.record.names();
-        if !table.is_utf8() && wanted.iter().any(|name| table.first_of(&[*name]).is_none()) {
-            return Err(table.lines.lost(table.line, RowProblem::NotUtf8));
-        }
-        table.record.trim_end(1);
-        table.named_len = table.record.len();
-        if layout.has_title {
-            table.warn("using this line as the header and skipping those above it; --skip-lines overrides this");
-        } else if layout.is_ambiguous {
-            table.warn("using this line as the header of a single column; if it is a title, set --skip-lines");
-        } else if table.is_header_numeric() && wanted.is_empty() && dialect.skip_lines.is_none() {
-            table.warn("this line looks like data but is used as the header; add a line with column names");
+        if dialect.columns.is_empty() {
+            table.read_header(&layout, wanted, dialect)?;
+        } else {
+            table.name_columns(dialect.columns)?;
         }
         Ok(table)
     }
@@ -101,11 +91,6 @@ impl Table {
         &self.columns[..self.named_len]
     }
 
-    /// Whether a column name is a number, which suggests that the file has no header.
-    pub(crate) fn is_header_numeric(&self) -> bool {
-        self.columns.iter().any(|name| name.replace(',', ".").parse().is_ok_and(f64::is_finite))
-    }
-
     /// Returns the first of `names` that is a column.
     pub(crate) fn first_of<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
         names.iter().copied().find(|name| self.columns.iter().any(|column| same_name(column, name)))
@@ -125,7 +110,7 @@ impl Table {
     pub(crate) fn number(&mut self, column: usize) -> Result<f64, FeedError> {
         let text = self.text(column)?;
         let mark = text.chars().find(|c| matches!(c, '.' | ','));
-        let number = if self.delimiter == b';' { text.replace(',', ".").parse() } else { text.parse::<f64>() };
+        let number = if self.allows_decimal_comma() { text.replace(',', ".").parse() } else { text.parse::<f64>() };
         let Some(number) = number.ok().filter(|number| number.is_finite()) else {
             return Err(self.invalid(column, "a plain number like -1234.5"));
         };
@@ -161,6 +146,10 @@ impl Table {
         Err(MappingProblem::unknown_column(name, self.columns().to_vec()))
     }
 
+    pub(super) fn allows_decimal_comma(&self) -> bool {
+        self.delimiter == b';'
+    }
+
     pub(super) fn line(&self) -> u64 {
         self.line
     }
@@ -180,6 +169,75 @@ impl Table {
 
     pub(super) fn is_utf8(&self) -> bool {
         self.fields().all(|field| std::str::from_utf8(field).is_ok())
+    }
+
+    fn read_header(&mut self, layout: &Layout, wanted: &[&str], dialect: &Dialect) -> Result<(), FeedError> {
+        if !self.read_record()? {
+            return Err(self.header_error(MappingProblem::NoHeader));
+        }
+        self.columns = self.record.names();
+        if !self.is_utf8() && wanted.iter().any(|name| self.first_of(&[*name]).is_none()) {
+            return Err(self.lines.lost(self.line, RowProblem::NotUtf8));
+        }
+        self.record.trim_end(1);
+        self.named_len = self.record.len();
+        let first_row = self.peek_fields()?;
+        if dialect.skip_lines.is_none() && self.first_of(wanted).is_none() && header::is_data(&self.columns, &first_row)
+        {
+            return Err(self.header_error(MappingProblem::HeaderIsData { line: self.line }));
+        }
+        if layout.has_title {
+            self.warn("using this line as the header and skipping those above it; --skip-lines overrides this");
+        } else if layout.is_ambiguous {
+            self.warn("using this line as the header of a single column; if it is a title, set --skip-lines");
+        }
+        if first_row.len() == self.columns.len() + 1 { self.detect_row_names() } else { Ok(()) }
+    }
+
+    /// R's `write.table` starts each row with its quoted number, and has no name for that column. Any other surplus field may
+    /// be a stray delimiter, which must not shift the columns.
+    fn detect_row_names(&mut self) -> Result<(), FeedError> {
+        let mut is_numbered = self.buffer.starts_with(b"\"");
+        for index in 0..2 {
+            if is_numbered && let Some(line) = self.lines.peek(index)?.filter(|line| !line.trim_ascii().is_empty()) {
+                let (is_quoted, fields) = (line.starts_with(b"\""), header::split(line, self.delimiter));
+                is_numbered = is_quoted
+                    && fields.len() == self.columns.len() + 1
+                    && fields[0].parse::<u64>().is_ok()
+                    && !fields[self.columns.len()].is_empty();
+            }
+        }
+        let remedy = format!("name all columns with --skip-lines {} --columns A,B,...", self.lines.number());
+        if is_numbered {
+            self.columns.insert(0, "row_name".to_owned());
+            self.named_len += 1;
+            self.warn(&format!(
+                "the header lacks the first column, as in R, so it is called `row_name`; otherwise {remedy}"
+            ));
+        } else {
+            self.warn(&format!("the first row has one field more than the header; if all rows do, {remedy}"));
+        }
+        Ok(())
+    }
+
+    /// Names the columns of a file without a header. A first line that spells the same names is a header after all.
+    fn name_columns(&mut self, names: &[&str]) -> Result<(), FeedError> {
+        self.columns = names.iter().map(|name| (*name).to_owned()).collect();
+        (self.named_len, self.line) = (names.len(), self.lines.number() + 1);
+        let first_row = self.peek_fields()?;
+        if first_row.is_empty() {
+            return Ok(());
+        }
+        if first_row.get(names.len()..).is_none_or(|surplus| surplus.iter().any(|field| !field.is_empty())) {
+            let problem = MappingProblem::ColumnCount { names: names.len(), line: self.line, fields: first_row.len() };
+            return Err(self.header_error(problem));
+        }
+        self.columns.resize(first_row.len(), String::new());
+        self.lines.skip(first_row.iter().zip(names).all(|(field, name)| same_name(field, name)).into())
+    }
+
+    fn peek_fields(&mut self) -> Result<Vec<String>, FeedError> {
+        Ok(self.lines.peek(0)?.map_or_else(Vec::new, |line| header::split(line, self.delimiter)))
     }
 
     fn read_record(&mut self) -> Result<bool, FeedError> {

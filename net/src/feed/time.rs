@@ -1,13 +1,20 @@
-//! Recorded times: numbers in some unit, or dates.
+//! Recorded times: numbers in some unit, dates, or times of day.
 //!
 //! # Time and units
 //! The result is nanoseconds. A date counts from the Unix epoch; without a zone it is taken as UTC, which is wrong by a
-//! constant and leaves every gap right. A number counts from whatever the file counts from.
+//! constant and leaves every gap right. A time of day counts from midnight, and a number from whatever the file counts from.
+
+mod column;
+mod notation;
+mod scale;
 
 use jiff::civil::Date;
 use jiff::fmt::strtime::BrokenDownTime;
 
 use super::DateOrder;
+pub(super) use column::{TimeColumn, column_name};
+pub(super) use notation::Notation;
+use scale::Scale;
 
 /// What a column with times holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +44,10 @@ impl TimeUnit {
         }
     }
 
-    /// Tells the unit from the name of a column, like `local_ns`.
+    /// Tells the unit from the name of a column, like `local_ns`, `videoTimeMs` or `Time [ms]`.
     #[must_use]
     pub fn of_column(name: &str) -> Self {
-        name.rsplit_once('_').and_then(|(_, unit)| Self::parse(unit)).unwrap_or(Self::Unknown)
+        Scale::of_column(name).and_then(|scale| Self::parse(scale.symbol)).unwrap_or(Self::Unknown)
     }
 
     /// Says what a time looks like in this unit.
@@ -64,18 +71,15 @@ impl TimeUnit {
     /// ```
     #[must_use]
     pub fn read(self, text: &[u8]) -> Option<i64> {
-        self.read_in_order(text, None)
-    }
-
-    /// As [`TimeUnit::read`]; with an `order` it also reads dates like `01/02/2024`.
-    pub(super) fn read_in_order(self, text: &[u8], order: Option<DateOrder>) -> Option<i64> {
         let text = std::str::from_utf8(text).ok()?.trim();
         let nanos = match self {
             Self::Nanoseconds => decimal(text, 0)?,
             Self::Microseconds => decimal(text, 3)?,
             Self::Milliseconds => decimal(text, 6)?,
             Self::Seconds => decimal(text, 9)?,
-            Self::Unknown => decimal(text, exponent_by_size(text)).or_else(|| date(text, order))?,
+            Self::Unknown => {
+                compact_date(text).or_else(|| Scale::by_size(text).read(text)).or_else(|| date(text, None))?
+            }
         };
         i64::try_from(nanos).ok()
     }
@@ -96,18 +100,6 @@ fn decimal(text: &str, exponent: usize) -> Option<i128> {
     Some(sign * (whole.parse::<i128>().ok()? * scale + fraction))
 }
 
-/// Returns the power of ten from the number to nanoseconds, taking it for a Unix time between 1973 and 5138 if it can
-/// be one, else for seconds.
-fn exponent_by_size(text: &str) -> usize {
-    let whole = text.trim_start_matches('-').split('.').next().unwrap_or_default();
-    match whole.len() {
-        18.. => 0,
-        15..=17 => 3,
-        12..=14 => 6,
-        _ => 9,
-    }
-}
-
 /// Reads a date with an optional time of day.
 fn date(text: &str, order: Option<DateOrder>) -> Option<i128> {
     let ordered: &[&str] = match order {
@@ -121,10 +113,29 @@ fn date(text: &str, order: Option<DateOrder>) -> Option<i128> {
         let day = parsed.to_date().ok().filter(|day| day.year() >= 1000)?;
         let clock = match text.get(len..)? {
             "" => 0,
-            rest => clock_nanos(&rest.strip_prefix(['T', 't', ' ', ','])?.trim_start().to_ascii_uppercase())?,
+            rest => {
+                clock_nanos(&rest.strip_prefix(['T', 't', 'D', ' ', ',', '-', '_'])?.trim_start().to_ascii_uppercase())?
+            }
         };
         Some(day.duration_since(Date::constant(1970, 1, 1)).as_nanos() + clock)
     })
+}
+
+/// Reads a date without separators: `20240304`, `20240304093059`, `20240304T093059Z`, `20240304 093059123`, or FIX's
+/// `20240304-09:30:59.000`. No Unix time of this century has as many digits as one of these.
+fn compact_date(text: &str) -> Option<i128> {
+    let (day, rest) = text.split_at_checked(8).filter(|(day, _)| day.bytes().all(|b| b.is_ascii_digit()))?;
+    if !matches!(&day[..2], "19" | "20") {
+        return None;
+    }
+    let clock = rest.strip_prefix(['T', 't', ' ', '-', '_']).unwrap_or(rest);
+    let clock = match clock.bytes().take_while(u8::is_ascii_digit).count() {
+        4 => format!(" {}:{}", &clock[..2], &clock[2..]),
+        6 => format!(" {}:{}:{}", &clock[..2], &clock[2..4], &clock[4..]),
+        9 | 12 | 15 => format!(" {}:{}:{}.{}", &clock[..2], &clock[2..4], &clock[4..6], &clock[6..]),
+        _ => rest.to_owned(),
+    };
+    date(&format!("{}-{}-{}{clock}", &day[..4], &day[4..6], &day[6..]), None)
 }
 
 /// Reads `23:54`, with optional seconds, fraction, AM or PM, and zone. Returns nanoseconds since midnight UTC.

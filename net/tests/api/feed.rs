@@ -4,6 +4,8 @@
 //! skipped, loudly; where `CI` is set they must be there.
 
 mod dialects;
+mod headers;
+mod times;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

@@ -22,7 +22,7 @@ use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
 /// Arguments of `quorate demo factory`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// CSV file to play instead of generated readings, with a header, a time column and a temperature column
+    /// CSV file to play instead of generated readings, with a time column and a temperature column
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Temperature column [default: the one named temperature, temp or value, or the second of two]
@@ -106,7 +106,7 @@ fn play(
         if field(&reply, "moved") == "1" {
             let state = field(&reply, "state");
             let tone = if state == "shutdown" { Tone::Bad } else { Tone::Good };
-            say(tone, &format!("{at}  {value:.1} degrees: {state} ({})", field(&reply, "action")))?;
+            say(tone, &format!("{at}  {value:?} degrees: {state} ({})", field(&reply, "action")))?;
             taken.push((number, state));
         } else if let Reply::Error(text) = &reply {
             return Err(Failure::new(Exit::Failed, anyhow::anyhow!("reading {number}: {text}")));
@@ -154,9 +154,6 @@ fn read(path: &Path, column: Option<&str>, dialect: &Dialect) -> anyhow::Result<
     let time = table.first_of(&["time", "timestamp", "date"]).map(|name| table.column(name)).transpose()?;
     let value = match column.or(table.first_of(&["temperature", "temp", "value"])) {
         Some(name) => table.column(name)?,
-        None if time.is_none() && table.is_header_numeric() => {
-            anyhow::bail!("{place}: expected a header, found a reading; add a first line like time,temperature")
-        }
         None if width == 2 => usize::from(time != Some(1)),
         None => anyhow::bail!(
             "{place}: cannot tell which column holds the temperature ({}); name it with --column",
@@ -186,7 +183,9 @@ fn generate(seed: u64) -> Vec<Reading> {
     let reading = |number: u32| {
         let step = f64::from(u32::try_from(random.below(601)).expect("below 601")) / 100.0 - 3.0;
         value = (value + step + (88.0 - value) / 40.0).clamp(40.0, 120.0);
-        Reading { at: format!("{:02}:{:02}", number / 60 % 24, number % 60), value }
+        let at = format!("day {} {:02}:{:02}", 1 + number / (24 * 60), number / 60 % 24, number % 60);
+        // The sensor reports tenths, so that the rule sees what is printed.
+        Reading { at, value: (value * 10.0).round() / 10.0 }
     };
     (0..GENERATED).map(reading).collect()
 }
@@ -217,9 +216,16 @@ mod tests {
     }
 
     #[test]
+    fn generated_readings_are_tenths_at_ascending_times() {
+        let readings = generate(7);
+        assert!(readings.is_sorted_by(|one, next| one.at < next.at));
+        assert!(readings.iter().all(|Reading { value, .. }| format!("{value:?}") == format!("{value:.1}")));
+    }
+
+    #[test]
     fn an_ambiguous_file_is_refused_with_its_line() {
         for (text, expected) in [
-            ("10:00,100.5\n10:01,80\n", "FILE:1: expected a header"),
+            ("10:00,100.5\n10:01,80\n", "FILE: line 1 looks like data"),
             ("t,inlet,outlet\n1,2,3\n", "FILE:1: cannot tell which column"),
             ("t,v\n1,80\nTotal,160\n", "FILE:3: column `t`: expected a time"),
             ("t,v\n1,\"1,234\"\n", "FILE:2: column `v`: expected a plain number"),

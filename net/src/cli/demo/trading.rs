@@ -107,7 +107,8 @@ impl Story {
             return Ok(Self::generate(arguments));
         };
         let Replay { reader, speed } = arguments.options.open(path, SPEED_DEFAULT)?;
-        let title = format!("{}\n             {}; speed {speed}", path.display(), reader.mapping());
+        let mapping = reader.mapping();
+        let title = format!("{}\n             {mapping}{}; speed {speed}", path.display(), mapping.time_form());
         let time_max = arguments.seconds.map(Duration::from_secs);
         Ok(Self { feed: Box::new(reader), speed, title, seed: None, rows: None, time_max })
     }

@@ -61,7 +61,7 @@ impl StreamFlags {
     }
 
     pub(super) fn description(&self) -> Option<String> {
-        self.stream.as_ref().map(|stream| format!("events of stream {}", shown(stream.as_bytes())))
+        self.stream.as_ref().map(|stream| format!("events of stream {}; time from each row", shown(stream.as_bytes())))
     }
 
     /// Opens the file. For a stream, the writes of each row end with its payload, id and dependencies.

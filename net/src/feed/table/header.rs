@@ -6,6 +6,7 @@
 use super::record::{Record, Split};
 use super::same_name;
 use crate::feed::input::Lines;
+use crate::feed::time::TimeUnit;
 use crate::feed::{Dialect, FeedError};
 
 /// Where a table starts.
@@ -26,6 +27,9 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
         lines.skip(1)?;
     }
     let delimiters = if delimiter.is_some() { delimiter.as_slice() } else { DELIMITERS };
+    if !dialect.columns.is_empty() {
+        return without_header(lines, delimiters, dialect.columns.len());
+    }
     let (mut above, mut header) = (Vec::<Candidate>::new(), None);
     // A title may be the very word that names the only wanted column, so a wider match just below it wins.
     let mut named_caption = None;
@@ -64,6 +68,39 @@ pub(super) fn find(lines: &mut Lines, wanted: &[&str], dialect: &Dialect) -> Res
     let (index, delimiter, has_title) = header.unwrap_or((0, delimiter.unwrap_or(b','), false));
     lines.skip(index as u64)?;
     Ok(Layout { delimiter, has_title, is_ambiguous })
+}
+
+/// Consumes empty lines, and prefers the delimiter that gives the first row `width` fields.
+fn without_header(lines: &mut Lines, delimiters: &[u8], width: usize) -> Result<Layout, FeedError> {
+    while lines.peek(0)?.is_some_and(|line| line.trim_ascii().is_empty()) {
+        lines.skip(1)?;
+    }
+    let text = lines.peek(0)?.unwrap_or_default();
+    let splits = delimiters.iter().map(|delimiter| Candidate::new([text, b""], *delimiter, &[]));
+    // A single name is no evidence: any delimiter that the line lacks gives one field.
+    let best = splits.max_by_key(|line| (width > 1 && line.width == width, line.rank()));
+    Ok(Layout { delimiter: best.map_or(b',', |line| line.delimiter), has_title: false, is_ambiguous: false })
+}
+
+/// Returns the fields of a line, or none if it is not a whole record.
+pub(super) fn split(line: &[u8], delimiter: u8) -> Vec<String> {
+    let mut record = Record::default();
+    if record.push_line(line, delimiter) == Split::Complete { record.names() } else { Vec::new() }
+}
+
+/// Whether a supposed header holds more numbers and times than it has words above such values in the row `below`.
+pub(super) fn is_data(header: &[String], below: &[String]) -> bool {
+    let is_value = |text: &String| {
+        let is_figure = |c: char| c.is_ascii_digit() || "+-.,:/ ".contains(c);
+        text.contains(|c: char| c.is_ascii_digit())
+            && (text.chars().all(is_figure)
+                || text.parse::<f64>().is_ok()
+                || TimeUnit::Unknown.read(text.as_bytes()).is_some())
+    };
+    let is_missing = |text: &str| ["", "-", "?", "na", "n/a", "nan", "null"].contains(&text.to_lowercase().as_str());
+    let is_label = |(name, value): (&String, &String)| is_value(value) && !is_value(name) && !is_missing(name);
+    header.iter().filter(|name| is_value(name)).count()
+        > header.iter().zip(below).filter(|pair| is_label(*pair)).count()
 }
 
 /// One line, split by one delimiter.

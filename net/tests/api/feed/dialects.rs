@@ -21,7 +21,7 @@ impl Read for Trickle {
 }
 
 /// Returns rows and errors, followed by warnings.
-fn read_with(bytes: impl AsRef<[u8]>, options: &Options, set: impl FnOnce(&mut Dialect)) -> Vec<String> {
+pub(super) fn read_with(bytes: impl AsRef<[u8]>, options: &Options, set: impl FnOnce(&mut Dialect)) -> Vec<String> {
     let mut dialect = Dialect::default();
     set(&mut dialect);
     let input = Box::new(Trickle(Cursor::new(bytes.as_ref().to_vec())));

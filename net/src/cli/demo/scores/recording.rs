@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::cli::replay_options::warn;
 use crate::feed::error::shown;
-use crate::feed::{Dialect, FeedError, Random, Table};
+use crate::feed::{Dialect, FeedError, MappingProblem, Random, Table};
 
 /// All that happened, in the order in which it did.
 pub(super) struct Recording {
@@ -162,13 +162,21 @@ impl Recording {
     }
 }
 
+const NO_TEAMS_HEADER: &str = "expected a header with the columns team_id and name";
+
 /// Reads team names by id, from the columns `team_id` and `name` or else from the first two.
 pub(super) fn read_names(path: &Path, dialect: &Dialect) -> anyhow::Result<BTreeMap<String, String>> {
-    let mut table = Table::open(path, &["team_id", "name"], dialect)?;
+    // `--columns` names those of the events, so it is no remedy here.
+    let mut table = match Table::open(path, &["team_id", "name"], &Dialect { columns: &[], ..*dialect }) {
+        Err(FeedError::Mapping { file, problem: MappingProblem::HeaderIsData { line } }) => {
+            anyhow::bail!("{file}:{line}: {NO_TEAMS_HEADER}")
+        }
+        opened => opened?,
+    };
     let column = |name, default| table.first_of(&[name]).map_or(Ok(default), |name| table.column(name));
     let (id, name) = (column("team_id", 0)?, column("name", 1)?);
-    let is_header = table.columns().len() > 1 && id != name && !table.is_header_numeric();
-    anyhow::ensure!(is_header, "{}: expected a header with the columns team_id and name", table.place());
+    let is_header = table.columns().len() > 1 && id != name && table.columns()[id].parse::<f64>().is_err();
+    anyhow::ensure!(is_header, "{}: {NO_TEAMS_HEADER}", table.place());
     let mut names = BTreeMap::new();
     while table.advance()? {
         names.insert(required(&table, id)?, required(&table, name)?);

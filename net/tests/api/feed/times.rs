@@ -1,0 +1,76 @@
+//! Times as markets and sensors write them.
+
+use quorate::feed::Reader;
+
+use super::mapped;
+
+/// Returns the time of each row in milliseconds, and the warnings.
+fn read(column: &str, times: &[&str]) -> (Vec<Option<i64>>, String) {
+    let text = std::io::Cursor::new(format!("id;{column}\n1;{}\n", times.join("\n1;")));
+    let mut reader =
+        Reader::from_read("f", Box::new(text), &mapped("id", None, Some(column))).expect("it has a header");
+    (reader.by_ref().map(|row| Some(row.ok()?.time_ns? / 1_000_000)).collect(), reader.take_warnings().concat())
+}
+
+#[track_caller]
+fn expect<const N: usize>(column: &str, times: [&str; N], expected_ms: [i64; N]) {
+    assert_eq!(read(column, &times), (expected_ms.map(Some).to_vec(), String::new()), "{column} {times:?}");
+}
+
+#[test]
+fn the_unit_is_found_in_any_spelling_of_the_name() {
+    for name in
+        ["videoTimeMs", "Time [ms]", "t (msec)", "TIME_MS", "millis", "timems", "ms_of_day", "inMilliSeconds", "t/mS"]
+    {
+        expect(name, ["1000", "3000"], [1_000, 3_000]);
+    }
+    for (name, time) in [("TimeUS", "90000000"), ("t [µs]", "90000000"), ("Time (min)", "1.5"), ("hours", "0.025")] {
+        expect(name, [time], [90_000]);
+    }
+}
+
+#[test]
+fn a_name_that_only_resembles_a_unit_changes_nothing() {
+    for name in ["items", "timestamps", "us_time", "eventTs", "time_min", "time_of_day"] {
+        expect(name, ["1709544659000"], [1_709_544_659_000]);
+    }
+    expect("Date (US)", ["2024-03-04 09:30:59"], [1_709_544_659_000]);
+}
+
+#[test]
+fn a_guessed_or_changing_unit_is_reported() {
+    assert!(read("t", &["1000", "3000"]).1.starts_with("f:2: 1000 in `t` was read as a number of seconds"));
+    assert!(read("t", &["1709544659", "1709544661000"]).1.contains("unlike the first row"));
+}
+
+#[test]
+fn dates_without_separators_are_dates() {
+    for form in ["20240304-09:M:S.000", "2024030409MS", "2024030409MS000", "20240304T10MS+01", "2024.03.04D09:M:S"] {
+        let [first, second] = [("30", "59"), ("31", "01")].map(|(m, s)| form.replace('M', m).replace('S', s));
+        expect("t", [&first, &second], [1_709_544_659_000, 1_709_544_661_000]);
+    }
+    expect("t", ["20240304", "202403040930"], [1_709_510_400_000, 1_709_544_600_000]);
+}
+
+#[test]
+fn the_first_row_decides_between_date_and_number() {
+    assert_eq!(read("t", &["20240300", "20240301"]).0, [Some(20_240_300_000), Some(20_240_301_000)]);
+    assert_eq!(read("t", &["20240331", "20240332"]).0[1], None);
+    expect("t_ms", ["20240304"], [20_240_304]);
+}
+
+#[test]
+fn times_of_day_continue_past_midnight() {
+    expect("t", ["09:30:59.000", "9:31:01", "11:00 pm"], [34_259_000, 34_261_000, 82_800_000]);
+    expect("t", ["23:59:58", "00:00:01", "23:59:59", "00:00:02"], [86_398_000, 86_401_000, 86_399_000, 86_402_000]);
+}
+
+#[test]
+fn exponents_and_decimal_commas_are_read_and_ambiguous_ones_reported() {
+    expect("t_s", ["-2.5e-02", "0e0", "3.42015E+04", "34202,5"], [-25, 0, 34_201_500, 34_202_500]);
+    expect("t", ["1.709544659123000000e+09"], [1_709_544_659_123]);
+    assert!(read("t", &["1.70954E+12"]).1.contains("rounded"));
+    assert_eq!(read("t_ms", &["1.000", "3.000"]).1.matches("thousands").count(), 1);
+    assert_eq!(read("t_s", &["1e127", "1e", "e5", "1.000,5"]).0, [None; 4]);
+    assert!(super::read("f", "t_s,k\n\"1,500\",a\n", &mapped("k", None, Some("t_s")))[0].contains("expected a time"));
+}
