@@ -11,6 +11,8 @@ pub struct Happenings {
     lost: BTreeMap<String, Lost>,
     /// Runs that copy groups.
     copying: BTreeMap<String, Copying>,
+    /// Nodes that went down and have not recovered.
+    failed: BTreeSet<String>,
 }
 
 /// A run that is gone.
@@ -20,6 +22,12 @@ struct Lost {
     /// Groups that others are to lead, and in which epoch.
     begun: BTreeMap<u64, u64>,
     led: usize,
+    /// Whether it has failed, rather than handing its groups over.
+    has_failed: bool,
+    /// When the last new leader took office. Its report of the steps is logged later.
+    changed_at_ms: Option<u64>,
+    /// The longest takeover by its new leader's own clock, which includes learning of the core's decision.
+    slowest_us: u64,
     steps_ms: [f64; 3],
 }
 
@@ -57,7 +65,7 @@ impl Happenings {
             "node_down" => {
                 let run = text("run");
                 let line = Line::Trouble(format!("node {} is down (incarnation {run})", node_of(&run)));
-                self.lost.entry(run).or_insert_with(|| Lost::at(at_ms));
+                self.lost.entry(run).or_insert_with(|| Lost::at(at_ms)).record_failure(at_ms);
                 Some(line)
             }
             "node_back" => {
@@ -78,7 +86,7 @@ impl Happenings {
             ))),
             "node_up" => {
                 let run = text("run");
-                Some(Line::Whole(format!("node {} started empty (incarnation {run})", node_of(&run))))
+                Some(Line::Whole(format!("node {} started (incarnation {run})", node_of(&run))))
             }
             "node_joined" => Some(Line::Whole(format!("node {} has joined the cluster", number("node")))),
             "drain_began" => Some(Line::Trouble(format!("node {} is draining", number("node")))),
@@ -87,7 +95,15 @@ impl Happenings {
             "node_removed" => Some(Line::Trouble(format!("node {} was removed from the cluster", number("node")))),
             "takeover_began" => {
                 let lost = self.lost.entry(text("from")).or_insert_with(|| Lost::at(at_ms));
+                if event["reason"] != "leader_moved" {
+                    lost.record_failure(at_ms);
+                }
                 lost.begun.insert(group, number("epoch"));
+                None
+            }
+            "leader_changed" => {
+                let lost = self.lost.values_mut().find(|lost| lost.begun.get(&group) == Some(&number("epoch")))?;
+                lost.changed_at_ms = Some(at_ms);
                 None
             }
             "took_over" => self.take_over(event, (at_ms, group, number("epoch"))),
@@ -111,20 +127,40 @@ impl Happenings {
         }
     }
 
+    /// As [`Happenings::take`], for failures and recoveries only: not for ordinary starts, drains or moves.
+    pub(super) fn take_failure(&mut self, event: &Value) -> Option<Line> {
+        let node = node_of(event["run"].as_str().or(event["replica"].as_str()).unwrap_or_default());
+        let line = self.take(event)?;
+        let is_shown = match (event["event"].as_str()?, &line) {
+            (_, Line::TakenOver { text, .. }) => text.contains(FAILED_OVER),
+            ("node_down", _) => {
+                self.failed.insert(node.to_owned());
+                true
+            }
+            ("node_up" | "node_back", _) => self.failed.contains(node),
+            ("resync_done", _) => self.failed.remove(node),
+            (name, _) => matches!(name, "clock_off" | "clock_right" | "unavailable" | "loss_accepted"),
+        };
+        is_shown.then_some(line)
+    }
+
     fn take_over(&mut self, event: &Value, (at_ms, group, epoch): (u64, u64, u64)) -> Option<Line> {
         let (run, lost) = self.lost.iter_mut().find(|(_, lost)| lost.begun.get(&group) == Some(&epoch))?;
         lost.begun.remove(&group);
         lost.led += 1;
-        for (most, name) in lost.steps_ms.iter_mut().zip(["adopted_us", "held_us", "activated_us"]) {
-            *most = most.max(event["steps"][name].as_f64().unwrap_or_default() / 1e3);
+        let steps_us = ["adopted_us", "held_us", "activated_us"].map(|name| event["steps"][name].as_u64().unwrap_or(0));
+        lost.slowest_us = lost.slowest_us.max(steps_us.into_iter().fold(0, u64::saturating_add));
+        for (most, us) in lost.steps_ms.iter_mut().zip(steps_us) {
+            *most = most.max(us as f64 / 1e3);
         }
         if !lost.begun.is_empty() {
             return None;
         }
         let (run, Lost { at_ms: since, led, steps_ms: [adopted, held, activated], .. }) = (run.clone(), &*lost);
-        let all_ms = at_ms.saturating_sub(*since);
+        let all_ms = lost.changed_at_ms.unwrap_or(at_ms).saturating_sub(*since).max(lost.slowest_us.div_ceil(1_000));
+        let what = if lost.has_failed { FAILED_OVER } else { "changed leader" };
         let text = format!(
-            "{led} groups of node {} failed over in {all_ms} ms; slowest steps: log recovery {adopted:.1} ms, \
+            "{led} groups of node {} {what} in {all_ms} ms; slowest steps: log recovery {adopted:.1} ms, \
              replication and lease expiry {held:.1} ms, activation {activated:.1} ms",
             node_of(&run)
         );
@@ -146,7 +182,22 @@ impl Happenings {
 
 impl Lost {
     fn at(at_ms: u64) -> Self {
-        Self { at_ms, begun: BTreeMap::new(), led: 0, steps_ms: [0.0; 3] }
+        Self {
+            at_ms,
+            begun: BTreeMap::new(),
+            led: 0,
+            has_failed: false,
+            changed_at_ms: None,
+            slowest_us: 0,
+            steps_ms: [0.0; 3],
+        }
+    }
+
+    /// Starts the clock of the failover, which does not include earlier handovers.
+    fn record_failure(&mut self, at_ms: u64) {
+        if !self.has_failed {
+            *self = Self { begun: std::mem::take(&mut self.begun), has_failed: true, ..Self::at(at_ms) };
+        }
     }
 }
 
@@ -155,6 +206,8 @@ impl Copying {
         Self { since_ms, left: BTreeSet::new(), count: 0 }
     }
 }
+
+const FAILED_OVER: &str = "failed over";
 
 /// Returns the node of a run that is named `node.incarnation`.
 fn node_of(run: &str) -> &str {
@@ -194,6 +247,27 @@ mod tests {
             "2 groups of node 2 failed over in 90 ms; slowest steps: log recovery 1.0 ms, replication and lease \
              expiry 70.0 ms, activation 2.5 ms"
         );
+    }
+
+    #[test]
+    fn a_takeover_ends_with_its_new_leader_and_a_planned_one_is_no_failover() {
+        for (reason, expected) in [("leader_gone", "failed over in 80 ms"), ("leader_moved", "changed leader in 80 ms")]
+        {
+            let mut happenings = Happenings::default();
+            let lines = [("takeover_began", 10), ("leader_changed", 90), ("took_over", 300)].map(|(name, at_ms)| {
+                happenings.take(&json!({"event": name, "at_ms": at_ms, "epoch": 3, "from": "2.5", "reason": reason}))
+            });
+            assert!(matches!(&lines[2], Some(Line::TakenOver { text, .. }) if text.contains(expected)), "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn a_start_belongs_to_a_failure_only_after_the_node_was_down() {
+        let mut happenings = Happenings::default();
+        let shown =
+            [("node_up", "2.1"), ("drain_began", ""), ("node_down", "2.1"), ("node_up", "3.2"), ("node_up", "2.3")]
+                .map(|(name, run)| happenings.take_failure(&json!({"event": name, "run": run})).is_some());
+        assert_eq!(shown, [false, false, true, false, true]);
     }
 
     #[test]

@@ -108,26 +108,31 @@ fn key_of(account: usize) -> String {
 /// Shows both maps, and the share of the accounts that has moved.
 fn comparison(before: &[Placement], after: &[Placement], accounts: usize, nodes: u16) -> anyhow::Result<String> {
     let slots = SlotMap::new(GROWTH.partitions).context("invalid partition count")?;
-    // Leaders and replicas that have moved, and those that would have.
-    let (mut moved, mut modulo) = ([0; 2], [0; 2]);
+    // Accounts with another leader, and those of them whose new leader is an old node.
+    let (mut fixed, mut modulo, mut copied) = ([0; 2], [0; 2], 0);
+    let count = |counts: &mut [usize; 2], [old, new]: [Option<u16>; 2]| {
+        counts[0] += usize::from(old != new);
+        counts[1] += usize::from(old != new && new <= Some(GROWTH.founders));
+    };
     for slot in (0..accounts).map(|account| slot_of(key_of(account).as_bytes())) {
         let group = slots.group_of(slot).0 as usize;
-        moved[0] += usize::from(before[group].leader != after[group].leader);
-        moved[1] += after[group].members.iter().filter(|node| !before[group].members.contains(node)).count();
-        modulo[0] += usize::from(slot.0 % GROWTH.founders != slot.0 % nodes);
-        modulo[1] += (0..GROWTH.founders).filter(|copy| (slot.0 + copy) % nodes >= GROWTH.founders).count();
+        count(&mut fixed, [before[group].leader, after[group].leader]);
+        count(&mut modulo, [GROWTH.founders, nodes].map(|nodes| Some(1 + slot.0 % nodes)));
+        copied += after[group].members.iter().filter(|node| !before[group].members.contains(node)).count();
     }
     let place = |group: &Placement| format!("leader {}, members {:?}", group.leader.unwrap_or_default(), group.members);
     let row = |(old, new): (&Placement, &Placement)| format!("  {:<9}  {}  {}\n", old.group, place(old), place(new));
-    let shares = |[leaders, replicas]: [usize; 2]| {
-        format!("{:>7}%  {:>14}%", 100 * leaders / accounts, 100 * replicas / accounts / usize::from(GROWTH.founders))
-    };
+    let percent = |count: usize| (100 * count + accounts / 2) / accounts;
+    let shares = |[all, needless]: [usize; 2]| format!("{:>12}%  {:>20}%", percent(all), percent(needless));
     Ok(format!(
-        "  partition  before                       after\n{}\n  share of the accounts    new leader  replicas copied\n  \
-         fixed partitions           {}\n  hash modulo node count     {}\n",
+        "  partition  before                       after\n{}\n  share of the accounts   change leader  between the old nodes\n  \
+         fixed partitions        {}\n  hash modulo node count  {}\n\n  \
+         {}% of the replicas were copied to fill the new nodes, whose even share is {}% under any scheme\n",
         before.iter().zip(after).map(row).collect::<String>(),
-        shares(moved),
-        shares(modulo)
+        shares(fixed),
+        shares(modulo),
+        percent(copied / usize::from(GROWTH.founders)),
+        100 * (nodes - GROWTH.founders) / nodes
     ))
 }
 

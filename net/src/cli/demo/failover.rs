@@ -154,17 +154,18 @@ impl Stage {
         self.introduce(cluster)?;
         let ids: Vec<u16> = cluster.nodes().iter().map(|node| node.id()).collect();
         let mut next = 1;
-        let mut happenings = Happenings::default();
         let mut gaps = Vec::new();
         for (kill, victim) in (1..=kills).zip(ids.iter().copied().cycle()) {
             self.wait_for_writes(cluster, is_interrupted)?;
             next = events::skip(&mut ask_another(cluster, victim)?, next).map_err(crate::cli::status::failure)?;
+            // Handovers whose end was just skipped must not count toward this failover.
+            let (mut happenings, of_victim) = (Happenings::default(), format!("of node {victim} "));
             let killed_at = Instant::now();
             cluster.kill(victim);
             self.say(Tone::Bad, &format!("kill {kill} of {kills}: killed node {victim}"))?;
             let all_ms =
                 self.watch(cluster, (victim, &mut next), &mut happenings, is_interrupted, |line| match line {
-                    Line::TakenOver { all_ms, .. } => Some(*all_ms),
+                    Line::TakenOver { all_ms, text } => text.contains(&of_victim).then_some(*all_ms),
                     Line::Trouble(_) | Line::Whole(_) => None,
                 })?;
             let gap = longest_gap(killed_at, &self.wait_for_writes(cluster, is_interrupted)?);
@@ -188,7 +189,8 @@ impl Stage {
         }
         let text = format!(
             "Quorate demo: failover\n\n{}\x20 transport  {}\n\x20 ready      after {} ms; one writer, one write at a time, over {KEYS} \
-             keys\n\n",
+             keys\n\x20 times      a failover lasts from its detection until the last group has a leader;\n\
+             \x20            a pause includes the detection, but ends with the group that the writer needs next\n\n",
             dev::node_lines(cluster),
             cluster.io(),
             cluster.ready_after().as_millis(),

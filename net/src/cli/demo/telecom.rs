@@ -1,6 +1,6 @@
 //! `quorate demo telecom`: traffic grows until the urban shard overloads its node. The balancer splits it and spreads the parts.
 //!
-//! The nodes share one machine, so each is given a fraction of a thread, and loads are shown as shares of that. The expected counts
+//! The nodes share one machine, so the capacity of each is only a fraction of a thread. The expected counts
 //! come from a ledger that the demo keeps itself. No request is retried.
 
 mod traffic;
@@ -43,11 +43,11 @@ pub(super) struct Arguments {
     local: LocalArguments,
 }
 
-/// The part of a thread that each node is given, in percent.
-const BUDGET_PERCENT: u64 = 20;
-const THRESHOLD_PERCENT: u64 = 90;
-const GROWTH: Growth =
-    Growth { founders: 3, partitions: 3, split_at_percent: Some(BUDGET_PERCENT * THRESHOLD_PERCENT / 100) };
+/// The nodes' `balance.capacity`. Like every load here, it is in percent of a thread.
+const CAPACITY_PERCENT: u64 = 18;
+/// The load toward which the traffic grows.
+const TARGET_PERCENT: u64 = 20;
+const GROWTH: Growth = Growth { founders: 3, partitions: 3, split_at_percent: Some(CAPACITY_PERCENT) };
 const PIPELINE: usize = 2048;
 const FIRST_RATE: u64 = 8_000;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -70,7 +70,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<Exit, Failure> {
         let (events, subscribers) = (traffic.events.len(), traffic.subscribers.len());
         write_output(&format!(
             "Quorate demo: telecom\n\n{}\n  {events} calls and messages of {subscribers} subscribers, repeated at a growing rate\n  \
-             each node may use {BUDGET_PERCENT}% of a thread, and loads are shares of that\n",
+             loads are a thread's busy time; the nodes share this machine, so each has a capacity of {CAPACITY_PERCENT}%\n",
             dev::node_lines(cluster)
         ))?;
         conclude(
@@ -84,7 +84,7 @@ fn play(cluster: &mut LocalCluster, options: &LocalOptions, traffic: &Traffic) -
     let mut network = Network::connect(cluster, traffic)?;
     network.operator.ask(&[b"PARTITION", b"PAUSE"])?;
     network.connect_new(cluster)?;
-    while network.step(cluster, true)? < THRESHOLD_PERCENT {}
+    while network.step(cluster, true)? <= CAPACITY_PERCENT {}
     network.draw("before")?;
     cluster.grow(options)?;
     while network.loads()?.len() < cluster.nodes().len() {
@@ -149,7 +149,7 @@ impl<'a> Network<'a> {
         Ok(())
     }
 
-    /// Sends events for one step, and returns the highest load. With `may_grow` the rate then rises unless a node is at its budget.
+    /// Sends events for one step, and returns the highest load. With `may_grow` the rate then rises unless a node is at the target.
     fn step(&mut self, cluster: &LocalCluster, may_grow: bool) -> anyhow::Result<u64> {
         ensure!(!cluster.is_interrupted().load(Ordering::Relaxed), "interrupted");
         if Instant::now() > self.deadline {
@@ -168,8 +168,8 @@ impl<'a> Network<'a> {
         }
         self.map = query(&mut self.operator, "MAP")?;
         let peak = self.loads()?.into_values().max().unwrap_or(0);
-        if may_grow && peak < 100 {
-            self.rate = (self.rate * (100 + (100 - peak)) / 100).min(u32::MAX.into());
+        if may_grow && peak < TARGET_PERCENT {
+            self.rate = (self.rate * (2 * TARGET_PERCENT - peak) / TARGET_PERCENT).min(u32::MAX.into());
         }
         Ok(peak)
     }
@@ -192,19 +192,20 @@ impl<'a> Network<'a> {
         Ok(())
     }
 
-    /// Returns the load of each node's busiest thread, in percent of its budget.
+    /// Returns the load of each node's busiest thread, in percent.
     fn loads(&mut self) -> anyhow::Result<BTreeMap<u16, u64>> {
         let mut loads = BTreeMap::new();
         for cpu in query::<Vec<CpuReport>>(&mut self.operator, "LOAD")? {
             let load = loads.entry(cpu.node.0).or_default();
-            *load = (100 * cpu.busy_percent / BUDGET_PERCENT).max(*load);
+            *load = cpu.busy_percent.max(*load);
         }
         Ok(loads)
     }
 
     fn draw(&mut self, title: &str) -> anyhow::Result<()> {
         let bar = |(node, load): (u16, u64)| {
-            format!("  node {node}  {load:>3}%  {}\n", "#".repeat(usize::try_from(load / 2).unwrap_or(0)))
+            let note = if load > CAPACITY_PERCENT { "  over capacity" } else { "" };
+            format!("  node {node}  {load:>3}%  {}{note}\n", "#".repeat(usize::try_from(2 * load).unwrap_or(0)))
         };
         let loads = self.loads()?;
         let (peak, sum) = (loads.values().max().unwrap_or(&0), loads.values().sum::<u64>().max(1));

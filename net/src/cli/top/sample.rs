@@ -157,7 +157,7 @@ impl<'a> Sampler<'a> {
             let page = self.nodes.ask_any(|asker| events::page(asker, next)).unwrap_or_default();
             for event in &page {
                 self.next_event = event["index"].as_u64().unwrap_or(next) + 1;
-                if let Some(line) = self.happenings.take(event) {
+                if let Some(line) = self.happenings.take_failure(event) {
                     self.overview.events.push_front((events::time(event["at_ms"].as_u64().unwrap_or_default()), line));
                 }
             }

@@ -15,7 +15,7 @@ const TEXT_WIDTH: u16 = 120;
 const QUANTILES: [(&str, f64); 3] = [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)];
 const COLUMNS: [(&str, u16); 11] = [
     ("node", 4),
-    ("address", 21),
+    ("address", 7),
     ("load", 15),
     ("reads/s", 8),
     ("p99", 8),
@@ -26,6 +26,13 @@ const COLUMNS: [(&str, u16); 11] = [
     ("lag", 7),
     ("memory", 9),
 ];
+const ADDRESS: usize = 1;
+const LOAD: usize = 2;
+/// Columns and their smaller widths, applied in turn until the table fits: the load bar, holds, both p99s, memory and lag.
+const NARROWING: [(usize, u16); 6] = [(LOAD, 4), (8, 0), (4, 0), (6, 0), (10, 0), (9, 0)];
+
+/// Of each of [`COLUMNS`]; 0 hides it.
+type Widths = [u16; COLUMNS.len()];
 
 /// Draws without colour, for a pipe.
 pub(super) fn to_text(overview: &Overview) -> String {
@@ -48,9 +55,7 @@ pub(super) fn render(overview: &Overview, first_row: usize, area: Rect, buffer: 
     let peak = overview.history.iter().take(history.width.saturating_sub(2).into()).max().copied().unwrap_or(0);
     let graph = Sparkline::default().data(&overview.history).max(peak).direction(RenderDirection::RightToLeft).cyan();
     graph.block(frame(&format!("Requests/s, peak {}", count(peak as f64)))).render(history, buffer);
-    let rows = overview.nodes.iter().skip(first_row).map(|node| node_row(node, &overview.total));
-    let header = Row::new(COLUMNS.map(|(name, _)| name)).bold();
-    Table::new(rows, COLUMNS.map(|(_, width)| width)).header(header).block(frame("Nodes")).render(nodes, buffer);
+    node_table(overview, first_row, nodes.width.saturating_sub(2)).block(frame("Nodes")).render(nodes, buffer);
     Paragraph::new(move_lines(overview)).wrap(Wrap { trim: true }).block(frame("Moves")).render(moves, buffer);
     Paragraph::new(event_lines(overview))
         .wrap(Wrap { trim: true })
@@ -88,15 +93,35 @@ fn requests(total: &Activity) -> Table<'static> {
     Table::new(rows, [7, 11, 9, 9, 9]).header(header).block(frame("Requests"))
 }
 
-fn node_row(NodeRow { id, address, activity }: &NodeRow, total: &Activity) -> Row<'static> {
+/// Cuts no cell: a narrow terminal loses the load bar, and then whole columns.
+fn node_table(overview: &Overview, first_row: usize, width: u16) -> Table<'static> {
+    let mut widths = COLUMNS.map(|(_, width)| width);
+    let addresses = overview.nodes.iter().filter_map(|node| u8::try_from(escaped(&node.address).len()).ok());
+    widths[ADDRESS] = addresses.map(u16::from).fold(widths[ADDRESS], u16::max);
+    for (column, narrower) in NARROWING {
+        if visible(widths, widths).map(|width| width + 1).sum::<u16>() - 1 > width {
+            widths[column] = narrower;
+        }
+    }
+    let rows = overview.nodes.iter().skip(first_row).map(|node| node_row(node, &overview.total, widths));
+    Table::new(rows, visible(widths, widths)).header(Row::new(visible(COLUMNS.map(|(name, _)| name), widths)).bold())
+}
+
+fn visible<T>(cells: impl IntoIterator<Item = T>, widths: Widths) -> impl Iterator<Item = T> {
+    cells.into_iter().zip(widths).filter(|(_, width)| *width > 0).map(|(cell, _)| cell)
+}
+
+fn node_row(NodeRow { id, address, activity }: &NodeRow, total: &Activity, widths: Widths) -> Row<'static> {
     let names = [id.to_string(), escaped(address)].map(Cell::from);
+    let span = widths[LOAD..].iter().map(|width| u16::from(*width > 0)).sum();
     let activity = match activity {
         Ok(activity) => activity,
-        Err(why) => return Row::new(names.into_iter().chain([Cell::from(escaped(why)).column_span(9)])).red(),
+        Err(why) => return Row::new(names.into_iter().chain([Cell::from(escaped(why)).column_span(span)])).red(),
     };
     #[expect(clippy::cast_possible_truncation, reason = "the load is between 0 and 1")]
     let (stats, tenths) = (&activity.stats, (activity.load * 10.0).round() as usize);
-    let bar = format!("{}{} {:>3.0}%", "█".repeat(tenths), "·".repeat(10 - tenths), activity.load * 100.0);
+    let bar = format!("{}{} ", "█".repeat(tenths), "·".repeat(10 - tenths));
+    let bar = format!("{}{:>3.0}%", if widths[LOAD] == COLUMNS[LOAD].1 { &bar } else { "" }, activity.load * 100.0);
     let load = Cell::from(bar).fg(if activity.load < 0.9 { Color::Green } else { Color::Yellow });
     let numbers = [
         count(activity.reads_per_second),
@@ -108,7 +133,7 @@ fn node_row(NodeRow { id, address, activity }: &NodeRow, total: &Activity) -> Ro
         total.stats.lag.get(id).map_or_else(|| "-".to_owned(), |lag| count(*lag as f64)),
         format!("{:.0} MiB", stats.used_bytes as f64 / f64::from(1 << 20)),
     ];
-    Row::new(names.into_iter().chain([load]).chain(numbers.map(Cell::from)))
+    Row::new(visible(names.into_iter().chain([load]).chain(numbers.map(Cell::from)), widths))
 }
 
 fn move_lines(overview: &Overview) -> Vec<Line<'static>> {
@@ -152,6 +177,22 @@ fn latency(us: Option<u64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn eighty_columns_show_whole_addresses() {
+        for address in ["127.0.0.1:7400", "192.168.100.200:17400", "[2001:db8:85a3::8a2e:370:7334]:7400"] {
+            let row = |id, activity| NodeRow { id, address: address.to_owned(), activity };
+            let nodes =
+                vec![row(1, Ok(Activity { load: 1.0, ..Activity::default() })), row(2, Err("unreachable".into()))];
+            let mut buffer = Buffer::empty(Rect::new(0, 0, 80, 24));
+            render(&Overview { nodes, ..Overview::default() }, 0, buffer.area, &mut buffer);
+            let text: String = buffer.content.iter().map(|cell| cell.symbol()).collect();
+            assert!(
+                text.contains(&format!("{address} 100%")) && text.contains(&format!("{address} unreachable")),
+                "{text}"
+            );
+        }
+    }
 
     #[test]
     fn any_terminal_size_is_drawn_and_no_text_of_a_node_controls_it() {
