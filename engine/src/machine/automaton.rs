@@ -11,7 +11,7 @@
 //! `RULES_MAX` rules, `STEPS_MAX` steps that are kept.
 
 use super::answer::AnswerSink;
-use super::command::{Command, items, push_item};
+use super::command::{Command, Flags, Op, items, push_item};
 use super::lease::{At, shown};
 use super::table::{Record, Table, numbers};
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
@@ -36,6 +36,20 @@ pub enum MachineVerb {
     Apply,
     /// Forgets it, with all that it did.
     Delete,
+}
+
+/// The flags of a [`MachineVerb::Apply`] whose event happened at the command's `time`. Needs feature version 3.
+const APPLY_STAMPED: Flags = Flags(3);
+
+/// Gives a [`MachineVerb::Apply`] the Unix time at which a node received it. Unlike [`Occurrence::at_ns`], that time may differ
+/// between the retries of one request. Needs feature version 3.
+#[must_use]
+pub fn stamped(apply: Command<'_>, received_ns: i64) -> Command<'_> {
+    Command { flags: APPLY_STAMPED, time: received_ns, ..apply }
+}
+
+pub(super) fn is_stamped(command: &Command<'_>) -> bool {
+    command.op == Op::Machine && command.flags == APPLY_STAMPED
 }
 
 /// One step that a machine can take.
@@ -248,7 +262,7 @@ impl Record for Automaton {
 pub(super) fn is_valid(command: &Command<'_>) -> bool {
     match command.flags.0 {
         0 => Chart::read(command.value).is_some_and(|chart| chart.fault().is_none()),
-        1 => Occurrence::read(command.value).is_some(),
+        1 | 3 => Occurrence::read(command.value).is_some(),
         2 => command.value.is_empty(),
         _ => false,
     }
@@ -273,10 +287,13 @@ pub(super) fn apply(
         define(machines, at, command, answer);
         return None;
     }
-    let Some(occurrence) = Occurrence::read(command.value) else {
+    let Some(mut occurrence) = Occurrence::read(command.value) else {
         answer.error("ERR this is no event");
         return None;
     };
+    if is_stamped(command) {
+        occurrence.at_ns = command.time;
+    }
     machines.change(at.slot, command.key, |machine| match machine {
         None => {
             answer.error_with(|| format!("ERR there is no machine {}; SM.DEFINE makes one", shown(command.key)));

@@ -293,6 +293,9 @@ impl<'a> Command<'a> {
     /// Returns the oldest feature version that has this valid command and every command nested in it.
     #[must_use]
     pub fn min_version(&self) -> FeatureVersion {
+        if automaton::is_stamped(&self.executed()) {
+            return FeatureVersion::V3;
+        }
         Extension::of(&self.executed()).map_or(FeatureVersion::V1, |extension| extension.min_version())
     }
 

@@ -21,6 +21,7 @@
 //! section 6.3, which also describes how expiring sessions can lead replicas apart, and why time has to come from the log.
 
 use super::answer::{Answer, AnswerSink};
+use super::automaton::{MachineVerb, is_stamped};
 use super::command::{Command, Flags, Op};
 use super::extension::{Extension, transaction};
 use super::kv::digest_of_record;
@@ -176,7 +177,9 @@ pub(super) fn digest_of(command: &Command<'_>) -> u64 {
     }
     let ends = matches!(command.op, Op::Set | Op::GetExpire | Op::Expire) && command.flags.has(Flags::TTL);
     let number = if ends || command.op == Op::Append { 0 } else { command.number };
-    let content = digest_of_record(command.flags.0, command.key, command.value);
+    // A retry may be stamped although the first attempt, before an upgrade, was not.
+    let flags = if is_stamped(command) { MachineVerb::Apply as u8 } else { command.flags.0 };
+    let content = digest_of_record(flags, command.key, command.value);
     digest_of_record(command.op as u8, &number.to_le_bytes(), &content.to_le_bytes())
 }
 

@@ -417,3 +417,20 @@ fn smr_2_a_machine_of_a_user_takes_its_steps_once_and_everybody_hears_of_them() 
     );
     cluster.assert_equal(&[1, 2, 3]);
 }
+
+#[test]
+fn a_transition_without_a_time_gets_that_of_its_first_attempt() {
+    let cluster = Cluster::start(&Shape::three());
+    let mut resp = cluster.connect(2);
+    resp.ask(&["SM.DEFINE", "m", "initial = 'on'\n[[rule]]\nfrom = 'on'\nevent = 'tick'\nto = 'on'"]);
+    let id = format!("{}-1", text(&resp.ask(&["REQUEST.SESSION", "m"])));
+    let now = || i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap();
+    let (before, first, after) = (now(), resp.ask(&["SM.APPLY", "m", "tick", "ID", &id]), now());
+    assert_eq!(cluster.connect(3).ask(&["SM.APPLY", "m", "tick", "ID", &id]), first);
+    // This is the command that a node sends before the upgrade.
+    assert_eq!(resp.ask(&["SM.APPLY", "m", "tick", "AT", "0", "ID", &id]), first);
+    let Reply::Array(steps) = resp.ask(&["SM.HISTORY", "m"]) else { panic!("no steps") };
+    let (1, Reply::Int(at_ns)) = (steps.len(), field(&steps[0], "at_ns")) else { panic!("{steps:?}") };
+    assert!((before - 60..after + 60).contains(&(at_ns / 1_000_000_000)), "{at_ns}");
+    cluster.assert_equal(&[1, 2, 3]);
+}

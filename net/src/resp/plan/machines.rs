@@ -1,6 +1,6 @@
 //! Commands about state machines.
 
-use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule};
+use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule, stamped};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::request::session_of;
 use serde::Deserialize;
@@ -58,7 +58,7 @@ pub(super) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
 
 pub(super) fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let mut occurrence = Occurrence { event: request.arg(2), value: None, at_ns: 0 };
-    let mut args = request.args.skip(3).iter();
+    let (mut args, mut has_time) = (request.args.skip(3).iter(), false);
     while let Some(word) = args.next() {
         let unknown = || PlanError::Word { word: RejectedWord::new(word), known: "VALUE, AT and ID" };
         let text = args.next().ok_or_else(unknown)?;
@@ -67,7 +67,7 @@ pub(super) fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
                 check_float(text, PlanError::NotFloat)?;
                 occurrence.value = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
             }
-            b"AT" => occurrence.at_ns = integer(text)?,
+            b"AT" => (occurrence.at_ns, has_time) = (integer(text)?, true),
             b"ID" if session_of(text).is_some() => parts.set_request(text),
             b"ID" => return Err(PlanError::RequestId),
             _ => return Err(unknown()),
@@ -79,7 +79,8 @@ pub(super) fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
     if command.validate().is_err() {
         return Err(PlanError::Terms { fault: "an event needs a name, and its VALUE is a finite number" });
     }
-    request.one(command, Shape::Reply, parts)
+    let stamped = stamped(command, request.context.wall_now_ns.cast_signed());
+    request.one(if has_time || !parts.allows(&stamped) { command } else { stamped }, Shape::Reply, parts)
 }
 
 pub(super) fn state(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {

@@ -155,6 +155,11 @@ impl Parts {
         Ok(())
     }
 
+    /// Whether every node understands a command.
+    pub(super) fn allows(&self, command: &Command<'_>) -> bool {
+        !command.needs_upgrade(self.version)
+    }
+
     /// Appends a floating-point increment, in decimal arithmetic if the feature version allows.
     pub(super) fn push_float(&mut self, increment: &Command<'_>) {
         if self.push_extension(&decimal::exact(increment)).is_err() {
