@@ -83,7 +83,11 @@ impl Args for StartFlags {
             .help("configuration file; `quorate config schema` lists the keys");
         let flags = FLAGS.iter().map(|(name, id)| {
             let key = Key::of(*id);
-            let arg = Arg::new(*name).long(*name).help(format!("{} [{}]", key.help, key.full_name()));
+            let values = match key.kind {
+                Kind::Choice { words, .. } => format!(" [possible values: {}]", words.join(", ")),
+                _ => String::new(),
+            };
+            let arg = Arg::new(*name).long(*name).help(format!("{} [{}]{values}", key.help, key.full_name()));
             if is_switch(*id) {
                 arg.action(ArgAction::SetTrue)
             } else {
@@ -126,6 +130,7 @@ const FLAGS: &[(&str, KeyId)] = &[
     ("resp", KeyId::ListenResp),
     ("native", KeyId::ListenNative),
     ("peer-listen", KeyId::ListenPeer),
+    ("admin", KeyId::ListenAdmin),
     ("unix", KeyId::ListenUnix),
     ("requirepass", KeyId::Requirepass),
     ("insecure", KeyId::Insecure),
@@ -192,6 +197,13 @@ mod tests {
         );
         let settings = Config::load(&Sources { flags: flags.flags, ..Sources::default() }).build().expect("correct");
         assert_eq!((settings.node().cpus.count(), settings.peers().len()), (2, 2));
+    }
+
+    #[test]
+    fn the_help_has_the_admin_listener_and_the_values_of_choices() {
+        let help = StartFlags::augment_args(Command::new("start")).render_help().to_string();
+        let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(help.contains("--admin <IP:PORT>") && help.contains("values: memory, async, sync"), "{help}");
     }
 
     #[test]

@@ -301,7 +301,7 @@ pub const KEYS: &[Key] = &[
         Kind::Count { min: 1, max: 7 },
         Fallback::Text("3"),
         "replicas of each group; with a majority write quorum, 3 tolerate one lost node and 5 tolerate two; \
-         to change it in a running cluster, use QUORUM CONFIG and leave this key as it is",
+         to change it in a running cluster, use QUORUM CONFIG, which allows up to 15, and leave this key as it is",
     ),
     key(
         KeyId::WriteQuorum,
@@ -368,7 +368,8 @@ pub const KEYS: &[Key] = &[
         ("node", "data_dir"),
         Kind::Path { bytes_max: PATH_BYTES_MAX },
         Fallback::Derived("quorate-ID in the working directory, where ID is node.id"),
-        "directory for the data saved at a clean stop, the core store of a core node, and by default a redb sink",
+        "directory for the write-ahead log, the data saved at a clean stop, the core store of a core node, and by default \
+         a redb sink",
     ),
     key(
         KeyId::Cache,

@@ -43,3 +43,11 @@ fn the_plan_counts_and_waits_for_groups_that_change_their_quorum() {
         assert!(plan("--json").contains(r#""reconfiguring_count":0"#));
     }
 }
+
+#[test]
+fn refusals_name_the_core_nodes_and_the_backup_command() {
+    let cluster = Cluster::start(&Shape::three().core(&[1]));
+    let (_, text) = verb(&cluster, &["core", "replace", "2"], 1);
+    assert!(text.ends_with("the core nodes are 1\n"), "{text}");
+    assert!(cluster.connect(1).ask(&["BGSAVE"]).error().contains("`quorate backup`"));
+}

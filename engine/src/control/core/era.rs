@@ -89,7 +89,10 @@ pub trait EraStore: Storage<Entry> + Clone {
 #[non_exhaustive]
 pub enum ReplaceError {
     /// It is a node of another kind, or none.
-    #[error("ERR node {node} is not a core node; the core nodes are {nodes:?}")]
+    #[error(
+        "ERR node {node} is not a core node; the core nodes are {}",
+        .nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+    )]
     NoCoreNode {
         /// Which one was said to be.
         node: NodeId,

@@ -95,4 +95,4 @@ const TTL: Argument = Argument::one_of(
 
 const OPTIONAL_TTL: Argument = TTL.optional();
 
-const FENCE: Argument = Argument::string("token").token("FENCE").optional();
+pub(super) const FENCE: Argument = Argument::string("token").token("FENCE").optional();

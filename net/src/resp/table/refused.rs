@@ -258,11 +258,11 @@ pub const REFUSED: &[RefusedFamily] = &[
     RefusedFamily { names: &["lcs"], instead: "compare the values in the client" },
     RefusedFamily {
         names: &["waitaof"],
-        instead: "data is held in the memory of a quorum; use WAIT for further replicas",
+        instead: "set node.durability to sync, which acknowledges every write only once it is on the disks of a quorum",
     },
     RefusedFamily {
         names: &["save", "bgsave", "bgrewriteaof", "lastsave"],
-        instead: "data is held in the memory of a quorum, and nothing is saved to a file by command",
+        instead: "use `quorate backup` for a copy of the data, and node.durability for a write-ahead log",
     },
     RefusedFamily {
         names: &["replicaof", "slaveof", "psync", "sync", "replconf", "failover", "sentinel"],

@@ -15,7 +15,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Set, "set", -3, &[Flags::WRITE, Flags::DENYOOM])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE, KeyFlags::VARIABLE_FLAGS])
         .docs("1.0.0", "O(1)", "Sets the value of a key, of whatever type it was, and acknowledges it by quorum.")
-        .args(&[KEY, VALUE, SET_CONDITION, SET_GET, SET_EXPIRATION, super::ACK]),
+        .args(&[KEY, VALUE, SET_CONDITION, SET_GET, SET_EXPIRATION, super::leases::FENCE, super::ACK]),
     row(CommandId::Setnx, "setnx", 3, &[Flags::WRITE, Flags::DENYOOM, Flags::FAST])
         .one_key(&[KeyFlags::OW, KeyFlags::INSERT])
         .docs("1.0.0", "O(1)", "Sets the value of a key that does not exist yet.")

@@ -159,7 +159,7 @@ fn syntax_is_shown_as_help_shows_it() {
         syntax(CommandId::Set),
         "SET key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value] [GET] \
          [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
-         PXAT unix-time-milliseconds | KEEPTTL] [ACK <ACCEPTED | COMMIT | COHERENT | SINK>]"
+         PXAT unix-time-milliseconds | KEEPTTL] [FENCE token] [ACK <ACCEPTED | COMMIT | COHERENT | SINK>]"
     );
     assert_eq!(syntax(CommandId::Mset), "MSET key value [key value ...]");
     assert_eq!(
