@@ -1,4 +1,4 @@
-//! Three replicas in one process: for hosts that want a replicated log, its order and its state machine without a network.
+//! An in-process cluster of three replicas: a replicated log and its state machine without a network.
 //!
 //! ```text
 //!   your threads                 leader's thread                    followers' thread
@@ -10,13 +10,13 @@
 //!                            every arrow is a ring in memory     acks
 //! ```
 //!
-//! A write is acknowledged when the leader and one follower hold it in their logs, and is applied by all three; reads go
-//! through the leader and see every write acknowledged before. The replicas are the same [`Engine`](crate::engine::Engine) that the daemon runs,
-//! and every entry carries its checksum.
+//! A write is acknowledged once the leader and one follower have logged it, and all three apply it. Reads go through
+//! the leader and see every previously acknowledged write. The replicas run the same [`Engine`](crate::engine::Engine)
+//! as the daemon, and every entry is checksummed.
 //!
-//! **Such replicas share the fate of their process.** When it ends, all three are gone, and nothing is on disk. What
-//! they give is not survival but order, exactly-once completion, a deterministic state machine kept three times with
-//! digests that can be compared, and the very latency of the quorum path. For survival run three daemons.
+//! **An embedded cluster is not durable.** Nothing is written to disk, and all replicas are lost when the process
+//! exits. It provides ordering, exactly-once completion and three copies of a deterministic state machine with
+//! comparable digests, at the latency of the quorum path alone. To survive failures, run three daemons.
 //!
 //! ```
 //! use quorate_engine::{embed::Cluster, machine::answer::Answer};
@@ -35,19 +35,22 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Three ways in, from convenient to fast: a [`Handle`] gives a [`Ticket`] for each request, to be polled, waited for or
-//! awaited by any executor; a [`Pipeline`] submits many requests and polls their completions in bulk; with
-//! [`Builder::build_driven`] the host's own thread is the leader's ([`Driver`]), and appends what it submits at once.
+//! There are three ways to submit requests, from most convenient to fastest:
+//!
+//! - A [`Handle`] returns a [`Ticket`] per request, which can be polled, blocked on, or awaited on any executor.
+//! - A [`Pipeline`] submits many requests and polls their completions in bulk.
+//! - A [`Driver`], from [`Builder::build_driven`], runs the leader on the caller's thread and appends immediately.
 //!
 //! # Time and units
-//! The replicas go by `CLOCK_BOOTTIME`, read once per turn of the leader; only how long a caller waits is counted on
-//! [`std::time::Instant`].
+//! The replicas use `CLOCK_BOOTTIME`, read once per turn of the leader. Callers' deadlines use [`std::time::Instant`].
+//!
 //! # Bounds
-//! Rings, requests under way and the limits of [`Config`](crate::config::Config). Full is [`SubmitError::Busy`] or a
-//! [`Refusal`](crate::output::Refusal).
+//! Ring sizes, the number of requests in flight and the limits in [`Config`](crate::config::Config). Exceeding one
+//! gives [`SubmitError::Busy`] or a [`Refusal`](crate::output::Refusal).
+//!
 //! # Threads
-//! Two; [`PollPolicy`] says what they do when idle. [`Handle`] and [`Pipeline`] are `Send`, one for each thread that
-//! submits; tickets can go anywhere.
+//! The cluster runs two threads, and [`PollPolicy`] sets their idle behaviour. [`Handle`] and [`Pipeline`] are `Send`;
+//! create one per submitting thread. Tickets can move to any thread.
 
 mod builder;
 mod clock;
@@ -110,7 +113,7 @@ impl Cluster {
 
     /// Returns a handle with rings of its own, for one thread.
     ///
-    /// Cost: allocates its rings and a place for each request under way.
+    /// Cost: allocates the rings and storage for each request that may be in flight.
     #[must_use]
     pub fn handle(&self) -> Handle {
         let (port, handle) = self.connector.desk();
@@ -128,9 +131,10 @@ impl Cluster {
         pipeline
     }
 
-    /// Returns a reader, for any thread: it reads what the leader has applied from memory, in some 30 ns. Everything that it does not find there
-    /// is [`Read::Elsewhere`](crate::sync::lines::Read::Elsewhere): long values, hashes, and all keys unless the cluster was built with
-    /// [`Builder::lines_max`].
+    /// Returns a reader that lets any thread read the leader's applied values from shared memory, in about 30 ns.
+    ///
+    /// It returns [`Read::Elsewhere`](crate::sync::lines::Read::Elsewhere) for long values and hashes, and for all keys
+    /// unless the cluster was built with [`Builder::lines_max`].
     ///
     /// ```
     /// use quorate_engine::{embed::Cluster, sync::lines::Read};
@@ -152,9 +156,9 @@ impl Cluster {
         self.reader.clone()
     }
 
-    /// Returns the replicas as they are, the leader first; not all at the same moment.
+    /// Returns the status of each replica, leader first. The replicas are not sampled at the same instant.
     ///
-    /// Cost: allocates, and waits for both threads to look up from their work.
+    /// Cost: allocates, and blocks until both threads respond.
     #[must_use]
     pub fn status(&self) -> Vec<NodeStatus> {
         let mut nodes = self.leader.inbox.ask_status().recv().unwrap_or_default();
@@ -162,9 +166,9 @@ impl Cluster {
         nodes
     }
 
-    /// Executes a read on what one replica has applied: the answer may be old. `None` if there is no such node.
+    /// Executes a possibly stale read on one replica's applied state. Returns `None` if there is no such node.
     ///
-    /// Cost: as [`Cluster::status`]. For tests and curiosity; the fast way to read is through the leader.
+    /// Cost: as [`Cluster::status`]. Intended for tests and debugging; reading through the leader is faster.
     #[must_use]
     pub fn peek(&self, node: NodeId, command: &Command<'_>) -> Option<Peeked> {
         let group = self.connector.map.group_of(slot_of(command.routing_key()));
@@ -175,8 +179,8 @@ impl Cluster {
         }
     }
 
-    /// Ends all requests that were taken, lets the followers apply everything, and ends both threads. What was submitted
-    /// and not taken ends as [`RequestError::Stopped`].
+    /// Completes all accepted requests, waits for the followers to apply everything, and joins both threads. Requests
+    /// that the leader has not yet accepted fail with [`RequestError::Stopped`].
     ///
     /// # Panics
     /// If a thread of the cluster has panicked: an invariant of the engine did not hold.

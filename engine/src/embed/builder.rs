@@ -1,4 +1,4 @@
-//! How an embedded cluster is configured and brought to life.
+//! Configuration and startup of an embedded cluster.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -32,7 +32,7 @@ const APPEND_BYTES_MAX: usize = 16 << 10;
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// How many of them must hold a write.
 const WRITE_QUORUM: usize = 2;
-/// Each replica has one run: it ends with the process.
+/// Replicas never restart, so each has a single incarnation.
 const INCARNATION: Incarnation = Incarnation(1);
 
 const IN_FLIGHT_MAX: usize = 1 << 20;
@@ -40,7 +40,7 @@ const LINES_MAX: usize = 1 << 28;
 const RING_BYTES_MIN: usize = 4 << 10;
 const RING_BYTES_MAX: usize = 1 << 30;
 
-/// What is chosen before a [`Cluster`] starts; see [`Cluster::builder`].
+/// Configures and starts a [`Cluster`]. Created by [`Cluster::builder`].
 #[derive(Clone, Debug)]
 pub struct Builder {
     name: String,
@@ -60,12 +60,12 @@ pub enum BuildError {
     /// A value of the engine's configuration is out of range.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A number of the builder is out of range.
+    /// A builder setting is out of range.
     #[error("{name} is {value}, allowed is {min} to {max}")]
     OutOfRange {
-        /// Which.
+        /// The name of the setting.
         name: &'static str,
-        /// What it was.
+        /// The rejected value.
         value: usize,
         /// Smallest allowed value.
         min: usize,
@@ -75,15 +75,15 @@ pub enum BuildError {
     /// A thread could not be pinned.
     #[error("cannot pin a thread to CPU {cpu}: {errno}")]
     Pin {
-        /// Where.
+        /// The requested CPU.
         cpu: usize,
-        /// What the kernel said.
+        /// The OS error.
         errno: Errno,
     },
-    /// The system gave no thread.
+    /// A thread could not be spawned.
     #[error("cannot start a thread: {errno}")]
     Thread {
-        /// What the kernel said.
+        /// The OS error.
         errno: Errno,
     },
 }
@@ -104,7 +104,7 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Sets what the threads are called; `-lead` and `-follow` are added.
+    /// Sets the prefix of the thread names, which end in `-lead` and `-follow`.
     #[must_use]
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: name.into(), ..self }
@@ -117,13 +117,13 @@ impl Builder {
         Self { partitions, ..self }
     }
 
-    /// Sets the limits of each replica. Its windows are cut to what the rings between the replicas hold.
+    /// Sets the limits of each replica. Replication windows are capped to fit the rings between replicas.
     #[must_use]
     pub fn config(self, config: Config) -> Self {
         Self { config, ..self }
     }
 
-    /// Sets what threads do while there is nothing to do.
+    /// Sets how idle threads wait.
     #[must_use]
     pub fn poll(self, poll: PollPolicy) -> Self {
         Self { poll, ..self }
@@ -135,27 +135,28 @@ impl Builder {
         Self { cpus: Some([leader, followers]), ..self }
     }
 
-    /// Sets how many requests one handle or pipeline can have under way: 1 to 1,048,576, by default 4,096.
+    /// Sets the limit on requests in flight per handle or pipeline: 1 to 1,048,576, by default 4,096.
     #[must_use]
     pub fn in_flight_max(self, in_flight_max: usize) -> Self {
         Self { in_flight_max, ..self }
     }
 
-    /// Sets the size of the rings between threads, in bytes: 4 KiB to 1 GiB, rounded up to a power of two, by default
-    /// 1 MiB. The followers share one of twice the size. Small enough for the cache is best; longer records go another way.
+    /// Sets the size of the rings between threads, in bytes: 4 KiB to 1 GiB, rounded up to a power of two, by default 1
+    /// MiB. The followers share a ring of twice this size. Rings that fit in the CPU cache are fastest; oversized
+    /// records are passed on the heap.
     #[must_use]
     pub fn ring_bytes(self, ring_bytes: usize) -> Self {
         Self { ring_bytes, ..self }
     }
 
-    /// Has other threads read up to so many keys of each group from memory, through a [`Reader`](super::Reader): 0 to 2^28, by default 0. Each
-    /// takes up to 512 bytes, and makes a write some 50 ns longer.
+    /// Sets how many keys per group are published for a [`Reader`](super::Reader): 0 to 2^28, by default 0. Each key
+    /// takes up to 512 bytes, and publishing adds about 50 ns to a write.
     #[must_use]
     pub fn lines_max(self, lines_max: usize) -> Self {
         Self { lines_max, ..self }
     }
 
-    /// Starts the cluster on two threads of its own. When this returns, it serves.
+    /// Starts the cluster on two new threads, and returns once it is serving.
     ///
     /// Cost: touches all memory of logs and rings.
     ///
@@ -174,7 +175,7 @@ impl Builder {
             match driver {
                 Ok(driver) => {
                     let inside = (Arc::clone(driver.followers()), driver.reader());
-                    // If nobody waits for it, the cluster is dropped and its inbox says stop.
+                    // If the receiver is gone, the cluster is being dropped and stops through its inbox.
                     let _ = started.send(Ok(inside));
                     Some(driver.run())
                 }
@@ -190,15 +191,14 @@ impl Builder {
         Ok(Cluster::new(leader, followers, connector, reader))
     }
 
-    /// Starts the followers on a thread of their own and returns the leader, to be driven by this one. When this
-    /// returns, it serves. The policy of [`Builder::poll`] is that of the followers and of clients; the caller's thread
-    /// is pinned nowhere.
+    /// Starts the followers on a new thread, and returns a serving leader for the caller to drive. [`Builder::poll`]
+    /// applies only to the followers and clients, and the caller's thread is not pinned.
     ///
     /// # Errors
     /// As [`Builder::build`].
     pub fn build_driven(self) -> Result<Driver, BuildError> {
         let (settings, map) = self.check()?;
-        // Whoever drives looks by itself.
+        // The host polls the driver, so it needs no wake-ups.
         let bed = Arc::new(Bed::new(PollPolicy::Spin));
         let inbox = Inbox::new(Arc::clone(&bed));
         let connector = self.connector(map, &bed);
@@ -218,8 +218,8 @@ impl Builder {
         check("lines_max", self.lines_max, 0, LINES_MAX)?;
         check("ring_bytes", self.ring_bytes, RING_BYTES_MIN, RING_BYTES_MAX)?;
         let map = SlotMap::new(self.partitions).expect("within the range checked above");
-        // What may be in flight must fit into the ring, with as much again for what surrounds it: a message that finds
-        // the ring full is lost, and the leader asks again only after `probe_after`.
+        // The windows may fill half the ring, leaving the rest for framing. A full ring drops messages, and the leader
+        // retries only after `probe_after`.
         let ring_bytes = self.ring_bytes.next_power_of_two();
         let window_bytes = self.config.window_bytes.min(ring_bytes / 2 / partitions).max(256);
         let append_bytes_max = self.config.append_bytes_max.min(ring_bytes / 8).clamp(256, APPEND_BYTES_MAX);
@@ -262,7 +262,7 @@ impl Builder {
         let (inbox_inside, bed_inside, leader_bed) =
             (Arc::clone(&followers_inbox), Arc::clone(&followers_bed), Arc::clone(&bed));
         let (groups_inside, settings_inside) = (groups.clone(), settings.clone());
-        // The engines are made on the threads that use them: their memory is then near.
+        // Create each engine on the thread that uses it, for memory locality.
         let work = move || -> Vec<NodeStatus> {
             let replicas = ends.into_iter().map(|(replica, outlet)| {
                 let mut engine = Engine::new(settings_inside.clone(), replica, groups_inside.clone());
@@ -309,13 +309,13 @@ fn groups(map: SlotMap) -> Vec<GroupConfig> {
     (0..map.group_count()).map(GroupId).map(group).collect()
 }
 
-/// Starts a thread, pinned if `cpu` says where.
+/// Spawns a thread, pinned to `cpu` if given.
 fn spawn<R: Send + 'static>(
     name: String,
     cpu: Option<usize>,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<thread::JoinHandle<R>, BuildError> {
-    // A new thread runs where the one that made it may run: so this one goes there first, and back afterwards.
+    // A new thread inherits its parent's affinity, so pin this thread while spawning.
     let before = cpu.map(|cpu| go_to(cpu).map_err(|errno| BuildError::Pin { cpu, errno })).transpose()?;
     let spawned = thread::Builder::new().name(name).spawn(work);
     if let Some(before) = before {
@@ -336,5 +336,5 @@ fn go_to(cpu: usize) -> Result<CpuSet, Errno> {
     Ok(before)
 }
 
-/// How the kernel calls the thread that asks.
+/// Pid 0 selects the calling thread.
 const THIS_THREAD: Pid = Pid::from_raw(0);

@@ -1,10 +1,10 @@
-//! The only clock of this crate that decides anything.
+//! The system clocks of an embedded cluster.
 
 use nix::time::{ClockId, clock_gettime};
 
 use crate::time::Instant;
 
-/// Returns the time since the Unix epoch, in nanoseconds: for what is said in it, and nothing else.
+/// Returns nanoseconds since the Unix epoch. Used only for commands that refer to wall-clock time.
 #[cold]
 pub(super) fn wall_ns() -> i64 {
     let time = clock_gettime(ClockId::CLOCK_REALTIME).expect("every system has this clock");

@@ -1,7 +1,7 @@
-//! Messages between the replicas of one process as records of a ring: a few words, then entries or a chunk as they are.
+//! Encodes messages between in-process replicas as ring records: a header of 64-bit words, then raw entries or a chunk.
 //!
-//! There is no checksum: this is memory, not a network, and entries bring their own. There is no version either, since
-//! both ends are the same program. Who sends is known from the link.
+//! Records have no checksum, because they stay in memory and entries have their own. They have no version, because both
+//! ends are the same program. The link identifies the sender.
 //!
 //! ```text
 //!  word 0                                  words 1 ..                         bytes
@@ -26,7 +26,7 @@ const DIVERGED: u32 = 7;
 const RENEWALS: u32 = 8;
 const RENEWED: u32 = 9;
 
-/// What a chunk acknowledgement says.
+/// Status codes of a chunk acknowledgement.
 const RECEIVED: u64 = 0;
 const INSTALLED: u64 = 1;
 const BROKEN: u64 = 2;
@@ -93,7 +93,7 @@ pub(super) fn push(
     }
 }
 
-/// Reads a record that [`push`] has written at the other end of a link to `from`; `None` if it is none.
+/// Decodes a record that `from` wrote with [`push`]. Returns `None` if it is malformed.
 #[inline]
 pub(super) fn read(record: &[u8], from: ReplicaId) -> Option<(Receivers, Envelope<'_>)> {
     let mut words = Words { rest: record };

@@ -42,7 +42,7 @@ impl Connector {
         (port, Handle::new(shared))
     }
 
-    /// Returns a pipeline whose thread sleeps in `bed`, and what makes its port once it is known whom that is to wake.
+    /// Returns a pipeline that parks on `bed`, and a closure that builds its port given the client to wake.
     fn ends(&self, bed: Arc<Bed>) -> (impl FnOnce(Client) -> Port + use<>, Pipeline) {
         let (request_outlet, request_inlet) = link(self.ring_bytes);
         let (reply_outlet, reply_inlet) = link((self.in_flight_max * COMPLETION_BYTES).next_power_of_two());

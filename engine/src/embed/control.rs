@@ -1,4 +1,4 @@
-//! What the host asks a thread of the cluster, rarely: a locked queue that the thread looks at now and then.
+//! Infrequent requests from the host to a cluster thread, through a locked queue that the thread polls periodically.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::ids::{EntryId, GroupId, NodeId};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::Command;
 
-/// One replica's groups as they are at some moment.
+/// The status of one replica's groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// Which replica: the leader is node 1.
@@ -23,7 +23,7 @@ pub struct NodeStatus {
     pub groups: Vec<GroupStatus>,
 }
 
-/// What a read of a replica's own state gave; it may be old.
+/// The result of a possibly stale read from one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peeked {
     /// The last entry that this replica had applied.
@@ -33,7 +33,7 @@ pub struct Peeked {
 }
 
 impl Peeked {
-    /// Returns the answer; of arrays and maps, the head, whose members are read from its `rest`.
+    /// Decodes the answer. For an array or map this is the header; read the elements from its `rest`.
     ///
     /// # Panics
     /// Never: the state machine writes whole answers.
@@ -43,7 +43,7 @@ impl Peeked {
     }
 }
 
-/// A question about the replicas of one thread.
+/// A query about the replicas on one thread.
 #[derive(Debug)]
 pub(super) enum Query {
     Status { reply: Sender<Vec<NodeStatus>> },
@@ -51,9 +51,8 @@ pub(super) enum Query {
 }
 
 impl Query {
-    /// Answers the question for `engines`.
     pub(super) fn answer<'a>(self, engines: impl Iterator<Item = (NodeId, &'a Engine)>) {
-        // If nobody waits for the answer any more, it is lost, as it should be.
+        // A send fails only if the caller has stopped waiting.
         match self {
             Self::Status { reply } => {
                 let status = |(node, engine): (NodeId, &Engine)| NodeStatus { node, groups: engine.status() };
@@ -74,7 +73,7 @@ fn peek(engine: &Engine, group: GroupId, command: &[u8]) -> Option<Peeked> {
     Some(Peeked { applied, bytes })
 }
 
-/// Where a thread finds what it is asked.
+/// A thread's queue of control requests.
 #[derive(Debug)]
 pub(super) struct Inbox<A> {
     state: Mutex<State<A>>,
@@ -92,7 +91,7 @@ impl<A> Inbox<A> {
         Arc::new(Self { state: Mutex::new(State { asks: VecDeque::new(), is_closed: false }), bed })
     }
 
-    /// Asks the thread; nothing happens if it has ended.
+    /// Queues a request and wakes the thread. Does nothing if the inbox is closed.
     pub(super) fn send(&self, ask: A) {
         let mut state = self.state.lock();
         if state.is_closed {
@@ -103,7 +102,7 @@ impl<A> Inbox<A> {
         self.bed.wake();
     }
 
-    /// Takes what was asked first.
+    /// Takes the oldest request.
     pub(super) fn take(&self) -> Option<A> {
         self.state.lock().asks.pop_front()
     }
@@ -112,7 +111,7 @@ impl<A> Inbox<A> {
         self.state.lock().asks.is_empty()
     }
 
-    /// Takes nothing any more; what was asked and not taken is dropped.
+    /// Drops all queued and future requests.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -149,7 +148,7 @@ pub(super) struct Worker<A, R> {
 }
 
 impl<A, R> Worker<A, R> {
-    /// Ends the thread and returns what it had to say; `None` if that was done before, or it panicked.
+    /// Stops the thread and returns its result, or `None` if it was already stopped or panicked.
     pub(super) fn stop(&mut self) -> Option<R> {
         let thread = self.thread.take()?;
         self.inbox.send((self.stop)());

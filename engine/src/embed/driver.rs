@@ -1,4 +1,4 @@
-//! The leader's loop, one turn at a time: for a host with a loop of its own, and inside the thread of a [`Cluster`].
+//! The leader's event loop, driven one turn at a time by the host or by a [`Cluster`]'s thread.
 //!
 //! ```text
 //! submit: append                             ──▶ appends to each follower, if they are idle or a batch is full
@@ -12,13 +12,13 @@
 //! [`Cluster`]: super::Cluster
 //!
 //! # Time and units
-//! The clock is read once per turn, at the first submission or after something was found to do. What comes in while the turn is under way is still
-//! handled in it, up to a bound, with that time. Elsewhere this would let a leader that was paused in between answer a
-//! read under a lease that has run out; here nobody can take over, because the replicas live and pause together.
+//! The clock is read once per turn, at the first submission or when work is found. Input that arrives during the turn
+//! is handled with that time. In a networked cluster this could let a paused leader serve a read under an expired
+//! lease. It is safe here because the replicas pause together and there is no failover.
 //!
 //! # Bounds
-//! A turn takes at most [`BATCHES_PER_TURN`] batches of requests of each port and, at most twice, [`ANSWERS_PER_TURN`] messages of
-//! each follower.
+//! A turn takes at most [`BATCHES_PER_TURN`] request batches from each port. It polls each follower at most twice, for
+//! up to [`ANSWERS_PER_TURN`] messages.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -50,14 +50,14 @@ const BATCHES_PER_TURN: usize = 2;
 const ANSWERS_PER_TURN: usize = 256;
 /// Submitted writes that are sent together, so that the followers store one batch while the leader appends the next.
 const WRITES_PER_BATCH: u32 = 64;
-/// Turns between two looks at what rarely changes: the inbox, clients that are gone.
+/// Turns between checks of the inbox and for dropped clients.
 const TURNS_PER_LOOK: u32 = 64;
-/// Empty turns between two looks at the clock.
+/// Idle turns between clock reads.
 const TURNS_PER_CLOCK: u32 = 16;
 /// How long a cluster that stops waits for its followers to apply everything.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the leader's thread is asked.
+/// A control request to the leader's thread.
 #[derive(Debug)]
 pub(super) enum Ask {
     Attach(Box<Port>),
@@ -100,7 +100,7 @@ pub struct Driver {
     /// Where polling starts, so that a turn that ends early starves no peer.
     first_peer: usize,
     outlet: Multicast,
-    /// Position in it is the number of the port in tokens.
+    /// Indexed by the port number in a token.
     ports: Vec<Option<Port>>,
     host: Host,
     followers: Worker<followers::Ask, Vec<NodeStatus>>,
@@ -149,10 +149,10 @@ pub(super) struct Peer {
     pub(super) inlet: Inlet,
 }
 
-/// What is left of a cluster that has stopped.
+/// The final state of a stopped cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stopped {
-    /// The replicas as they were in the end, the leader first.
+    /// The final status of each replica, leader first.
     pub nodes: Vec<NodeStatus>,
 }
 
@@ -195,10 +195,10 @@ impl Driver {
         };
         let now = clock::now();
         for peer in &driver.peers {
-            // What comes of it is taken at the end of the first turn.
+            // The outputs stay queued until the end of the first turn.
             let _ = driver.engine.handle(now, Input::PeerConnected(peer.replica));
         }
-        // Founding takes one message there and back for each group; the followers are running already.
+        // Bootstrap takes one round trip per group. The followers are already running.
         while !driver.is_serving() {
             if !driver.turn(|_| {}) {
                 std::thread::yield_now();
@@ -218,8 +218,8 @@ impl Driver {
     /// last turn. No allocation in the long run.
     ///
     /// # Errors
-    /// `Busy`: as many requests are under way as may be ([`Builder::in_flight_max`](super::Builder::in_flight_max)); turn,
-    /// then try again. `Malformed`: such a command can never be executed. In both cases nothing was submitted.
+    /// `Busy` if [`Builder::in_flight_max`](super::Builder::in_flight_max) is reached: run a turn and retry.
+    /// `Malformed` if the command is invalid. Nothing is submitted on error.
     #[inline]
     pub fn submit(&mut self, tag: u32, command: Command<'_>) -> Result<(), SubmitError> {
         let command = of_now(command);
@@ -236,7 +236,7 @@ impl Driver {
             command.encode_into(&mut host.command);
             let after = host.taken.read_after(is_write);
             let request = Request { token, group, slot, command: &host.command, level: Level::Commit, after };
-            // What comes of it is taken at the end of the turn; it stays queued until then.
+            // The outputs stay queued until the end of the turn.
             let _ = engine.handle(now, Input::Request(request));
         }
         host.taken.add(is_write);
@@ -250,11 +250,13 @@ impl Driver {
         Ok(())
     }
 
-    /// Does what there is to do, and hands every completion of what was submitted here to `complete`; returns whether
-    /// there was anything to do that more may follow from. Never waits. A turn that completes the last request in
-    /// flight may leave its remaining work to the next.
+    /// Runs one turn without blocking, and calls `complete` for each finished request that was submitted to this
+    /// driver.
     ///
-    /// Cost: nothing found, a load for each port and follower; else one clock read for the whole turn.
+    /// Returns whether it did work that may lead to more. A turn that completes the last request in flight may leave
+    /// its remaining work to the next turn.
+    ///
+    /// Cost: one load per port and follower when idle; otherwise one clock read for the whole turn.
     pub fn turn(&mut self, mut complete: impl FnMut(Completion<'_>)) -> bool {
         self.turns = self.turns.wrapping_add(1);
         if self.turns.is_multiple_of(TURNS_PER_LOOK) {
@@ -328,7 +330,7 @@ impl Driver {
         self.reader.clone()
     }
 
-    /// Returns the replicas as they are, the leader first.
+    /// Returns the status of each replica, leader first.
     ///
     /// Cost: allocates, and waits for the followers' thread.
     #[must_use]
@@ -338,9 +340,10 @@ impl Driver {
         nodes
     }
 
-    /// Ends all requests that were taken, lets the followers apply everything, and ends their thread. What was submitted
-    /// and not taken ends as [`RequestError::Stopped`]. Completions of [`Driver::submit`] are not told any more: turn until
-    /// there are none, if they matter.
+    /// Completes all accepted requests, waits for the followers to apply everything, and joins their thread.
+    ///
+    /// Requests that were not yet accepted fail with [`RequestError::Stopped`]. Outstanding completions of
+    /// [`Driver::submit`] are discarded; to receive them, first run turns until nothing is in flight.
     #[must_use = "it says whether the replicas agree"]
     pub fn stop(mut self) -> Stopped {
         self.end_requests();
@@ -350,18 +353,18 @@ impl Driver {
         Stopped { nodes }
     }
 
-    /// Ends all requests that were taken, and tells those who submit that nobody takes any more.
+    /// Completes all accepted requests and closes the ports.
     fn end_requests(&mut self) {
         self.inbox.close();
         self.is_stopping = false;
         let now = self.host.now.take().unwrap_or_else(clock::now);
         self.take_requests(now);
         self.end_turn(now, |_| {});
-        // From here on requests stay where they are; those taken end by answer or by deadline.
+        // Accept no more requests. Those already accepted complete or time out.
         self.is_stopping = true;
         while self.engine.has_waiters() || self.engine.has_work() {
             self.engine.refuse_lines();
-            // Told at once: without waiters there may be no other turn before the ports are closed.
+            // Deliver the refusals now: without waiters there may be no other turn before the ports close.
             self.end_turn(clock::now(), |_| {});
             self.turn_or_yield();
         }
@@ -371,7 +374,7 @@ impl Driver {
 
     // ---- the thread of a cluster ----
 
-    /// Returns where the followers' thread is asked.
+    /// Returns the inbox of the followers' thread.
     pub(super) fn followers(&self) -> &Arc<Inbox<followers::Ask>> {
         &self.followers.inbox
     }
@@ -399,7 +402,7 @@ impl Driver {
         };
         let has_work = || {
             let is_owing = |port: &Port| port.is_owing() || port.requests.is_abandoned();
-            // Nobody wakes this thread when the link has drained.
+            // Stay awake while the link is full, because draining it triggers no wake-up.
             self.has_input()
                 || self.outlet.is_busy()
                 || !self.inbox.is_empty()
@@ -497,7 +500,7 @@ impl Driver {
                     batch.send(to, (group, epoch), message);
                 }
                 Output::Reply { token, outcome } => deliver((host, ports), token, &outcome, &mut complete),
-                // An operator of one process learns from `status` what he may want to know, and there is no core in it.
+                // An embedded cluster has no consistent core, and reports its state through `status`.
                 Output::Notify(_) | Output::Ask { .. } | Output::Publish { .. } => {}
             }
         }
@@ -515,7 +518,7 @@ impl Driver {
 
     // ---- rarely ----
 
-    /// Looks at what rarely changes.
+    /// Handles control requests and removes the ports of dropped clients.
     #[cold]
     fn look_around(&mut self) {
         while let Some(ask) = self.inbox.take() {
@@ -552,7 +555,7 @@ impl Driver {
         }
     }
 
-    /// Turns until the followers have applied everything, or patience ends.
+    /// Runs turns until the followers have applied everything or the timeout expires.
     #[expect(clippy::disallowed_methods, reason = "only how long a stop may take is measured by it")]
     fn await_followers(&mut self) {
         let deadline = time::Instant::now() + STOP_PATIENCE;
@@ -569,7 +572,7 @@ impl Driver {
     }
 }
 
-/// Whoever waits for an answer is told, though the host has not stopped it.
+/// Completes outstanding requests even if the host never called `stop`.
 impl Drop for Driver {
     fn drop(&mut self) {
         if !self.has_stopped && !std::thread::panicking() {

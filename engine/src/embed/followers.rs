@@ -1,5 +1,7 @@
-//! The thread of the two followers: both answer what the leader has sent before either applies what is committed, as the leader
-//! waits for the one and nobody for the other.
+//! The thread that runs both followers.
+//!
+//! Both acknowledge new entries before either applies committed ones, because the leader waits only for
+//! acknowledgements.
 
 use std::sync::Arc;
 
@@ -13,10 +15,10 @@ use crate::message::{Envelope, Message};
 use crate::output::{Output, Outputs};
 use crate::time::Instant;
 
-/// Turns between two looks at the inbox.
+/// Turns between checks of the inbox.
 const TURNS_PER_LOOK: u32 = 64;
 
-/// What the thread is asked.
+/// A control request to the followers' thread.
 #[derive(Debug)]
 pub(super) enum Ask {
     Query(Query),
@@ -35,19 +37,18 @@ pub(super) struct Follower {
     pub(super) node: NodeId,
     pub(super) engine: Engine,
     pub(super) outlet: Outlet,
-    /// The leader's clock when it sent what came last. It is this machine's clock too, and a follower decides nothing
-    /// by time, so it does not read one of its own.
+    /// The leader's timestamp on the latest append. A follower shares that clock and makes no time-based decisions, so
+    /// it never reads the clock itself.
     pub(super) now: Instant,
 }
 
 impl Follower {
-    /// Handles a message and answers it at once: with those behind it, the leader would wait longer, and then have all of them to
-    /// commit.
+    /// Handles a message and replies immediately. Batching replies would delay the leader and make it commit in bursts.
     fn answer(&mut self, envelope: Envelope<'_>) {
         if let Message::Append(append) = &envelope.message {
             self.now = append.sent.max(self.now);
         }
-        // What comes of it is taken below: it stays queued.
+        // The outputs stay queued until the flush below.
         let _ = self.engine.handle(self.now, Input::Message(envelope));
         perform(self.engine.flush(), &mut self.outlet);
         self.engine.prefetch_next_entries(envelope.group);
@@ -66,13 +67,13 @@ impl Follower {
 fn perform(outputs: Outputs<'_>, outlet: &mut Outlet) {
     for output in outputs {
         if let Output::Send { group, epoch, message, .. } = output {
-            // If there is no room it is lost: the leader asks again.
+            // A full link drops the message, and the leader retries.
             let _ = codec::push(outlet, 1, (group, epoch), &message);
         }
     }
 }
 
-/// See the module.
+/// The state of the followers' thread.
 #[derive(Debug)]
 pub(super) struct Followers {
     pub(super) replicas: Vec<Follower>,
@@ -124,7 +125,7 @@ impl Followers {
         has_worked
     }
 
-    /// Answers what was asked; returns whether that was to stop.
+    /// Handles queued control requests. Returns whether the thread should stop.
     fn answer_asks(&mut self) -> bool {
         while let Some(ask) = self.inbox.take() {
             match ask {

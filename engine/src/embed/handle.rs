@@ -1,19 +1,20 @@
-//! Requests one by one: a handle submits, a ticket waits, by polling, blocking or as a future.
+//! Single requests: a handle submits one, and its ticket is polled, blocked on or awaited.
 //!
-//! All tickets of a handle share its pipeline, which sits behind a lock with a place for each ticket: the *desk*.
-//! Whoever looks for its own completion first sorts in all that have come. If nobody looks, because everyone sleeps,
-//! the leader does it for them; it only tries the lock, so it waits for no client.
+//! A handle's tickets share a `Desk`: a mutex-protected pipeline with one result cell per ticket. Polling any ticket
+//! moves all available completions into their cells. If all waiters are asleep, the leader does this for them, using
+//! `try_lock` so that it never blocks on a client.
 //!
 //! # Invariants
-//! I8. A place is filled exactly once, and emptied once, by its ticket or, if that is gone, when it is filled.
+//! I8. A cell is filled exactly once and freed exactly once: by its ticket, or on completion if the ticket was dropped.
 //!
 //! # Threads
-//! A desk is `armed` from when a waiter announced that it sleeps until the leader has come by. While it is armed the
-//! leader will come after the next completion, so further waiters need not announce anything. Arming, registering a
-//! waiter and sorting in are all done under the lock:
-//! 1. A completion that comes before arming is found by the look that follows the announcement.
-//! 2. One that comes after it makes the leader take the announcement and come by. If the lock is held it comes again in
-//!    its next turn; who registers in between is found then.
+//! A waiter *arms* the desk before sleeping, which asks the leader to drain it after the next completion. It stays
+//! armed until then, so later waiters need not ask again. Arming, registering a waiter and draining all hold the lock,
+//! so no wake-up is lost:
+//!
+//! 1. A completion that arrives before arming is found by the check that follows the announcement.
+//! 2. A later one makes the leader consume the announcement and drain. If the lock is held, the leader retries in its
+//!    next turn, and then also finds waiters that registered meanwhile.
 
 use core::future::Future;
 use core::pin::Pin;
@@ -30,7 +31,7 @@ use crate::machine::answer::Answer;
 use crate::machine::command::{Command, Op};
 use crate::sync::sleeper::Sleeper;
 
-/// Longest answer kept without a place of its own on the heap, in bytes: 64 and what an answer adds to them.
+/// The longest answer stored inline: a 64-byte value plus its framing.
 const INLINE_MAX: usize = 72;
 
 /// Submits requests one by one; each comes back as a [`Ticket`].
@@ -41,7 +42,7 @@ pub struct Handle {
     shared: Arc<DeskShared>,
 }
 
-/// One request under way. Dropping it does not take the request back.
+/// A request in flight. Dropping the ticket does not cancel the request.
 #[derive(Debug)]
 #[must_use = "the ticket is the only way to get the request's result"]
 pub struct Ticket {
@@ -50,7 +51,7 @@ pub struct Ticket {
     is_over: bool,
 }
 
-/// How a request of a [`Handle`] ended.
+/// The outcome of a request submitted through a [`Handle`].
 pub type Ended = Result<Reply, RequestError>;
 
 /// The answer to a request that was executed.
@@ -76,8 +77,8 @@ impl Handle {
     /// Requests of one handle to one group are executed in the order in which they were submitted.
     ///
     /// # Errors
-    /// `Busy`: too many tickets are under way or not dropped yet; try again. `Malformed`: such a command can never be
-    /// executed. `Stopped`: the cluster is gone. In all cases nothing was submitted.
+    /// `Busy` if too many tickets are outstanding: retry later. `Malformed` if the command is invalid. `Stopped` if the
+    /// cluster has stopped. Nothing is submitted on error.
     pub fn submit(&mut self, command: Command<'_>) -> Result<Ticket, SubmitError> {
         let mut desk = self.shared.desk.lock();
         if desk.free.is_empty() {
@@ -114,7 +115,7 @@ impl Handle {
 }
 
 impl Ticket {
-    /// Returns how the request ended, once, if it has.
+    /// Returns the outcome if the request has completed. The outcome is returned only once.
     pub fn poll(&mut self) -> Option<Ended> {
         if self.is_over {
             return None;
@@ -127,7 +128,7 @@ impl Ticket {
         ended
     }
 
-    /// Waits until the request has ended or `deadline` has come; returns how it ended, once.
+    /// Blocks until the request completes. Returns `None` at `deadline`, or if the outcome was already returned.
     pub fn wait(&mut self, deadline: Instant) -> Option<Ended> {
         let mut empty_turns = 0;
         loop {
@@ -144,7 +145,7 @@ impl Ticket {
         }
     }
 
-    /// Sleeps until something was sorted in.
+    /// Sleeps until any of the handle's requests completes, or until `deadline`.
     fn sleep(&self, deadline: Instant) {
         let mut desk = self.shared.desk.lock();
         desk.blocked += 1;
@@ -212,7 +213,7 @@ impl Reply {
         self.id
     }
 
-    /// Returns the answer; of arrays and maps, the head, whose members are read from its `rest`.
+    /// Decodes the answer. For an array or map this is the header; read the elements from its `rest`.
     #[must_use]
     pub fn answer(&self) -> Answer<'_> {
         Answered { id: self.id, bytes: self.bytes() }.answer()
@@ -232,9 +233,9 @@ impl Reply {
 #[derive(Debug)]
 pub(super) struct DeskShared {
     desk: Mutex<Desk>,
-    /// Announces to the leader that somebody waits for it to come by.
+    /// Signals to the leader that a waiter needs waking.
     sleeper: Arc<Sleeper>,
-    /// Something was sorted in while threads were blocked.
+    /// Notifies blocked threads of new completions.
     ended: Condvar,
     policy: PollPolicy,
 }
@@ -255,14 +256,14 @@ impl DeskShared {
         Self { desk: Mutex::new(desk), sleeper, ended: Condvar::new(), policy }
     }
 
-    /// Leader only: sorts in what has come and wakes who waited for it, unless the desk is in use.
+    /// Leader only: drains completions and wakes their waiters. Returns `false` if the lock is held.
     pub(super) fn try_settle(&self) -> bool {
         let Some(desk) = self.desk.try_lock() else { return false };
         self.settle_locked(desk);
         true
     }
 
-    /// As [`DeskShared::try_settle`], waiting for the desk.
+    /// As [`DeskShared::try_settle`], but blocks on the lock.
     pub(super) fn settle(&self) {
         self.settle_locked(self.desk.lock());
     }
@@ -279,7 +280,7 @@ impl DeskShared {
         self.leave(desk);
     }
 
-    /// Unlocks the desk and wakes those whose completion was sorted in: they may want the lock at once.
+    /// Unlocks and wakes the waiters of completed requests. Wakers run unlocked, because they may take the lock.
     fn leave(&self, mut desk: MutexGuard<'_, Desk>) {
         if core::mem::take(&mut desk.has_news) && desk.blocked > 0 {
             self.ended.notify_all();
@@ -290,14 +291,14 @@ impl DeskShared {
     }
 }
 
-/// See the module.
+/// A handle's pipeline and the state of each of its tickets.
 #[derive(Debug)]
 struct Desk {
     pipeline: Pipeline,
     /// One for each tag.
     places: Box<[Place]>,
     free: Vec<u32>,
-    /// Wakers of those whose completion was sorted in, to be woken when the lock is given up.
+    /// Wakers of completed requests, to be called once the lock is released.
     woken: Vec<Waker>,
     waker_count: usize,
     /// Threads in [`Ticket::wait`].
@@ -316,7 +317,7 @@ enum Place {
 }
 
 impl Desk {
-    /// Puts the completions that have come where they belong.
+    /// Moves the available completions into their tickets' cells.
     fn sort_in(&mut self) {
         let Self { pipeline, places, free, woken, waker_count, .. } = self;
         let count = pipeline.poll(usize::MAX, |completion| {
@@ -337,7 +338,7 @@ impl Desk {
         self.has_news |= count > 0;
     }
 
-    /// Takes what is in a place, if the request has ended.
+    /// Takes the outcome and frees its cell, if the request has completed.
     fn take(&mut self, place: u32) -> Option<Ended> {
         let found = &mut self.places[place as usize];
         if !matches!(found, Place::Ended(_)) {
@@ -370,7 +371,7 @@ impl Desk {
         }
     }
 
-    /// Sees to it that the leader comes by after the next completion; `false` if one is there already.
+    /// Requests a wake-up after the next completion. Returns `false` if one is already available.
     fn arm(&mut self, sleeper: &Sleeper) -> bool {
         if self.is_armed {
             return true;

@@ -1,9 +1,9 @@
-//! What a thread does in a turn that found nothing: yield, or sleep until somebody wakes it.
+//! How an idle thread waits: by spinning, yielding or parking.
 //!
-//! Spinning without ever yielding is not offered: where threads share CPUs, whoever spins takes the time of whom it waits
-//! for. But a yield is a system call, which costs more than the whole way to the other thread and back, so the first
-//! empty turns only pause the CPU: some 2 µs, several times a round trip where the other thread runs, and little beside
-//! the time slice one waits for where it does not.
+//! Every spinning policy eventually yields, because on a shared CPU a spinning thread starves the one it waits for. A
+//! yield is a system call and costs more than a round trip between threads, so the first idle turns only spin, for
+//! about 2 µs. That covers several round trips if the other thread is running, and is small next to a time slice if it
+//! is not.
 
 use core::hint;
 use core::time::Duration;
@@ -13,12 +13,12 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::sync::sleeper::Sleeper;
 
-/// What threads do while there is nothing to do.
+/// How idle threads wait for work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum PollPolicy {
-    /// Keep looking, yielding the CPU to whoever wants it. Lowest latency; each thread takes a CPU that nobody else wants.
+    /// Poll continuously, yielding to other threads. Has the lowest latency, but keeps a CPU busy per thread.
     Spin,
-    /// Keep looking for a while, then sleep.
+    /// Poll for a while, then sleep.
     #[default]
     Adaptive,
     /// Sleep at once. A wake-up costs tens of microseconds; an idle cluster costs nothing.
@@ -41,7 +41,7 @@ impl PollPolicy {
         }
     }
 
-    /// Lets a thread that does not sleep pass an empty turn.
+    /// Spins or yields for one idle turn.
     #[inline]
     pub(super) fn pass(empty_turns: u32) {
         if empty_turns <= PAUSES {
@@ -52,7 +52,7 @@ impl PollPolicy {
     }
 }
 
-/// Where one thread sleeps.
+/// Parks and wakes one thread.
 #[derive(Debug)]
 pub(super) struct Bed {
     policy: PollPolicy,
@@ -83,8 +83,8 @@ impl Bed {
         self.woken.notify_one();
     }
 
-    /// Owner only: does what the policy says after `empty_turns` turns in a row that found nothing, the current one
-    /// included. Returns whether it slept. `has_work` looks at everything once more; at `timeout` the owner wakes anyway.
+    /// Owner only: applies the policy after `empty_turns` consecutive idle turns, including this one. Returns whether
+    /// it tried to sleep. `has_work` is the final check before sleeping, and `timeout` bounds the sleep.
     pub(super) fn rest(
         &self,
         empty_turns: u32,

@@ -1,10 +1,10 @@
-//! One direction between two threads: a mailbox, and a way around it for the few records that are too long for it.
+//! A one-way channel between two threads: a ring, plus an overflow queue for oversized records.
 //!
-//! A record longer than the ring takes travels on the heap; an empty record in the ring says that its turn has come. So
-//! rings stay small enough for the cache whatever the limits on values are, and order is kept.
+//! An oversized record is passed on the heap, and an empty record marks its position in the ring. This preserves order
+//! and keeps rings small enough for the CPU cache, whatever the value size limit.
 //!
 //! # Bounds
-//! The ring, and [`ASIDE_MAX`] records beside it. Full is an error that changes nothing.
+//! The ring, plus [`ASIDE_MAX`] overflow records. A push to a full link fails without effect.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) struct Full;
 #[derive(Debug)]
 pub(super) struct Outlet {
     producer: Producer,
-    /// Longer records go aside.
+    /// Longer records use the overflow queue.
     record_bytes_max: usize,
     aside: Aside,
     aside_max: usize,
@@ -130,7 +130,7 @@ impl Inlet {
         Some(current.insert(record))
     }
 
-    /// Gives the record that was last peeked at back.
+    /// Consumes the record that `peek` last returned.
     #[inline]
     pub(super) fn advance(&mut self) {
         self.current = None;
@@ -143,7 +143,7 @@ impl Inlet {
         self.consumer.is_empty()
     }
 
-    /// Whether the other end is gone. What it sent before is there.
+    /// Whether the sender was dropped. Its records remain readable.
     pub(super) fn is_abandoned(&self) -> bool {
         self.consumer.is_abandoned()
     }

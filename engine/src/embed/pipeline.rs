@@ -1,4 +1,4 @@
-//! A client's two rings, as the client sees them: for hosts that submit many requests and take completions in bulk.
+//! The client's end of its request and completion rings, for submitting and polling in bulk.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -74,10 +74,10 @@ pub(super) struct Parts {
     pub(super) in_flight_max: usize,
 }
 
-/// How one request ended.
+/// The outcome of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Completion<'a> {
-    /// What was given to [`Pipeline::submit`].
+    /// The tag passed to [`Pipeline::submit`].
     pub tag: u32,
     /// The answer, or why there is none.
     pub result: Result<Answered<'a>, RequestError>,
@@ -94,7 +94,7 @@ pub struct Answered<'a> {
 }
 
 impl<'a> Answered<'a> {
-    /// Returns the answer; of arrays and maps, the head, whose members are read from its `rest`.
+    /// Decodes the answer. For an array or map this is the header; read the elements from its `rest`.
     ///
     /// # Panics
     /// Never: the state machine writes whole answers.
@@ -104,20 +104,20 @@ impl<'a> Answered<'a> {
     }
 }
 
-/// Why a request was not taken. The command was borrowed, so it is still the caller's, to be tried again.
+/// Why a request was not submitted. The command is only borrowed, so the caller can retry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum SubmitError {
-    /// The ring is full, or as many requests are under way as may be: take completions, then try again.
+    /// The ring is full or the in-flight limit is reached. Poll completions, then retry.
     #[error("busy: the request queue or window is full; collect completions and retry")]
     Busy,
-    /// The command is not one that can be executed.
+    /// The command is invalid.
     #[error(transparent)]
     Malformed(CommandError),
-    /// Its keys lie in different slots, or it ends what only the engine ends.
+    /// The command's keys are in different slots, or the command is internal to the engine.
     #[error("the command spans slots or is internal to the engine; give the keys of a command a common {{tag}}")]
     NotTogether,
-    /// Something is carried to the command, and it has an absolute expiry: give it a time to live.
+    /// A command inside an envelope has an absolute expiry. Use a time to live instead.
     #[error("a command in an envelope cannot have an absolute expiry; use a time to live")]
     Absolute,
     /// The cluster has stopped.
@@ -125,7 +125,8 @@ pub enum SubmitError {
     Stopped,
 }
 
-/// Turns the Unix time at which a command has its key end into how long that is from now: replicas know no other time than that of the log.
+/// Converts an absolute expiry to a relative one, and adds the wall-clock time to commands that need it. Replicas know
+/// only log time.
 #[inline(always)]
 pub(super) fn of_now(command: Command<'_>) -> Command<'_> {
     if command.is_plain_set() { command } else { resolve_time(command) }
@@ -156,20 +157,20 @@ fn checked_slot(command: Command<'_>) -> Result<Slot, SubmitError> {
     if is_fit { Ok(slot_of(command.routing_key())) } else { Err(SubmitError::NotTogether) }
 }
 
-/// Why a request that was taken was not answered.
+/// Why a submitted request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// It did not happen and never will.
+    /// The request was not executed and never will be.
     #[error(transparent)]
     Refused(Refusal),
-    /// It may or may not have happened, or happen later.
+    /// The outcome is unknown: the write may have taken effect, or may do so later.
     #[error("outcome of entry {id} is unknown")]
     Unknown {
         /// The entry of the write.
         id: EntryId,
     },
-    /// The cluster stopped before it took the request: it did not happen.
+    /// The cluster stopped before accepting the request, which was not executed.
     #[error("the cluster stopped before it accepted the request")]
     Stopped,
 }
@@ -203,8 +204,8 @@ impl Pipeline {
     /// Cost: copies the command twice, no allocation unless it is longer than a batch (16 KiB).
     ///
     /// # Errors
-    /// `Busy`: take completions, then try again. `Malformed`: such a command can never be executed. `Stopped`: nobody
-    /// is there. In all cases nothing was submitted.
+    /// `Busy`: poll completions, then retry. `Malformed`: the command is invalid. `Stopped`: the cluster has stopped.
+    /// Nothing is submitted on error.
     #[inline]
     pub fn submit(&mut self, tag: u32, command: Command<'_>) -> Result<(), SubmitError> {
         let command = of_now(command);
@@ -233,7 +234,7 @@ impl Pipeline {
         self.push_alone(&head, tag, &command)
     }
 
-    /// Makes sure that the leader looks at what was submitted. If the ring is full, the next call goes on.
+    /// Sends buffered requests to the leader. If the ring is full, they stay buffered until the next call.
     #[inline]
     pub fn flush(&mut self) {
         if !self.batch.is_empty() {
@@ -254,8 +255,8 @@ impl Pipeline {
         count
     }
 
-    /// Waits until there is a completion, or nothing is under way, or `deadline` has come. Returns whether
-    /// [`Pipeline::poll`] has something to hand out.
+    /// Blocks until a completion is available, nothing is in flight, or `deadline` passes. Returns whether
+    /// [`Pipeline::poll`] has a completion to deliver.
     pub fn wait(&mut self, deadline: Instant) -> bool {
         self.flush();
         let mut empty_turns = 0;
@@ -274,13 +275,13 @@ impl Pipeline {
         usize::try_from(self.submitted - self.completed).expect("at most the length of `tags`")
     }
 
-    /// Returns how many requests can be under way at one time.
+    /// Returns the limit on requests in flight.
     #[must_use]
     pub fn in_flight_max(&self) -> usize {
         self.tags.len()
     }
 
-    /// Whether the cluster has stopped. Completions of before can still be polled.
+    /// Whether the cluster has stopped. Earlier completions can still be polled.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.requests.is_abandoned()
@@ -357,7 +358,8 @@ impl Pipeline {
         count
     }
 
-    /// As `poll`, from a leader that is gone: what it left, then what it never took.
+    /// Polls after the leader has stopped: delivers its remaining completions, then fails the requests it never
+    /// accepted.
     #[cold]
     fn poll_closed(&mut self, max: usize, mut handle: impl FnMut(Completion<'_>)) -> usize {
         let mut count = self.poll_ring(max, &mut handle);

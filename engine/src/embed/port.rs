@@ -1,4 +1,4 @@
-//! A client's two rings, as the leader sees them: requests come in, completions go out, many to a record.
+//! The leader's end of a client's request and completion rings. Each record holds a batch.
 //!
 //! ```text
 //!  request:     tag | group << 32,   slot | is_write << 16 | length << 32,   command, padded to a word
@@ -6,8 +6,8 @@
 //! ```
 //!
 //! # Bounds
-//! A client has at most as many requests under way as its ring of completions takes small answers. Large answers can
-//! still fill that ring: then completions wait here, and the port is not served until the client has taken them.
+//! The completion ring has space for a small answer to every request in flight. If large answers fill it, completions
+//! queue here, and the port accepts no requests until the client has caught up.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -32,7 +32,7 @@ const REFUSED: u32 = 1;
 const UNKNOWN: u32 = 2;
 const KIND_BITS: u32 = 2;
 
-/// What does not go through the rings of a port, because it is rare.
+/// A side channel for rare data that bypasses the rings.
 #[derive(Debug, Default)]
 pub(super) struct Side {
     /// Why requests were refused; one for each completion that says so, in their order.
@@ -46,16 +46,16 @@ pub(super) struct Side {
 pub(super) enum Client {
     /// The thread that owns a pipeline.
     Thread(Arc<Bed>),
-    /// Whoever waits for tickets of a handle.
+    /// The threads and tasks that wait on a handle's tickets.
     Desk {
-        /// Announces that somebody does.
+        /// Signals that a waiter is asleep.
         sleeper: Arc<Sleeper>,
-        /// Where they are.
+        /// The state shared with the tickets.
         desk: Weak<DeskShared>,
     },
 }
 
-/// See the module.
+/// The leader's connection to one handle or pipeline.
 #[derive(Debug)]
 pub(super) struct Port {
     pub(super) requests: Inlet,
@@ -126,7 +126,7 @@ impl Port {
         self.backlog.is_empty()
     }
 
-    /// Whether something is to be done that is no request.
+    /// Whether a wake-up or queued completions are outstanding.
     #[inline]
     pub(super) fn is_owing(&self) -> bool {
         self.owes_wake || !self.backlog.is_empty()
@@ -137,7 +137,7 @@ impl Port {
         self.taken.all == 0 && self.requests.is_abandoned() && self.requests.is_empty()
     }
 
-    /// Notes how a request ended. The client is told at the end of the turn.
+    /// Buffers a completion, which is sent by the end of the turn.
     #[inline]
     pub(super) fn complete(&mut self, tag: u32, is_write: bool, outcome: &Outcome<'_>) {
         self.taken.remove(is_write);
@@ -162,7 +162,7 @@ impl Port {
     #[inline]
     pub(super) fn end_turn(&mut self) {
         if !self.backlog.is_empty() && self.requests.is_abandoned() {
-            // Nobody takes them any more, and what was submitted before is still to be done.
+            // The client is gone. Drop its completions so that its remaining requests can run.
             self.backlog.clear();
             self.batch.clear();
         }
@@ -208,21 +208,20 @@ impl Port {
             Client::Thread(bed) => bed.wake(),
             Client::Desk { sleeper, desk } => {
                 if self.owes_wake || sleeper.must_wake() {
-                    // Without a desk there is nobody to wake. A locked desk is tried again in the next turn: the leader
-                    // waits for no client.
+                    // A dropped desk has no waiters. Retry a locked one next turn: the leader never blocks on a client.
                     self.owes_wake = !desk.upgrade().is_none_or(|desk| desk.try_settle());
                 }
             }
         }
     }
 
-    /// Ends the port: what the client does not find in the ring or beside it was never taken.
+    /// Closes the port. A request with no completion in the ring or the side channel was never accepted.
     pub(super) fn close(mut self) {
         self.flush_backlog();
         self.send_batch();
         *self.side.late.lock() = core::mem::take(&mut self.backlog);
         let Self { requests, replies, client, .. } = self;
-        // The client takes the loss of its requests' ring for the end; by then everything else must be visible.
+        // Dropping the request ring signals shutdown to the client, so everything else must be visible first.
         drop(replies);
         drop(requests);
         match client {
@@ -298,7 +297,7 @@ fn read_request<'a>(words: &mut Words<'a>) -> Option<Incoming<'a>> {
     Some(Incoming { tag, group: GroupId(group), slot, is_write: place >> 16 != 0, command })
 }
 
-/// Reads the completion at the front of a record and takes it off; `None` if that is none.
+/// Consumes the next completion of a record. Returns `None` if it is malformed.
 #[inline]
 pub(super) fn read_completion<'a>(words: &mut Words<'a>, side: &Side) -> Option<Completion<'a>> {
     let (tag, kind_and_len) = halves(words.next()?);

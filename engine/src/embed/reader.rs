@@ -1,4 +1,4 @@
-//! Reads by any thread, from memory that the leader writes.
+//! Reads from any thread of the values that the leader publishes in shared memory.
 
 use crate::slots::{SlotMap, slot_of};
 use crate::sync::lines::{LineReader, Read};
@@ -7,9 +7,9 @@ use crate::sync::lines::{LineReader, Read};
 #[derive(Clone, Debug)]
 pub struct Reader {
     map: SlotMap,
-    /// By group; none if the cluster was built without.
+    /// Indexed by group. Empty if publishing is disabled.
     groups: Vec<LineReader>,
-    /// What closures are shown.
+    /// The buffer that `with` passes to its closure.
     copy: Vec<u8>,
 }
 
@@ -18,9 +18,9 @@ impl Reader {
         Self { map, groups, copy: Vec::new() }
     }
 
-    /// Reads a key. Only with [`Read::Value`] does `value` mean something afterwards: it is replaced by what the key holds.
+    /// Reads a key into `value`, whose contents are meaningful only if the result is [`Read::Value`].
     ///
-    /// Whoever has seen a write acknowledged, by itself or by hearing of it, reads that or something later.
+    /// The read sees every write that was acknowledged, to any thread, before it began.
     ///
     /// Cost: two hashes of the key and a copy of two cache lines; no lock and no system call.
     pub fn get(&mut self, key: &[u8], value: &mut Vec<u8>) -> Read {
@@ -29,8 +29,8 @@ impl Reader {
         lines.map_or(Read::Elsewhere, |lines| lines.read(key, value))
     }
 
-    /// Reads a key as [`Reader::get`] does, and returns what `look` makes of it. That is called once, and never with a value that is being
-    /// changed; the bytes are empty unless [`Read::Value`] is found.
+    /// Reads a key like [`Reader::get`] and passes the result to `look`. The closure runs once and never sees a torn
+    /// value. The bytes are empty unless the result is [`Read::Value`].
     ///
     /// Cost: the same; the first call allocates.
     pub fn with<T>(&mut self, key: &[u8], look: impl FnOnce(Read, &[u8]) -> T) -> T {

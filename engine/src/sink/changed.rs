@@ -1,4 +1,4 @@
-//! Which keys are to be written: by name, or whole slots of them.
+//! Tracks the keys that must be written to the database, individually or as whole slots.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +8,13 @@ use super::Settings;
 use crate::ids::Slot;
 use crate::slots::{SlotRange, slot_of};
 
-/// What a name takes beside its bytes, about.
+/// Approximate memory overhead per key.
 const NAME_OVERHEAD_BYTES: usize = 80;
 
-/// See the module.
+/// A set of dirty keys and slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Changed {
-    /// In the order in which they were added: to sort them would take longer than all else that is done with them.
+    /// In insertion order, because sorting would dominate the cost.
     keys: LinkedHashSet<Box<[u8]>>,
     /// No key of them is in `keys`.
     slots: BTreeSet<Slot>,
@@ -34,7 +34,7 @@ impl Changed {
         !self.slots.is_empty()
     }
 
-    /// Adds a key; if there are too many names, all of them make room for their slots.
+    /// Adds a key. If the keys exceed their memory limit, all are replaced by their slots.
     pub(super) fn add_key(&mut self, settings: &Settings, key: &[u8]) {
         if !self.keys.contains(key) {
             self.add_name(settings, key.into());

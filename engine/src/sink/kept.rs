@@ -1,24 +1,25 @@
-//! What a database keeps of each group beside its rows, and what follows from that for whoever asks.
+//! The record that a database stores for each group, and the rules for accepting claims and batches.
 
 use super::{Answer, Ask, Batch, Guard, Mark};
 use crate::ids::Epoch;
 
-/// See the module. All databases decide by this; what is behind it is to be written in the same transaction as the rows.
+/// A group's fencing and progress record. All database backends decide by it, and must store the updated record in the
+/// same transaction as the rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// The loss generation of whoever has claimed the group last.
+    /// The loss generation of the latest claim.
     pub loss_gen: u64,
-    /// Its epoch.
+    /// The epoch of the latest claim.
     pub epoch: Epoch,
     /// How often the group was claimed.
     pub term: u64,
-    /// How far the rows are; `None`: some may be missing, or old.
+    /// The log position that the rows reflect, or `None` if some may be missing or stale.
     pub mark: Option<Mark>,
 }
 
 impl Kept {
-    /// Answers a claim. `has_others`: there are rows that were not written by the cluster that asks, but by another one, or by one of its name
-    /// that began anew.
+    /// Accepts or rejects a claim. `has_others` means that the database has rows from another cluster, or from an
+    /// earlier cluster of the same name.
     pub fn claim(&mut self, ask: &Ask, may_overwrite: bool, has_others: bool) -> Answer {
         let has_foreign = has_others || (self.term > 0 && ask.loss_gen > self.loss_gen);
         if has_foreign && !may_overwrite {
@@ -39,7 +40,7 @@ impl Kept {
         if is_expected { self.write(batch) } else { Answer::Fenced }
     }
 
-    /// Answers a batch: its rows may be written, or nothing.
+    /// Accepts a batch and advances the mark, or fences the whole batch if its term is not current.
     pub fn write(&mut self, batch: &Batch) -> Answer {
         if batch.term != self.term {
             return Answer::Fenced;
