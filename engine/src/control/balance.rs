@@ -45,7 +45,7 @@ const DECISIONS_PER_ORDER_MAX: usize = 12;
 const STEPS_PER_SETTLE: u32 = 20;
 const PLANNED_SHOWN_MAX: usize = 1000;
 
-/// What the balancer is told by its node.
+/// The balancer's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct BalanceSettings {
     /// Whether it moves anything by itself.
@@ -72,7 +72,7 @@ impl Default for BalanceSettings {
     }
 }
 
-/// A question that only the leader of the core can answer. The answer is JSON.
+/// A query to the leader of the core. The reply is JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
     /// The [`Progress`].
@@ -89,14 +89,14 @@ impl Query {
         }
     }
 
-    /// Returns the operation that asks it. The value that comes back has the version 0.
+    /// Returns the operation that runs this query. The returned value has version 0.
     #[must_use]
     pub fn operation(self) -> Operation {
         Operation::Get { key: self.key().to_owned() }
     }
 }
 
-/// What moves, and what would move next.
+/// The moves in progress and those planned next.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Progress {
     /// Whether automatic moves are paused or switched off.

@@ -1,14 +1,15 @@
-//! What has happened in the cluster, in one order that all core nodes agree on: the stream of events.
+//! The cluster's event stream, in an order that all core nodes agree on.
 //!
-//! Each event has an index, without gaps but for the one that restoring the core makes, from 1 on. Whoever has read up to an index can go on from there, at any node. An event
-//! is recorded with the command that it follows from, so that it is there exactly if that was decided.
+//! Events are numbered consecutively from 1, except for a gap after each restore of the core. A reader can resume from
+//! an index at any node. An event is recorded when the command that causes it is applied, so it exists if and only if
+//! that command was decided.
 //!
 //! # Time and units
-//! Milliseconds since the Unix epoch, by the wall clock of the core node that proposed the command; for people to read. Nothing is
-//! decided by it, and it may jump and fall.
+//! Timestamps are the proposer's wall clock, in milliseconds since the Unix epoch. They are informational, and may jump
+//! in either direction.
 //!
 //! # Bounds
-//! The latest [`EVENTS_MAX`] events are kept. Whoever wants earlier ones is told which is the first.
+//! The latest [`EVENTS_MAX`] events are retained. A reader that requests older ones learns the first retained index.
 
 use std::collections::VecDeque;
 
@@ -20,7 +21,7 @@ use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 /// How many events are kept.
 pub const EVENTS_MAX: usize = 4096;
 
-/// See the module.
+/// A bounded log of the most recent cluster events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Journal {
     /// How many events came before those that are kept.
@@ -28,10 +29,10 @@ pub struct Journal {
     events: VecDeque<Recorded>,
 }
 
-/// One event.
+/// An event with its index and timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Recorded {
-    /// Its place in the stream, from 1 on.
+    /// Its index in the stream, starting at 1.
     pub index: u64,
     /// When it was proposed; 0 if that is not known.
     pub at_ms: u64,
@@ -39,61 +40,62 @@ pub struct Recorded {
     pub event: Event,
 }
 
-/// What happened.
+/// A cluster event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "event")]
 pub enum Event {
-    /// A process has registered as a new run of its node. An earlier one is gone for good.
+    /// A process registered, permanently superseding its node's earlier incarnations.
     NodeUp {
-        /// The run.
+        /// The incarnation.
         run: ReplicaId,
     },
-    /// A run is not heard, or does not turn: the leader of the core and more than half of its nodes that it hears say so.
+    /// An incarnation is unreachable or stalled, according to the core's leader and a majority of the core nodes that
+    /// the leader can reach.
     NodeDown {
-        /// The run.
+        /// The incarnation.
         run: ReplicaId,
     },
-    /// A run that was down is heard again, with its memory.
+    /// An incarnation that was down is reachable again, with its data intact.
     NodeBack {
-        /// The run.
+        /// The incarnation.
         run: ReplicaId,
     },
-    /// The clock of a run goes too fast or too slow for the leases that rest on it: it leads nothing. With two nodes that can be
-    /// compared it may be the other one.
+    /// An incarnation's clock drifts too much for leases, so it may not lead. If only two clocks can be compared, the
+    /// other one may be at fault.
     ClockOff {
-        /// The run.
+        /// The incarnation.
         run: ReplicaId,
         /// By how much, in parts per million of the clock of the core's leader.
         ppm: i64,
     },
-    /// It goes right again.
+    /// An incarnation's clock drift is within bounds again.
     ClockRight {
-        /// The run.
+        /// The incarnation.
         run: ReplicaId,
     },
-    /// Another leader is to take over a group.
+    /// A new leader started to take over a group.
     TakeoverBegan {
         /// The group.
         group: GroupId,
         /// The epoch it is to lead in.
         epoch: Epoch,
-        /// Who led before.
+        /// The previous leader.
         from: ReplicaId,
-        /// Who is to.
+        /// The new leader.
         to: ReplicaId,
-        /// Why.
+        /// The cause of the takeover.
         reason: Reason,
     },
-    /// Another run leads a group from now on.
+    /// A group has a new leader.
     LeaderChanged {
         /// The group.
         group: GroupId,
         /// The epoch it leads in.
         epoch: Epoch,
-        /// Which one.
+        /// The new leader.
         leader: ReplicaId,
     },
-    /// Who took over says how long each step took, on its own clock.
+    /// A new leader reports how long each step of its takeover took, on its own clock.
     TookOver {
         /// The group.
         group: GroupId,
@@ -102,48 +104,48 @@ pub enum Event {
         /// The steps.
         steps: Steps,
     },
-    /// A run copies a group, and is not counted.
+    /// A replica started to copy a group as a learner.
     ResyncStarted {
         /// The group.
         group: GroupId,
-        /// The run.
+        /// The incarnation.
         replica: ReplicaId,
     },
-    /// A run is counted: it holds what the group does.
+    /// A replica caught up and became a member.
     ResyncDone {
         /// The group.
         group: GroupId,
-        /// The run.
+        /// The incarnation.
         replica: ReplicaId,
     },
-    /// A run is not counted any more.
+    /// A replica is no longer a member.
     MemberLeft {
         /// The group.
         group: GroupId,
-        /// The run.
+        /// The incarnation.
         replica: ReplicaId,
     },
-    /// A group cannot be led again without these runs, which are gone.
+    /// A group cannot get a leader, because too many of its members are gone.
     Unavailable {
         /// The group.
         group: GroupId,
-        /// The runs.
+        /// The missing incarnations.
         missing: Vec<ReplicaId>,
     },
-    /// An operator has accepted that what these runs held alone is lost; they count for dead.
+    /// An operator accepted the loss of data held only by these incarnations, which are declared dead.
     LossAccepted {
         /// The group.
         group: GroupId,
         /// Its loss generation, once it is led again.
         loss_gen: u64,
-        /// The runs.
+        /// The missing incarnations.
         missing: Vec<ReplicaId>,
     },
-    /// A replica gave up what it held, as that was lost with an operator's word.
+    /// A replica discarded its data because of an accepted loss.
     Forgotten {
         /// The group.
         group: GroupId,
-        /// The run.
+        /// The incarnation.
         replica: ReplicaId,
         /// The last entry that it knew to be committed.
         commit: LogIndex,
@@ -152,64 +154,64 @@ pub enum Event {
     ReplicaDiverged {
         /// The group.
         group: GroupId,
-        /// The run.
+        /// The incarnation.
         replica: ReplicaId,
-        /// From this entry on it may have been wrong.
+        /// The first entry at which the state may have been wrong.
         first: LogIndex,
-        /// It was by then.
+        /// The entry by which the state was wrong.
         last: LogIndex,
     },
     /// A replica that had diverged has copied the state of its leader, and counts again.
     ReplicaResynchronised {
         /// The group.
         group: GroupId,
-        /// The run.
+        /// The incarnation.
         replica: ReplicaId,
-        /// The entry at which it is whole.
+        /// The entry at which the copy is complete.
         at: LogIndex,
     },
     /// A replica that has diverged is not repaired by itself: its node refuses to serve the group.
     ManualInterventionRequired {
         /// The group.
         group: GroupId,
-        /// The run.
+        /// The incarnation.
         replica: ReplicaId,
-        /// Why, in words.
+        /// A human-readable reason.
         why: String,
     },
-    /// A node that the cluster did not have has registered.
+    /// A new node joined the cluster.
     NodeJoined {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// An operator wants a node to hold nothing: it gives up what it leads, and then what it holds.
+    /// An operator started to drain a node, which gives up its leaderships and then its replicas.
     DrainBegan {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// A node that was to hold nothing is no member of any group any more.
+    /// A draining node is no longer a member of any group.
     Drained {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// A node that was to hold nothing is to hold groups again: it has started anew, or an operator wants it.
+    /// A node may hold replicas again, because it restarted or an operator ended the drain.
     DrainEnded {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
     /// An operator has taken a node out of the cluster.
     NodeRemoved {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// Another store has taken the place of the one that a core node has lost.
+    /// A core node's lost store was replaced.
     StoreReplaced {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// Most nodes of the core had lost their stores: it goes on from what one of them knows.
+    /// The core was restored from one node after losing a majority of its stores.
     CoreRestored {
-        /// Which one.
+        /// The node.
         by: NodeId,
     },
     /// A key of the core was stored, or deleted.
@@ -221,11 +223,11 @@ pub enum Event {
     },
 }
 
-/// Why somebody else is to lead.
+/// The cause of a takeover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// The leader's run is gone: its node has started anew.
+    /// The leader's incarnation is gone, because its node restarted.
     LeaderGone,
     /// The leader is down.
     LeaderDown,
@@ -236,16 +238,16 @@ pub enum Reason {
 /// How long the steps of a takeover took, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Steps {
-    /// From hearing of it until enough others had promised and the log was there.
+    /// From learning of the takeover until enough members had promised and the log was adopted.
     pub adopted_us: u64,
     /// From then until enough members held it and all leases had run out.
     pub held_us: u64,
-    /// From then until the core had made it so.
+    /// From then until the core activated the epoch.
     pub activated_us: u64,
 }
 
 impl Event {
-    /// Whether it is for a node to say that it happened, rather than for the core to decide.
+    /// Whether the event is reported by a node rather than decided by the core.
     pub(super) fn is_report(&self) -> bool {
         matches!(
             self,
@@ -283,8 +285,8 @@ impl Journal {
         self.push(Recorded { index, at_ms, event });
     }
 
-    /// Takes over an event that was recorded elsewhere, if it is the next one; if events before it are gone there, what is here
-    /// is dropped. Returns whether it was new.
+    /// Appends an event from another journal, and returns whether it was new. If it follows a gap, all earlier events
+    /// are dropped.
     pub fn copy(&mut self, recorded: &Recorded) -> bool {
         if recorded.index < self.next() {
             return false;
@@ -296,7 +298,7 @@ impl Journal {
         true
     }
 
-    /// Goes on far ahead, with nothing: there may have been events behind the last one that is known.
+    /// Clears the journal and skips the indexes that a lost core may have used.
     pub(super) fn jump(&mut self) {
         *self = Self { gone: (self.next() - 1).saturating_add(JUMP), events: VecDeque::new() };
     }

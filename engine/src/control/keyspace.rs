@@ -1,8 +1,8 @@
-//! A few keys that the consistent core itself keeps, for what must outlast all memory: each core node has them on disk.
+//! A small durable key-value store in the consistent core. Every core node keeps it on disk.
 //!
 //! # Bounds
-//! [`KEYS_MAX`] keys of [`KEY_BYTES_MAX`] bytes, with values of [`VALUE_BYTES_MAX`]: at most some 4 MiB, which travel as a whole
-//! to a core node that is far behind.
+//! [`KEYS_MAX`] keys of up to [`KEY_BYTES_MAX`] bytes, with values of up to [`VALUE_BYTES_MAX`] bytes. That is about 4
+//! MiB, which is sent whole to a core node that is far behind.
 
 use core::ops::Bound;
 use std::collections::BTreeMap;
@@ -13,14 +13,14 @@ use crate::control::operation::Operation;
 use crate::control::state::JUMP;
 use crate::control::users;
 
-/// Most keys.
+/// The maximum number of client keys.
 pub const KEYS_MAX: usize = 1024;
 /// Longest key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 256;
 /// Longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 4096;
 
-/// See the module.
+/// The core's versioned keys and values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Keyspace {
     keys: BTreeMap<String, Stored>,
@@ -28,7 +28,7 @@ pub struct Keyspace {
     version: u64,
 }
 
-/// One value.
+/// A value with its version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stored {
     /// The value.
@@ -69,12 +69,12 @@ impl Page {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum KeyspaceError {
-    /// It has another version.
+    /// The key does not have the expected version.
     #[error("CONFLICT the key has version {found}, not {expected}; read it again and retry")]
     Version {
-        /// What was expected.
+        /// The expected version.
         expected: u64,
-        /// What it is; 0 if there is no such key.
+        /// The actual version, or 0 if the key does not exist.
         found: u64,
     },
     /// The key is empty or too long.
@@ -108,7 +108,8 @@ impl Keyspace {
         self.keys.get(key)
     }
 
-    /// Stores a value, if the key has the version `expected` (0: there is no such key; `None`: whichever). Returns its version.
+    /// Stores a value and returns its new version. If `expected` is given, the key must have that version; 0 means
+    /// absent.
     ///
     /// # Errors
     /// See [`KeyspaceError`]; nothing was changed.
@@ -125,7 +126,7 @@ impl Keyspace {
         Ok(self.version)
     }
 
-    /// Forgets a key, if it has the version `expected` (`None`: whichever). Returns whether it was there.
+    /// Deletes a key and returns whether it existed. If `expected` is given, the key must have that version.
     ///
     /// # Errors
     /// It has another version; nothing was changed.
@@ -165,13 +166,13 @@ impl Keyspace {
         )
     }
 
-    /// Goes on far ahead: versions behind the last that is known may have been given.
+    /// Skips the versions that a lost core may have assigned.
     pub(super) fn jump(&mut self) {
         self.version = self.version.saturating_add(JUMP);
     }
 }
 
-/// Whether a key is one in which the cluster keeps something of its own: there are a few, which clients cannot write, and there is always room.
+/// Whether a key is reserved for the cluster. Clients cannot write such keys, and the key limit excludes them.
 #[must_use]
 pub fn is_own(key: &str) -> bool {
     key.starts_with("quorate:")

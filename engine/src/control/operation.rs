@@ -1,15 +1,15 @@
-//! What operators, and users of the core's own keys, want of the consistent core, and how it ended.
+//! Requests to the consistent core from operators and from clients of its keys, and their outcomes.
 //!
 //! ```text
 //! a node ── operation, number ──▶ every core node ── the leader decides what it means now ──▶ log ── outcome ──▶ the node
 //! ```
 //!
-//! A node has one operation under way at a time and repeats it until it hears the outcome. The core keeps the last outcome of
-//! each run, so that a repetition is answered and not done again.
+//! A node has one operation in flight, and retries it until it receives the outcome. The core stores each incarnation's
+//! last outcome, which makes retries idempotent.
 //!
 //! # Invariants
-//! O1. An operation with one number of one run is done once at most. O2. What is read was not changed before the read began by
-//! anybody who was told so: a read is answered behind an entry that was proposed after it came.
+//! - O1. An operation, identified by incarnation and number, executes at most once.
+//! - O2. A read sees every write acknowledged before it began: it waits for an entry proposed after its arrival.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,69 +24,69 @@ use crate::control::users::UserError;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::quorum::QuorumError;
 
-/// What is wanted.
+/// A request to the consistent core.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Operation {
-    /// What is gone is lost: groups that cannot be led without it go on without it.
+    /// Recovers unavailable groups from their surviving replicas, which may lose acknowledged writes.
     AcceptLoss(Scope),
-    /// A key of the core gets a value.
+    /// Sets a key of the core.
     Set {
         /// The key.
         key: String,
         /// The value.
         #[serde(with = "serde_bytes")]
         value: Vec<u8>,
-        /// The version that it must have, 0 for none; `None`: whichever.
+        /// The required current version, if any; 0 means absent.
         version: Option<u64>,
     },
-    /// The core forgets a key, if that has this version.
+    /// Deletes a key of the core.
     Delete {
         /// The key.
         key: String,
-        /// The version that it must have, 0 for none; `None`: whichever.
+        /// The required current version, if any; 0 means absent.
         version: Option<u64>,
     },
-    /// The value of a key of the core.
+    /// Reads a key of the core.
     Get {
         /// The key.
         key: String,
     },
-    /// Something has happened at the node, and belongs into the stream of events.
+    /// Appends a node's events to the event stream.
     Report(Vec<Event>),
-    /// A core node has lost its store: the one that it has shown instead takes its place.
+    /// Replaces a core node's lost store with the one that it now announces.
     ReplaceStore {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// The node that says so is reached there.
+    /// Publishes the sender's listener addresses.
     Announce(Doors),
-    /// A node shall hold nothing, or groups again like any other.
+    /// Starts or ends the drain of a node.
     Drain {
-        /// Which one.
+        /// The node.
         node: NodeId,
-        /// Whether it shall hold nothing.
+        /// `true` to start the drain, `false` to end it.
         is_wanted: bool,
     },
-    /// A node that holds nothing is taken out of the cluster.
+    /// Removes a node that holds no replicas from the cluster.
     Remove {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
 }
 
-/// Which groups.
+/// The groups that an operation applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Scope {
-    /// This one.
+    /// One group.
     Group(GroupId),
-    /// All of which that is true.
+    /// All eligible groups.
     All,
 }
 
-/// An operation as it is agreed on: what it meant when the leader of the core proposed it.
+/// An operation as it is logged, resolved against the leader's state when it was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
-    /// These changes, each for itself, are begun; they are losses.
+    /// Starts these recoveries, each independently of the others.
     AcceptLoss(Vec<Planned>),
     /// See [`Operation::Set`].
     Set {
@@ -95,21 +95,21 @@ pub enum Decision {
         /// The value.
         #[serde(with = "serde_bytes")]
         value: Vec<u8>,
-        /// The version that it must have, 0 for none; `None`: whichever.
+        /// The required current version, if any; 0 means absent.
         version: Option<u64>,
     },
     /// See [`Operation::Delete`].
     Delete {
         /// The key.
         key: String,
-        /// The version that it must have, 0 for none; `None`: whichever.
+        /// The required current version, if any; 0 means absent.
         version: Option<u64>,
     },
     /// See [`Operation::Report`].
     Report(Vec<Event>),
-    /// This store takes the place of the one of a core node. It is the last thing in a log: see [`Era`](crate::control::core::Era).
+    /// Replaces a core node's store. This ends the current log; see [`Era`](crate::control::core::Era).
     ReplaceStore {
-        /// Which one.
+        /// The node.
         node: NodeId,
         /// The number of the store.
         store: u64,
@@ -118,22 +118,22 @@ pub enum Decision {
     Announce(Doors),
     /// See [`Operation::Drain`].
     Drain {
-        /// Which one.
+        /// The node.
         node: NodeId,
-        /// Whether it shall hold nothing.
+        /// `true` to start the drain, `false` to end it.
         is_wanted: bool,
     },
     /// See [`Operation::Remove`].
     Remove {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
 }
 
-/// How it ended.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outcome {
-    /// These groups go on without what is missing, once their new leaders are ready.
+    /// These groups will resume without their missing members once their new leaders are ready.
     LossAccepted(Vec<Loss>),
     /// The value was stored, as this version.
     Stored {
@@ -145,29 +145,29 @@ pub enum Outcome {
         /// Whether it was there.
         was_there: bool,
     },
-    /// What is stored.
+    /// The value that was read, if the key exists.
     Value(Option<Stored>),
     /// The events are recorded.
     Reported,
-    /// Another store has taken the place of the one of a core node.
+    /// A core node's store was replaced.
     StoreReplaced {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// It is known where the node is reached.
+    /// The node's addresses were recorded.
     Announced,
-    /// A node gives up what it holds, or does not any more. Asked again, this says how far it is.
+    /// A drain was started or ended. Repeat the operation to poll its progress.
     Draining(Left),
     /// A node was taken out of the cluster.
     Removed {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
     /// Nothing was changed.
     Refused(Refusal),
 }
 
-/// What a node has to do with groups.
+/// How many groups a node still leads and holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Left {
     /// How many groups it leads.
@@ -176,14 +176,14 @@ pub struct Left {
     pub held: usize,
 }
 
-/// What one group goes on without.
+/// An accepted loss in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Loss {
     /// The group.
     pub group: GroupId,
     /// Its loss generation from then on.
     pub loss_gen: u64,
-    /// Members that are declared dead: if they still run, they end.
+    /// The members declared dead. Any that are still running will exit.
     pub missing: Vec<ReplicaId>,
 }
 
@@ -200,19 +200,19 @@ pub enum Refusal {
     /// The records have changed meanwhile.
     #[error("CONFLICT the groups changed concurrently; check `quorate status` and retry")]
     Overtaken,
-    /// The key cannot be stored so.
+    /// The write to the core's keys was rejected.
     #[error(transparent)]
     Keyspace(#[from] KeyspaceError),
     /// There is no store to replace, or none to take its place.
     #[error(transparent)]
     Replace(#[from] ReplaceError),
-    /// The node cannot be spared, or is none.
+    /// The node is unknown, or cannot be drained or removed.
     #[error(transparent)]
     Roster(#[from] RosterError),
     /// The cluster cannot have this N, R and W.
     #[error(transparent)]
     Quorum(#[from] QuorumError),
-    /// The group cannot be moved so.
+    /// The placement order was rejected.
     #[error(transparent)]
     Order(#[from] OrderError),
     /// The user cannot have these rules.

@@ -1,4 +1,4 @@
-//! What the consistent core knows of one group: which configuration is active, and which one shall follow.
+//! The core's record of one group: its active configuration and any pending change.
 //!
 //! ```text
 //!              takeover, live, loss                  activate(f), f still pending
@@ -7,17 +7,17 @@
 //!                                        └───┘ superseded by a later change g > f
 //! ```
 //!
-//! A change by itself changes nothing at the replicas: its leader has to bring the log over first, and asks for
-//! activation when W of the new members hold it. While a change is pending the active configuration cannot change except
-//! by that, so what must be sealed (the *target*) is the active configuration for as long as the change can succeed.
+//! A pending change has no effect on the replicas by itself. Its leader first transfers the log, and requests
+//! activation once W of the new members hold it. Nothing else can alter the active configuration meanwhile, so that
+//! remains the one to seal (the *target*) for as long as the change can succeed.
 //!
-//! After the core was restored from what one of its nodes knows, another configuration than the one that is known may be active:
-//! then only a salvage is begun, until one is active.
+//! After the core is restored, the recorded configuration may not be the active one. Only salvages can then begin,
+//! until one is activated.
 //!
 //! # Invariants
-//! R1. An epoch is given to one change only, and epochs only grow. R2. A live change starts from the configuration that is
-//! active, and its leader leads that one too. R3. The loss generation grows by one with each loss that becomes active, by
-//! [`JUMP`] with a salvage, and by nothing else.
+//! - R1. Each epoch is assigned to one change, and epochs only increase.
+//! - R2. A live change starts from the active configuration and keeps its leader.
+//! - R3. The loss generation increases only on activation: by one for a loss, and by [`JUMP`] for a salvage.
 //!
 //! # Source
 //! `docs/replication.md`, "Configurations" and "Accepted loss". Vertical Paxos II (Lamport, Malkhi and Zhou 2009,
@@ -31,58 +31,58 @@ use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::planted::{self, rule};
 use crate::slots::SlotRange;
 
-/// See the module.
+/// A group's active configuration, pending change and learners.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Record {
     active: GroupConfig,
     pending: Option<Change>,
     /// The epoch of the next change.
     next: Epoch,
-    /// Whether another configuration may be active, as the core that would know is lost.
+    /// Whether a lost core may have activated a later configuration.
     is_uncertain: bool,
     /// Replicas that shall copy the log without being counted, until their leader asks to count them.
     learners: Vec<ReplicaId>,
     version: u64,
 }
 
-/// A configuration that may become active, and what has to be done for it.
+/// A proposed configuration that awaits activation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Change {
-    /// What would be active.
+    /// The new configuration.
     pub config: GroupConfig,
-    /// How its leader comes by the log.
+    /// How its leader obtains the log.
     pub kind: ChangeKind,
 }
 
-/// How the leader of a change comes by a log that holds everything committed.
+/// How the leader of a change obtains a log with all committed entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ChangeKind {
     /// It seals members of the active configuration and adopts the best of their logs.
     Takeover,
-    /// It leads the active configuration: its own log is the one.
+    /// It already leads the active configuration, and keeps its own log.
     Live,
-    /// Too many members are gone for good. It seals those of the active configuration that are members of this one too, all
-    /// of them, and adopts the best of what they hold; what nobody of them holds is lost, as an operator has accepted.
+    /// Too many members are permanently gone. It seals every member common to the active and new configurations, and
+    /// adopts the best log. An operator has accepted the loss of entries that none of them holds.
     Loss,
-    /// The core was restored, so who holds the group is uncertain. It seals all of its members, which are all that may, and adopts
-    /// the best of what they hold; what nobody of them holds is lost, as an operator has accepted.
+    /// The core was restored, so membership is uncertain. The new members are all replicas that may hold the group; it
+    /// seals them all and adopts the best log. An operator has accepted the loss of entries that none of them holds.
     Salvage,
 }
 
-/// What the core tells the nodes about a group. Of two, the one with the greater version counts.
+/// A group's configuration update, sent by the core to the nodes. The highest version wins.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct News {
     /// Grows with every change of the record.
     pub version: u64,
     /// The configuration that is active.
     pub active: GroupConfig,
-    /// The one that may follow.
+    /// The pending change, if any.
     pub pending: Option<Change>,
     /// Replicas that copy the log without being counted.
     pub learners: Vec<ReplicaId>,
 }
 
-/// What the leader of a group, or who is to become it, asks of the core. It asks again until [`News`] answer.
+/// A request to the core from a group's current or incoming leader, retried until [`News`] answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Ask {
     /// Enough members hold the log: activate the change to this epoch.
@@ -90,25 +90,25 @@ pub enum Ask {
         /// The epoch of the change.
         epoch: Epoch,
     },
-    /// A learner has caught up: count it, instead of any other run of its node.
+    /// A learner has caught up: make it a member, replacing any other incarnation of its node.
     ///
     /// With the epoch of a pending takeover, it only reports that its leader is still sending that member a snapshot.
     Promote {
         /// The epoch that the sender leads.
         epoch: Epoch,
-        /// Which one.
+        /// The learner.
         learner: ReplicaId,
     },
     /// Members have promised a later epoch, so a new one is needed to go on: with the same members.
     Renew {
-        /// The epoch that is active and led by whoever asks.
+        /// The active epoch, which the sender leads.
         epoch: Epoch,
     },
-    /// The log cannot be fetched from whoever holds the best one: let that one take over.
+    /// The best log cannot be fetched: let the member that holds it take over instead.
     HandOver {
         /// The epoch of the change.
         epoch: Epoch,
-        /// Who holds it.
+        /// The node with the best log.
         to: NodeId,
     },
 }
@@ -120,21 +120,21 @@ pub enum ChangeError {
     /// Another configuration is active by now.
     #[error("epoch {asked} is not active; the active epoch is {active}")]
     NotActive {
-        /// What the change was to start from.
+        /// The epoch that the change was based on.
         asked: Epoch,
-        /// What is active.
+        /// The active epoch.
         active: Epoch,
     },
-    /// Someone who does not lead the active configuration asks for a live change.
+    /// Only the active leader may request a live change.
     #[error("{caller:?} does not lead the active configuration")]
     NotLeader {
-        /// Who asked.
+        /// The requester.
         caller: ReplicaId,
     },
-    /// The core was restored: what is active is uncertain, and only an operator can say what is not lost.
+    /// The core was restored and the active configuration is uncertain. An operator must accept a possible loss.
     #[error("the active configuration is unknown after a core restore; run `quorate core accept-loss`")]
     Uncertain,
-    /// The core knows what is active.
+    /// A salvage was requested, but the active configuration is known.
     #[error("the active configuration is known, so there is nothing to salvage")]
     Certain,
     /// The new leader is none of the new members, there are more than [`MEMBERS_MAX`], or the write quorum does not fit their
@@ -145,7 +145,7 @@ pub enum ChangeError {
         members: usize,
         /// The write quorum.
         write_quorum: usize,
-        /// Who was to lead.
+        /// The proposed leader.
         leader: NodeId,
     },
 }
@@ -183,7 +183,7 @@ impl Record {
         self.change_live(epoch, self.active.leader_replica()?, members, write_quorum).ok()
     }
 
-    /// Returns what the nodes are told.
+    /// Returns the configuration update to send to the nodes.
     #[must_use]
     pub fn news(&self) -> News {
         News {
@@ -212,7 +212,7 @@ impl Record {
         self.is_uncertain
     }
 
-    /// Returns the change that is under way.
+    /// Returns the pending change.
     #[must_use]
     pub fn pending(&self) -> Option<&Change> {
         self.pending.as_ref()
@@ -224,7 +224,7 @@ impl Record {
         &self.learners
     }
 
-    /// Says which replicas shall copy the log.
+    /// Replaces the learners.
     pub fn set_learners(&mut self, learners: Vec<ReplicaId>) {
         if self.learners != learners {
             self.learners = learners;
@@ -232,10 +232,10 @@ impl Record {
         }
     }
 
-    /// Has `leader` take over with these members. Always allowed: it supersedes any other change.
+    /// Begins a takeover by `leader` with these members, superseding any pending change.
     ///
     /// # Errors
-    /// The numbers make no configuration.
+    /// The new configuration is invalid, or the active one is uncertain.
     pub fn take_over(
         &mut self,
         leader: NodeId,
@@ -245,11 +245,11 @@ impl Record {
         self.begin(ChangeKind::Takeover, leader, members, write_quorum)
     }
 
-    /// Has `leader` go on with what these members hold, though that may not be all. Always allowed: it supersedes any other
-    /// change. The members of the active configuration that are not named must be dead, for ever.
+    /// Begins a possibly lossy recovery from these members, superseding any pending change. Active members that are not
+    /// listed must be permanently dead.
     ///
     /// # Errors
-    /// The numbers make no configuration.
+    /// The new configuration is invalid, or the active one is uncertain.
     pub fn accept_loss(
         &mut self,
         leader: NodeId,
@@ -259,19 +259,19 @@ impl Record {
         self.begin(ChangeKind::Loss, leader, members, write_quorum)
     }
 
-    /// Has `leader` go on with what these members hold, after the core was restored; it supersedes any other salvage. Nobody else
-    /// may go on.
+    /// Begins a recovery from these members after a restore of the core, superseding any pending salvage. No other
+    /// replica may continue.
     ///
     /// # Errors
-    /// What is active is certain, or the numbers make no configuration.
+    /// The new configuration is invalid, or the active one is certain.
     pub fn salvage(&mut self, leader: NodeId, members: Vec<Member>, write_quorum: usize) -> Result<Epoch, ChangeError> {
         self.begin(ChangeKind::Salvage, leader, members, write_quorum)
     }
 
-    /// Has the leader of the active epoch `epoch` change members.
+    /// Begins a membership change under the leader of the active epoch `epoch`.
     ///
     /// # Errors
-    /// Another epoch is active, `caller` does not lead it, or the numbers make no configuration.
+    /// Another epoch is active, `caller` does not lead it, or the new configuration is invalid.
     pub fn change_live(
         &mut self,
         epoch: Epoch,
@@ -301,14 +301,14 @@ impl Record {
         self.active.epoch == epoch
     }
 
-    /// The core is restored: what it may have decided beyond this is lost, but for what it has led to.
+    /// Marks the record uncertain after a restore, and skips the epochs and versions that the lost core may have used.
     pub(super) fn restore(&mut self) {
         (self.pending, self.is_uncertain) = (None, true);
         self.next = Epoch(self.next.0.saturating_add(JUMP));
         self.version = self.version.saturating_add(JUMP);
     }
 
-    /// Notes that a member was declared dead: the nodes are told what there is to know.
+    /// Raises the version after a member is declared dead, so that the nodes get an update.
     pub(super) fn note_dead(&mut self) {
         self.version += 1;
     }

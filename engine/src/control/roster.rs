@@ -1,17 +1,15 @@
-//! Who belongs to a cluster beside the nodes that it began with: where nodes are reached, which of them are to give up what they
-//! hold, and which were taken out of it.
+//! Cluster membership after bootstrap: node addresses, and which nodes are draining, removed or caches.
 //!
-//! A node belongs to the cluster once a process of it has registered, and until an operator takes it out. Its number is not
-//! given again: whatever an old process or disk of it may still say must never be taken for the words of another machine.
+//! A node is a member from its first registration until an operator removes it. Its id is never reused, so an old
+//! process or disk cannot be mistaken for another machine.
 //!
-//! # Which nodes hold a group
-//! Each group is to be held by as many nodes as there are replicas. Those that hold it go on; in the place of one that leaves comes,
-//! of those that are up and stay, the one that holds the fewest groups, and of two the one with the smaller number. If there is
-//! none, the group has fewer replicas until another node comes. Moving groups to a node that has joined is the
-//! balancer's job.
+//! # Placement
+//! Each group should be on as many nodes as the replication factor. Existing replicas stay where they are. A leaving
+//! node is replaced by the live, remaining node with the fewest groups, with ties going to the lowest id. If there is
+//! none, the group stays under-replicated until a node arrives. Moving groups to a new node is the balancer's job.
 //!
 //! # Bounds
-//! [`NODES_MAX`] nodes; a process of one more is not registered.
+//! At most [`NODES_MAX`] nodes can register.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,10 +20,10 @@ use crate::config::GroupConfig;
 use crate::control::state::JUMP;
 use crate::ids::{GroupId, NodeId};
 
-/// Most nodes of a cluster.
+/// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 128;
 
-/// Where a node is reached: the base address of each of its doors.
+/// The base addresses of a node's listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Doors {
     /// For RESP clients.
@@ -36,23 +34,21 @@ pub struct Doors {
     pub peer: SocketAddr,
 }
 
-/// See the module.
+/// The addresses and membership status of the cluster's nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Roster {
-    /// Grows with each change that nodes are told of.
+    /// Increases with each change that is sent to the nodes.
     version: u64,
-    /// Of nodes that have said so.
+    /// The addresses that nodes have announced.
     doors: BTreeMap<NodeId, Doors>,
-    /// Nodes that shall hold nothing.
     draining: BTreeSet<NodeId>,
-    /// Nodes that were taken out.
     removed: BTreeSet<NodeId>,
     /// Nodes that hold no group and keep copies of keys.
     #[serde(default)]
     caches: BTreeSet<NodeId>,
 }
 
-/// Why a node is not registered.
+/// Why a registration was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Unwelcome {
@@ -62,13 +58,13 @@ pub enum Unwelcome {
          empty node.data_dir"
     )]
     Removed,
-    /// It is to be a cache, and holds groups, or is to.
+    /// The node is configured as a cache, but holds or is assigned replicas.
     #[error(
         "node.cache is set but this node holds replicas; give the cache a new node.id, or run `quorate drain` on \
          this node first"
     )]
     Holds,
-    /// There are as many as there can be.
+    /// The cluster has reached its node limit.
     #[error(
         "the cluster is at its limit of {NODES_MAX} nodes; remove one first (`quorate drain`, then `quorate core \
          remove`)"
@@ -76,17 +72,17 @@ pub enum Unwelcome {
     Full,
 }
 
-/// Why nothing was changed about a node.
+/// Why a node could not be drained or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RosterError {
     /// It does not belong to the cluster.
     #[error("ERR node {node} does not belong to the cluster; `quorate status` lists its nodes")]
     NoNode {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
-    /// Without it nothing could be written.
+    /// A group would lose its write quorum.
     #[error(
         "NOQUORUM {have}/{need} group {group} would have too few live nodes for a write quorum; add a node first; \
          nothing was changed"
@@ -99,18 +95,18 @@ pub enum RosterError {
         /// The write quorum.
         need: usize,
     },
-    /// It is to hold something.
+    /// The node still holds or is assigned replicas.
     #[error("ERR node {node} holds {held} groups; run `quorate drain {node} --wait` first; nothing was changed")]
     Holds {
-        /// Which one.
+        /// The node.
         node: NodeId,
         /// How many groups.
         held: usize,
     },
-    /// The cluster begins with it.
+    /// The node is needed to bootstrap the cluster.
     #[error("ERR the cluster needs node {node} to finish bootstrapping; start it first; nothing was changed")]
     Awaited {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
     /// It belongs to the consistent core.
@@ -119,31 +115,31 @@ pub enum RosterError {
          another with the same node.id and run `quorate core replace {node}`; nothing was changed"
     )]
     CoreNode {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
 }
 
 impl Roster {
-    /// Returns a number that grows with each change that nodes are told of.
+    /// Returns the version, which increases with each change that is sent to the nodes.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Returns where nodes are reached that have said so.
+    /// Returns the addresses that nodes have announced.
     #[must_use]
     pub fn doors(&self) -> &BTreeMap<NodeId, Doors> {
         &self.doors
     }
 
-    /// Returns the nodes that shall hold nothing.
+    /// Returns the nodes that are draining or drained.
     #[must_use]
     pub fn draining(&self) -> &BTreeSet<NodeId> {
         &self.draining
     }
 
-    /// Returns all nodes that shall hold nothing, for whatever reason.
+    /// Returns the nodes that must hold no replicas: draining nodes and caches.
     pub(super) fn idle(&self) -> BTreeSet<NodeId> {
         &self.draining | &self.caches
     }
@@ -161,7 +157,7 @@ impl Roster {
         }
     }
 
-    /// Has a node hold nothing, or groups again like any other; returns whether that is new.
+    /// Starts or ends a drain. Returns whether that changed anything.
     pub(super) fn set_draining(&mut self, node: NodeId, is_draining: bool) -> bool {
         if is_draining { self.draining.insert(node) } else { self.draining.remove(&node) }
     }
@@ -175,7 +171,7 @@ impl Roster {
         };
     }
 
-    /// Goes on far ahead: nodes may have been told of changes behind the last one that is known.
+    /// Skips the versions that a lost core may have used.
     pub(super) fn jump(&mut self) {
         self.version = self.version.saturating_add(JUMP);
     }
@@ -190,8 +186,8 @@ impl Roster {
     }
 }
 
-/// Returns which nodes shall hold each group: see the module. `held`: by which nodes each is held now, ascending; `able`: nodes that
-/// are up.
+/// Assigns nodes to each group by the module's placement rule. `held` lists each group's current nodes in ascending
+/// order, and `able` the nodes that are up.
 ///
 /// Cost: O(groups × replicas × nodes).
 pub(super) fn place(

@@ -1,23 +1,21 @@
-//! What the consistent core agrees on: nodes and their runs, and the record of each group. A state machine: the same
-//! commands in the same order give the same state at every core node.
+//! The core's replicated state machine: nodes, their incarnations, and the record of each group.
 //!
-//! A process that starts registers, and is given an incarnation that nobody had before; with it, every earlier run of its
-//! node is gone for good. Once all first nodes have registered, the groups are formed: group g is led by node g mod N and held
-//! by it and those that follow it in a circle. From then on groups change by [`Command::Change`], decided by the planner on
-//! a version of the record, and refused if that has changed meanwhile.
+//! A starting process registers and receives a fresh incarnation, which permanently supersedes its node's earlier ones.
+//! Groups are formed once all initial nodes have registered: group g is led by node g mod N, and replicated on the
+//! following nodes in ring order. After that, groups change through [`Command::Change`]. The planner bases each change
+//! on a version of the record, and the change is ignored if that version is stale.
 //!
-//! A process of a node that the cluster did not have is registered like any other, unless the node was taken out or there are
-//! too many; which nodes hold a group then is for the [`roster`](crate::control::roster) to say.
+//! A new node registers in the same way, unless it was removed or the cluster is full. The
+//! [`roster`](crate::control::roster) then decides placement.
 //!
-//! [`Decision::ReplaceStore`] is the last thing in a log: another one goes on from the state it leads to (see
-//! [`Era`](crate::control::core::Era)).
+//! [`Decision::ReplaceStore`] ends a log, and the next [`Era`](crate::control::core::Era) continues from the resulting
+//! state. For recovery from a single store, see `restored`.
 //!
 //! # Invariants
-//! C1. An incarnation is given once. C2. Learners of a group are the current runs of its nodes that are no members. C3. A
-//! run that was declared dead is never the current one of its node again. C4. What comes behind the end of a log changes
-//! nothing.
-//!
-//! A core that is restored goes on from what one of its nodes knows: see `restored`.
+//! - C1. An incarnation is assigned only once.
+//! - C2. A group's learners are the current incarnations of its nodes that are not members.
+//! - C3. An incarnation that was declared dead never becomes current again.
+//! - C4. Commands after the end of a log have no effect.
 //!
 //! # Source
 //! `docs/replication.md`, "Configurations".
@@ -57,23 +55,23 @@ pub use self::restored::JUMP;
 #[doc(hidden)]
 pub use self::resuming::{Resumption, Saved};
 
-/// See the module.
+/// The replicated state of the consistent core. The same commands produce the same state on every core node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct State {
     birth: Birth,
     nodes: BTreeMap<NodeId, Registered>,
     last_incarnation: Incarnation,
-    /// Names below it that are not known here were given by a core that was lost; 0 if none was.
+    /// Unknown incarnations below this were assigned by a lost core. 0 if the core was never restored.
     horizon: Incarnation,
     /// By ascending id, without those that are retired; empty until all first nodes have registered.
     groups: Vec<Group>,
     keyspace: Keyspace,
-    /// What each run wanted last.
+    /// Each node's last operation, to deduplicate retries.
     answered: BTreeMap<NodeId, Answered>,
-    /// Current runs that are down, as far as was agreed.
+    /// Current incarnations that are recorded as down.
     down: BTreeSet<ReplicaId>,
-    /// Current runs whose clocks go too fast or too slow, as far as was agreed.
+    /// Current incarnations that are recorded as having excessive clock drift.
     off: BTreeSet<ReplicaId>,
     journal: Journal,
     roster: Roster,
@@ -97,7 +95,7 @@ pub struct State {
     founding: Option<resuming::Founding>,
 }
 
-/// How the last operation of a run ended.
+/// The outcome of an incarnation's last operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Answered {
     run: ReplicaId,
@@ -105,7 +103,7 @@ struct Answered {
     outcome: Outcome,
 }
 
-/// The run of a node that registered last.
+/// A node's latest registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Registered {
     incarnation: Incarnation,
@@ -118,14 +116,14 @@ struct Registered {
     replaced: Option<(Incarnation, u64)>,
 }
 
-/// Who bears the latest name of a node.
+/// The owner of a node's latest incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 enum Holder {
-    /// The process that drew this when it started: a registration that is repeated is the same one.
+    /// The process with this startup nonce, which makes registration idempotent.
     Process(u64),
-    /// A process that registered before the core was restored; what it drew is not certain.
+    /// A process that registered before the core was restored. Its nonce is uncertain.
     Someone,
-    /// Nobody: the run before was declared dead, and must find that another one counts.
+    /// No process: a placeholder that supersedes an incarnation that was declared dead.
     Nobody,
 }
 
@@ -150,51 +148,51 @@ struct Group {
     is_automatic: bool,
 }
 
-/// What can be agreed on.
+/// A command of the core's state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A process has started.
+    /// Registers a new process.
     Register {
         /// Its node.
         node: NodeId,
-        /// Drawn at its start, and the same in each repetition.
+        /// Chosen at process start, and the same in every retry.
         nonce: u64,
-        /// Whether it is to hold no group, and keeps copies of keys only.
+        /// Whether the node is a cache, which holds no replicas.
         #[serde(default)]
         is_cache: bool,
     },
-    /// Groups shall be led and held by others. Each change stands for itself.
+    /// Begins changes of leader or membership, each independently of the others.
     Change(Vec<Planned>),
-    /// Changes have brought the logs over. Each stands for itself.
+    /// Activates changes whose logs have been transferred, each independently of the others.
     Activate(Vec<Activation>),
-    /// Current runs are down, or are heard again.
+    /// Records changes in the health of current incarnations.
     Observe {
-        /// Those that are not heard, or do not turn.
+        /// Those that are unreachable or stalled.
         down: Vec<ReplicaId>,
-        /// Those that were down before.
+        /// Those that are no longer down.
         back: Vec<ReplicaId>,
         /// Those whose clocks go too fast or too slow, and by how much, in parts per million.
         off: Vec<(ReplicaId, i64)>,
-        /// Those whose clocks did before.
+        /// Those whose clock drift is within bounds again.
         right: Vec<ReplicaId>,
     },
-    /// Somebody wants something of the core.
+    /// Executes an operation.
     Operate {
-        /// Through which run.
+        /// The incarnation that submitted it.
         caller: ReplicaId,
-        /// The number that run gave it.
+        /// The caller's sequence number.
         number: u64,
-        /// What it amounts to.
+        /// The operation, as resolved by the leader.
         decision: Decision,
     },
-    /// Nothing: whoever proposes it knows, when it is decided, all that was decided before it was proposed.
+    /// A no-op. Once it is decided, its proposer knows every decision made before the proposal.
     Barrier {
-        /// The core node that did.
+        /// The proposing core node.
         by: NodeId,
-        /// In the round in which it led.
+        /// The round that the proposer led.
         round: u32,
     },
-    /// Other nodes shall hold a group.
+    /// Assigns a group to these nodes.
     Place {
         /// The group.
         group: GroupId,
@@ -208,42 +206,42 @@ pub enum Command {
 pub struct Planned {
     /// The group.
     pub group: GroupId,
-    /// The version it was decided on; with another one nothing happens.
+    /// The record version that it is based on. The change is ignored if that is stale.
     pub version: u64,
-    /// How the leader comes by the log.
+    /// How the leader obtains the log.
     pub kind: ChangeKind,
-    /// Who shall lead.
+    /// The new leader.
     pub leader: NodeId,
-    /// Who shall be members.
+    /// The new members.
     pub members: Vec<Member>,
     /// How many of them must hold a write.
     pub write_quorum: usize,
 }
 
-/// A change of one group has brought its log over.
+/// A request to activate a change whose log has been transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activation {
     /// The group.
     pub group: GroupId,
     /// The epoch of the change.
     pub epoch: Epoch,
-    /// Who says so: its leader.
+    /// The requester, which must be the change's leader.
     pub caller: ReplicaId,
 }
 
 /// Most events that a node reports at one time.
 pub const REPORTS_MAX: usize = 256;
 
-/// What came of a command.
+/// The effects of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Applied {
-    /// Groups whose news have changed, ascending.
+    /// The groups whose records changed, ascending.
     pub changed: Vec<GroupId>,
-    /// The run that was registered.
+    /// The incarnation that was registered.
     pub registered: Option<ReplicaId>,
-    /// Whether nodes are to be told of the roster again.
+    /// Whether the roster must be sent to the nodes again.
     pub has_roster_changed: bool,
-    /// Names that nobody has: what was the current run of each of these nodes was declared dead.
+    /// Placeholder incarnations that supersede those just declared dead.
     pub buried: Vec<ReplicaId>,
     /// How an operation ended.
     pub outcome: Option<Outcome>,
@@ -254,10 +252,9 @@ pub struct Applied {
 pub enum Hope {
     /// Its leader lives, or enough members do.
     Some,
-    /// These runs are gone, and what they held with them, as far as anybody knows; or whether they are counted is uncertain.
+    /// Too many members are gone with their data, or membership is uncertain after a restore of the core.
     Lost {
-        /// Members of the active configuration that are gone, its leader among them; all of those that are known, if others may be
-        /// counted instead.
+        /// The active members that are gone, including the leader. If membership is uncertain, all known members.
         missing: Vec<ReplicaId>,
     },
 }
@@ -299,7 +296,7 @@ impl State {
         }
     }
 
-    /// Applies a command that was proposed at a time that nobody knows.
+    /// Applies a command without a timestamp.
     pub fn apply(&mut self, command: &Command) -> Applied {
         self.apply_at(0, command)
     }
@@ -365,7 +362,7 @@ impl State {
 
     // ---- queries ----
 
-    /// Returns what is fixed.
+    /// Returns the bootstrap parameters.
     #[must_use]
     pub fn birth(&self) -> &Birth {
         &self.birth
@@ -377,76 +374,76 @@ impl State {
         self.replaced
     }
 
-    /// Returns what the log that follows begins with.
+    /// Returns the initial state of the next era's log.
     #[must_use]
     pub fn carried_over(&self) -> Self {
         Self { replaced: None, ..self.clone() }
     }
 
-    /// Returns the run that a node registered as last, if it was with this nonce.
+    /// Returns a node's latest incarnation, if it registered with this nonce.
     #[must_use]
     pub fn registered(&self, node: NodeId, nonce: u64) -> Option<ReplicaId> {
         let known = self.nodes.get(&node).filter(|known| known.holder == Holder::Process(nonce))?;
         Some(ReplicaId { node, incarnation: known.incarnation })
     }
 
-    /// Returns the run of each node that registered last, unless it was declared dead.
+    /// Returns each node's latest incarnation, except those declared dead.
     pub fn runs(&self) -> impl Iterator<Item = ReplicaId> {
         self.nodes.keys().filter_map(|node| self.current(*node))
     }
 
-    /// Returns the run of a node that registered last, unless it was declared dead.
+    /// Returns a node's latest incarnation, unless it was declared dead.
     #[must_use]
     pub fn current(&self, node: NodeId) -> Option<ReplicaId> {
         let known = self.nodes.get(&node).filter(|known| known.holder != Holder::Nobody)?;
         Some(ReplicaId { node, incarnation: known.incarnation })
     }
 
-    /// Returns the latest name that runs of a node were given: if it is not that of the current run, nobody has it. Every earlier
-    /// one is gone.
+    /// Returns a node's latest incarnation, which may be a placeholder that no process holds. All earlier ones are
+    /// gone.
     #[must_use]
     pub fn latest(&self, node: NodeId) -> Option<ReplicaId> {
         self.nodes.get(&node).map(|known| ReplicaId { node, incarnation: known.incarnation })
     }
 
-    /// Returns how an operation of a run has ended, if it was the last one of it.
+    /// Returns the outcome of an operation, if it is the caller's latest.
     #[must_use]
     pub fn outcome(&self, caller: ReplicaId, number: u64) -> Option<&Outcome> {
         let answered = self.answered.get(&caller.node)?;
         ((answered.run, answered.number) == (caller, number)).then_some(&answered.outcome)
     }
 
-    /// Returns the current runs that are down, as far as was agreed.
+    /// Returns the current incarnations that are recorded as down.
     #[must_use]
     pub fn down(&self) -> &BTreeSet<ReplicaId> {
         &self.down
     }
 
-    /// Returns the current runs whose clocks go too fast or too slow, as far as was agreed.
+    /// Returns the current incarnations that are recorded as having excessive clock drift.
     #[must_use]
     pub fn off(&self) -> &BTreeSet<ReplicaId> {
         &self.off
     }
 
-    /// Returns what has happened.
+    /// Returns the event stream.
     #[must_use]
     pub fn journal(&self) -> &Journal {
         &self.journal
     }
 
-    /// Returns who belongs to the cluster beside the nodes that it began with.
+    /// Returns the nodes' addresses and membership status.
     #[must_use]
     pub fn roster(&self) -> &Roster {
         &self.roster
     }
 
-    /// Returns whether a node shall hold nothing, if it belongs to the cluster.
+    /// Returns whether a node is draining, or `None` if it is not in the cluster.
     #[must_use]
     pub fn is_draining(&self, node: NodeId) -> Option<bool> {
         self.nodes.contains_key(&node).then(|| self.roster.draining().contains(&node))
     }
 
-    /// Returns why no process of a node is registered, as a cache or not, if none is.
+    /// Returns why this registration would be refused, if it would.
     #[must_use]
     pub fn unwelcome(&self, node: NodeId, is_cache: bool) -> Option<Unwelcome> {
         if self.roster.removed().contains(&node) {
@@ -456,12 +453,12 @@ impl State {
         if is_cache && (is_founder || self.groups.iter().any(|group| group.nodes.contains(&node))) {
             return Some(Unwelcome::Holds);
         }
-        // Those that it is to begin with find room.
+        // The node limit never excludes an initial node.
         let is_known = self.nodes.contains_key(&node) || self.birth.nodes.contains(&node);
         (!is_known && self.nodes.len() >= NODES_MAX).then_some(Unwelcome::Full)
     }
 
-    /// Returns what a node has to do with groups.
+    /// Returns how many groups a node leads and holds.
     #[must_use]
     pub fn left(&self, node: NodeId) -> Left {
         let records = || self.groups.iter().map(|group| &group.record);
@@ -473,7 +470,7 @@ impl State {
         Left { led, held: records().filter(is_held).count() }
     }
 
-    /// Has nothing have happened.
+    /// Resets the journal.
     #[cfg(feature = "testing")]
     pub(crate) fn forget_events(&mut self) {
         self.journal = Journal::default();
@@ -485,7 +482,7 @@ impl State {
         &self.keyspace
     }
 
-    /// Whether a run is the last one of its node: any other one is gone.
+    /// Whether this is its node's current incarnation.
     #[must_use]
     pub fn is_current(&self, run: ReplicaId) -> bool {
         self.current(run.node) == Some(run)
@@ -508,14 +505,14 @@ impl State {
         self.placement(group).map_or(&[], |group| &group.nodes)
     }
 
-    /// Returns what the nodes are told about a group: nothing, while that is uncertain.
+    /// Returns a group's configuration update. An uncertain group has none until a salvage begins.
     #[must_use]
     pub fn news(&self, group: GroupId) -> Option<News> {
         let is_told = |record: &&Record| !record.is_uncertain() || record.pending().is_some();
         self.group(group).filter(is_told).map(Record::news)
     }
 
-    /// Returns whether a group can be led again, as far as runs are known to be gone.
+    /// Returns whether a group can get a leader without the incarnations that are known to be gone.
     #[must_use]
     pub fn hope(&self, group: GroupId) -> Hope {
         let Some(record) = self.group(group) else { return Hope::Some };
@@ -532,7 +529,7 @@ impl State {
 
     // ---- commands ----
 
-    /// Does what a run wants, unless it was done before or the run is gone.
+    /// Executes an operation, unless it is a duplicate or its caller is no longer current.
     fn operate(
         &mut self,
         caller: ReplicaId,
@@ -613,12 +610,12 @@ impl State {
 
 impl Serialize for State {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Not this method: what is derived for the fields, see the attribute of the type.
+        // Not recursion: this calls the inherent function that serde derives.
         Self::serialize(self, serializer)
     }
 }
 
-/// From a wire or a file, so what is read has to fit together.
+/// Validates the state, since it comes from the network or a file.
 impl<'de> Deserialize<'de> for State {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let state = Self::deserialize(deserializer)?;
@@ -628,7 +625,7 @@ impl<'de> Deserialize<'de> for State {
 }
 
 impl State {
-    /// Says what does not fit together.
+    /// Returns the first inconsistency.
     fn check(&self) -> Result<(), &'static str> {
         let Self { nodes, last_incarnation, horizon, groups, .. } = self;
         if horizon > last_incarnation || nodes.values().any(|known| known.incarnation > *last_incarnation) {

@@ -1,4 +1,4 @@
-//! What the balancer or an operator asks the core to do about placement, and what the core records of it.
+//! Placement orders from the balancer or an operator, and the events that record them.
 //!
 //! An order travels as a write to a reserved key, and a decision as an event about one, so neither the log nor the stream of
 //! events has a new kind of entry. Both need feature version 2.
@@ -102,7 +102,7 @@ pub struct Decision {
     pub reshape: Option<Reshape>,
     /// Why.
     pub cause: Cause,
-    /// The inputs, for people.
+    /// A human-readable account of the inputs.
     pub reason: String,
 }
 

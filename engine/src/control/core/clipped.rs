@@ -1,17 +1,17 @@
-//! A store as OmniPaxos 0.2.4 needs it: it never hands out entries that are not decided where only decided ones are wanted.
+//! Works around an OmniPaxos 0.2.4 bug that can put undecided entries into a snapshot.
 //!
-//! A core node that is behind is sent what was decided since as a change of its image. To that it first makes an image of
-//! what it holds decided itself, but up to the new decided index, of which it knows already, not up to its own
-//! (`InternalStorage::sync_log` sets the index, then calls `create_decided_snapshot`). Behind its own it may hold entries of a leader that
-//! was deposed, which were never decided, and they would end up in its image; or it holds too few, and the image would be empty. All
-//! that is ever read with [`Storage::get_entries`] is meant to be decided, so what is not is left out here.
+//! A lagging core node catches up from a snapshot delta, which it merges into a snapshot of its own decided entries.
+//! `InternalStorage::sync_log` raises the decided index before it calls `create_decided_snapshot`, so that snapshot
+//! reads past the node's own decided prefix. It would then include undecided entries from a deposed leader, or be empty
+//! if the log is too short. Every caller of [`Storage::get_entries`] wants only decided entries, so this wrapper omits
+//! the rest.
 
 use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 
 use super::entry::{Entry, Image};
 
-/// See the module.
+/// A store whose `get_entries` stops at the stored decided index.
 pub(super) struct Clipped<S>(pub(super) S);
 
 impl<S: Storage<Entry>> Storage<Entry> for Clipped<S> {
@@ -20,7 +20,7 @@ impl<S: Storage<Entry>> Storage<Entry> for Clipped<S> {
         if from < to { self.0.get_entries(from, to) } else { Ok(Vec::new()) }
     }
 
-    // ---- the rest is as it is ----
+    // The remaining methods only delegate.
 
     fn write_atomically(&mut self, ops: Vec<StorageOp<Entry>>) -> StorageResult<()> {
         self.0.write_atomically(ops)

@@ -1,30 +1,30 @@
-//! What the core's log holds, and what a part of it amounts to.
+//! Entries and snapshots of the core's log.
 
 use omnipaxos::storage::{self, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use crate::control::state::{Applied, Birth, Command, State};
 
-/// What the core's log holds.
+/// An entry in the core's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// The cluster is created: the first entry of the log, and only that one.
+    /// Bootstraps the cluster. Appears only as the first entry.
     Birth(Birth),
-    /// Something was agreed on.
+    /// A command for the core's state machine.
     Command {
-        /// The wall clock of the core node that proposed it, in milliseconds since the Unix epoch; for people to read.
+        /// The proposer's wall clock, in milliseconds since the Unix epoch. Informational only.
         at_ms: u64,
-        /// What.
+        /// The command to apply.
         command: Command,
     },
 }
 
-/// What the entries of a part of the log amount to.
+/// A snapshot of a range of the core's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Image {
-    /// Entries from the birth on: the state they lead to.
+    /// The state after a prefix of the log.
     State(Box<State>),
-    /// Entries that go on from elsewhere.
+    /// Entries to apply on top of an earlier snapshot.
     Delta(Vec<Entry>),
 }
 
@@ -33,17 +33,17 @@ impl storage::Entry for Entry {
 }
 
 impl Entry {
-    /// Applies the entry to what those before it have led to, which is nothing before the birth.
+    /// Applies the entry to `state`, which is `None` before bootstrap.
     ///
     /// # Panics
-    /// If the log does not begin with the birth.
+    /// If the log does not begin with the bootstrap entry.
     pub(super) fn apply(&self, state: &mut Option<State>) -> Applied {
         match (self, state) {
             (Self::Birth(birth), state @ None) => {
                 *state = Some(State::new(birth.clone()));
                 Applied::default()
             }
-            // Whoever leads an empty log gives birth, so there is one; if there were a second one, the first would count.
+            // Only the leader of an empty log proposes this entry. Should there be a duplicate, the first one wins.
             (Self::Birth(_), Some(_)) => Applied::default(),
             (Self::Command { at_ms, command }, Some(state)) => state.apply_at(*at_ms, command),
             (Self::Command { command, .. }, None) => panic!("the log begins with the birth, not with {command:?}"),

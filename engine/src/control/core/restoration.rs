@@ -1,32 +1,35 @@
-//! How a core goes on whose nodes have lost most of their stores: from what one of them knows.
+//! Restores the core from one surviving store after a majority of stores is lost.
 //!
-//! What the lost ones had decided is known to nobody, so this is for an operator to say, who starts one node that has its store
-//! for that ([`Standing::Restoring`]). All other core nodes have to be there, those that lost their stores with blank ones:
+//! Decisions held only by the lost stores cannot be recovered, so an operator must start the restore on a node that
+//! still has its store (`Place::Restoring`). All other core nodes must be running, with blank stores if they lost
+//! theirs.
 //!
 //! ```text
-//! 1  the node that restores shows itself; every blank store pledges itself to it, once and for ever, on disk ([`Pledge`])
-//! 2  when all have, it makes the restored era: its number is far ahead, its stores are those that were shown, it begins with
-//!    what this node has in its store, decided or not (see [`State::restored`]), and names this node's store as the one it is from
-//! 3  it goes over to that era, and shows it to the others as it would any other
+//! 1  The restoring node announces itself. Each blank store writes a permanent pledge to it to disk.
+//! 2  Once all have pledged, it builds a new era (core configuration) from the announced stores. The era has a much
+//!    higher number, starts from this node's log, and records this node's store as its origin.
+//! 3  It enters that era and announces it like any other.
 //! ```
 //!
-//! It gives up if there is nothing to restore, since a majority of the stores of its era is there; if another node is in a later
-//! era, and so knows more; and if another one restores too, or a store is pledged to that.
+//! The restore is refused if a majority of the era's stores is present, if another node is in a later era, or if
+//! another node is restoring or holds a store's [`Pledge`].
 //!
-//! # Why there are not two
-//! The stores of a restored era that were in none before are a majority of it, and each of them has pledged itself to that one
-//! node; so of two eras that different nodes restore from the same one, no more than one can have a majority of its stores,
-//! unless a node has lost its store once more in between; then the second one was made when no node was in the first any more. A
-//! store that is in a restored era goes over to another one only if that goes on from it: eras name all stores from which the
-//! core was restored ([`Era::follows`]), and messages the last of them. A lost store of an earlier era that comes back is shown
-//! the restored era, by whomever it meets, and ends like any other that was replaced.
+//! # Uniqueness
+//! Blank stores form a majority of a restored era, and each is pledged to one node. So if two nodes restore from the
+//! same era, at most one result has a majority. The exception is a store that is lost again in between, and then no
+//! node was left in the first era when the second was built.
 //!
-//! # What it starts from
-//! The whole log of the node, not only what is decided: that something is decided is not waited for on disk, and what it has
-//! written may have been decided by those that are lost. What was not decided is harmless: nothing is certain after a restoration.
+//! A store in a restored era moves only to a descendant of it. Each era lists all stores that the core was restored
+//! from ([`Era::follows`]), and messages carry the last. If a lost store reappears, any peer sends it the restored era,
+//! and its node exits as after any replacement.
+//!
+//! # Starting state
+//! [`State::restored`] starts from the node's whole log, including undecided entries: the decided index is not synced
+//! to disk, and the lost nodes may have decided them. Entries that were never decided are harmless, because a restored
+//! core treats its state as uncertain.
 //!
 //! # Bounds
-//! One standing a core node.
+//! One store status per core node.
 
 use std::collections::BTreeMap;
 
@@ -38,39 +41,39 @@ use super::era::{Era, EraId, Pledge};
 use crate::control::state::State;
 use crate::ids::NodeId;
 
-/// What a core node shows of its store to the others.
+/// The identity and state of a core node's store, as announced to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// Its number.
+    /// The number that identifies the store.
     pub number: u64,
-    /// In which state it is.
+    /// The store's state.
     pub place: Place,
 }
 
-/// What a store of a core node takes part in.
+/// The membership state of a core store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Place {
-    /// It is blank, and may take part in the founding of a core, of a cluster with these nodes: a number that tells them apart.
+    /// Blank, and ready to bootstrap a core. Holds a fingerprint of the cluster's initial nodes.
     Founding(u32),
-    /// It is blank, and waits for an era that names it.
+    /// Blank, and waiting for an era that includes it.
     Joining,
-    /// It is blank, and waits for an era that is restored from this store: it takes part in none that is restored from another.
+    /// Blank, and waiting for an era restored from the given store. It joins no era restored from another.
     Pledged(u64),
-    /// It is in this era.
+    /// A member of this era.
     In(EraId),
-    /// It is in this era, and its node wants to restore the core from it.
+    /// A member of this era, from which its node is trying to restore the core.
     Restoring(EraId),
 }
 
 impl Place {
-    /// Returns to what a blank store is to pledge itself that is shown this, as the place of store `to`.
+    /// Returns the pledge that a blank store must make, if any, when store `to` announces this state.
     #[must_use]
     pub fn wants_pledge(self, to: u64) -> Option<Pledge> {
         let Self::Restoring(era) = self else { return None };
         Some(Pledge { to, since: era.restored_from })
     }
 
-    /// Returns the era in which the store is; that before all of them if it is in none.
+    /// Returns the store's era. For a blank store this is the default, which precedes all others.
     #[must_use]
     pub fn era(self) -> EraId {
         match self {
@@ -80,7 +83,7 @@ impl Place {
     }
 }
 
-/// A node that is to restore the core, and what it has heard of the others.
+/// A restore in progress, with the status that each other core node has announced.
 #[derive(Debug)]
 pub struct Restoration {
     me: NodeId,
@@ -90,14 +93,14 @@ pub struct Restoration {
     heard: BTreeMap<NodeId, Standing>,
 }
 
-/// What can come of a restoration.
+/// Whether a restore can proceed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Prospect {
-    /// These nodes were not heard just now, or have not pledged themselves yet.
+    /// These nodes are not connected or have not pledged yet.
     Waiting(Vec<NodeId>),
-    /// All are there: these stores make up the core.
+    /// All nodes are ready, and these stores will form the core.
     Ready(BTreeMap<NodeId, u64>),
-    /// There is none.
+    /// The restore is refused.
     None(NotRestored),
 }
 
@@ -117,11 +120,11 @@ pub enum NotRestored {
          instead"
     )]
     KnowsMore {
-        /// Which node.
+        /// The node.
         node: NodeId,
         /// Its era.
         their: EraId,
-        /// That of the node that was to restore.
+        /// The restoring node's era.
         own: EraId,
     },
     /// A node has a store that was replaced before.
@@ -130,13 +133,13 @@ pub enum NotRestored {
          --create, then retry"
     )]
     OldStore {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
     /// Another node restores too.
     #[error("node {node} is also restoring the consistent core; restart one of the two without --restore")]
     Another {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
     /// A blank store waits for a restoration from another one.
@@ -145,37 +148,37 @@ pub enum NotRestored {
          empty the node.data_dir of node {node}, start it without --create, then retry"
     )]
     PledgedElsewhere {
-        /// Which node.
+        /// The node.
         node: NodeId,
     },
 }
 
 impl Restoration {
-    /// Begins at node `me`, whose store with this number is in an era; `nodes` are all core nodes.
+    /// Starts a restore on node `me`, given its store number and era. `nodes` lists all core nodes.
     #[must_use]
     pub fn new((me, store): (NodeId, u64), era: Era, nodes: &[NodeId]) -> Self {
         Self { me, store, era, nodes: nodes.to_vec(), heard: BTreeMap::new() }
     }
 
-    /// Hears what another core node shows.
+    /// Records the store status that another core node announced.
     pub fn hear(&mut self, node: NodeId, standing: Standing) {
         if node != self.me && self.nodes.contains(&node) {
             self.heard.insert(node, standing);
         }
     }
 
-    /// The connection to a node has ended: another process of it may come.
+    /// Drops the status of a disconnected node, which may return as a different process.
     pub fn forget(&mut self, node: NodeId) {
         self.heard.remove(&node);
     }
 
-    /// Returns what this node shows meanwhile.
+    /// Returns the status that this node announces while restoring.
     #[must_use]
     pub fn standing(&self) -> Standing {
         Standing { number: self.store, place: Place::Restoring(self.era.id()) }
     }
 
-    /// Returns what can come of it, by what is known.
+    /// Returns whether the restore can proceed, given the announcements so far.
     #[must_use]
     pub fn prospect(&self) -> Prospect {
         if let Some(refusal) = self.heard.iter().find_map(|(node, standing)| self.objection(*node, *standing)) {
@@ -199,7 +202,7 @@ impl Restoration {
         Prospect::Ready(stores.chain([(self.me, self.store)]).collect())
     }
 
-    /// Returns the era that these stores make up, which begins with what this node knows.
+    /// Builds the restored era from `stores`, starting from the state `known`.
     #[must_use]
     pub fn era(&self, stores: BTreeMap<NodeId, u64>, known: &State, at_ms: u64) -> Era {
         let number = self.era.number.saturating_add(ERA_JUMP);
@@ -208,7 +211,7 @@ impl Restoration {
         Era { number, stores, start: Some(known.restored(at_ms, self.me)), restored_from }
     }
 
-    /// Returns why the core cannot be restored while a node shows this.
+    /// Returns why a peer's status rules out the restore, if it does.
     fn objection(&self, node: NodeId, standing: Standing) -> Option<NotRestored> {
         let own = self.era.id();
         match standing.place {
@@ -222,7 +225,7 @@ impl Restoration {
     }
 }
 
-/// Returns what the log in a store amounts to, decided or not; `None` if it does not begin with the birth of a cluster.
+/// Replays a store's whole log, including undecided entries. Returns `None` if it does not start at bootstrap.
 ///
 /// # Panics
 /// If the store cannot be read.
@@ -243,8 +246,8 @@ pub fn known(store: &impl Storage<Entry>) -> Option<State> {
     state
 }
 
-/// How far ahead the number of a restored era is: more than stores can have been replaced of which the node that restores knows
-/// nothing. So a core can be restored some four thousand times.
+/// How far a restore advances the era number. It exceeds any plausible number of store replacements that the restoring
+/// node missed, and allows about 4,000 restores.
 const ERA_JUMP: u32 = 1 << 20;
 
 #[cfg(test)]

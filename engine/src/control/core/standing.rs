@@ -1,4 +1,4 @@
-//! Who counts as another core node, with which store, and in which era: see [`Era`].
+//! Checks the identity, store and [`Era`] of other core nodes, and switches to newer eras.
 
 use omnipaxos::messages::Message;
 use omnipaxos::messages::sequence_paxos::PaxosMsg;
@@ -32,7 +32,7 @@ impl<S: EraStore> Core<S> {
             self.begin_era(era);
         }
         if id == self.era.id() {
-            // What it has said in this era before was said too early.
+            // The peer's earlier messages in this era arrived too soon, so treat it as newly connected.
             self.consensus.on_connected(from);
         }
     }
@@ -58,8 +58,8 @@ impl<S: EraStore> Core<S> {
         node != self.settings.me && self.settings.nodes.contains(&node)
     }
 
-    /// Whether a message is from another core node, for this one, and of a kind that core nodes send. OmniPaxos panics on
-    /// the numbers of strangers.
+    /// Whether a message is from a core peer, addressed to this node, and of a kind that core nodes send. OmniPaxos
+    /// panics on unknown node ids.
     pub(super) fn is_acceptable(&self, from: NodeId, message: &Message<Entry>) -> bool {
         let is_of_kind = match message {
             Message::BLE(_) => true,

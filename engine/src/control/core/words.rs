@@ -1,4 +1,4 @@
-//! What a core node hears, and what it wants done.
+//! The inputs and outputs of a core node.
 
 use omnipaxos::messages::Message;
 
@@ -9,124 +9,123 @@ use crate::control::record::{Ask, News};
 use crate::control::roster::Unwelcome;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 
-/// What happens to a core node.
+/// An input to a core node.
 #[derive(Clone, Debug)]
 pub enum CoreInput {
-    /// Another core node says something.
+    /// A consensus message from another core node.
     Message {
-        /// From which one the message really came.
+        /// The actual sender, regardless of what the message claims.
         from: NodeId,
-        /// In which era it was sent.
+        /// The sender's era.
         era: EraId,
-        /// What it says.
+        /// The message.
         message: Box<Message<Entry>>,
     },
-    /// A process has started and wants to be given a name.
+    /// A new process requests an incarnation.
     Register {
         /// Its node.
         node: NodeId,
-        /// Drawn at its start, and the same in each repetition.
+        /// Chosen at process start, and the same in every retry.
         nonce: u64,
-        /// Whether it is to hold no group, and keeps copies of keys only.
+        /// Whether the node is a cache, which holds no replicas.
         is_cache: bool,
     },
-    /// A replica asks for something.
+    /// A replica requests a configuration change.
     Ask {
-        /// Who asks.
+        /// The sender.
         from: ReplicaId,
-        /// For which group.
+        /// The group.
         group: GroupId,
-        /// What for.
+        /// The request.
         ask: Ask,
     },
-    /// A node lives.
+    /// A node's heartbeat.
     Heartbeat(Heartbeat),
-    /// The process of a run is over: its machine has ended its connection, and refuses another one.
+    /// An incarnation's process has exited: its host closed the connection and refuses new ones.
     Gone(ReplicaId),
-    /// A node wants something, for itself or somebody else.
+    /// A node submits an operation, for itself or for a client.
     Operate {
-        /// Its run.
+        /// The sender's incarnation.
         from: ReplicaId,
-        /// Its number; each node has one under way at a time, and says it again until it hears how it ended.
+        /// The sequence number. A node has one operation in flight, and retries it until it receives the outcome.
         number: u64,
-        /// What it wants.
+        /// The operation.
         operation: Operation,
     },
-    /// A connection to another core node is new.
+    /// A connection to another core node was established.
     Connected(NodeId),
-    /// The process of another core node shows its store, first of all over a connection that is new.
+    /// Another core node announces its store. This is the first message on a new connection.
     Standing {
-        /// Which one.
+        /// The node.
         from: NodeId,
-        /// What there is to say of it.
+        /// The status of its store.
         standing: Standing,
     },
-    /// Another core node shows the era in which it is.
+    /// Another core node announces its era.
     Era {
-        /// Which one.
+        /// The node.
         from: NodeId,
         /// The era.
         era: Box<Era>,
     },
 }
 
-/// What a core node wants done.
+/// An action that the host must perform for a core node.
 #[derive(Clone, Debug)]
 pub enum CoreOutput {
     /// A message for another core node.
     Send {
-        /// Which one.
+        /// The node.
         to: NodeId,
         /// In which era it is sent.
         era: EraId,
         /// What to send.
         message: Box<Message<Entry>>,
     },
-    /// To be shown to another core node: the era in which this one is.
+    /// Announce this node's era to another core node.
     ShowEra {
-        /// Which one.
+        /// The node.
         to: NodeId,
         /// The era.
         era: Box<Era>,
     },
-    /// Another store has taken the place of this one, so nothing that it says to the core counts: this node is to end.
+    /// This node's store was replaced and no longer votes. The node must exit.
     Replaced,
-    /// A process has its name. To be told to its node, if that is connected to this core node.
+    /// A process was assigned an incarnation. Notify its node, if connected to this core node.
     Registered {
-        /// The name.
+        /// The assigned incarnation.
         run: ReplicaId,
-        /// What it has drawn.
+        /// The nonce from its registration.
         nonce: u64,
     },
-    /// What was the current run of a node is gone, or says that it lives and is not known, and nobody has this later name. To be
-    /// told to its node.
+    /// A node's incarnation was declared dead, or sends heartbeats but is unknown. Notify that node.
     Buried {
-        /// The name.
+        /// The placeholder incarnation that supersedes it, which no process holds.
         latest: ReplicaId,
     },
-    /// An operation has ended. To be told to its node.
+    /// An operation completed. Notify the node that submitted it.
     Operated {
-        /// Whose it was.
+        /// The submitter.
         to: ReplicaId,
-        /// Its number.
+        /// The operation's sequence number.
         number: u64,
-        /// How it ended.
+        /// The result.
         outcome: Outcome,
     },
-    /// A node is not to be registered, or to stay. To be told to it.
+    /// A node may not register or remain in the cluster. Notify that node.
     Unwelcome {
-        /// Which one.
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The reason.
         why: Unwelcome,
     },
-    /// Who belongs to the cluster, or where, has changed. To be told to all nodes that are connected to this core node.
+    /// Cluster membership or addresses changed. Notify all nodes connected to this core node.
     Roster,
-    /// To be told to all nodes that are connected to this core node.
+    /// A configuration update for all nodes connected to this core node.
     News {
-        /// About which group.
+        /// The group.
         group: GroupId,
-        /// What there is to know.
+        /// The update.
         news: News,
     },
 }

@@ -1,4 +1,4 @@
-//! What is fixed when a cluster is created.
+//! The cluster's bootstrap parameters.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::config::MEMBERS_MAX;
 use crate::ids::NodeId;
 use crate::slots::SlotMap;
 
-/// What is fixed when the cluster is created.
+/// The parameters that a cluster was created with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "BirthParts")]
 pub struct Birth {
@@ -29,7 +29,7 @@ impl Birth {
     }
 }
 
-/// A birth as it is read, from a wire or a file.
+/// Deserialized bootstrap parameters, before validation.
 #[derive(Deserialize)]
 struct BirthParts {
     slots: SlotMap,

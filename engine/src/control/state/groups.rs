@@ -1,4 +1,4 @@
-//! Groups: how they are formed, changed and given up, and who copies them.
+//! Group formation, configuration changes, accepted losses and learners in the core's state.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ impl State {
         groups.filter(|group| self.hope(*group) != Hope::Some).collect()
     }
 
-    /// Notes groups that cannot be led again since something has happened.
+    /// Records an event for each lost group that is not in `before`.
     pub(super) fn note_lost(&self, before: &BTreeSet<GroupId>, happened: &mut Vec<Event>) {
         for record in self.groups.iter().map(|group| &group.record) {
             let group = record.active().group;
@@ -63,7 +63,7 @@ impl State {
         preferred
             .take_if(|node| node != leader && record.pending().is_some_and(|change| change.config.leader == *node));
         let (epoch, from) = (record.active().epoch, record.active().leader_replica());
-        // What makes no configuration is not planned; if it is, nothing happens, at every core node alike.
+        // The planner proposes no invalid configuration. If it did, every core node would ignore it alike.
         let begun = match (kind, caller) {
             (ChangeKind::Takeover, _) => record.take_over(*leader, members.clone(), *write_quorum),
             (ChangeKind::Live, Some(caller)) => record.change_live(epoch, caller, members.clone(), *write_quorum),
@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// Has groups go on without what they miss, which is dead from now on.
+    /// Begins the recovery of lost groups, and declares their missing members dead.
     pub(super) fn accept_losses(&mut self, losses: &[Planned], happened: &mut Vec<Event>) -> Outcome {
         let before = self.lost();
         let accepted: Vec<Loss> = losses.iter().filter_map(|planned| self.accept_loss(planned, happened)).collect();
@@ -114,7 +114,7 @@ impl State {
         Some(Loss { group, loss_gen: config.loss_gen, missing })
     }
 
-    /// Whether an activation would come to something: its change is pending, and led by whoever asks, who is not gone.
+    /// Whether an activation would take effect: its change is pending, and the caller leads it and is still current.
     #[must_use]
     pub fn is_due(&self, Activation { group, epoch, caller }: Activation) -> bool {
         let pending = self.group(group).and_then(Record::pending).map(|change| &change.config);

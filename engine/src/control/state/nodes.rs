@@ -1,4 +1,4 @@
-//! Runs of nodes: who registers, who is down, whose clock is off, who leaves and who is gone for good.
+//! Node registration, health, draining and removal in the core's state.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ impl State {
         }
     }
 
-    /// Has each group held by as many nodes as there are replicas, if there are so many, and by none that is to hold nothing.
+    /// Moves groups off draining nodes and caches, and fills each up to the replication factor where possible.
     pub(super) fn place(&mut self) {
         let placed = self.placed_without(&self.roster.idle());
         for (group, nodes) in self.groups.iter_mut().zip(placed) {
@@ -79,7 +79,7 @@ impl State {
         self.runs().filter(|run| !self.down.contains(run)).map(|run| run.node).collect()
     }
 
-    /// Has a node hold nothing, or groups again like any other.
+    /// Starts or ends the drain of a node.
     pub(super) fn drain(
         &mut self,
         node: NodeId,
@@ -166,13 +166,13 @@ impl State {
         }
     }
 
-    /// What was agreed on of how a node is was said of a run that is gone.
+    /// Clears a node's health flags, which described its previous process.
     fn forget_condition(&mut self, node: NodeId) {
         self.down.retain(|run| run.node != node);
         self.off.retain(|run| run.node != node);
     }
 
-    /// Has a run be gone for good, though no other one of its node is there.
+    /// Declares an incarnation dead by superseding it with a placeholder.
     pub(super) fn bury(&mut self, run: ReplicaId) {
         if !self.is_current(run) {
             return;
@@ -183,7 +183,7 @@ impl State {
             run.node,
             Registered { incarnation: self.last_incarnation, holder: Holder::Nobody, has_log: false, replaced: None },
         );
-        // Whoever counts on it is to hear of it.
+        // Notify the groups that it was a member of.
         let groups = self.groups.iter_mut().filter(|group| group.record.active().counts(run));
         groups.for_each(|group| group.record.note_dead());
     }

@@ -100,7 +100,6 @@ impl State {
         self.position(group).map(|position| &mut self.groups[position])
     }
 
-    /// Returns the node that is to take over a group from its healthy leader.
     /// Whether a change moves the leadership away from a leader that is up, for a drain or for balance.
     pub(crate) fn is_handover(&self, active: &GroupConfig, Change { config, kind }: &Change) -> bool {
         let is_up = |leader: ReplicaId| self.is_current(leader) && !self.down.contains(&leader);

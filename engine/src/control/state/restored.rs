@@ -1,23 +1,22 @@
-//! What the core goes on with after most of its nodes have lost their stores, and one that is left is believed.
+//! The state from which the core resumes when it is restored from one surviving store.
 //!
-//! What that one knows is what was decided up to some point. What the others have decided behind it is known to nobody, but its
-//! consequences are about: names that processes bear, epochs that replicas have promised, versions that users have read, losses
-//! that were accepted. So nothing is ever given out twice, and nothing is taken for certain:
+//! That store holds a prefix of the decisions. Later ones are lost, but their effects remain: incarnations in use,
+//! epochs promised, versions read and losses accepted. So the restored core reuses no number and treats its records as
+//! uncertain:
 //!
-//! * Every number that the core gives out (names, epochs, versions, indexes of events, loss generations) goes on [`JUMP`] ahead.
-//! * A run whose name is greater than the one that is known of its node, and smaller than where names go on, was registered by
-//!   the core that is lost. It may have been counted anywhere, so it counts for nothing: it hears so, and ends. A run that is
-//!   known goes on, with its memory.
-//! * Who holds a group is uncertain: another configuration than the one that is known may be active. Whoever leads it goes on,
-//!   as long as it needs nothing of the core; the core neither changes the group nor tells anybody of it, until an operator
-//!   accepts that something may be lost. Then every run that is known and well promises the new epoch, whether it is to hold the group
-//!   or not, the best of what any of them holds is adopted, and those that hold the group or shall hold it and are not well count
-//!   for dead: [`ChangeKind::Salvage`].
+//! - Every counter (incarnations, epochs, versions, event indexes, loss generations) advances by [`JUMP`].
+//! - An incarnation newer than its node's recorded one, but below the advanced counter, was registered by the lost
+//!   core. It may have been a member of any group, so it is rejected and its process exits. Known incarnations keep
+//!   running with their data.
+//! - A group's recorded configuration may not be the active one. Its leader keeps serving as long as it does not need
+//!   the core, which neither changes nor announces the group until an operator accepts a possible loss. Then a
+//!   [`ChangeKind::Salvage`] begins: every known healthy incarnation promises the new epoch, whether or not it is
+//!   assigned the group, and the best log is adopted. Unhealthy members and assigned nodes are declared dead.
 //!
 //! # Limits
-//! Where a node is to hold a group only by what is lost, and is not well when the loss is accepted, or is one of more than
-//! [`MEMBERS_MAX`] that are, it does not count for dead: it finds when it hears of the core that another one leads. A node that was
-//! taken out only by what is lost can register again.
+//! A node assigned to a group only by a lost decision is not declared dead if the salvage omits it, because it is
+//! unhealthy or more than [`MEMBERS_MAX`] nodes are healthy. It learns of the new leader when it next reaches the core.
+//! A node removed only by a lost decision can register again.
 //!
 //! [`MEMBERS_MAX`]: crate::config::MEMBERS_MAX
 //! [`ChangeKind::Salvage`]: crate::control::record::ChangeKind::Salvage
@@ -26,19 +25,19 @@ use super::{Group, Holder, State};
 use crate::control::journal::Event;
 use crate::ids::{Incarnation, NodeId, ReplicaId};
 
-/// How far ahead everything goes on: more than a core can decide that decides something each millisecond for thirty years. People
-/// can still see what a number was counted from, and a thousand restorations stay below 2^53.
+/// How far a restore advances each counter: more than thirty years of one decision per millisecond. A power of ten
+/// keeps the original value readable, and a thousand restores stay below 2^53.
 pub const JUMP: u64 = 1_000_000_000_000;
 
 impl State {
-    /// Returns what a core goes on with whose other nodes have lost what they had decided. `by`: the node that is left.
+    /// Returns the initial state of a core that is restored from this state on node `by`.
     #[must_use]
     pub fn restored(&self, at_ms: u64, by: NodeId) -> Self {
         let mut state = self.carried_over();
         state.horizon = Incarnation(state.last_incarnation.0.saturating_add(JUMP));
         state.last_incarnation = state.horizon;
         for known in state.nodes.values_mut() {
-            // The last registrations may have been decided otherwise: whoever repeats one has no name yet, and gets another.
+            // The lost core may have decided the last registrations differently, so a retry gets a new incarnation.
             if let Holder::Process(_) = known.holder {
                 known.holder = Holder::Someone;
             }
@@ -52,8 +51,7 @@ impl State {
         state
     }
 
-    /// Returns whether a run was registered by a core that was lost, so that nothing is known of it: then the name that counts
-    /// instead of its own. Nobody bears that.
+    /// If `run` is unknown because a lost core registered it, returns a placeholder incarnation that supersedes it.
     #[must_use]
     pub fn stranger(&self, run: ReplicaId) -> Option<ReplicaId> {
         let known = self.nodes.get(&run.node).map_or(Incarnation(0), |known| known.incarnation);
@@ -61,7 +59,7 @@ impl State {
         is_stranger.then_some(ReplicaId { incarnation: self.horizon, ..run })
     }
 
-    /// Whether there is anything to go on with: groups that somebody may hold.
+    /// Whether the groups have been formed.
     #[must_use]
     pub fn is_formed(&self) -> bool {
         !self.groups.is_empty()

@@ -146,7 +146,7 @@ impl State {
         replaced.into_iter().chain(last).find(is_counted).filter(|_| self.feature_version >= FeatureVersion::V2)
     }
 
-    /// Whether a lost group misses the process that wrote a log. That is said once.
+    /// Whether a lost group is missing the process that wrote a log. Returns `true` at most once.
     fn take_missed(&mut self, run: ReplicaId, nonce: u64) -> bool {
         let misses = |group| matches!(self.hope(group), Hope::Lost { missing } if missing.contains(&run));
         let is_missed = self.groups().any(|record| misses(record.active().group));
