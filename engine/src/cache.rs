@@ -1,23 +1,23 @@
-//! Copies of keys whose groups this node does not hold: it answers reads with them as a follower does with its state.
+//! A coherent read cache for groups that have no replica on this node.
 //!
 //! ```text
 //!   leader                                      cache
-//!     │ ◀────────── Seen: 0, wants a lease ─────── │   keeps nothing yet
-//!     │ ─────────── Coherent: a lease, from 40 on ▶│   what is read from now on is kept
-//!     │ ─────────── Touched: 41 … 43 change `a` ──▶│   forgets `a`
-//!     │ ◀────────── Seen: 43 ───────────────────── │   only now whoever has written `a` is answered
+//!     │ ◀────────── Seen: 0, wants a lease ─────── │   empty
+//!     │ ─────────── Coherent: a lease, from 40 on ▶│   starts caching answers
+//!     │ ─────────── Touched: 41 … 43 change `a` ──▶│   invalidates `a`
+//!     │ ◀────────── Seen: 43 ───────────────────── │   the write of `a` can now be answered
 //! ```
 //!
-//! A cache holds no log and executes nothing. It keeps what a leader has answered, and forgets that as soon as it hears of an entry that
-//! may change it, before that is committed. So for the leader it is a reader like any other (`group/readers.rs`): it delays coherent
-//! writes by a lease at most.
+//! The cache holds no log and executes nothing. It stores the leader's answers, and drops one as soon as it learns of
+//! an entry that may change it, even an uncommitted entry. The leader treats it like any other reader
+//! (`group/readers.rs`), so it delays a coherent write by at most one lease.
 //!
 //! # Invariants
-//! What is kept was the leader's answer at an entry behind which none that the cache has heard of may change it. Nothing is kept over a
-//! change of the epoch; what entries have changed that the cache was not told of in time, it is told when it asks for its next lease.
+//! No invalidation received so far is newer than a cached answer that it covers. An epoch change drops the group's
+//! answers. The leader resends missed invalidations when the cache requests its next lease.
 //!
 //! # Time and units
-//! The node's monotonic clock; leases as for followers.
+//! The node's monotonic clock. Leases work as for followers.
 //!
 //! # Bounds
 //! `cache_bytes` for all groups of the CPU: see [`copies`].
@@ -43,32 +43,32 @@ use crate::time::Instant;
 use copies::Copies;
 use touched::{Scope, digest_of};
 
-/// Entries that may change something and are not known to be coherent; if there are more, the group is forgotten.
+/// Most key invalidations to track above the coherent index. Beyond that, the whole group is invalidated.
 const UNDER_WAY_MAX: usize = 1 << 14;
 
-/// See the module.
+/// The read cache of one CPU.
 #[derive(Debug)]
 pub(crate) struct Cache {
     copies: Copies,
     groups: BTreeMap<GroupId, Following>,
 }
 
-/// What is known of one group.
+/// The cache's state for one group.
 #[derive(Debug, Default)]
 struct Following {
-    /// Its leader and the epoch; nobody while this node holds the group itself.
+    /// The leader and its epoch; `None` while this node has a replica of the group.
     leader: Option<(ReplicaId, Epoch)>,
     reading: Reading,
-    /// Leases that were asked for until then are of no use: they were for what is forgotten.
+    /// Leases requested up to this time are ignored: they covered state that was since dropped.
     void_until: Option<Instant>,
-    /// Through this entry nothing is kept that may have changed; 0 before the first lease.
+    /// Invalidations are applied through this index; 0 before the first lease.
     seen: LogIndex,
-    /// What entries may change that are not known to be coherent.
+    /// Index and key digest of the invalidations above the coherent index.
     under_way: VecDeque<(LogIndex, u64)>,
 }
 
 impl Following {
-    /// Returns the last entry that may have changed a key, as far as answers can be on their way that do not know of it.
+    /// Returns the index that an answer about `key` must have reached to be cached.
     fn last_for(&self, key: u64) -> LogIndex {
         let under_way = self.under_way.iter().rev().find(|(_, touched)| *touched == key);
         under_way.map_or(LogIndex(0), |(index, _)| *index).max(self.reading.coherent())
@@ -87,14 +87,14 @@ impl Cache {
         self.copies.bytes()
     }
 
-    /// Follows the leader of a group from now on. `asked`: when this node has asked for a lease last while it held the group itself; what it is
-    /// granted for that says nothing of copies.
+    /// Starts following a group's leader. `asked` is this node's last lease request as a replica of the group. A lease
+    /// granted for it does not cover the cache.
     pub(crate) fn follow_leader(&mut self, config: &GroupConfig, asked: Option<Instant>) {
         let leader = config.leader_replica().map(|leader| (leader, config.epoch));
         self.follow(config.group, leader, asked);
     }
 
-    /// Follows somebody, or nobody, and forgets everything if that is news.
+    /// Sets the leader, and drops the group's state if it changed.
     fn follow(&mut self, group: GroupId, leader: Option<(ReplicaId, Epoch)>, asked: Option<Instant>) {
         let following = self.groups.entry(group).or_default();
         if following.leader != leader {
@@ -105,8 +105,7 @@ impl Cache {
         }
     }
 
-    /// Answers a read with what was answered before, if that is sure to be so still. Asks for a lease if need be. The leader is known:
-    /// [`Cache::follow_leader`].
+    /// Answers a read if a valid answer is cached, and requests a lease if needed. Call [`Cache::follow_leader`] first.
     pub(crate) fn read(
         &mut self,
         (settings, now): (&Settings, Instant),
@@ -129,11 +128,11 @@ impl Cache {
         }
         let (id, known) = self.copies.get(group, command)?;
         answer.whole(known);
-        // That has not changed since, as far as everybody agrees.
+        // The answer still holds at the coherent index.
         Some(id.max(EntryId { epoch: config.epoch, index: coherent }))
     }
 
-    /// Keeps what the leader of a group has answered at the level of reads that agree, unless something newer is known to be on its way.
+    /// Caches the leader's answer to a coherent read, unless an invalidation has overtaken it.
     pub(crate) fn keep(&mut self, group: GroupId, command: &Command<'_>, id: EntryId, answer: &[u8]) {
         let (Some(key), Some(following)) = (command.only_key(), self.groups.get(&group)) else { return };
         let is_of_epoch = following.leader.is_some_and(|(_, epoch)| epoch == id.epoch);
@@ -143,7 +142,7 @@ impl Cache {
         }
     }
 
-    /// Hears what entries may change, and says that it has forgotten that.
+    /// Applies and acknowledges invalidations.
     pub(crate) fn hear_touched(
         &mut self,
         group: GroupId,
@@ -152,7 +151,7 @@ impl Cache {
         outputs: &mut OutputQueue,
     ) {
         let Some(following) = self.groups.get_mut(&group).filter(|known| known.leader == Some(from)) else { return };
-        // What was lost before it comes again, with the next lease that is asked for.
+        // After a gap, the next lease request makes the leader resend.
         if following.seen == LogIndex(0) || following.seen < touched.after {
             return;
         }
@@ -172,7 +171,7 @@ impl Cache {
         outputs.small(from.0, group, from.1, SmallMessage::Seen(seen));
     }
 
-    /// Hears what is coherent, and of a lease.
+    /// Handles the leader's coherent index and lease grant.
     pub(crate) fn hear_coherent(
         &mut self,
         (settings, now): (&Settings, Instant),
@@ -183,7 +182,7 @@ impl Cache {
         let Some(following) = self.groups.get_mut(&group).filter(|known| known.leader == Some(from)) else { return };
         let lease = told.lease.filter(|lease| following.void_until.is_none_or(|void| lease.asked > void));
         if let Some(lease) = lease.filter(|_| following.seen == LogIndex(0)) {
-            // It keeps nothing that could have changed. What is answered has to have seen all this.
+            // The cache is empty, so it can start at `upto`, provided that it rejects older answers.
             following.seen = lease.upto;
             self.copies.touch(group, lease.upto, Scope::Group);
         }
@@ -193,7 +192,7 @@ impl Cache {
         while following.under_way.pop_front_if(|(index, _)| *index <= coherent).is_some() {}
     }
 
-    /// The node holds a group itself, or begins to: whatever it was told as a cache, it is told otherwise now.
+    /// Stops caching a group, because this node now has a replica of it.
     pub(crate) fn leave(&mut self, group: GroupId) {
         if self.groups.contains_key(&group) {
             self.follow(group, None, None);

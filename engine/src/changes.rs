@@ -1,14 +1,14 @@
-//! What has changed, in the order of the log, for whoever must miss nothing and may ask one replica after another.
+//! The change feed: a group's key changes in log order, without gaps, resumable on any replica.
 //!
-//! A reader shows the id of the last change it has. It is told those behind it, or that it cannot go on: because they have left the log, or
-//! because the log is another one than that which the id is from. Then it gets an id to go on from, and has to read anew what it keeps; whatever
-//! it reads after that, at a replica that has come as far, is as new.
+//! A reader passes the id of the last change it received and gets the following ones. If they were trimmed from the
+//! log, or the id belongs to another log, it gets a new id to resume from and must reload its data. Any replica that
+//! has reached the new id is recent enough for the reload.
 //!
-//! The log holds what was asked for. What of it has changed nothing is left out: each replica knows that of the entries it has applied.
+//! The log holds commands, not effects. Each replica records which applied commands changed nothing, and omits them.
 //!
 //! # Bounds
-//! [`COUNT_MAX`] changes at a time and about 256 KiB of them, but one in any case. After 4096 entries a reader is to ask again. Who asks about
-//! many groups at once gets less of each, so that all of them together are not too many.
+//! A call returns up to [`COUNT_MAX`] changes and about 256 KiB, though a larger change is still returned. It scans at
+//! most 4096 entries. A request for many groups gets a smaller share of each.
 
 mod id;
 mod told;
@@ -28,32 +28,32 @@ pub use id::ChangeId;
 pub(crate) use id::Proof;
 pub use told::{Change, event_of};
 
-/// Most changes told at a time.
+/// Most changes returned by one call.
 pub const COUNT_MAX: u64 = 4096;
 const BYTES_MAX: u64 = 256 << 10;
 const ENTRIES_MAX: u64 = 4096;
-/// Of so many groups at once everybody gets as much as of one.
+/// A request for up to this many groups gets the full limits for each.
 const SHARED_BY: u64 = 8;
 
-/// Which changes of a group are asked for.
+/// A query for a group's changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// What their keys begin with; those of whole groups are told in any case.
+    /// Key prefix to match. Group-wide changes always match.
     pub prefix: Box<[u8]>,
-    /// They stand behind this; [`ChangeId::END`] for those that come from now on.
+    /// Lower bound, exclusive; [`ChangeId::END`] for future changes only.
     pub after: ChangeId,
-    /// And before or at this.
+    /// Upper bound, inclusive.
     pub through: ChangeId,
-    /// At most so many.
+    /// Most changes to return.
     pub count: u64,
-    /// Whether it is all right if the first ones are not there any more.
+    /// Whether to start at the oldest available change if earlier ones are gone.
     pub takes_what_is_left: bool,
-    /// Of how many groups changes are asked for at once.
+    /// Number of groups in the client's request, which share the limits.
     pub groups: u64,
 }
 
 impl Wanted {
-    /// Returns all that there are behind `after`.
+    /// Returns a query for all changes after `after`.
     #[must_use]
     pub fn behind(after: ChangeId) -> Self {
         let (prefix, through) = (Box::default(), ChangeId::END);
@@ -61,27 +61,27 @@ impl Wanted {
     }
 }
 
-/// How far a reader has come.
+/// A reader's position after a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Where it goes on.
+    /// The id to resume from.
     pub after: ChangeId,
-    /// What there is for it.
+    /// Why the call ended.
     pub state: State,
 }
 
-/// What there is for a reader behind what it was told.
+/// Why a read of changes ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Nothing, so far.
+    /// There are no more changes for now.
     AtEnd,
-    /// Perhaps more.
+    /// A limit was reached; there may be more.
     BrokenOff,
-    /// It was told nothing, as it cannot go on from where it was.
+    /// The feed cannot resume from the given id. No changes were returned.
     Lost,
 }
 
-/// Why a replica tells nothing.
+/// Why a replica cannot serve the change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Untold {
     /// The group lives elsewhere.
@@ -90,7 +90,7 @@ pub enum Untold {
         /// Which group.
         group: GroupId,
     },
-    /// Its state is not whole, or known to be wrong.
+    /// The replica's state is incomplete or corrupt.
     #[error("this node is copying group {group}")]
     Copying {
         /// Which group.
@@ -101,14 +101,14 @@ pub enum Untold {
     Ahead {
         /// Which group.
         group: GroupId,
-        /// What the reader has shown.
+        /// The id that the reader passed.
         after: ChangeId,
         /// The last entry applied here.
         applied: LogIndex,
     },
 }
 
-/// Calls `visit` for the changes of a group that are wanted, in their order.
+/// Calls `visit` for each matching change of a group, in order.
 pub(crate) fn tell(
     group: &Group,
     pool: &Pool,
@@ -130,7 +130,7 @@ pub(crate) fn tell(
         return Ok(Progress { after: last, state: State::Lost });
     }
     let mut teller = Teller { wanted, after, state: State::AtEnd, looked_at: 0, count: 0, bytes: 0, visit };
-    // The log goes back as far as that.
+    // `known` is never before the start of the log.
     let from = after.index.max(known);
     let read = group.read_log(pool, from, |entry| {
         if entry.id().index > applied {
@@ -189,7 +189,7 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Teller<'_, V> {
                 return;
             }
             if self.is_full() {
-                // Planted bug 44: whoever goes on from here misses the rest of the entry.
+                // Planted bug 44: a reader that resumes here misses the rest of the entry.
                 self.after = if planted::is(44) { ChangeId::behind(entry) } else { self.after };
                 self.state = State::BrokenOff;
                 return;

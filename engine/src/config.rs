@@ -1,5 +1,4 @@
-//! Every limit and default of the engine in one place: [`Config`] is what a host fills in, [`Settings`] what the rest
-//! of the crate accepts.
+//! The engine's limits and defaults. A host fills in a [`Config`] and validates it into [`Settings`].
 
 use core::time::Duration;
 
@@ -19,33 +18,32 @@ pub const READ_LEASE_MAX: Duration = Duration::from_secs(10);
 pub const VALUE_BYTES_MAX: usize = crate::machine::strings::STRING_BYTES_MAX;
 /// Bound on the relative rate of any two clocks, in parts per million: a lease is that much shorter for its holder.
 pub const CLOCK_DRIFT_PPM: u64 = 20_000;
-/// Uncommitted bytes of one group may take this part of the log's memory.
+/// One group's uncommitted entries may use the log memory divided by this.
 pub const UNCOMMITTED_SHARE: usize = 8;
-/// What an entry has around its key and value at most: header, head of the command, padding.
+/// Most bytes that an entry adds to its key and value: entry header, command header and padding.
 pub const ENTRY_OVERHEAD_BYTES: usize = 256;
-/// What an answer has around one value at most.
+/// Most bytes that an answer adds to one value.
 pub const ANSWER_OVERHEAD_BYTES: usize = 16;
 /// Smallest segment of a log, in bytes.
 const SEGMENT_BYTES_MIN: usize = 256;
 /// Deadlines of keys that one group handles in one turn; the rest comes in the next one.
 pub const EXPIRIES_PER_TURN: usize = 128;
 
-/// What a host can choose. All durations are on the host's monotonic clock.
+/// The engine's configuration. All durations are on the host's monotonic clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Memory of the log of one CPU, in bytes: a whole number of segments, at least 16.
     pub log_bytes: usize,
-    /// Size of a log segment in bytes: a power of two. They are smaller where an engine has so many groups that there would not be four for
-    /// each of them.
+    /// Size of a log segment in bytes: a power of two. Reduced if there would be fewer than four segments per group.
     pub segment_bytes: usize,
-    /// Memory for keys and values on this CPU, in bytes. A write is refused if what is there, the most that writes under
-    /// way can add and the most that it can add come to more; one that adds nothing never is. What a follower is sent it
-    /// applies, whatever its own limit: its leader has decided.
+    /// Memory for keys and values on this CPU, in bytes. A leader refuses a write if current use plus the worst-case
+    /// growth of this and all in-flight writes exceeds it. Writes that add nothing always pass. Followers apply entries
+    /// regardless of their own limit.
     pub memory_bytes_max: usize,
     /// Memory for copies of keys whose groups this node does not hold, in bytes; 0 for none.
     pub cache_bytes: usize,
-    /// Whether changes are told only when all who read agree ([`Engine::told`](crate::engine::Engine::told)): else whoever hears of one and reads at
-    /// another node may find what was there before.
+    /// Whether changes are reported only once they are coherent ([`Engine::told`](crate::engine::Engine::told)).
+    /// Otherwise a notified client may still read the old value on another node.
     pub tells_agreed: bool,
     /// Longest key, in bytes.
     pub key_bytes_max: usize,
@@ -64,39 +62,39 @@ pub struct Config {
     pub chunk_bytes: usize,
     /// Most chunks in flight to one peer for one group.
     pub chunks_in_flight: u32,
-    /// Most bytes of chunks in a second, of all groups that are led here.
+    /// Most snapshot bytes sent per second, over all groups led here.
     pub copy_rate: usize,
     /// How long a request waits before its outcome is unknown, from when the leader received it.
     pub request_timeout: Duration,
     /// Length of the read lease, from when the append it rests on was sent.
     pub read_lease: Duration,
-    /// How long a leader that waits for a write quorum may hear none before it refuses what it is asked. Not shorter than the
-    /// read lease, so that whoever is far away is heard in time.
+    /// How long a leader waits for a silent write quorum before it refuses requests. At least the read lease, so that
+    /// distant members can respond in time.
     pub quorum_silence: Duration,
     /// How long after it rose the commit index is sent by itself, if nothing else carried it. A CPU that is busy with many
     /// groups waits up to 220 times as long, and sends their notices together; one with more than 128 up to 40 ms in any case.
     pub commit_notice: Duration,
     /// How long a peer may owe an acknowledgement before the leader probes it.
     pub probe_after: Duration,
-    /// How long the core, or a replica that is to be sealed, may owe an answer before it is asked again.
+    /// Retry interval for requests to the core and for seals.
     pub ask_again: Duration,
-    /// Whether a replica whose state is wrong copies that of its leader. If not, it takes no part until an operator acts.
+    /// Whether a diverged replica copies its leader's state. Otherwise it stays out of service until an operator acts.
     pub repair: bool,
-    /// How many keys are gone through in one step of the scrub, of all groups together; 0 for no scrub, for a stage whose time
-    /// has no end. A kilobyte, and a field of a hash, count like a key. Behind the first hundred steps of a pass it is half as many.
-    /// With the defaults 44,000 small keys are gone through in the first second, and 22,000 in each one after it. That takes less than a
-    /// hundredth of a CPU even where each key is fetched from memory, in some 0.4 µs.
+    /// Keys checked per scrub step, over all groups; 0 disables the scrub, so that simulations can go idle. Each
+    /// kilobyte and each hash field counts as a key. The budget halves after the first hundred steps of a pass. The
+    /// defaults check 44,000 small keys in the first second and 22,000 per second after that: under 1% of a CPU even if
+    /// every key costs a cache miss of about 0.4 µs.
     pub scrub_keys: usize,
-    /// How long after a step of the scrub the next one comes.
+    /// Interval between scrub steps.
     pub scrub_period: Duration,
-    /// How long after the scrub began to go through all keys it begins anew at the earliest.
+    /// Minimum time between the starts of two scrub passes.
     pub scrub_pass: Duration,
-    /// How much later than its deadline something may happen that has one of its own, beside what passes until the next turn.
+    /// Resolution of the timer wheel. A timer may be late by this much, plus the time until the next turn.
     pub timer_tick: Duration,
     /// Lists of the timer wheel, 24 bytes each: a power of two. Timers further away than so many ticks are looked at more than once.
     pub timer_lists: usize,
-    /// What makes the state machines of the host's own; without one, inputs for them are answered with an error. The same on all
-    /// replicas.
+    /// Factory for the host's custom state machines; must be the same on all replicas. Without one, their inputs are
+    /// answered with an error.
     pub machine: Option<Maker>,
 }
 
@@ -160,7 +158,7 @@ pub enum ConfigError {
     },
 }
 
-/// A [`Config`] whose values are known to fit together.
+/// A validated [`Config`].
 #[derive(Clone, Debug)]
 pub struct Settings {
     config: Config,
@@ -246,8 +244,9 @@ impl Settings {
         }
     }
 
-    /// Returns the longest command that is taken, in bytes: not as much as this log could hold, as that of another member may be far smaller. It
-    /// has room for eight entries with the longest key and value in any case, and what it could never hold would block its group for ever.
+    /// Returns the largest accepted command, in bytes. It does not depend on this log's size: another member's log may
+    /// be far smaller, and an entry that does not fit there would block the group for ever. Every log has room for
+    /// eight entries with the largest key and value.
     pub(crate) fn command_bytes_max(&self) -> usize {
         4 * (self.key_bytes_max + self.value_bytes_max + ENTRY_OVERHEAD_BYTES)
     }
@@ -258,7 +257,7 @@ impl Settings {
     }
 }
 
-/// Who holds a group, in one epoch.
+/// A group's leader, members and write quorum in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "GroupParts")]
 pub struct GroupConfig {
@@ -268,7 +267,7 @@ pub struct GroupConfig {
     pub slots: SlotRange,
     /// The epoch of this configuration.
     pub epoch: Epoch,
-    /// How often an operator has accepted before it that acknowledged writes of the group are lost.
+    /// Loss generation: how many times an operator has accepted the loss of acknowledged writes in this group.
     pub loss_gen: u64,
     /// The member that leads.
     pub leader: NodeId,
@@ -283,7 +282,7 @@ pub struct GroupConfig {
 pub struct Member {
     /// Which node.
     pub node: NodeId,
-    /// Which of its runs. `None` where no core says it: whichever comes first when the group forms.
+    /// Its incarnation. `None` in a static configuration, which takes the first one seen at bootstrap.
     pub incarnation: Option<Incarnation>,
 }
 
@@ -294,7 +293,7 @@ impl From<ReplicaId> for Member {
 }
 
 impl Member {
-    /// Returns the run that counts, if that is decided.
+    /// Returns the member's replica id, if its incarnation is assigned.
     #[must_use]
     pub fn replica(self) -> Option<ReplicaId> {
         self.incarnation.map(|incarnation| ReplicaId { node: self.node, incarnation })
@@ -308,38 +307,38 @@ impl GroupConfig {
         Self { group, slots, epoch: Epoch(0), loss_gen: 0, leader: NodeId(0), members: Vec::new(), write_quorum: 1 }
     }
 
-    /// Whether `node` is a member, in whichever run.
+    /// Whether any incarnation of `node` is a member.
     #[must_use]
     pub fn has_node(&self, node: NodeId) -> bool {
         self.members.iter().any(|member| member.node == node)
     }
 
-    /// Whether this run of a node is a member.
+    /// Whether this exact incarnation is a member.
     #[must_use]
     pub fn counts(&self, replica: ReplicaId) -> bool {
         self.members.contains(&Member::from(replica))
     }
 
-    /// Whether the core has decided which runs of the members count.
+    /// Whether the core has assigned every member's incarnation.
     #[must_use]
     pub fn is_assigned(&self) -> bool {
         self.members.iter().all(|member| member.incarnation.is_some())
     }
 
-    /// Returns which run of the leader leads, if that is decided.
+    /// Returns the leader's replica id, if its incarnation is assigned.
     #[must_use]
     pub fn leader_replica(&self) -> Option<ReplicaId> {
         self.members.iter().find(|member| member.node == self.leader)?.replica()
     }
 
-    /// Returns which run of `node` is a member, if it is one and that is decided.
+    /// Returns the assigned incarnation of `node`, if it is a member.
     #[must_use]
     pub fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
         self.members.iter().find(|member| member.node == node)?.incarnation
     }
 }
 
-/// A configuration as it is read, from a wire or a file.
+/// A deserialized configuration before validation.
 #[derive(Deserialize)]
 struct GroupParts {
     group: GroupId,

@@ -14,7 +14,7 @@ use crate::time::Instant;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ticket(u64);
 
-/// A timer does what the time says.
+/// Hashes nothing: behaviour depends on the deadline, not on the ticket.
 impl Hash for Ticket {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }

@@ -1,4 +1,4 @@
-//! The names of things: one newtype per kind, so that two of them cannot be exchanged by mistake.
+//! Identifiers, with one newtype per kind so that they cannot be mixed up.
 //!
 //! # Time and units
 //! `LogIndex` counts from 1; 0 means "before the log". All ranges of indexes are inclusive.
@@ -32,7 +32,7 @@ id! {
     NodeId(u16)
 }
 id! {
-    /// One run of a node. A restart without its memory is a new incarnation; never reused.
+    /// One lifetime of a node's data. A restart without that data starts a new incarnation; never reused.
     Incarnation(u64)
 }
 id! {
@@ -103,12 +103,12 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// One run of one node: who sends a message, and whose acknowledgement may count.
+/// One incarnation of one node: the identity under which it sends messages and counts in quorums.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReplicaId {
     /// The node.
     pub node: NodeId,
-    /// Which of its runs.
+    /// Its incarnation.
     pub incarnation: Incarnation,
 }
 

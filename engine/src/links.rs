@@ -1,24 +1,23 @@
-//! Which nodes answer this CPU, whichever of its groups it was that heard them.
+//! Tracks which nodes respond to this CPU, across all of its groups.
 //!
-//! A group that nobody uses sends nothing, so nothing comes back, and that says nothing of its members. What says it is the node at
-//! the other end: one that has answered some group lately is there, and one that was asked and has answered none is not. So a
-//! leader refuses a write that nobody would confirm, though it is the first one for long. Asked is through one group for
-//! all that are led here, and only if none has heard a node for a third of the time: what is in use is not asked.
+//! An idle group sends nothing, so it learns nothing about its members. Tracking liveness per node lets its leader
+//! refuse even the first write after a quorum is lost. A node is probed through one group on behalf of all groups led
+//! here, and only when regular traffic has brought no response.
 //!
 //! ```text
-//!          no answer for a third         none since, for two thirds
-//!   Heard ─────────────────────▶ Asked ────────────────────────────▶ Silent ──┐ asks again
-//!    ▲                            │  ▲ the alarm came late: this node   │ ▲    │ and again
-//!    │                            │  └ stood still itself               │ └────┘
-//!    └─────────── answer ─────────┴─────────────── answer ──────────────┘
+//!           no response for T/3            none for another 2T/3
+//!   Heard ─────────────────────▶ Asked ────────────────────────────▶ Silent ──┐ keeps
+//!    ▲                            │  ▲ the timer fired late:            │ ▲    │ probing
+//!    │                            │  └ this node was paused             │ └────┘
+//!    └────────── response ────────┴────────────── response ─────────────┘
 //! ```
 //!
 //! # Bounds
-//! One entry for each node that is connected, or was.
+//! One entry per connected node.
 //!
 //! # Time and units
-//! The node's monotonic clock, from when an answer was handled. The thirds are those of
-//! [`quorum_silence`](crate::config::Config::quorum_silence); nodes behind a connection that is full have eight times as long.
+//! The node's monotonic clock, from when a response was handled. T is
+//! [`quorum_silence`](crate::config::Config::quorum_silence). A node whose connection is under backpressure gets 8T.
 
 use core::time::Duration;
 
@@ -26,11 +25,11 @@ use crate::config::Settings;
 use crate::ids::NodeId;
 use crate::time::Instant;
 
-/// See the module.
+/// The liveness of each connected node.
 #[derive(Debug, Hash)]
 pub(crate) struct Links {
     links: Vec<Link>,
-    /// How long after an answer a node is asked.
+    /// Time without a response before a node is probed.
     ask_after: Duration,
 }
 
@@ -38,9 +37,9 @@ pub(crate) struct Links {
 struct Link {
     node: NodeId,
     state: Hearing,
-    /// When that is looked at again. Kept, as every turn of a CPU asks for it.
+    /// Time of the next transition. Cached, because every turn reads it.
     due: Instant,
-    /// When it has answered last, and when the latest message was sent that it has answered.
+    /// Time of the last response, and the latest send time that the node has echoed.
     answered: (Instant, Instant),
 }
 
@@ -68,7 +67,7 @@ impl Links {
         self.links.retain(|link| link.node != node);
     }
 
-    /// Notes that a node has answered; `sent` is when that was sent which it answers, if it says so.
+    /// Records a response. `sent` is the send time that it echoes, if any.
     #[inline]
     pub(crate) fn hear(&mut self, node: NodeId, sent: Option<Instant>, now: Instant) {
         if let Some(link) = self.links.iter_mut().find(|link| link.node == node) {
@@ -79,34 +78,33 @@ impl Links {
         }
     }
 
-    /// Whether a node is about to answer what was sent at `sent`: it has answered until two thirds ago, and has only come to what was sent
-    /// before.
+    /// Whether a node is working through a backlog: it responded within 2T/3, but only to messages from before `sent`.
     pub(crate) fn is_behind(&self, node: NodeId, sent: Instant, now: Instant) -> bool {
         let mut answering = self.links.iter().filter(|link| link.answered.0.saturating_add(2 * self.ask_after) > now);
         answering.any(|link| link.node == node && link.answered.1 < sent)
     }
 
-    /// Whether a node was asked and has not answered.
+    /// Whether a probe of the node has timed out.
     #[inline]
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
         self.links.iter().any(|link| link.node == node && link.state == Hearing::Silent)
     }
 
-    /// Returns when [`Links::take_due`] has something to say.
+    /// Returns when to call [`Links::take_due`] next.
     #[inline]
     pub(crate) fn next_due(&self) -> Option<Instant> {
         self.links.iter().map(|link| link.due).min()
     }
 
-    /// Returns the next node that is to be asked now. Finds which ones do not answer.
+    /// Returns the next node to probe now, and marks those that timed out as silent.
     #[inline]
     pub(crate) fn take_due(&mut self, settings: &Settings, busy: &[NodeId], now: Instant) -> Option<NodeId> {
         let mut due = self.links.iter_mut().filter(|link| link.due <= now);
         due.find_map(|link| link.go_on(settings, busy, now).then_some(link.node))
     }
 
-    /// Takes back that a node is asked, as no group can: nothing is known of it, and nothing hangs on it. One that is silent stays
-    /// so: those who cannot ask it any more have asked it otherwise.
+    /// Cancels a probe that no group can send, so that the node is not marked silent. A node that is already silent
+    /// stays so.
     pub(crate) fn leave(&mut self, node: NodeId, now: Instant) {
         if !self.is_silent(node) {
             self.hear(node, None, now);
@@ -115,7 +113,7 @@ impl Links {
 }
 
 impl Link {
-    /// Does what is due; returns whether the node is to be asked.
+    /// Makes the transition that is due. Returns whether to probe the node.
     #[cold]
     fn go_on(&mut self, settings: &Settings, busy: &[NodeId], now: Instant) -> bool {
         let silence = settings.quorum_silence;
@@ -125,7 +123,7 @@ impl Link {
                 self.due = now.saturating_add(silence / 3);
                 return false;
             }
-            // Answers may have come while this node stood still, and not be handled yet.
+            // Only if the timer is on time: after a local pause, responses may still be queued.
             Hearing::Asked { .. } if now <= self.due.saturating_add(silence / 6) => {
                 (Hearing::Silent, settings.probe_after)
             }

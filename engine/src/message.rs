@@ -1,13 +1,12 @@
-//! What replicas of one group say to each other, as plain values without an encoding.
+//! Messages between the replicas of a group, as plain values without an encoding.
 //!
-//! A message travels with the group it is about and the *message epoch* (that of the leader that sends, or of the leader
-//! that is answered; not the birth epoch of an entry). The incarnations of both ends are those of its connection: the host
-//! sends nothing that is meant for one run of a node to another one, and says which run a message comes from.
+//! Each message carries its group and a *message epoch*: the epoch of the leader that sends it or is being answered,
+//! not that of an entry. The connection determines both incarnations. The host reports the sender's, and never delivers
+//! a message to another incarnation than the one addressed.
 //!
 //! # Source
-//! `docs/replication.md`, "Messages". `Chunk` and `ChunkAck` carry a snapshot in the same
-//! ordered stream: a [`StreamId`] other than [`StreamId::LIVE`] marks appends that belong to a snapshot under way, so
-//! that they are never taken for the log that counts.
+//! `docs/replication.md`, "Messages". `Chunk` and `ChunkAck` carry snapshots in the same ordered stream. Appends that
+//! belong to a snapshot have a [`StreamId`] other than [`StreamId::LIVE`], which keeps them out of the live log.
 
 use core::time::Duration;
 
@@ -27,17 +26,17 @@ impl StreamId {
 /// One message and its envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope<'a> {
-    /// Who sends; the host has checked that this is the other end of the connection.
+    /// The sender, which the host has checked against the connection.
     pub from: ReplicaId,
     /// Which group it is about.
     pub group: GroupId,
     /// The epoch of the leader that sends or is answered.
     pub epoch: Epoch,
-    /// What is said.
+    /// The payload.
     pub message: Message<'a>,
 }
 
-/// What one replica says to another.
+/// A message of the replication protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Message<'a> {
     /// Leader to replica: entries that follow `prev`, and how far the log is committed.
@@ -53,29 +52,29 @@ pub enum Message<'a> {
     Chunk(Chunk<'a>),
     /// Replica to leader: the snapshot is installed up to and with chunk `sequence`.
     ChunkAck(ChunkAck),
-    /// Leader to replica: which holders of leases it has heard of, and when.
+    /// Leader to replica: which lease holders have renewed, and when.
     Renewals(Renewals<'a>),
-    /// Replica to leader: it knows of these renewals.
+    /// Replica to leader: acknowledges renewals.
     Renewed {
-        /// The number of the last one; 0 if something before them was lost, so that it has to be told all.
+        /// Sequence number of the last one; 0 after a gap, to request the full set.
         through: u64,
     },
-    /// Replica to leader: it wants to answer reads, and has to have a lease for that.
+    /// Replica to leader: requests a reader lease.
     WantsLease {
         /// The replica's clock when it asked.
         asked: Instant,
     },
-    /// Leader to replica or cache: how far the log is coherent, for those who answer reads.
+    /// Leader to replica or cache: the coherent index, and possibly a reader lease.
     Coherent(Coherent),
-    /// Cache to leader: it has forgotten what entries may have changed, and wants to answer reads.
+    /// Cache to leader: acknowledges invalidations, and may request a reader lease.
     Seen(Seen),
-    /// Leader to cache: what entries may change.
+    /// Leader to cache: invalidations.
     Touched(Touched<'a>),
     /// Candidate to replica: promise this epoch, and say what you hold.
     Seal,
     /// Replica to candidate: it has promised, and accepts nothing of lower epochs any more.
     Sealed(Sealed<'a>),
-    /// Candidate to replica: send me your entries behind this one.
+    /// Candidate to replica: requests the entries after an index.
     Fetch {
         /// An entry that both are known to hold.
         after: LogIndex,
@@ -84,19 +83,19 @@ pub enum Message<'a> {
     Fetched(Fetched<'a>),
     /// Replica to candidate: those entries have left the log.
     Unfetchable,
-    /// Replica to leader or candidate: its state is wrong, so that it needs a snapshot and cannot give what has left its log.
-    /// Leader to replica: more than half of the members have another state than the receiver, between these indexes.
+    /// Replica to leader or candidate: its state is corrupt, so it needs a snapshot and cannot supply trimmed entries.
+    /// Leader to replica: the receiver diverged from the majority between these indexes.
     Diverged(Window),
 }
 
 impl Message<'_> {
-    /// Returns what is coherent, if this tells of it.
+    /// Returns the payload of a `Coherent` message.
     pub(crate) fn coherent(&self) -> Option<Coherent> {
         if let Self::Coherent(told) = self { Some(*told) } else { None }
     }
 }
 
-/// What a replica holds that has promised a candidate's epoch.
+/// A replica's response to a seal, sent once it has promised the candidate's epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Sealed<'a> {
     /// Its last entry.
@@ -109,7 +108,7 @@ pub struct Sealed<'a> {
     pub renewals: &'a [u8],
 }
 
-/// Entries of a log whose owner has promised the epoch of whoever fetches them.
+/// Entries that a sealed replica sends to the candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Fetched<'a> {
     /// The entry before the first one sent.
@@ -118,7 +117,7 @@ pub struct Fetched<'a> {
     pub entries: &'a [u8],
 }
 
-/// Entries in order, without a gap, directly behind `prev`.
+/// Consecutive entries that directly follow `prev`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Append<'a> {
     /// Which log of the receiver this extends.
@@ -129,48 +128,47 @@ pub struct Append<'a> {
     pub commit: LogIndex,
     /// The sender's clock when it sent; the answer echoes it.
     pub sent: Instant,
-    /// Whole entries as they lie in the log, header and padding included. May be empty. Whoever hands them to an engine
-    /// has checked them where they entered the node: they follow `prev` without a gap, their epochs do not fall, their
-    /// checksums are right, and the commands in them pass [`Command::check`](crate::machine::command::Command::check).
+    /// Whole entries in log format, including header and padding. May be empty. The host must check on receipt that
+    /// they follow `prev` without a gap, that epochs do not decrease, that checksums match, and that commands pass
+    /// [`Command::check`](crate::machine::command::Command::check).
     pub entries: &'a [u8],
 }
 
-/// When holders of leases were heard of: see [`renewals`](crate::machine::renewals).
+/// A batch of lease [`renewals`](crate::machine::renewals).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Renewals<'a> {
-    /// The number of the last one that is not among them, as the leader counts. If it is 0, these are all that the leader knows, in place
-    /// of what the receiver does.
+    /// The leader's sequence number that precedes this batch. 0 marks the full set, which replaces the receiver's.
     pub after: u64,
     /// The number of the last one.
     pub through: u64,
-    /// Holders and times. Whoever hands them to an engine has checked them: [`is_valid`](crate::machine::renewals::is_valid).
+    /// Holders and times. The host must check them with [`is_valid`](crate::machine::renewals::is_valid).
     pub told: &'a [u8],
 }
 
-/// What a cache says that keeps copies of keys and holds no log.
+/// A cache's acknowledgement of invalidations, with an optional lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Seen {
-    /// It keeps nothing any more that entries through this one may have changed; 0: it keeps nothing yet.
+    /// Invalidations are applied through this index; 0 if the cache has not started yet.
     pub through: LogIndex,
     /// The cache's clock when it asked for a lease, if it wants one.
     pub asked: Option<Instant>,
 }
 
-/// What the entries behind one index through another one may change.
+/// Invalidations for the entries in `(after, through]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Touched<'a> {
     /// The last entry that is not among them.
     pub after: LogIndex,
     /// The last one.
     pub through: LogIndex,
-    /// Keys, slots or all. Whoever hands them to an engine has checked them: [`is_valid`](crate::cache::touched::is_valid).
+    /// The encoded invalidations. The host must check them with [`is_valid`](crate::cache::touched::is_valid).
     pub told: &'a [u8],
 }
 
-/// What a leader tells a replica that answers reads.
+/// A leader's update to a replica or cache that serves reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Coherent {
-    /// The last coherent entry: nobody answers with anything older any more.
+    /// The coherent index: no reader serves older state any more.
     pub through: LogIndex,
     /// A lease, if it wanted one.
     pub lease: Option<ReaderLease>,
@@ -219,7 +217,8 @@ pub struct Mismatch {
 }
 
 impl Mismatch {
-    /// In place of a position: the log here cannot be gone on from, though it is kept until there is a copy of the leader's.
+    /// A hint that requests a snapshot. The replica cannot extend its log, but keeps it until the snapshot is
+    /// installed.
     pub const COPY: LogIndex = LogIndex(u64::MAX);
 }
 

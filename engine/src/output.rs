@@ -1,4 +1,4 @@
-//! What the engine asks its host to do. Plain data: nothing here performs anything.
+//! The engine's outputs: plain data that describes the actions for its host to perform.
 
 mod withheld;
 
@@ -18,11 +18,11 @@ use crate::time::{Instant, LogTime};
 
 pub(crate) use withheld::Withheld;
 
-/// Names a request of the host; comes back with its answer.
+/// The host's id for a request, returned with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// One thing to be done by the host.
+/// An action for the host to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output<'a> {
     /// Send a message to a replica. If it cannot be sent, drop it: the protocol repeats what matters.
@@ -33,7 +33,7 @@ pub enum Output<'a> {
         group: GroupId,
         /// The message epoch.
         epoch: Epoch,
-        /// What to say.
+        /// The message.
         message: Message<'a>,
     },
     /// Answer a request. Each request is answered exactly once.
@@ -43,21 +43,22 @@ pub enum Output<'a> {
         /// How it ended.
         outcome: Outcome<'a>,
     },
-    /// Ask the consistent core. If it cannot be asked, drop it: it is repeated until the core's news answer it.
+    /// Send a request to the consistent core. It may be dropped: the engine retries until a configuration update
+    /// resolves it.
     Ask {
         /// The group it is about.
         group: GroupId,
-        /// What is asked.
+        /// The request.
         ask: Ask,
     },
-    /// Tell whoever listens to a channel, at whatever node. Some may miss it.
+    /// Publish a message to a channel's subscribers on all nodes. Delivery is best effort.
     Publish {
         /// Its name.
         channel: &'a [u8],
-        /// What is said.
+        /// The payload.
         message: &'a [u8],
     },
-    /// Something worth telling an operator happened.
+    /// Report an event to the operator.
     Notify(Event),
 }
 
@@ -101,13 +102,13 @@ pub enum Refusal {
         /// The write quorum.
         need: usize,
     },
-    /// The leader has lost its memory: others hold what an earlier run of it wrote.
+    /// The leader restarted empty, while other replicas hold entries from its previous incarnation.
     #[error("UNAVAILABLE missing {}.{}: node {} restarted empty while {witnesses} replicas of group {group} still \
          follow its previous incarnation; see `quorate status`", missing.node, missing.incarnation, missing.node)]
     Unavailable {
         /// The group.
         group: GroupId,
-        /// The run that would have to come back.
+        /// The lost incarnation.
         missing: ReplicaId,
         /// How many replicas said so.
         witnesses: usize,
@@ -117,7 +118,7 @@ pub enum Refusal {
     NotLeader {
         /// The group.
         group: GroupId,
-        /// Who does.
+        /// The node that leads it.
         leader: NodeId,
     },
     /// The group does not live on this CPU.
@@ -139,7 +140,7 @@ pub enum Refusal {
         "OOM command not allowed when used memory > 'memory_max': {used} of {max} bytes in use on this CPU; delete keys or raise memory_max"
     )]
     OutOfMemory {
-        /// Bytes in use or on their way.
+        /// Bytes in use or reserved.
         used: usize,
         /// The limit.
         max: usize,
@@ -171,7 +172,7 @@ pub enum Refusal {
         /// The limit.
         max: usize,
     },
-    /// A read waited for its turn in vain.
+    /// The leader could not confirm its read lease in time.
     #[error("NOQUORUM have {have} need {need}: the leader of group {group} could not confirm its read lease in time")]
     NoLease {
         /// The group.
@@ -181,17 +182,17 @@ pub enum Refusal {
         /// The write quorum.
         need: usize,
     },
-    /// The state of this replica is wrong, or may be, and nobody repairs it.
+    /// This replica is or may be corrupt, and cannot be repaired automatically.
     #[error("DIVERGED group {group} is not served here: {why}; see `quorate status`")]
     Diverged {
         /// The group.
         group: GroupId,
-        /// Why nobody does.
+        /// What prevents the repair.
         why: Stuck,
     },
 }
 
-/// Why a state that is wrong is not repaired without an operator.
+/// Why a diverged replica needs an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Stuck {
@@ -201,7 +202,7 @@ pub enum Stuck {
          other replicas"
     )]
     RepairIsOff,
-    /// Nobody else can lead, as there is no consistent core.
+    /// No other replica can lead, because there is no consistent core.
     #[error("the only replica that can lead is corrupt; export the data from another replica and recreate the cluster")]
     NobodyElse,
     /// Members differ, and too few agree on what is right.
@@ -212,7 +213,7 @@ pub enum Stuck {
     Undecided,
 }
 
-/// What can be full.
+/// The resource that an overloaded engine has run out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bottleneck {
     /// The memory of the log.
@@ -249,14 +250,14 @@ pub enum Event {
         /// In this epoch.
         epoch: Epoch,
     },
-    /// A replica has been told to take over, and begins.
+    /// This replica has started a takeover.
     TakingOver {
         /// The group.
         group: GroupId,
         /// To this epoch.
         epoch: Epoch,
     },
-    /// It holds the log that is to be led, and gives it to the members.
+    /// The candidate has adopted the best log and is replicating it to the members.
     Adopted {
         /// The group.
         group: GroupId,
@@ -270,7 +271,7 @@ pub enum Event {
         /// The epoch it led.
         epoch: Epoch,
     },
-    /// A replica gave up what it held: an operator has accepted that it is lost, and who leads now does not have it.
+    /// A replica discarded data that the new leader lacks, after an operator accepted the loss.
     Forgotten {
         /// The group.
         group: GroupId,
@@ -281,46 +282,46 @@ pub enum Event {
     Unavailable {
         /// The group.
         group: GroupId,
-        /// The run that would have to come back.
+        /// The lost incarnation.
         missing: ReplicaId,
     },
     /// A member came back without its memory: it copies the log and is not counted.
     Learner {
         /// The group.
         group: GroupId,
-        /// Who.
+        /// The new learner.
         replica: ReplicaId,
     },
     /// A replica fell behind the start of the log and gets a snapshot.
     SnapshotStarted {
         /// The group.
         group: GroupId,
-        /// Who.
+        /// The receiver.
         to: ReplicaId,
     },
     /// A replica has installed its snapshot.
     SnapshotInstalled {
         /// The group.
         group: GroupId,
-        /// Who.
+        /// The receiver.
         to: ReplicaId,
     },
-    /// The state of this replica is wrong: something that nobody wrote is in it, or more than half of the members have another
-    /// one. From now on it takes no part in quorums and reads.
+    /// This replica failed an integrity check or differs from the majority. It no longer takes part in quorums or
+    /// reads.
     Diverged {
         /// The group.
         group: GroupId,
-        /// Between which indexes it became so.
+        /// The indexes between which it diverged.
         window: Window,
     },
-    /// A replica whose state was wrong has copied that of its leader, and is as good as any other again.
+    /// A diverged replica has copied its leader's state and is back in service.
     Resynchronised {
         /// The group.
         group: GroupId,
         /// The last entry applied.
         at: LogIndex,
     },
-    /// A state is wrong, or may be, and nobody repairs it: the group is not served here until an operator acts.
+    /// A divergence cannot be repaired automatically. The group is not served here until an operator acts.
     ManualInterventionRequired {
         /// The group.
         group: GroupId,
@@ -331,7 +332,7 @@ pub enum Event {
     Malformed {
         /// The group.
         group: GroupId,
-        /// Who.
+        /// The sender.
         from: ReplicaId,
         /// What was wrong.
         what: &'static str,
@@ -535,7 +536,7 @@ impl OutputQueue {
         }
     }
 
-    /// Tells a candidate what a replica holds that has promised, and of renewals what `write` appends to the buffer it is given.
+    /// Queues the response to a seal. `write` encodes the renewals.
     pub(crate) fn sealed(
         &mut self,
         to: ReplicaId,
@@ -551,7 +552,7 @@ impl OutputQueue {
         self.queue.push_back(Queued::Sealed { to, group, epoch, sealed, renewals });
     }
 
-    /// Sends who was heard of, which `write` appends to the buffer it is given.
+    /// Queues the renewals that `write` encodes.
     pub(crate) fn renewals(
         &mut self,
         to: ReplicaId,
@@ -564,7 +565,7 @@ impl OutputQueue {
         self.queue.push_back(Queued::Renewals { to, group, epoch, after, through, told });
     }
 
-    /// Tells a cache what the entries behind `after` through `through` may change, which `write` appends to the buffer it is given.
+    /// Queues the invalidations for `(after, through]` that `write` encodes.
     pub(crate) fn touched(
         &mut self,
         to: ReplicaId,

@@ -1,19 +1,19 @@
-//! A table of items of one size that gives its memory back: items lie in chunks, and a chunk that is empty is freed.
+//! A slab that shrinks: items are stored in chunks, and empty chunks are freed.
 //!
 //! # Bounds
-//! At most 2^32 − 1 items at a time. What stays when all are gone is one chunk, so that a table that is emptied and filled in turn
-//! does not ask the allocator each time, and 44 bytes for each 256 items that there ever were at a time.
+//! At most 2^32 − 1 items. An empty slab keeps one chunk, to avoid allocating each time it is refilled, and 44 bytes
+//! per 256 items of its peak size.
 //!
 //! # Invariants
-//! I1. A chunk has a free place iff its number is in `open`; `open_at` is where.
-//! I2. `count` is how many places of a chunk are taken; at most one chunk has none.
+//! - I1. A chunk has a vacancy iff its number is in `open`, at position `open_at`.
+//! - I2. `count` is the number of items in a chunk. At most one chunk is empty.
 
-/// Places of a chunk.
+/// Items per chunk.
 const CHUNK: u32 = 256;
-/// No place.
+/// End of a free list.
 const NONE: u32 = u32::MAX;
 
-/// See the module.
+/// Items addressed by stable `u32` indexes.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     chunks: Vec<Option<Chunk<T>>>,

@@ -1,21 +1,21 @@
-//! The waiting list of one group: requests parked until a counter reaches a position, each completed exactly once.
+//! A group's waiting list: requests that are parked until a counter reaches a position.
 //!
-//! Writes wait for `commit` to reach their index. They are appended in order and complete in order, so they sit in one
-//! ring; completing one is popping its front. Reads that may not be answered yet (no read lease, or an earlier write of
-//! the same connection is still under way) sit in a list of their own. Renewals of leases, which are no entries, wait for their number as
-//! writes for their index. Requests that wait for a number of followers are sorted by that
-//! number and by index: of those that wait for equally many, the first is complete first.
+//! - Writes wait for `commit` to reach their index. They complete in order, so they form a FIFO queue.
+//! - Reads wait for the read lease, or for an earlier write of their connection.
+//! - Lease renewals have no entries, and wait for their sequence number instead.
+//! - Requests for a number of follower acknowledgements are sorted by that number, then by index. For each number, they
+//!   complete in index order.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: whatever completes it also removes it.
+//! I8. A waiter completes exactly once: completing it also removes it.
 //!
 //! # Time and units
-//! Deadlines are on the leader's monotonic clock, counted from when it received the request. All writes of a group wait
-//! equally long, and so do all reads, so their deadlines are in the order in which they came. Each request that waits for followers says
-//! itself how long, so it has a timer on the [wheel](crate::wheel) of its CPU.
+//! Deadlines are on the leader's monotonic clock, from receipt of the request. Writes and reads have a fixed timeout,
+//! so they expire in arrival order. Requests for acknowledgements choose their own, and use the CPU's timer
+//! [wheel](crate::wheel).
 //!
 //! # Bounds
-//! The engine counts the waiters of all its groups and refuses with `OVERLOAD` before one is added here.
+//! The engine limits the waiters of all its groups, and refuses with `OVERLOAD` before adding one here.
 
 use core::hash::{Hash, Hasher};
 use std::collections::{BTreeMap, VecDeque};
@@ -38,7 +38,7 @@ pub(crate) struct WriteWaiter {
 /// A renewal of leases that waits until enough replicas know of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RenewalWaiter {
-    /// The how many-th one it is.
+    /// The renewal's sequence number.
     pub(crate) number: u64,
     pub(crate) token: Token,
     pub(crate) deadline: Instant,
@@ -66,18 +66,18 @@ pub struct AckPlace {
     number: u64,
 }
 
-/// Who waits at such a place.
+/// A request that waits for follower acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckWaiter {
-    /// Who is answered.
+    /// The request.
     pub token: Token,
-    /// When, at the latest.
+    /// When it times out.
     pub deadline: Instant,
-    /// The timer of that.
+    /// The timer for `deadline`.
     pub timer: TimerId,
 }
 
-/// See the module.
+/// The parked requests of one group's leader.
 #[derive(Debug, Default)]
 pub struct WaitingList {
     writes: InlineQueue<WriteWaiter>,
@@ -109,7 +109,7 @@ impl Empty for Others {
     };
 }
 
-/// Who waits; the spare buffers are nobody's, and a timer does what the deadline says.
+/// Omits spare buffers and timer ids, which do not affect behaviour.
 impl Hash for WaitingList {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Others { coherent, reads, renewals, acks, next_ack, spare: _ } = &*self.others;
@@ -125,13 +125,13 @@ const SPARE_MAX: usize = 64;
 const SPARE_BYTES_MAX: usize = 4096;
 
 impl WaitingList {
-    /// Returns how many wait.
+    /// Returns the number of waiting requests.
     #[must_use]
     pub fn len(&self) -> usize {
         self.writes.len() + self.others.reads.len() + self.others.renewals.len() + self.others.acks.len()
     }
 
-    /// Whether nobody waits.
+    /// Whether no request is waiting.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -140,7 +140,7 @@ impl WaitingList {
     /// Parks a write until `commit` reaches `index`.
     ///
     /// # Panics
-    /// If `index` is not behind those that wait.
+    /// If `index` is not above that of every waiting write.
     #[inline(always)]
     pub fn add_write(&mut self, index: LogIndex, token: Token, deadline: Instant) {
         if let Some(last) = self.writes.back() {
@@ -157,7 +157,7 @@ impl WaitingList {
     /// Whether the write at `index` was marked like that. Entries must be asked for in order.
     pub(crate) fn take_coherent(&mut self, index: LogIndex) -> bool {
         let Some(Others { coherent, .. }) = self.others.existing_mut() else { return false };
-        // Those before have waited too long.
+        // Earlier writes have timed out.
         while coherent.pop_front_if(|marked| *marked < index).is_some() {}
         coherent.pop_front_if(|marked| *marked == index).is_some()
     }
@@ -214,7 +214,7 @@ impl WaitingList {
         self.others.reads.front().is_some_and(|read| read.after <= applied)
     }
 
-    /// Returns which entry the first read waits for that waits for one behind `applied`.
+    /// Returns the index awaited by the first read that needs more than `applied`.
     pub(crate) fn next_read_behind(&self, applied: LogIndex) -> Option<LogIndex> {
         self.others.reads.iter().map(|read| read.after).find(|after| *after > applied)
     }
@@ -265,21 +265,21 @@ impl WaitingList {
         self.others.acks.insert(place, arm(place));
     }
 
-    /// Takes a request that enough followers have answered; `holders` tells how many followers hold an index, which are fewer the
-    /// greater it is.
+    /// Takes a request that has enough acknowledgements. `holders` returns how many followers hold an index, and must
+    /// not increase with the index.
     pub fn take_acked(&mut self, holders: impl Fn(LogIndex) -> usize) -> Option<(AckPlace, AckWaiter)> {
         let mut from = AckPlace { need: 0, index: LogIndex(0), number: 0 };
         while let Some((&first, _)) = self.others.acks.range(from..).next() {
             if holders(first.index) >= first.need {
                 return self.others.acks.remove_entry(&first);
             }
-            // Whoever waits for as many waits for a later entry.
+            // The other requests with this `need` wait for the same or later entries.
             from.need = first.need + 1;
         }
         None
     }
 
-    /// Takes the request at a place whose timer was due.
+    /// Takes a request whose timer has fired.
     pub fn take_late_acks(&mut self, place: AckPlace) -> Option<AckWaiter> {
         self.others.acks.remove(&place)
     }

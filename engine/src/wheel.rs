@@ -1,10 +1,9 @@
-//! The timer wheel: what is to happen later, in the order of its time.
+//! A hashed timer wheel.
 //!
-//! A timer lies in the list of its *tick* modulo the number of lists, and stays there until it is due or cancelled: nothing is moved
-//! from wheel to wheel as time goes by (Varghese and Lauck, "Hashed and Hierarchical Timing Wheels", SOSP 1987, scheme 6). Above
-//! the lists stands a tree of the earliest ticks, 64 to a node, so that a poll goes straight to what is due, however long
-//! nothing was, and a host that sleeps knows until when. A list is a chain of blocks of eight timers each: going through one by one
-//! means to wait for memory at each, and most of what a wheel does is going through lists.
+//! A timer stays in the list for its *tick* modulo the number of lists until it fires or is cancelled; there is no
+//! cascading (Varghese and Lauck, "Hashed and Hierarchical Timing Wheels", SOSP 1987, scheme 6). A 64-ary tree over the
+//! lists tracks the earliest tick, so a poll skips idle time and the host knows how long to sleep. Scanning lists is
+//! most of the work, so each is a chain of blocks of eight timers, which saves cache misses.
 //!
 //! ```text
 //!  soonest:            [ 5 ]                 root: the earliest of all
@@ -14,20 +13,19 @@
 //! ```
 //!
 //! # Time and units
-//! Whole ticks on the clock of whoever calls. A deadline belongs to the first tick that does not begin before it, so a timer is never
-//! early, and late by less than a tick and what passes until the next poll. Ticks are compared by their distance, so that a
-//! counter which wraps does no harm; a deadline more than 2^63 ticks ahead is in the past.
+//! Whole ticks of the caller's clock. Deadlines are rounded up, so a timer is never early, and is late by less than a
+//! tick plus the time until the next poll. Tick comparisons wrap: a deadline more than 2^63 ticks ahead counts as past.
 //!
 //! # Bounds
-//! Arming costs at most one step a level (three for 2^18 lists), and mostly one; cancelling the same. Each timer is looked at once for
-//! each time its list comes up. Memory: 24 bytes a list; of a timer, 16 bytes and its item where there are many, and eight times as
-//! much where each is alone in its list. That of timers is given back when they are gone.
+//! Arming and cancelling usually take one step, and at most one per level (three for 2^18 lists). A timer is visited
+//! whenever its list is scanned. A list takes 24 bytes. A timer takes 16 bytes plus its item, or eight times that if it
+//! is alone in its list. Timer memory is freed after use.
 //!
 //! # Invariants
-//! I1. The tick of a timer is `cursor` or later.
-//! I2. `soonest` of a list that is not empty, and of all nodes above it, is no later than its earliest tick. A bit is set iff what
-//! is below it is not empty.
-//! I3. No block is empty but the one that is being gone through.
+//! - I1. A timer's tick is `cursor` or later.
+//! - I2. `soonest` of a non-empty list, and of every node above it, is no later than the list's earliest tick. A bit is
+//!   set iff its subtree is not empty.
+//! - I3. Only the block being scanned may be empty.
 
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -36,7 +34,7 @@ use crate::planted;
 use crate::slab::Slab;
 use crate::time::{Instant, nanos};
 
-/// Names a timer that was armed. One that is kept while 2^32 others are armed may be taken for another.
+/// Identifies an armed timer. It may alias another timer after 2^32 more have been armed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TimerId {
     block: u32,
@@ -44,7 +42,7 @@ pub struct TimerId {
     generation: NonZeroU32,
 }
 
-/// See the module.
+/// A set of timers, each with an item that is returned when it fires.
 #[derive(Debug)]
 pub struct Wheel<T> {
     tick: u64,
@@ -80,7 +78,7 @@ struct Block<T> {
     timers: [Option<Timer<T>>; BLOCK],
     before: u32,
     next: u32,
-    /// Places that were given, whether their timers are still there or not.
+    /// Positions used so far, including those of removed timers.
     filled: u8,
     live: u8,
 }
@@ -110,8 +108,8 @@ const FAN_LOG2: u32 = 6;
 const EMPTY: List = List { first: NONE, last: NONE, soonest: 0 };
 
 impl<T> Wheel<T> {
-    /// Creates a wheel with 2^`lists_log2` lists, whose time begins at `now`. The more timers there are that are further away than
-    /// all lists together, the more of them are looked at in vain.
+    /// Creates a wheel with 2^`lists_log2` lists, starting at `now`. Timers more than one revolution ahead may be
+    /// scanned repeatedly.
     ///
     /// # Panics
     /// If `tick` is 0, or there are to be fewer than 2^3 or more than 2^24 lists.
@@ -170,7 +168,7 @@ impl<T> Wheel<T> {
         TimerId { block, position, generation }
     }
 
-    /// Takes a timer back; `None` if it was taken before.
+    /// Cancels a timer and returns its item; `None` if it has already fired or been cancelled.
     pub fn cancel(&mut self, id: TimerId) -> Option<T> {
         let block = self.blocks.get_mut(id.block)?;
         let timer = block.timers[usize::from(id.position)].take_if(|timer| timer.generation == id.generation)?;
@@ -187,8 +185,7 @@ impl<T> Wheel<T> {
         Some(timer.item)
     }
 
-    /// Takes the next timer that is due: those of an earlier tick first, and those of one tick in the order in which they were
-    /// armed. Whoever takes some only and not all of them loses none.
+    /// Takes the next due timer, by tick and then in arming order. The caller may stop early without losing any.
     pub fn take_due(&mut self, now: Instant) -> Option<T> {
         loop {
             while let Some(scan) = self.scan {
@@ -308,8 +305,8 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// Goes on through the list of the tick that has come. Returns the next timer that is due; with the last one, the earliest tick
-    /// of all others is found anew.
+    /// Continues scanning the current tick's list and returns the next due timer. At the end of the list, recomputes
+    /// its earliest tick.
     fn advance(&mut self, mut scan: Scan) -> Option<T> {
         let tick = self.cursor;
         let number = self.list_of(tick);
@@ -367,7 +364,7 @@ impl<T> Wheel<T> {
         }
     }
 
-    /// Works out anew what the nodes above a list say.
+    /// Recomputes the nodes above a list.
     fn settle(&mut self, list: usize) {
         let mut is_occupied = self.lists[list].first != NONE;
         let mut place = list;
@@ -389,7 +386,7 @@ impl<T> Wheel<T> {
 }
 
 impl<T> Block<T> {
-    /// Puts a timer at the next place, which there is.
+    /// Appends a timer. The block must not be full.
     fn push(&mut self, timer: Timer<T>) -> u8 {
         let position = self.filled;
         self.timers[usize::from(position)] = Some(timer);

@@ -1,11 +1,10 @@
-//! What was answered about keys, for as long as nothing is known that may have changed it.
+//! An LRU store of answers to single-key reads.
 //!
-//! Whoever keeps copies hears which entries may change what, and forgets it here: one key, a slot, or a group. An answer names the last
-//! entry that had been applied, and is kept only if nothing newer is known of its slot.
+//! The owner invalidates by key, slot or group. Each answer records the applied index at which it was read, and is
+//! valid only if its slot and group have no later invalidation.
 //!
 //! # Bounds
-//! So many bytes for all groups, counted with what is around each answer; what was not read for longest goes first. What is about one key
-//! takes an eighth of them at most.
+//! One byte limit for all groups, including per-answer overhead. One key may use at most an eighth of it.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +15,12 @@ use crate::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::machine::command::Command;
 use crate::slots::slot_of;
 
-/// What an answer takes beside its own bytes and those of the question.
+/// Memory charged per answer on top of its bytes and the command's.
 const OVERHEAD_BYTES: usize = 160;
-/// Most answers about one key: with more, all about it are forgotten.
+/// Most answers per key. One more evicts them all.
 const ANSWERS_MAX: usize = 1024;
 
-/// See the module.
+/// Cached answers to reads, with invalidation and LRU eviction.
 #[derive(Debug, Default)]
 pub struct Copies {
     bytes_max: usize,
@@ -32,10 +31,10 @@ pub struct Copies {
     scratch: Vec<u8>,
 }
 
-/// What may have changed of many keys at once.
+/// A group's slot-wide and group-wide invalidations.
 #[derive(Debug, Default)]
 struct Changed {
-    /// Grows when all is forgotten.
+    /// Incremented to drop all of the group's answers.
     generation: u64,
     /// The last entry that may have changed any key; and any of a slot.
     all: LogIndex,
@@ -48,7 +47,7 @@ struct Kept {
     generation: u64,
     slot: Slot,
     bytes: usize,
-    /// By the question, in order. Most keys have one, and a tree takes as much for that as for ten.
+    /// Sorted by encoded command. Most keys have one answer, for which a tree would waste memory.
     answers: Vec<(Box<[u8]>, Answered)>,
 }
 
@@ -84,7 +83,7 @@ impl Copies {
         self.bytes
     }
 
-    /// Returns what a read was answered, with the last entry that had been applied then, if that is known to be so still.
+    /// Returns the cached answer to a read and the entry at which it was read, if it is still valid.
     pub fn get(&mut self, group: GroupId, command: &Command<'_>) -> Option<(EntryId, &[u8])> {
         let place = (group, digest_of(command.only_key()?));
         let kept = self.kept.to_back(&place)?;
@@ -96,7 +95,7 @@ impl Copies {
         is_right.then_some((*id, &**answer))
     }
 
-    /// Keeps what a read was answered when `id` was the last entry applied, unless something newer may have changed it.
+    /// Caches an answer that was read at entry `id`, unless it is too large or its slot or group was invalidated since.
     pub fn put(&mut self, group: GroupId, command: &Command<'_>, id: EntryId, answer: &[u8]) {
         let Some(key) = command.only_key() else { return };
         let (slot, place) = (slot_of(key), (group, digest_of(key)));
@@ -135,7 +134,7 @@ impl Copies {
         }
     }
 
-    /// Forgets what an entry may have changed.
+    /// Invalidates the answers that the entry at `index` may have changed.
     pub fn touch(&mut self, group: GroupId, index: LogIndex, scope: Scope) {
         let changed = self.groups.entry(group).or_default();
         match scope {
@@ -148,7 +147,7 @@ impl Copies {
         }
     }
 
-    /// Forgets a group, and what is known of its changes.
+    /// Drops a group's answers and invalidation history.
     pub fn forget(&mut self, group: GroupId) {
         let changed = self.groups.entry(group).or_default();
         *changed = Changed { generation: changed.generation + 1, ..Changed::default() };

@@ -1,6 +1,7 @@
-//! What entries may change, as a leader tells caches: a digest for each key, or a slot, or all.
+//! Encodes the invalidations that a leader sends to caches. Each names a key digest, a slot or the whole group.
 //!
-//! An item has 16 bytes, little endian: how far before the last entry it is (32 bits), slot (16), scope (16), digest of the key (64).
+//! An item is 16 bytes, little endian: distance back from the message's last index (32 bits), slot (16), scope (16),
+//! key digest (64).
 
 use crate::entry::{Entry, EntryKind};
 use crate::ids::{LogIndex, Slot};
@@ -21,7 +22,7 @@ pub enum Scope {
     Group,
 }
 
-/// Appends what an entry may change; `through` is the last one that is told of.
+/// Appends the invalidations for an entry. `through` is the message's last index.
 pub(crate) fn push_entry(out: &mut Vec<u8>, through: LogIndex, entry: &Entry<'_>) {
     if entry.kind() != EntryKind::Command {
         return;
@@ -54,7 +55,7 @@ pub(crate) fn push(out: &mut Vec<u8>, through: LogIndex, (index, scope): (LogInd
     out.extend_from_slice(&digest.to_le_bytes());
 }
 
-/// Whether `told` is a list of items about entries behind `after` through `through`.
+/// Whether `told` is a well-formed list of items for entries in `(after, through]`.
 #[must_use]
 pub fn is_valid(after: LogIndex, through: LogIndex, told: &[u8]) -> bool {
     let is_whole = after <= through && told.len().is_multiple_of(ITEM_BYTES);

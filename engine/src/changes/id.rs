@@ -1,31 +1,31 @@
-//! Ids of changes: where they stand in the log of their group, and which log that is.
+//! Change ids, which identify both a position and the log that it belongs to.
 //!
-//! An id has two numbers, as those of Redis streams have: `812-3107214463000001`. The first is the index of the entry. The second is the
-//! checksum of that entry, times a million, and which change of the entry it is, from 1 on. So ids come in the order of the log, and one that
-//! was given for another log, as of another cluster or before a loss that was accepted, is seen to be wrong.
+//! Like a Redis stream id, an id is two numbers: `812-3107214463000001`. The first is the entry's index. The second is
+//! the entry's checksum times a million, plus the number of the change within the entry, from 1. Ids therefore sort in
+//! log order, and an id from another log (another cluster, or before an accepted loss) is detected.
 //!
-//! The last entry behind a snapshot is known by its epoch alone. That stands in the place of the checksum then, above all checksums.
+//! Only the epoch of a snapshot's last entry is known. It replaces the checksum, offset to lie above all checksums.
 
 use core::fmt;
 
 use crate::entry::Entry;
 use crate::ids::{EntryId, Epoch, LogIndex};
 
-/// See the module.
+/// A position in a group's change feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChangeId {
     /// The entry.
     pub index: LogIndex,
-    /// What proves which entry, and the number of the change.
+    /// The entry's checksum or epoch, combined with the number of the change.
     pub rest: u64,
 }
 
-/// How many changes of one entry have ids of their own; all behind have the last one.
+/// Bound on distinct ids per entry. Further changes share the last id.
 const CHANGES_MAX: u64 = 1_000_000;
-/// What is above it stands for an epoch.
+/// Check values from here up encode an epoch.
 const CHECKSUMS: u64 = 1 << 32;
 
-/// What an id says of its entry.
+/// How an id identifies its entry, besides the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
     None,
@@ -37,7 +37,7 @@ pub(crate) enum Proof {
 impl ChangeId {
     /// Before all others.
     pub const START: Self = Self { index: LogIndex(0), rest: 0 };
-    /// Behind all others.
+    /// After all others.
     pub const END: Self = Self { index: LogIndex(u64::MAX), rest: u64::MAX };
 
     /// Returns the id of change `number` of an entry, from 1 on.
@@ -46,17 +46,17 @@ impl ChangeId {
         Self { index: entry.id().index, rest }
     }
 
-    /// Returns the id behind all changes of an entry.
+    /// Returns the id after all changes of an entry.
     pub(crate) fn behind(entry: &Entry<'_>) -> Self {
         Self::new(entry, CHANGES_MAX)
     }
 
-    /// Returns the id behind an entry of which nothing else is known.
+    /// Returns the id after an entry whose checksum is unknown.
     pub(crate) fn behind_snapshot(EntryId { epoch, index }: EntryId) -> Self {
         Self { index, rest: (CHECKSUMS + epoch.0 % CHECKSUMS) * CHANGES_MAX + CHANGES_MAX - 1 }
     }
 
-    /// Whether nothing of its entry stands behind it.
+    /// Whether this is the last id of its entry.
     pub(crate) fn is_behind_entry(self) -> bool {
         self.rest % CHANGES_MAX == CHANGES_MAX - 1
     }
@@ -66,19 +66,19 @@ impl ChangeId {
         let low = |number: u64| u32::try_from(number % CHECKSUMS).expect("below 2^32");
         match check {
             0 => Proof::None,
-            // As in a range through all that an index has.
+            // The end of a range that was given by index alone.
             _ if self.rest == u64::MAX => Proof::None,
             check if check < CHECKSUMS => Proof::Checksum(low(check)),
             check => Proof::Epoch(low(check)),
         }
     }
 
-    /// Returns the last entry that whoever has this id must have seen something of.
+    /// Returns the last entry that a reader at this id has seen, at least in part.
     pub(super) fn seen(self) -> LogIndex {
         if self.rest == 0 { self.index.previous() } else { self.index }
     }
 
-    /// Reads an id; `rest` stands for a second number that is not given.
+    /// Parses an id. `rest` is the default for the second number.
     #[must_use]
     pub fn parse(text: &[u8], rest: u64) -> Option<Self> {
         let text = core::str::from_utf8(text).ok()?;
@@ -90,7 +90,7 @@ impl ChangeId {
         Some(Self { index: LogIndex(index), rest })
     }
 
-    /// Returns the last id before this one; the first one has none but itself.
+    /// Returns the preceding id, saturating at the first.
     #[must_use]
     pub fn previous(self) -> Self {
         match (self.index.0, self.rest) {

@@ -1,6 +1,6 @@
-//! What a command that has taken effect has done to keys, in words: the events that Redis knows, with what the log says of them.
+//! Describes an applied command as Redis keyspace events, with details from its log entry.
 //!
-//! Of a command that names several keys or fields all are told if it has changed any, be it that one of them was not there.
+//! A command that changed any of its keys or fields reports all of them, even those that did not exist.
 
 use std::borrow::Cow;
 
@@ -9,11 +9,11 @@ use crate::machine::command::{Command, Flags, Op, items};
 /// One change of one key.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// What has happened, as Redis calls it.
+    /// The Redis event name.
     pub event: &'static str,
-    /// To which key; `None` if it may have happened to any of the group.
+    /// The key; `None` if any key of the group may have changed.
     pub key: Option<&'a [u8]>,
-    /// More of it, by name.
+    /// Named details, such as the new value.
     pub details: Vec<(&'static str, Cow<'a, [u8]>)>,
 }
 
@@ -25,7 +25,7 @@ impl Change<'_> {
     }
 }
 
-/// Returns what has happened to the keys of a command, as Redis calls it.
+/// Returns the Redis keyspace event name for a command.
 #[must_use]
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others change no keys")]
 pub fn event_of(command: &Command<'_>) -> &'static str {

@@ -1,10 +1,10 @@
-//! What the leader of a group does with what is committed: it applies that, answers who has waited for it, and ends what is due.
+//! The leader applies committed entries, answers their waiters, and appends expiries.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: with its entry, or back at its place in a line.
+//! I8. A waiter completes exactly once: applying its entry either answers it or returns it to its wait queue.
 //!
 //! # Time and units
-//! Keys, leases and requests end by logged time; reads are answered under a read lease, on the leader's monotonic clock.
+//! Keys, leases and pending requests expire by log time. The read lease uses the leader's monotonic clock.
 
 use crate::config::EXPIRIES_PER_TURN;
 use crate::entry::Entry;
@@ -27,10 +27,10 @@ use super::{Leading, Level, Shared, Timer};
 pub(super) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
 
 impl Leading<'_> {
-    /// Applies what is committed, and answers reads where they stand between writes: whoever asks for several things at once finds what was there
-    /// when it was that one's turn.
+    /// Applies committed entries, and answers waiting reads between them, so that a pipelined read sees the state at
+    /// its position in the pipeline.
     pub(super) fn apply_in_order(&mut self, shared: &mut Shared, now: Instant) {
-        // What earlier leaders have acknowledged lies before the first entry of this one, and every read has to find it.
+        // Reads must see all writes acknowledged by earlier leaders, which precede this epoch's first entry.
         let is_first = |view: LogIndex| self.replica.applied.index < view;
         if matches!(self.leader.status, Status::Serving { view } if is_first(view)) {
             return self.apply(shared, now, self.replica.commit);
@@ -38,7 +38,7 @@ impl Leading<'_> {
         while self.leader.waiting.has_reads() {
             self.serve_reads(shared, now);
             if self.leader.waiting.has_ready_read(self.replica.applied.index) {
-                // There is no lease, or there were answers enough for one turn: those that are left are answered later, with what is there then.
+                // No lease, or the turn's answer budget is spent. The remaining reads will see a later state.
                 break;
             }
             let next = self.leader.waiting.next_read_behind(self.replica.applied.index);
@@ -48,7 +48,7 @@ impl Leading<'_> {
         self.apply(shared, now, self.replica.commit);
     }
 
-    /// Applies what is committed up to an entry, and answers who has waited for it.
+    /// Applies committed entries up to `through`, and answers their waiters.
     fn apply(&mut self, shared: &mut Shared, now: Instant, through: LogIndex) {
         let used_before = self.replica.state.used_bytes();
         let Leader { waiting, lines, uncommitted, coherence, quorums, .. } = &mut *self.leader;
@@ -112,15 +112,15 @@ impl Leading<'_> {
             self.answer_read(shared, now, read.token, &command, level);
             self.leader.waiting.recycle(read);
             if shared.outputs.answer_bytes() > ANSWER_BYTES_PER_TURN {
-                // What they ask for may be far more than there is memory: the host sends or refuses this much first.
+                // The answers together could exhaust memory, so let the host drain these first.
                 self.leader.has_ready_reads = self.leader.waiting.has_reads();
                 return;
             }
         }
     }
 
-    /// Appends the end of all whose time has come: keys, leases, requests. If that is nothing, and the log has long said nothing of
-    /// the time, it does now.
+    /// Appends expiries for due keys, leases and pending requests. If there are none and log time is stale, appends a
+    /// tick.
     ///
     /// # Errors
     /// The log has no room for one of them.
@@ -148,7 +148,7 @@ impl Leading<'_> {
         }
         for end in commands {
             let index = self.append_due(shared, now, end).inspect_err(|_| {
-                // In case that nobody can make room: look again, but not at once.
+                // Back off, in case no log space can be freed.
                 self.leader.expire_from = now.saturating_add(RETRY_AFTER);
             })?;
             self.leader.expiring = self.leader.expiring.max(index);

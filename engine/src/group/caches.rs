@@ -1,7 +1,8 @@
-//! Caches, as their leader sees them: readers that hold no log, and are told what its entries may change.
+//! The leader's side of caches: readers that hold no log and receive invalidations.
 //!
-//! What a cache has heard of counts like what a follower holds. What it was not told, because it had no lease or the connection had no
-//! room, it is told when it asks for the next lease: from the log, or, if that is too much, that everything may have changed.
+//! A cache's acknowledged index counts toward coherence like a follower's matched index. Invalidations that it missed,
+//! for lack of a lease or under backpressure, are rebuilt from the log at its next lease request. If there are too
+//! many, the whole group is invalidated.
 //!
 //! # Bounds
 //! [`TOLD_AT_ONCE_MAX`] entries and [`TOLD_BYTES_MAX`] bytes in one message.
@@ -19,29 +20,28 @@ use crate::time::Instant;
 
 use super::{Leading, Shared};
 
-/// Entries of which a cache is told one by one; if there are more, it forgets the group.
+/// Most entries to invalidate individually. Beyond that, the whole group is invalidated.
 const TOLD_AT_ONCE_MAX: u64 = 4096;
-/// The same for what they may change, in bytes: one entry can set many keys.
+/// The same limit in bytes, since one entry can set many keys.
 const TOLD_BYTES_MAX: usize = 256 << 10;
 
-/// What a cache was told of what entries may change, by the leader of one epoch.
+/// A cache's invalidation progress in one epoch.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Cached {
     pub(super) epoch: Epoch,
-    /// Through this entry it keeps nothing that may have changed.
+    /// The last index that it has acknowledged.
     pub(super) seen: LogIndex,
-    /// The last entry that it was told of.
+    /// The last index sent to it.
     told: LogIndex,
 }
 
 impl Cached {
-    /// Goes back to what it has certainly heard of.
+    /// Rewinds to the acknowledged index.
     pub(super) fn tell_again(&mut self) {
         self.told = self.told.min(self.seen);
     }
 
-    /// Begins with a cache that has `seen` so much, or nothing: then it keeps nothing, and what was appended before cannot have
-    /// changed that.
+    /// Starts tracking a cache. If `seen` is 0 it is empty, and needs no invalidations for existing entries.
     pub(super) fn begin(epoch: Epoch, seen: LogIndex, last: LogIndex) -> Self {
         let seen = if seen == LogIndex(0) { last } else { seen };
         Self { epoch, seen, told: seen }
@@ -49,10 +49,10 @@ impl Cached {
 }
 
 impl Leading<'_> {
-    /// Hears how far a cache has come.
+    /// Handles a cache's acknowledgement or lease request.
     pub(super) fn handle_seen(&mut self, shared: &mut Shared, now: Instant, from: (ReplicaId, Epoch), seen: Seen) {
         let ((from, epoch), Seen { through, asked }) = (from, seen);
-        // Whoever holds the log is counted by what it acknowledges of that.
+        // A replica is tracked by its log acknowledgements instead.
         let is_peer = self.leader.peers.iter().any(|peer| peer.replica() == Some(from));
         if epoch != self.epoch() || is_peer {
             return;
@@ -65,7 +65,7 @@ impl Leading<'_> {
         if let Some((_, cached)) = known {
             cached.seen = cached.seen.max(through);
             if asked.is_some() && through > LogIndex(0) {
-                // What is still on its way comes twice, which does no harm; what was lost would be missed for ever.
+                // Resend: duplicates are harmless, but a gap would never close.
                 cached.told = cached.told.min(through);
             }
         }
@@ -74,7 +74,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Tells caches what was appended since they were told last.
+    /// Sends each cache the invalidations for new entries.
     pub(super) fn tell_caches(&mut self, shared: &mut Shared) {
         let (group, epoch, log) = (self.config.group, self.epoch(), &self.replica.log);
         let last = log.last();
@@ -89,7 +89,7 @@ impl Leading<'_> {
     }
 }
 
-/// Appends what the entries of a log behind one index through another one may change.
+/// Encodes the invalidations for the entries in `(after, through]`.
 pub(super) fn tell(replica: &Replica, pool: &Pool, (after, through): (LogIndex, LogIndex), out: &mut Vec<u8>) {
     let start = out.len();
     let count = through.0.checked_sub(after.0);

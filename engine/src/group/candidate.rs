@@ -1,4 +1,4 @@
-//! What a candidate does: it seals members of the active configuration, adopts the best of their logs, and leads it.
+//! Takeover: a candidate seals members of the active configuration, adopts the best of their logs, and leads it.
 //!
 //! ```text
 //!           S of them, or the leader,     the best log        VIEW held by W,
@@ -8,17 +8,17 @@
 //!     └────────────────────────────┘
 //! ```
 //!
-//! While leases have to be waited for anyway, the answer of an active leader that is connected is waited for too: what only it holds
-//! is adopted then.
+//! While it must wait for leases anyway, the candidate also waits for a connected active leader to respond, so that
+//! entries which only that leader holds survive.
 //!
-//! After a loss that was accepted, all members of the active configuration that are left have to promise, however few they are,
-//! and it waits for the length of a lease: nobody says any more what the others had granted. After the core was restored, all
-//! members of the new configuration have to: whoever is counted just now is among them, or counts for dead.
+//! After an accepted loss, every surviving member must promise, however few there are. The candidate then waits a full
+//! lease, because the lost members' grants are unknown. After a core restore, every member of the new configuration
+//! must promise: each current voter is either among them or considered dead.
 //!
 //! # Time and units
-//! The candidate's monotonic clock. What is not answered is asked again after [`Config::ask_again`]. Read leases that were
-//! granted to earlier leaders are waited for from when the answer that named them was received, but for those of an active leader
-//! that has promised itself; after a loss, a whole one from when the candidate heard of it.
+//! The candidate's monotonic clock. Requests are retried after [`Config::ask_again`]. The wait for earlier read leases
+//! starts when the response that reports them arrives; if the active leader has promised, only its own report counts.
+//! After a loss, the full lease runs from the start of the takeover.
 //!
 //! # Source
 //! `docs/replication.md`, "Takeover" and "Accepted loss".
@@ -48,14 +48,14 @@ use super::{Group, Leading, Role, Shared};
 /// The state of a candidate beside its replica.
 #[derive(Debug, Hash)]
 pub(super) struct Candidate {
-    /// What it shall lead.
+    /// The configuration that it will lead.
     config: GroupConfig,
-    /// What is active.
+    /// The active configuration.
     target: GroupConfig,
     /// Whom to seal.
     seals: Seals,
     answers: Vec<Answer>,
-    /// Whom it fetches from, and what it has last asked for.
+    /// The replica being fetched from, and the `after` of the last request.
     fetching: Option<(ReplicaId, LogIndex)>,
     pub(super) ask_at: Instant,
     /// Whether the log had no room for the last step.
@@ -65,20 +65,20 @@ pub(super) struct Candidate {
 /// Whose promises are needed.
 #[derive(Clone, Debug, Hash)]
 enum Seals {
-    /// So many members of the target that they meet every write quorum, or its leader.
+    /// Enough members of the target to intersect every write quorum, or its leader.
     Quorum,
-    /// Those who are left, all of them. What they have not granted themselves has run out then.
+    /// All survivors. Leases granted by lost members have expired by `granted_until`.
     Left { runs: Vec<ReplicaId>, granted_until: Instant, were: Were },
 }
 
-/// What those who are left were before.
+/// The survivors' previous role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Were {
     /// Members that were counted.
     Members,
-    /// Learners, all of them. They have copied what they could, and whoever is gone too is not waited for.
+    /// Only learners, with whatever they had copied. Unreachable ones are not awaited.
     Learners,
-    /// It is not known what was active, nor what was accepted to be lost before.
+    /// Unknown, as are the active configuration and earlier accepted losses.
     Uncertain,
 }
 
@@ -90,7 +90,7 @@ struct Answer {
     commit: LogIndex,
     /// When the read leases that it has granted have run out.
     granted_until: Instant,
-    /// Whether what it is asked for can be had from it. If its state is wrong, what has left its log cannot.
+    /// False if it has diverged and has trimmed the entries that are needed.
     is_usable: bool,
 }
 
@@ -108,7 +108,7 @@ impl Candidate {
             let is_sealed = |run: &ReplicaId| answers.iter().any(|answer| answer.from == *run);
             let is_over = |run: &ReplicaId| is_sealed(run) || (are_learners && !is_reachable(*run));
             let can_give = |answer: &&Answer| answer.is_usable && is_reachable(answer.from);
-            // Of learners the best that is still there: nobody has counted on what any of them has.
+            // No commit relied on a learner, so the best reachable one will do.
             let best = if are_learners { answers.iter().find(can_give) } else { answers.first().filter(can_give) };
             return best.filter(|_| runs.iter().all(is_over)).copied();
         }
@@ -130,8 +130,8 @@ impl Candidate {
         }
     }
 
-    /// Returns when all read leases of earlier leaders have run out, as far as anybody may still read under them. Nobody does once
-    /// the active leader has promised itself: no other one can have become active since.
+    /// Returns when all read leases that may still be in use have expired. Once the active leader has promised, only
+    /// its own grants matter: no other leader can have become active since.
     fn granted_until(&self) -> Instant {
         let latest = self.answers.iter().map(|answer| answer.granted_until).max().unwrap_or(Instant(0));
         match self.seals {
@@ -146,22 +146,22 @@ impl Candidate {
         self.answers.iter().find(|answer| Some(answer.from) == self.target.leader_replica())
     }
 
-    /// Returns the active leader, if whoever leads next need not wait any more when it has promised.
+    /// Returns the active leader, if its promise is outstanding and would shorten the wait for leases.
     fn awaited(&self) -> Option<ReplicaId> {
         let is_silent = matches!(self.seals, Seals::Quorum) && self.answer_of_leader().is_none();
         self.target.leader_replica().filter(|_| is_silent)
     }
 
-    /// Returns how long the answer of the active leader is waited for, though it is not needed: as long as leases have to be
-    /// waited for anyway, and it may come. What only that leader holds is not lost then, and who waits for it hears no "unknown".
+    /// Returns until when to wait for the active leader's optional response: while it is connected and leases must be
+    /// waited for anyway. This saves entries that only it holds, and spares their clients an unknown outcome.
     fn waits_for_leader(&self, now: Instant, is_connected: impl Fn(ReplicaId) -> bool) -> Option<Instant> {
         let until = self.granted_until();
         let is_awaited = self.awaited().is_some_and(is_connected) && now < until;
         (is_awaited && !self.answers.is_empty() && !planted::is(rule::WAIT_BEFORE_ACTIVE)).then_some(until)
     }
 
-    /// Returns how far the best log is committed, for all that was answered. After a loss, a member that has not followed anybody
-    /// since speaks of another log, unless both end in one epoch: then its own is the beginning of the best one.
+    /// Returns the highest reported commit index of the best log. After a loss, a stale member may report on a
+    /// different log, so only logs that end in the same epoch count: they are prefixes of the best one.
     fn commit(&self, best: &Answer) -> LogIndex {
         let is_about_best = |answer: &&Answer| self.lost_before() == 0 || answer.tail.epoch == best.tail.epoch;
         self.answers.iter().filter(is_about_best).map(|answer| answer.commit).max().unwrap_or_default()
@@ -183,7 +183,7 @@ impl Candidate {
         }
     }
 
-    /// Has the answer of its own replica say what that holds by now: what was fetched is there, whoever it came from.
+    /// Updates the candidate's own answer to include the entries that it has fetched.
     fn note_own(&mut self, me: ReplicaId, tail: EntryId) {
         if let Some(own) = self.answers.iter_mut().find(|answer| answer.from == me) {
             own.tail = tail;
@@ -196,7 +196,8 @@ impl Candidate {
 }
 
 impl Leading<'_> {
-    /// The leader before has promised, though it was not waited for: it reads no more, whoever has granted it a lease.
+    /// Handles a late promise from the previous leader. It has stopped serving reads, so its own lease no longer
+    /// matters.
     fn hear_deposed(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, sealed: Sealed<'_>) {
         let Status::Adopted { wait_until, awaited, .. } = &mut self.leader.status else { return };
         if awaited.take_if(|leader| *leader == from).is_some() {
@@ -301,7 +302,7 @@ impl Group {
     ) -> Result<(), LogFull> {
         let Role::Candidate(candidate) = &mut self.role else { return Ok(()) };
         let Some((holder, after)) = candidate.fetching else { return Ok(()) };
-        // What was asked for again comes twice: only the answer to the last question moves it on.
+        // Retries cause duplicates. Only the response to the latest request counts.
         if holder != from || fetched.prev.index != after {
             return if candidate.wants_room { self.advance_takeover(shared, now) } else { Ok(()) };
         }
@@ -311,13 +312,13 @@ impl Group {
         let extended = self.replica.extend(&mut shared.pool, &append);
         candidate.note_own(shared.me, self.replica.log.last_id());
         let what = match extended? {
-            // Whoever has nothing more to give is asked again later.
+            // No progress; the alarm retries.
             Extended::Through(last) if last == after => return Ok(()),
             Extended::Through(last) => {
                 candidate.fetching = Some((holder, last));
                 return self.advance_takeover(shared, now);
             }
-            // What is committed here was lost, and whoever has the best log knows more of that.
+            // Entries committed here were dropped by an accepted loss. Hand over to the holder of the best log.
             Extended::Mismatch(_) if self.loss_gen < candidate.lost_before() => {
                 self.handle_unfetchable(shared, from);
                 return Ok(());
@@ -376,7 +377,7 @@ impl Group {
                 shared.outputs.small(member, group, epoch, SmallMessage::Seal);
             }
         }
-        // What is being fetched is asked for again from where it was: the question may be lost, or its holder.
+        // This also repeats the current fetch, in case the request or its receiver was lost.
         self.advance_takeover(shared, now)
     }
 
@@ -396,7 +397,7 @@ impl Group {
         }
         let after = match candidate.fetching {
             Some((holder, after)) if holder == best.from => after,
-            // What is committed is in every log that may be the best, but for what was lost.
+            // Barring an accepted loss, the best log contains every committed entry.
             Some(_) | None => self.replica.commit,
         };
         candidate.fetching = Some((best.from, after));
@@ -457,7 +458,6 @@ impl Group {
         Ok(())
     }
 
-    // ---- whoever is sealed ----
 
     /// Promises an epoch to its candidate.
     pub(super) fn handle_seal(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, epoch: Epoch) {

@@ -1,5 +1,5 @@
-//! What a leader has to do with the consistent core: it asks for activation, changes members while it leads, and asks to
-//! count learners that have caught up.
+//! The leader's requests to the consistent core: activation, live membership changes, and the promotion of learners
+//! that have caught up.
 //!
 //! ```text
 //!           VIEW(f) appended            W' of f hold it           the core's news
@@ -9,7 +9,7 @@
 //! ```
 //!
 //! # Time and units
-//! The leader's monotonic clock. What the core has not answered is asked again after [`Config::ask_again`].
+//! The leader's monotonic clock. Requests to the core are retried after [`Config::ask_again`].
 //!
 //! # Source
 //! `docs/replication.md`, "Membership changes".
@@ -31,10 +31,10 @@ use super::leader::Status;
 use super::readers::Readers;
 use super::{Leading, Shared};
 
-/// A change of a leader to another configuration that it leads too.
+/// A configuration change that keeps the same leader.
 #[derive(Debug, Hash)]
 pub(super) struct LiveChange {
-    /// What would be active.
+    /// The proposed configuration.
     pub(super) config: GroupConfig,
     /// The first entry of its epoch.
     view: LogIndex,
@@ -66,15 +66,15 @@ impl LiveChange {
 }
 
 impl Leading<'_> {
-    /// Whether what a peer has just said may be what the core is to be asked about.
+    /// Whether a response from this peer may lead to a request to the core.
     pub(super) fn is_asking(&self, peer: usize) -> bool {
         !matches!(self.leader.status, Status::Serving { .. })
             || self.leader.change.is_some()
             || !self.leader.peers[peer].is_voter_present()
     }
 
-    /// Asks the core for everything that this leader needs of it now, unless it was asked a moment ago, and once more after
-    /// a while. Whatever makes another question of it forgets [`Leader::ask_at`](super::leader::Leader::ask_at) first.
+    /// Sends the leader's outstanding requests to the core, at most once per retry interval. To send a new request at
+    /// once, clear [`Leader::ask_at`](super::leader::Leader::ask_at) first.
     pub(super) fn ask_core(&mut self, shared: &mut Shared, now: Instant) {
         if !self.config.is_assigned() || self.leader.ask_at.is_some_and(|at| at > now) {
             return;
@@ -150,14 +150,14 @@ impl Leading<'_> {
         is_sending
     }
 
-    /// Asks to count learners that hold all but the end of the log.
+    /// Requests the promotion of learners that are within one window of the log's end.
     fn ask_to_promote(&mut self, shared: &mut Shared) -> bool {
         let (group, epoch) = (self.config.group, self.config.epoch);
         let mut is_asking = false;
         for peer in &self.leader.peers {
             let Progress::Replicate { .. } = peer.progress else { continue };
             let is_learner = |replica: &ReplicaId| self.leader.learners.contains(replica);
-            // One whose state is wrong, or that has copied one that may be, is not to be counted.
+            // Never promote a learner that has diverged or may have copied a corrupt state.
             let is_right = !peer.compared.is_wrong && self.leader.stuck().is_none();
             let Some(learner) = peer.replica().filter(|run| is_learner(run) && is_right) else { continue };
             let behind = self.replica.log.bytes_after(&shared.pool, peer.matched);
@@ -169,8 +169,8 @@ impl Leading<'_> {
         is_asking
     }
 
-    /// Does what the core's news ask of a leader. Returns whether it is over: another one leads the active configuration, or
-    /// the change that this one was to lead was given up.
+    /// Applies a configuration update. Returns whether to step down, because another replica leads or this leader's
+    /// takeover was abandoned.
     ///
     /// # Errors
     /// The log has no room for the first entry of a change; nothing was changed.
@@ -242,8 +242,7 @@ impl Leading<'_> {
             return Err(full);
         }
         self.leader.is_refused = false;
-        // What they said before does not count for it: some may have followed another leader meanwhile, which had them cut
-        // what they had acknowledged.
+        // Earlier acknowledgements do not count for the change: another leader may have truncated those entries since.
         let last = self.replica.log.last();
         for peer in &mut self.leader.peers {
             peer.begin_next(None);
@@ -256,7 +255,7 @@ impl Leading<'_> {
         Ok(())
     }
 
-    /// The change under way is active: what it counted counts.
+    /// Switches to the configuration that the core has activated.
     pub(super) fn enter_change(&mut self, shared: &mut Shared, now: Instant, news: &News) {
         let Some(change) = self.leader.change.take() else { return };
         let (group, epoch) = (self.config.group, change.config.epoch);
@@ -289,7 +288,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Has peers as the configurations at work say, and their runs counted as they say.
+    /// Updates the peers and their voting incarnations from the active and proposed configurations.
     pub(super) fn set_peers(&mut self, shared: &mut Shared, now: Instant, news: &News) {
         let last = self.replica.log.last();
         self.leader.set_peers(self.config, &news.learners, shared, last, now);

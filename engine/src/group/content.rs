@@ -1,4 +1,4 @@
-//! What a group holds, and how much of it may be told to those who follow its changes.
+//! Read access to a group's state and log, including the bounds of its change feed.
 
 use core::ops::ControlFlow;
 
@@ -53,12 +53,12 @@ impl Group {
         }
     }
 
-    /// Returns the first entry in the log of which is known whether it has changed a key, or the next one that comes.
+    /// Returns the first index from which the log has the entries and their effects are known.
     pub(crate) fn changes_known_from(&self) -> LogIndex {
         self.replica.log.first().max(self.replica.effects.unknown().next())
     }
 
-    /// Whether all changes behind an id are known here: whoever has that can go on.
+    /// Whether the change feed can resume from `after` without a gap.
     pub(crate) fn continues(&self, pool: &Pool, after: ChangeId) -> bool {
         let (log, known) = (&self.replica.log, self.changes_known_from());
         if after.proof() == Proof::None {
@@ -77,7 +77,7 @@ impl Group {
         let applied = self.replica.applied.index;
         let coherent = match &self.role {
             _ if !self.tells_agreed || self.is_retired() => applied,
-            // Readers may still answer under leases of whoever led before.
+            // Readers may still hold leases from the previous leader.
             Role::Leader(leader) if !leader.is_serving(self.replica.commit) => LogIndex(0),
             Role::Leader(_) if self.readers.is_empty() => applied,
             Role::Leader(leader) => leader.coherence.through(),
@@ -99,7 +99,7 @@ impl Group {
         is_heard && !is_learner && self.diverged.is_none()
     }
 
-    /// Returns the id behind all that may be told; `None` if this replica does not know how far that goes.
+    /// Returns the id at the end of the change feed; `None` if this replica does not know it.
     pub(crate) fn last_change(&self, pool: &Pool) -> Option<ChangeId> {
         let (applied, told) = (self.replica.applied, self.told());
         let entry = self.replica.log.entry(pool, told);
@@ -121,7 +121,7 @@ impl Group {
         self.replica.state.key_count()
     }
 
-    /// Has other threads read the keys from now on.
+    /// Starts publishing values for other threads to read.
     pub(crate) fn share(&mut self, lines_max: usize) -> LineReader {
         self.replica.state.share(self.replica.applied, lines_max)
     }
@@ -139,7 +139,7 @@ impl Group {
         is_whole.then_some((state, *applied))
     }
 
-    /// Reads from what this replica has applied, whatever that is worth; not from a state that is known to be wrong.
+    /// Reads the applied state, which may be stale. A diverged replica answers with an error.
     pub(crate) fn peek(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> EntryId {
         if self.diverged.is_some() {
             answer.error("DIVERGED this replica is corrupt and is being repaired from another; see `quorate status`");

@@ -1,39 +1,39 @@
-//! What becomes of a replica whose state is wrong: it takes no part in anything that a state is needed for until it has copied
-//! another one.
+//! Isolates and repairs a replica whose state has diverged.
 //!
-//! A state is wrong if the scrub finds a byte that nobody wrote ([`crate::machine::scrub`]), or if more than half of the
-//! members have another one ([`crate::replication::comparison`]). From that moment the replica
+//! A replica has diverged if the scrub finds corruption ([`crate::machine::scrub`]) or a majority of members agree on a
+//! different state ([`crate::replication::comparison`]). From then on it:
 //!
-//! * acknowledges nothing, so that no commit and no lease rests on it,
-//! * leads nothing: a leader steps down, a candidate gives up, and it begins no takeover. It says so with its node's
-//!   heartbeats, and the core has another member take over,
-//! * applies nothing, answers no read, and sends nobody a snapshot,
-//! * tells its leader, which sends it a snapshot as to one that is far behind, and stops counting what it said.
+//! - acknowledges nothing, so no commit or lease depends on it;
+//! - steps down and starts no takeover; its node's heartbeats report this, and the core picks another leader;
+//! - applies no entries, serves no reads and sends no snapshots;
+//! - notifies its leader, which stops counting it and sends a snapshot.
 //!
-//! When the snapshot is whole the replica has the leader's state, acknowledges again, and is as good as any other. What is said
-//! later of a state through that entry was said of the one before, and counts for nothing.
+//! Once the snapshot is installed, the replica returns to service. Late reports of divergence through that index
+//! concern the old state, and are ignored.
 //!
-//! # Why it stays a member, and keeps its log
-//! What is wrong is the state. The log is not: entries carry checksums from where they entered the cluster. A replica that
-//! dropped its log, even as a learner, would be the restart without memory that keeps its name; all that safety rests on
-//! is that whoever has acknowledged an entry holds it when it is sealed. So it promises and is sealed as ever, says what its log
-//! ends with, and gives a candidate the entries that it has: every set of S answers still meets every W that acknowledged. Only
-//! what has left its log cannot be had from it any more, as its state was the only other place. A candidate that asks for that
-//! is told so ([`Message::Diverged`](crate::message::Message::Diverged), not `Unfetchable`: the holder cannot lead either) and
-//! looks for another set of S answers without this one, exactly as if its holder had died (never the second best
-//! of the same set). The members need not change for any of this, so that a group whose third member is down is repaired as
-//! well, and nothing depends on the core but who leads.
+//! # Why it stays a member and keeps its log
+//! The log is sound, because entries carry checksums from where they entered the cluster. Safety requires that a
+//! replica still holds every entry it has acknowledged when it is sealed. Dropping the log, even as a learner, would
+//! amount to an empty restart under the same incarnation. So the replica still promises, reports its tail and serves
+//! fetches, and every seal quorum still intersects every write quorum.
 //!
-//! The snapshot is installed atomically. If the log has more than the snapshot it stays, and only the state is replaced:
-//! what follows may be acknowledged and needed.
+//! It cannot supply trimmed entries, which survived only in its state. A candidate that needs them gets
+//! [`Message::Diverged`](crate::message::Message::Diverged) rather than `Unfetchable`, since the holder cannot lead
+//! either. The candidate then looks for another seal quorum, as if the holder had died; it never takes the second best
+//! log of the same quorum. Membership does not change, so repair also works while a third member is down, and needs the
+//! core only to choose a leader.
 //!
-//! # When nobody can repair it
-//! Repair may be switched off; there may be nobody to lead instead (a group without a core); or too few members agree on what
-//! is right ([`Stuck`]). Then the replica refuses what it is asked with words for the user until an operator restarts
-//! its node. If nobody knows which replica is wrong, the operator must kill that node: a clean stop would save its state.
+//! The snapshot is installed atomically. If the log extends past it, only the state is replaced, because the later
+//! entries may have been acknowledged.
+//!
+//! # When repair is impossible
+//! Repair may be disabled, there may be no core to choose another leader, or no majority may agree ([`Stuck`]). The
+//! replica then refuses requests with an explanation until an operator restarts its node. If no majority agrees, the
+//! operator must kill the corrupt node: a clean stop would save its state.
 //!
 //! # Time and units
-//! The replica's monotonic clock. It tells its leader again after [`Config::ask_again`](crate::config::Config::ask_again).
+//! The replica's monotonic clock. It notifies its leader again after
+//! [`Config::ask_again`](crate::config::Config::ask_again).
 
 use crate::ids::{LogIndex, ReplicaId};
 use crate::log::LogFull;
@@ -50,9 +50,9 @@ use super::{Group, Leading, Role, Shared};
 /// A replica whose state is wrong.
 #[derive(Debug, Hash)]
 pub(super) struct Diverged {
-    /// Why nobody repairs it.
+    /// What prevents automatic repair, if anything.
     stuck: Option<Stuck>,
-    /// When its leader is told, or told again.
+    /// When to notify the leader next.
     tell_at: Instant,
 }
 
@@ -68,17 +68,17 @@ pub(super) enum OwnFault {
 /// How the states of the members compare, as their leader knows.
 #[derive(Clone, Copy, Debug, Hash, Default)]
 pub(super) enum Dispute {
-    /// Nobody is known to differ.
+    /// No unresolved difference.
     #[default]
     None,
-    /// Somebody differs, and it depends on others who is wrong.
+    /// States differ, and more votes are needed.
     Open,
-    /// Somebody differs, and nobody can say who is right.
+    /// States differ, and no majority is possible.
     Undecided,
 }
 
 impl Group {
-    /// Goes on looking for bytes that nobody wrote.
+    /// Continues scanning the state for corruption.
     pub(crate) fn scrub(&mut self, shared: &mut Shared, budget: &mut i64) -> Scrubbed {
         if self.diverged.is_some() {
             return Scrubbed::Whole;
@@ -92,7 +92,7 @@ impl Group {
         scrubbed
     }
 
-    /// Its bytes are not what was written.
+    /// Handles corruption found in the local state.
     pub(super) fn on_damaged(&mut self, shared: &mut Shared) {
         // The last pass that found nothing began there.
         let first = self.scrubbed[0];
@@ -104,7 +104,7 @@ impl Group {
         self.diverged = Some(Box::new(Diverged { stuck: None, tell_at: Instant(0) }));
     }
 
-    /// This replica is wrong.
+    /// Takes this replica out of service.
     fn on_diverged(&mut self, shared: &mut Shared, window: Window) {
         if self.diverged.is_some() || planted::is(99) {
             return;
@@ -129,7 +129,7 @@ impl Group {
         }
     }
 
-    /// It has the state of its leader.
+    /// Returns to service after the leader's snapshot is installed.
     pub(super) fn on_repaired(&mut self, shared: &mut Shared) {
         if self.diverged.take().is_some() {
             let (group, at) = (self.config.group, self.replica.applied.index);
@@ -148,7 +148,7 @@ impl Group {
         }
     }
 
-    /// Somebody says that a state is wrong: a leader that of this replica, or a replica its own.
+    /// Handles a report of divergence: from the leader about this replica, or from a peer about itself.
     ///
     /// # Errors
     /// The log has no room for what a candidate does then.
@@ -168,7 +168,7 @@ impl Group {
             }
             Role::Candidate(_) => self.handle_unusable(shared, now, envelope.from, envelope.epoch),
             Role::Follower(follower) => {
-                // What comes late is about the state before.
+                // A late report concerns the state before the repair.
                 let is_new = window.last > self.repaired;
                 if is_new && envelope.epoch == self.promise && follower.leader() == Some(envelope.from) {
                     self.on_diverged(shared, window);
@@ -199,7 +199,7 @@ impl Group {
         shared.outputs.small(to, self.config.group, self.promise, SmallMessage::Diverged(window));
     }
 
-    /// Returns why nobody repairs this replica, if it is wrong and nobody does.
+    /// Returns what prevents the automatic repair of a divergence, if anything.
     pub(super) fn stuck(&self) -> Option<Stuck> {
         match (&self.diverged, &self.role) {
             (Some(diverged), _) => diverged.stuck,
@@ -208,7 +208,7 @@ impl Group {
         }
     }
 
-    /// Returns the refusal of a group that nobody repairs.
+    /// Refuses if a divergence needs an operator.
     pub(crate) fn refuse_if_stuck(&self) -> Result<(), Refusal> {
         let group = self.config.group;
         self.stuck().map_or(Ok(()), |why| Err(Refusal::Diverged { group, why }))
@@ -223,11 +223,11 @@ impl Group {
 }
 
 impl Leading<'_> {
-    /// Compares what a peer says of its state with what was noted here. Returns whether what it says else may count.
+    /// Compares a peer's digest with the leader's. Returns whether its acknowledgement may count.
     pub(super) fn compare(&mut self, shared: &mut Shared, position: usize, ack: &Ack) -> bool {
         let told = ack.state;
         if self.leader.peers[position].compared.is_wrong {
-            // It has not heard it, or this was on its way.
+            // The notification was lost, or crossed this acknowledgement.
             self.tell_peer(shared, position);
         }
         if let Some(own) = self.replica.notes.at(told.applied) {
@@ -247,7 +247,7 @@ impl Leading<'_> {
         !self.leader.peers[position].compared.is_wrong && self.leader.own_fault.is_none()
     }
 
-    /// Finds out who is wrong.
+    /// Decides by majority which replicas have diverged.
     #[cold]
     fn judge_states(&mut self, shared: &mut Shared) {
         let peers = &self.leader.peers;
@@ -282,7 +282,7 @@ impl Leading<'_> {
             }
             Right::Open => {
                 if let Dispute::None = self.leader.dispute {
-                    // Who is not written to says nothing by itself.
+                    // Followers report digests only in response to appends.
                     self.leader.wants_lease = true;
                 }
                 self.leader.dispute = Dispute::Open;
@@ -297,7 +297,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Finds out anew who is wrong, as somebody has come or gone.
+    /// Re-evaluates a dispute after the peers have changed.
     pub(super) fn judge_again(&mut self, shared: &mut Shared) {
         if !matches!(self.leader.dispute, Dispute::None) {
             self.judge_states(shared);
@@ -318,7 +318,7 @@ impl Leading<'_> {
     pub(super) fn handle_peer_diverged(&mut self, shared: &mut Shared, now: Instant, position: usize) {
         let peer = &mut self.leader.peers[position];
         peer.compared.is_wrong = true;
-        // While one is on its way this is no answer to it: if there is none for long enough, it is given up.
+        // During a snapshot this does not count as a response, so that a stalled transfer still times out.
         if !matches!(peer.progress, Progress::Snapshot(_)) && shared.settings.repair {
             peer.heard = now;
             self.begin_snapshot(shared, position, now);

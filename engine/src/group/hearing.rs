@@ -1,25 +1,24 @@
-//! Whether a leader that serves still hears a write quorum.
+//! Detects that a serving leader has lost contact with its write quorum.
 //!
-//! A connection that stands says little: a peer that is paused or cut off keeps it for a long time. What counts is what comes
-//! back. A leader that waits for acknowledgements asks its members once nothing that it sent lately was echoed by a write
-//! quorum, one that waits for its lease at once. Without an answer it takes them for unreachable: it refuses what comes, before it is
-//! appended, and goes on asking. What was appended before stays, and may commit when they are heard again.
+//! A paused or partitioned peer keeps its connection open for a long time, so only responses count. A leader that waits
+//! for acknowledgements probes its members when no write quorum has echoed a recent append; one that waits for its
+//! lease probes at once. If the probe times out, the leader refuses new requests before appending them, and keeps
+//! probing. Entries already appended stay, and may commit later.
 //!
 //! ```text
-//!          no echo for a third           no echo since, for two thirds
-//!   Heard ─────────────────────▶ Asked ────────────────────────────────▶ Silent ──┐ asks again
-//!    ▲  ▲                         │  ▲ the alarm came late: this node      │ ▲      │ and again
-//!    │  └─────── echo ────────────┘  └ stood still itself                  │ └──────┘
+//!             no echo for T/3                none for another 2T/3
+//!   Heard ─────────────────────▶ Asked ────────────────────────────────▶ Silent ──┐ keeps
+//!    ▲  ▲                         │  ▲ the alarm fired late:               │ ▲      │ probing
+//!    │  └─────── echo ────────────┘  └ this node was paused                │ └──────┘
 //!    └──────────────────────────────── echo ───────────────────────────────┘
 //! ```
 //!
-//! A connection that is full says nothing: it may be full of large answers, with a member that is well at the other end. So
-//! members behind one have eight times as long. So have members that go on answering, for whatever group, what was sent before they were
-//! asked: they have not come to the question yet.
+//! A healthy member may just be slow. It gets 8T if its connection is under backpressure, or if it is still responding,
+//! in any group, to messages sent before the probe.
 //!
 //! # Time and units
-//! The leader's monotonic clock. The thirds are those of [`quorum_silence`](crate::config::Config::quorum_silence). An
-//! echo counts by when the append it answers was sent.
+//! The leader's monotonic clock. T is [`quorum_silence`](crate::config::Config::quorum_silence). An echo is dated by
+//! the send time of the append that it answers.
 
 use crate::config::{GroupConfig, Settings};
 use crate::links::Links;
@@ -35,17 +34,17 @@ use super::{Leading, Shared};
 /// What a leader knows of its write quorum.
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
 pub(super) enum Hearing {
-    /// There is nothing to wait for, or what was waited for has come until now.
+    /// No probe is outstanding.
     #[default]
     Heard,
-    /// An echo of what is sent from `at` on is waited for, until `until`.
+    /// Waiting until `until` for an echo of an append sent at or after `at`.
     Asked { at: Instant, until: Instant },
-    /// None has come. It is asked again at `again`.
+    /// The probe timed out. The next one is due at `again`.
     Silent { at: Instant, again: Instant },
 }
 
 impl Hearing {
-    /// Returns since when it asks.
+    /// Returns when probing began.
     fn asked(self) -> Option<Instant> {
         match self {
             Self::Heard => None,
@@ -77,7 +76,7 @@ impl Leader {
         peer.is_voter_present() && !links.is_silent(peer.node) && has_echoed()
     }
 
-    /// Returns when it next has to listen; only a lower bound if that is not before `set`.
+    /// Returns when to check the quorum next. A result at or after `set` is only a lower bound.
     pub(super) fn next_listening(
         &self,
         config: &GroupConfig,
@@ -116,7 +115,7 @@ impl Leading<'_> {
     #[inline(always)]
     pub(super) fn check_quorum(&self, shared: &Shared) -> Result<(), Refusal> {
         let need = self.config.write_quorum;
-        // Whoever has enough of them does not count the others.
+        // Stop counting at a quorum.
         let mut have = 1;
         for peer in &self.leader.peers {
             have += usize::from(self.leader.hears(peer, &shared.links));
@@ -138,7 +137,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Asks the members for an echo, unless they are asked already: what is answered with a question would never end.
+    /// Starts a probe unless one is outstanding; otherwise each response could trigger another probe.
     pub(super) fn ask(&mut self, shared: &Shared, now: Instant) {
         if self.leader.hearing == Hearing::Heard {
             let patience = shared.settings.quorum_silence * 2 / 3;
@@ -147,7 +146,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Asks the members, or finds that they do not answer, if it is time to.
+    /// Starts or times out a probe when due.
     pub(super) fn listen(&mut self, shared: &mut Shared, now: Instant) {
         self.note_echoes(now);
         let due = self.leader.next_listening(self.config, self.replica, &shared.settings, None);
@@ -156,7 +155,7 @@ impl Leading<'_> {
         match self.leader.hearing {
             Hearing::Heard => return self.ask(shared, now),
             Hearing::Asked { .. } if now > due.saturating_add(silence / 6) => {
-                // Answers may have come while this node stood still, and not be read yet.
+                // This node was paused, so responses may still be queued.
                 self.leader.hearing = Hearing::Heard;
                 return self.ask(shared, now);
             }
@@ -174,8 +173,7 @@ impl Leading<'_> {
         self.leader.wants_lease = true;
     }
 
-    /// Whether a write quorum may be there, and its answers, or the question, be behind other things: in a connection that is full, or at
-    /// members that have much to do.
+    /// Whether backpressure or a backlog at the members could explain the missing quorum.
     fn may_be_behind(&self, shared: &Shared, at: Instant, now: Instant) -> bool {
         let members = self.leader.peers.iter().filter(|peer| peer.is_member && peer.is_voter_present());
         let may_be = members.filter(|peer| {

@@ -1,4 +1,4 @@
-//! How long a leader may answer reads, and have others answer them: what it can tell from echoes of its members.
+//! Computes the leader's read lease, and the limit on reader leases, from the send times that members echo.
 //!
 //! # Time and units
 //! The leader's monotonic clock. A lease ends at the W-th newest echoed send time + L(1 − ρ); its own clock counts as its own echo.
@@ -15,8 +15,8 @@ use super::change::LiveChange;
 use super::leader::Leader;
 
 impl Leader {
-    /// Returns the end of the read lease; exclusive. It is the lease of the members that are active, and, from asking for
-    /// the activation of a change until that is known, also that of the members that would be.
+    /// Returns the end of the read lease, exclusive. While an activation request is unresolved, the leases of both the
+    /// active and the proposed configuration must hold.
     pub(super) fn lease_end(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> Instant {
         let active = self.active_lease_end(config, settings, now);
         let Some(change) = self.change.as_ref().filter(|change| change.is_asked()) else { return active };
@@ -40,8 +40,8 @@ impl Leader {
         end_of_lease(echo, settings)
     }
 
-    /// Returns when a lease must end that is granted to a reader now: when that of the leader does, and from the beginning of a change on
-    /// also that of the members that would be. So it has ended before whoever could grant another one to somebody else.
+    /// Returns the latest end of a reader lease granted now: that of the leader's own lease, in both configurations
+    /// during a change. It therefore expires before another leader can grant one.
     pub(super) fn reader_lease_end(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> Instant {
         let active = self.active_lease_end(config, settings, now);
         match self.change.as_ref().filter(|change| !change.is_superseded()) {
@@ -52,7 +52,7 @@ impl Leader {
     }
 }
 
-/// Returns when a lease ends that was granted in answer to what was sent at `echo`; 0: to nothing.
+/// Returns the end of the lease based on the echoed send time `echo`; 0 means no echo and no lease.
 fn end_of_lease(echo: u64, settings: &Settings) -> Instant {
     Instant(if echo == 0 { 0 } else { echo.saturating_add(settings.lease_held_ns()) })
 }

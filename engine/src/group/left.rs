@@ -1,17 +1,17 @@
-//! Writes of a leader that was deposed, and that somebody waits for.
+//! Writes that were still waiting when their leader was deposed.
 //!
-//! What it has appended is in most logs, and whoever takes over adopts it with the stamp it was born with: it commits there,
-//! and this replica hears of it. So the requests stay, and are answered when their entries are applied here. An entry is told
-//! by its stamp: where another one is committed at its index, or nothing in time, the outcome is unknown. That it never
-//! happens cannot be said: a loss that is accepted later may bring it back.
+//! The next leader usually adopts their entries with unchanged ids and commits them. The requests therefore stay here,
+//! and are answered when this replica applies the entries. If another entry commits at the same index, or the request
+//! times out, the outcome is unknown. It is not a definite failure, because a later accepted loss may bring the entry
+//! back.
 //!
-//! Once the core names a greater loss generation nobody is answered any more, as this replica may be the last to hear of it.
+//! Once the core announces a higher loss generation, no write is confirmed, since this replica's log may be obsolete.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: whatever completes it also removes it. A replica that leads has none here.
+//! I8. A waiter completes exactly once: completing it also removes it. A leader has no waiters here.
 //!
 //! # Time and units
-//! Deadlines are those the requests had before, on this replica's monotonic clock.
+//! Requests keep their deadlines, on this replica's monotonic clock.
 
 use std::collections::VecDeque;
 
@@ -26,7 +26,7 @@ use crate::waiting::WaitingList;
 
 use super::Shared;
 
-/// See the module. In the order of their entries.
+/// A deposed leader's unanswered writes, in log order.
 #[derive(Debug, Default, Hash)]
 pub(super) struct LeftWrites(VecDeque<LeftWrite>);
 
@@ -45,11 +45,11 @@ impl LeftWrites {
     /// Takes the writes of a leader that leads no more.
     pub(super) fn leave(&mut self, waiting: &mut WaitingList, log: &Log, shared: &mut Shared) {
         for write in waiting.take_writes() {
-            // Nothing is released that is not applied, and nobody waits for what is.
+            // Only applied entries are trimmed, and those have no waiters.
             let epoch = log.epoch_at(&shared.pool, write.index).expect("what waits is in the log");
             let id = EntryId { epoch, index: write.index };
             if waiting.take_coherent(write.index) {
-                // When all who read agree on it, only the next leader will know.
+                // Only the next leader will know when it is coherent.
                 end(shared, id, write.token);
                 continue;
             }
@@ -71,7 +71,7 @@ impl LeftWrites {
         }
     }
 
-    /// Applies what is committed, and answers whoever waits for it.
+    /// Applies committed entries and answers their waiters.
     pub(super) fn apply_committed(&mut self, shared: &mut Shared, replica: &mut Replica) {
         if self.0.is_empty() {
             return shared.apply_committed(replica);

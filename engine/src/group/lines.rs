@@ -1,18 +1,18 @@
-//! Requests that wait for something other than the log: in line for a lease, or as a blocking read of a module.
+//! Wait queues for blocking lease requests and for the blocking reads of modules.
 //!
-//! Nothing of them is replicated. Who waits for a lease is *called* when it may be free: the leader appends the request in its name,
-//! and where it turns out, as that is applied, that somebody was faster, it is back at its old place. So leases go to those who
-//! wait in the order in which they came, and one that is granted runs from then on. If the leader changes, whoever waits is told
-//! that nothing has happened, and waits at the next one.
+//! The queues are not replicated. When a lease may be free, the leader *calls* the first waiter by appending its
+//! request. If the lease turns out to be taken when that entry is applied, the waiter returns to its old position.
+//! Waiters thus get a lease in arrival order, and it runs from the grant. On a leader change, queued requests are
+//! refused without effect, and are retried at the new leader.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: it is in a line, or called, or gone.
+//! I8. A waiter completes exactly once: it is queued, called or gone.
 //!
 //! # Time and units
-//! The leader's monotonic clock. Each waiter says itself how long it waits, and has a timer.
+//! The leader's monotonic clock. Each waiter has its own timeout and timer.
 //!
 //! # Bounds
-//! Half as many wait in lines as may wait for the log, in all groups together; one more is refused with `OVERLOAD`.
+//! Half of `waiters_max` over all groups. Further requests are refused with `OVERLOAD`.
 
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
@@ -48,28 +48,28 @@ enum What {
     Topic(Slot, Vec<u8>, Vec<u8>),
 }
 
-/// See the module.
+/// The wait queues of one group's leader.
 #[derive(Debug, Default, Hash)]
 pub(super) struct Lines {
     lines: BTreeMap<What, Line>,
     /// By number, in the order in which they came.
     waiters: BTreeMap<u64, Waiter>,
-    /// Who was called, by the entry that was appended for them.
+    /// Called waiters, by the index of their entry.
     called: BTreeMap<LogIndex, (u64, Waiter)>,
-    /// What may be free.
+    /// Resources that may have become free.
     freed: Vec<What>,
-    /// When to look at that again, as the log had no room.
+    /// When to retry `freed` after the log was full.
     retry_at: Option<Instant>,
     /// The log had no room for the last one that was called.
     full: Option<LogFull>,
     next: u64,
 }
 
-/// Who waits for one thing. There is none where nobody does.
+/// The queue for one resource or topic. Removed when it is empty.
 #[derive(Debug, Default, Hash)]
 struct Line {
     waiting: BTreeSet<u64>,
-    /// How many were called and do not know yet what came of it: one, and a holder as often as it asks anew.
+    /// Called waiters whose entries are not applied yet: one, plus any repeated requests of the holder.
     called: usize,
 }
 
@@ -78,13 +78,13 @@ struct Waiter {
     what: What,
     token: Token,
     deadline: Instant,
-    /// While it is in a line.
+    /// Set while it is queued.
     timer: Option<TimerId>,
     command: Vec<u8>,
     level: Level,
 }
 
-/// A timer does what the deadline says.
+/// Omits the timer id: the deadline determines behaviour.
 impl Hash for Waiter {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self { what, token, deadline, timer: _, command, level } = self;
@@ -143,7 +143,7 @@ impl Lines {
         self.waiters.insert(number, waiter);
     }
 
-    /// Takes somebody out of its line.
+    /// Removes a waiter from its queue.
     fn take(&mut self, number: u64) -> Option<Waiter> {
         let waiter = self.waiters.remove(&number)?;
         self.lines.get_mut(&waiter.what).expect("whoever waits is in a line").waiting.remove(&number);
@@ -166,7 +166,7 @@ impl Lines {
         self.called.insert(index, (number, waiter));
     }
 
-    /// Takes whoever was called with an entry, which is applied now.
+    /// Takes the called waiter of the entry being applied.
     pub(super) fn take_called(&mut self, index: LogIndex) -> Option<Called> {
         if self.called.is_empty() {
             return None;
@@ -177,21 +177,21 @@ impl Lines {
         Some(Called { number, waiter })
     }
 
-    /// Has somebody who was called in vain wait at its old place.
+    /// Returns a waiter that did not get the lease to its old position.
     pub(super) fn put_back(&mut self, called: Called, arm: impl FnOnce(Instant, u64) -> TimerId) {
         let Called { number, mut waiter } = called;
         waiter.timer = Some(arm(waiter.deadline, number));
         self.add(number, waiter);
     }
 
-    /// Takes all who are in lines.
+    /// Takes all queued waiters.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = (Token, Option<TimerId>)> {
         let Self { waiters, .. } = core::mem::take(self);
         waiters.into_values().map(|waiter| (waiter.token, waiter.timer))
     }
 }
 
-/// Somebody in whose name a lease was asked for.
+/// A waiter whose lease request has been appended.
 pub(super) struct Called {
     number: u64,
     waiter: Waiter,
@@ -215,7 +215,7 @@ pub(super) fn gives_up_lease(command: &Command<'_>) -> bool {
     command.op == Op::Carry && Carried::read(command).is_some_and(|(_, inner)| gives_up(&inner))
 }
 
-/// Whether one more can wait in a line.
+/// Refuses if the wait queues are full.
 fn check_lines(shared: &Shared) -> Result<(), Refusal> {
     let has_room = shared.parked_count < shared.settings.waiters_max.div_ceil(2);
     let refusal = Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER };
@@ -233,7 +233,7 @@ impl Leading<'_> {
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
         let what = What::Lease(request.slot, command.key.to_vec());
-        // A holder that has forgotten its token does not stand in line for what it has.
+        // The holder may have lost its token, and must not queue for its own lease.
         let has_to_wait = match self.replica.state.is_leased_to_asker(request.slot, command) {
             Some(is_his) => !is_his,
             None => self.leader.lines.lines.contains_key(&what),
@@ -257,7 +257,7 @@ impl Leading<'_> {
         shared.parked_count += 1;
     }
 
-    /// Asks for a lease in the name of whoever waits for it.
+    /// Appends a waiter's lease request.
     fn call(
         &mut self,
         shared: &mut Shared,
@@ -279,7 +279,7 @@ impl Leading<'_> {
         Ok(())
     }
 
-    /// Calls whoever is first in line for a resource whose lease ends with what was appended last.
+    /// Calls the first waiter for a resource whose lease the last appended entry ends.
     pub(super) fn call_next(&mut self, shared: &mut Shared, now: Instant, slot: Slot, resource: &[u8]) {
         if !self.leader.lines.lines.is_empty() {
             self.call_first(shared, now, What::Lease(slot, resource.to_vec()));
@@ -390,7 +390,7 @@ impl Leading<'_> {
         true
     }
 
-    /// Calls those again who found no room in the log.
+    /// Retries the calls that failed because the log was full.
     ///
     /// # Errors
     /// There is none still: the caller makes some and calls again, or leaves it for a moment.
@@ -402,7 +402,7 @@ impl Leading<'_> {
         self.leader.lines.full.map_or(Ok(()), Err)
     }
 
-    /// Calls those who wait for what may be free.
+    /// Calls the first waiter of each resource that may be free.
     pub(super) fn call_freed(&mut self, shared: &mut Shared, now: Instant) {
         let Some(lines) = self.leader.lines.existing_mut() else { return };
         if lines.freed.is_empty() || lines.retry_at.is_some_and(|at| at > now) {
@@ -414,7 +414,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Ends somebody's wait whose time has come.
+    /// Times out a waiter.
     pub(super) fn end_line(&mut self, shared: &mut Shared, now: Instant, number: u64) {
         let Some(waiter) = self.leader.lines.take(number) else { return };
         shared.parked_count -= 1;
@@ -426,7 +426,7 @@ impl Leading<'_> {
                 replica.applied
             });
         }
-        // How it stands now is a read as any other.
+        // Answer with the current state, as an ordinary read.
         let request = Request {
             token: waiter.token,
             group: self.config.group,

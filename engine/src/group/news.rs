@@ -1,4 +1,4 @@
-//! What a group does with what the consistent core has decided about it: it begins, changes its role, or goes on.
+//! Applies the consistent core's configuration updates to a group: bootstrap, role changes and membership changes.
 
 use crate::control::record::{Change, ChangeKind, News};
 use crate::ids::{Epoch, LogIndex};
@@ -12,7 +12,7 @@ use super::readers::Coherence;
 use super::renewals::Spread;
 use super::{Group, Leading, Role, Shared};
 
-/// What the core has said last about a group. It is large, so what appends and reads need of it is repeated in place.
+/// A group's latest configuration update. It is boxed, with inline copies of the fields that appends and reads need.
 #[derive(Debug, Default, Hash)]
 pub(super) struct LatestNews(Option<(Box<News>, Epoch, u64)>);
 
@@ -39,7 +39,7 @@ impl From<Option<News>> for LatestNews {
 }
 
 impl Group {
-    /// Does what the last news ask for and was not done yet. If the log has no room for it, an alarm comes back to it.
+    /// Applies the latest configuration update, if it is pending. If the log is full, an alarm retries.
     pub(super) fn follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         if !self.has_news {
             return Ok(());
@@ -52,7 +52,7 @@ impl Group {
         let Some(news) = self.news.get().cloned() else { return Ok(()) };
         let News { active, pending, .. } = &news;
         let pending_epoch = pending.as_ref().map(|change| change.config.epoch);
-        // What follows may be a change of what it leads only now.
+        // Bootstrap first: the same update may already change the first configuration.
         self.begin_first(shared, now, &news)?;
         let is_successor = self.successor().is_some_and(|(candidate, _)| candidate == shared.me);
         match &mut self.role {

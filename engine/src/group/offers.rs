@@ -1,18 +1,20 @@
-//! Which answers of a group other threads of its process may give without asking, and for how long.
+//! Publishes a group's answers, so that other threads can serve reads without contacting its CPU.
 //!
-//! A key is *offered* when somebody has asked for it and all who read agree on it. It is withdrawn when an entry that may change it reaches the log,
-//! and all keys are when this replica may answer no more. Both happen before any output of the engine is performed: so an acknowledgement, or
-//! the answer to a seal, speaks for all threads.
+//! A key is *offered* once it has been requested and its value is coherent. It is withdrawn when an entry that may
+//! change it reaches the log. All keys are withdrawn when the replica may no longer serve reads. Both happen before the
+//! host performs any output, so an acknowledgement or a response to a seal covers all threads.
 //!
 //! # Invariants
-//! No entry of the log behind the one that an offered line names may change its key. The lease of the lines never ends behind that of the replica.
+//! No entry after the one recorded with a published value may change its key. The published lease never outlasts the
+//! replica's.
 //!
 //! # Time and units
-//! The host's monotonic clock. Lines end a quarter of a read lease before the replica's own lease: whoever comes to ask then has that renewed in
-//! time.
+//! The host's monotonic clock. The published lease ends a quarter of a read lease early, so that reads fall back to the
+//! replica in time to renew its lease.
 //!
 //! # Bounds
-//! See [`leased`](crate::sync::lines::leased). Lines whose lease has been over for [`KEPT_FOR`] are withdrawn, so that writes pay for them no longer.
+//! See [`leased`](crate::sync::lines::leased). Values are withdrawn [`KEPT_FOR`] after their lease ends, so that writes
+//! stop paying for them.
 //!
 //! # Source
 //! `docs/replication.md`, "Coherent reads": the owner marks lines, publishes the lease end, then acknowledges.
@@ -29,7 +31,7 @@ use crate::time::{Instant, nanos};
 
 use super::{Group, Role, Shared};
 
-/// See the module.
+/// The answers that one group has published to other threads.
 #[derive(Debug)]
 pub(crate) struct Offers {
     lines: LeasedWriter,
@@ -39,9 +41,9 @@ pub(crate) struct Offers {
     answer: Vec<u8>,
 }
 
-/// What a replica may answer with.
+/// The index and time up to which a replica may serve reads.
 struct Warrant {
-    /// With what is applied through this entry, where no later one changes it.
+    /// Keys that no later entry changes may be served.
     through: LogIndex,
     until: Instant,
 }
@@ -66,7 +68,7 @@ impl Offers {
         if until <= now || replica.changes(&shared.pool, slot_of(key), through.next(), replica.log.last()) {
             return;
         }
-        // Before the line: the last lease may end later than this one, and this thread may stand still between the two.
+        // Set the lease first: the previous one may end later, and this thread may be paused between the two steps.
         self.lines.lease(until);
         self.answer.clear();
         replica.state.with_text(key, |text| {
@@ -80,7 +82,7 @@ impl Offers {
         (self.seen, self.promise) = (replica.log.last_id(), group.promise);
     }
 
-    /// Withdraws what may not be answered any more. To be called behind whatever may have changed the group.
+    /// Withdraws answers that are no longer valid. Call after anything that may have changed the group.
     #[inline]
     pub(crate) fn review(&mut self, shared: &Shared, now: Instant, group: &Group) {
         if !self.lines.is_empty() {
@@ -115,7 +117,7 @@ impl Offers {
 
 impl Group {
     fn warrant(&self, shared: &Shared, now: Instant) -> Option<Warrant> {
-        // What a node says as a cache, it does not say of the replica that it has left.
+        // A node's acknowledgements as a cache do not cover its former replica.
         if self.diverged.is_some() || self.held_by_others(shared.me).is_some() {
             return None;
         }

@@ -1,27 +1,28 @@
-//! Reads at followers, as their leader sees them: who may answer reads, until when, and up to which entry all of them agree.
+//! The leader's side of follower reads: reader leases and the coherent index.
 //!
-//! An entry is *coherent* when it is committed and each replica that may answer reads holds it, or has lost its *reader lease*. Nobody
-//! answers with an entry before it is coherent, and nobody answers with what was there before once it is. So what is answered at
-//! [`Level::Coherent`](super::Level::Coherent), here and at followers, is linearizable, whoever answers.
+//! An entry is *coherent* when it is committed and every reader either holds it or has lost its *reader lease*. No
+//! reader serves an entry before it is coherent, or the older state afterwards. Reads at
+//! [`Level::Coherent`](super::Level::Coherent) are therefore linearizable on any replica.
 //!
 //! ```text
 //!  entries:   1 … 7 │ 8 … 11 │ 12 …           12 and all behind it wait for this reader, or for the end of its third lease
 //!  leases:     ended │ second │ third
 //! ```
 //!
-//! A lease says up to where its reader has to have the log before it may use it: what is appended later is what it delays, and no longer
-//! than it ran when that was appended. So a reader can be given one lease after the other, however slow it is.
+//! Each lease names an index that the reader must hold before using it. The reader delays only later entries, and only
+//! until the lease under which they were appended expires. So even a slow reader can keep renewing.
 //!
 //! # Invariants
-//! A lease that was granted is never forgotten before it has ended: not with the connection, nor with the epoch, nor when this replica
-//! leads no more; whoever seals it is told how long the last one runs. None ends behind the leader's own lease.
+//! A granted lease is remembered until it expires, across disconnects, epochs and loss of leadership. The response to a
+//! seal reports the time remaining. No reader lease outlasts the leader's own lease.
 //!
 //! # Time and units
-//! The leader's monotonic clock, read after the wish for a lease was received.
+//! The leader's monotonic clock, read after the lease request was received.
 //!
 //! # Bounds
-//! As many readers as there are peers and caches, and those that were until a moment ago; for each one lease more than can be granted in the length of one.
-//! Reads whose answers wait count as waiters, and take no more memory than the group's uncommitted entries may; one more is refused.
+//! One reader per current or recent peer or cache, each with the leases granted within one lease length, plus one. Held
+//! reads count as waiters, and their answers have the same byte limit as the group's uncommitted entries. Further reads
+//! are refused.
 //!
 //! # Source
 //! `docs/replication.md`, "Coherent reads".
@@ -112,7 +113,7 @@ impl Readers {
         self.0.iter_mut().filter_map(|reader| Some((reader.run, reader.cached.as_mut()?)))
     }
 
-    /// What a node was told last may be lost: if it is a cache, it is told again.
+    /// Resends unacknowledged invalidations to a node, if it is a cache.
     pub(super) fn tell_again(&mut self, node: NodeId) {
         self.caches_mut().filter(|(run, _)| run.node == node).for_each(|(_, cached)| cached.tell_again());
     }
@@ -134,12 +135,12 @@ impl Readers {
     }
 }
 
-/// How far a leader is with what readers must agree on.
+/// The leader's coherent index, with pending lease requests and held answers.
 #[derive(Debug, Default, Hash)]
 pub(super) struct Coherence {
     /// The last coherent entry.
     through: LogIndex,
-    /// Who wants a lease.
+    /// Pending lease requests.
     wishes: LazyBox<Vec<Wish>>,
     /// Answers that wait until what they show is coherent, in that order.
     held: LazyBox<VecDeque<HeldAnswer>>,
@@ -154,11 +155,11 @@ struct Wish {
     came: Instant,
     /// Whether the leader has renewed its own lease for it.
     is_noted: bool,
-    /// Through which entry it keeps nothing that may have changed, if it is a cache; 0: it keeps nothing yet.
+    /// For a cache, its acknowledged index; 0 if it has not started yet.
     seen: Option<LogIndex>,
 }
 
-/// An answer that is ready and must not be heard yet.
+/// An answer that is held until its entry is coherent.
 #[derive(Debug, Hash)]
 pub(super) struct HeldAnswer {
     pub(super) token: Token,
@@ -169,7 +170,7 @@ pub(super) struct HeldAnswer {
 }
 
 impl Coherence {
-    /// That of a leader behind whose first entry nobody reads under an earlier lease.
+    /// Starts at the leader's first entry, by which all earlier reader leases have expired.
     pub(super) fn from(view: LogIndex) -> Self {
         Self { through: view, ..Self::default() }
     }
@@ -184,7 +185,7 @@ impl Coherence {
         self.through
     }
 
-    /// Takes everything through an entry for coherent, whoever lacks it.
+    /// Marks entries as coherent even if readers lack them.
     #[cfg(planted)]
     pub(super) fn claim(&mut self, through: LogIndex) {
         self.through = through;
@@ -199,7 +200,7 @@ impl Coherence {
         self.held.len()
     }
 
-    /// Ends all who wait: this replica leads no more, and cannot tell when it would be true.
+    /// Fails all held answers: a deposed leader cannot tell when they become coherent.
     pub(super) fn end_all(&mut self, shared: &mut Shared, refusal: Refusal) {
         self.held_bytes = 0;
         for HeldAnswer { token, id, is_write, .. } in core::mem::take(&mut *self.held) {
@@ -218,8 +219,8 @@ impl Leading<'_> {
         wishes.push(Wish { from, asked, came: now, is_noted: false, seen });
     }
 
-    /// Works out what is coherent, and answers whoever has waited for it. A leader that can grant no lease to those who want one renews its
-    /// own.
+    /// Advances the coherent index and releases held answers. Renews the leader's own lease if it is too short to grant
+    /// the requested ones.
     #[cold]
     pub(super) fn advance_coherent(&mut self, shared: &mut Shared, now: Instant) {
         let commit = self.replica.commit;
@@ -258,7 +259,7 @@ impl Leading<'_> {
         // A lease runs from when it was asked for: one that has waited long is of no use any more.
         coherence.wishes.retain(|wish| now.since(wish.came) < patience);
         if self.leader.coherence.has_wishes() && self.lease_for_readers(shared, now).is_none() {
-            // Once for each: whoever answers may not be enough, and would be asked again at once.
+            // Only once per request: without a quorum, each response would trigger another renewal.
             let wishes = self.leader.coherence.wishes.iter_mut();
             let fresh = wishes.filter_map(|wish| (!core::mem::replace(&mut wish.is_noted, true)).then_some(()));
             self.leader.wants_lease |= fresh.count() > 0;
@@ -273,7 +274,7 @@ impl Leading<'_> {
         Some(until.min(Instant(now.0 + lease))).filter(|until| until.0 >= now.0 + lease / 2)
     }
 
-    /// Grants leases to those who want to answer reads, behind all that they were sent in this turn, and tells all who do what is coherent.
+    /// Grants requested leases, after this turn's appends, and sends readers the coherent index.
     #[cold]
     pub(super) fn tell_readers(&mut self, shared: &mut Shared, now: Instant) {
         let is_early = planted::is(coherence::ACTIVE_FIRST);
@@ -304,7 +305,7 @@ impl Leading<'_> {
                 granted.push((from, ReaderLease { asked, length: until.since(now), upto }));
             }
         }
-        // Before their leases, which say that they know all this.
+        // Send invalidations before the leases that depend on them.
         self.tell_caches(shared);
         for (to, lease) in granted {
             let told = SmallMessage::Coherent(Coherent { through, lease: Some(lease) });

@@ -1,9 +1,8 @@
-//! Reads at a follower: it answers them from its own memory while it has a lease for that, and nothing is on its way that changes what is
-//! asked for. Whatever it cannot answer goes to the leader.
+//! Follower reads. A follower serves a read locally if it has a reader lease and no write to the slot is pending. Other
+//! reads go to the leader.
 //!
 //! # Time and units
-//! The follower's monotonic clock. A lease runs from when it was asked for, and is shorter for the reader than for its leader by the
-//! drift of clocks.
+//! The follower's monotonic clock. A lease runs from when it was requested, less the clock drift margin.
 //!
 //! # Source
 //! `docs/replication.md`, "Coherent reads". A slot is pending while the log holds an entry for it above the coherent
@@ -22,7 +21,7 @@ use crate::replica::Replica;
 
 use super::{Group, Role, Shared};
 
-/// What a follower, or a cache, knows about reads, from the leader that it follows.
+/// The reader lease and coherent index of a follower or cache.
 #[derive(Debug, Default, Hash)]
 pub(crate) struct Reading {
     /// When its lease has run out.
@@ -45,7 +44,7 @@ impl Reading {
         }
     }
 
-    /// Hears what is coherent, and of a lease; `matched`: through which entry it holds what it must.
+    /// Records the coherent index and any lease. `matched` is the last entry or invalidation that the reader has.
     pub(crate) fn hear(&mut self, settings: &Settings, now: Instant, told: Coherent, matched: LogIndex) {
         self.coherent = self.coherent.max(told.through);
         // The process before a clean stop may have asked for it, by a clock that a reboot has reset since.
@@ -79,7 +78,7 @@ impl Reading {
         self.asked
     }
 
-    /// Whether to ask for a lease: less than half of one is left, and the last wish may be lost.
+    /// Whether to request a lease: less than half of one remains, and there is no recent request.
     pub(crate) fn wants_lease(&mut self, settings: &Settings, now: Instant) -> bool {
         let lease = settings.read_lease;
         let has_enough = self.until > now.saturating_add(lease / 2);
@@ -93,7 +92,7 @@ impl Reading {
 }
 
 impl Group {
-    /// Hears from the leader what is coherent.
+    /// Handles the leader's coherent index and lease grant.
     pub(super) fn handle_coherent(
         &mut self,
         shared: &Shared,
@@ -111,7 +110,8 @@ impl Group {
         self.replica.advance_commit(told.through.min(matched));
     }
 
-    /// Whether the epoch that it follows is known to be active: an answer names the loss generation, which only the core's news tell.
+    /// Whether the followed epoch is known to be active. Answers carry the loss generation, which only a configuration
+    /// update supplies.
     pub(super) fn knows_epoch(&self) -> bool {
         self.news.active().is_none_or(|(epoch, _)| epoch == self.promise) || planted::is(coherence::ACTIVE_FIRST)
     }

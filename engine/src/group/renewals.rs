@@ -1,15 +1,16 @@
-//! Renewals of leases that cost no entry: a leader notes who was heard of, tells its peers, and answers once enough of them know.
+//! Lease renewals without log entries. The leader records a renewal, sends it to its peers, and answers once a write
+//! quorum has it.
 //!
-//! What a write quorum knows is not lost, by the same argument as for entries: whoever takes over has heard of it from one of those who
-//! have promised. So a new configuration is not activated before its write quorum knows what was confirmed, and from asking for that
-//! until it is known whether it is active, both have to know of what is confirmed.
+//! Like a committed entry, it then survives a takeover, because some sealed replica reports it. A new configuration is
+//! activated only after its write quorum has all confirmed renewals. While the activation is unresolved, a renewal
+//! needs a quorum in both configurations.
 //!
-//! Each renewal has a number. A peer is told those behind the last one it was told of; if that was lost, it says so, or does not answer,
-//! and is told all.
+//! Renewals are numbered and sent incrementally. A peer that reports a gap gets the full set, and one that does not
+//! respond gets a retransmission.
 //!
 //! # Time and units
-//! Holders are heard of in logged time. Deadlines, and when a peer is told again ([`Config::probe_after`]), are on the leader's monotonic
-//! clock, counted from when it received the request, or told it.
+//! Renewals are stamped with log time. Request deadlines and retransmissions ([`Config::probe_after`]) use the leader's
+//! monotonic clock, from receipt and from sending respectively.
 //!
 //! [`Config::probe_after`]: crate::config::Config::probe_after
 
@@ -28,13 +29,13 @@ use crate::waiting::RenewalWaiter;
 use super::leader::Leader;
 use super::{Group, Leading, Role, Shared};
 
-/// How often a leader looks, at most, for holders to be forgotten when there is no room for others.
+/// Minimum interval between sweeps for idle holders while the table is full.
 const CLEARED_EVERY: Duration = Duration::from_secs(1);
 
 /// How far renewals have spread.
 #[derive(Debug, Default, Hash)]
 pub(super) struct Spread {
-    /// The last one that a holder may have been told of.
+    /// The last renewal that may have been confirmed to a holder.
     confirmed: u64,
     /// When peers that have not answered are told again.
     again_at: Option<Instant>,
@@ -54,8 +55,8 @@ impl Spread {
 }
 
 impl Leader {
-    /// Returns the last renewal that a write quorum of a configuration knows, its leader included. `voter_of` tells which run of a peer
-    /// counts there.
+    /// Returns the last renewal held by a write quorum of `config`, including the leader. `voter_of` gives a peer's
+    /// voting incarnation in it.
     fn renewals_known(&self, config: &GroupConfig, last: u64, voter_of: fn(&Peer) -> Option<Incarnation>) -> u64 {
         let voters = self.peers.iter().filter(|peer| voter_of(peer).is_some());
         let known = nth_largest(voters.map(|peer| peer.renewals_of(voter_of(peer))).chain([last]), config.write_quorum);
@@ -66,7 +67,7 @@ impl Leader {
 impl Leading<'_> {
     /// Renews all leases of a holder. Returns whether it does: if not, that takes an entry.
     pub(super) fn renew(&mut self, shared: &mut Shared, now: Instant, token: Token, holder: &[u8]) -> bool {
-        // What it has taken over may end one of them.
+        // An adopted entry that is not applied yet may end one of the leases.
         if !self.leader.may_read(self.replica.commit) {
             return false;
         }
@@ -74,7 +75,7 @@ impl Leading<'_> {
             self.leader.spread.clear_from = now.saturating_add(CLEARED_EVERY);
             self.replica.state.forget_idle_holders();
             if !self.replica.state.renewals().is_full() {
-                // They forget the same when they are told all.
+                // Send the full set, so that peers drop the same holders.
                 self.leader.peers.iter_mut().for_each(|peer| peer.told_renewals = 0);
             }
         }
@@ -96,7 +97,7 @@ impl Leading<'_> {
         known >= self.leader.spread.confirmed
     }
 
-    /// Tells the peers of renewals, and answers whoever waits for those that are known.
+    /// Sends new renewals to the peers, and confirms those that have a quorum.
     #[cold]
     pub(super) fn spread_renewals(&mut self, shared: &mut Shared, now: Instant) {
         let renewals = self.replica.state.renewals();
@@ -133,7 +134,7 @@ impl Leading<'_> {
         }
     }
 
-    /// A peer knows all renewals through this one, or has to be told all: 0.
+    /// Handles a peer's acknowledgement of renewals. A `through` of 0 requests the full set.
     pub(super) fn handle_renewed(
         &mut self,
         shared: &mut Shared,
@@ -163,11 +164,11 @@ impl Leading<'_> {
         }
     }
 
-    /// Ends renewals that have waited too long, and has peers told again that have not answered. The end of the turn does.
+    /// Times out renewals, and schedules retransmissions for the end of the turn.
     pub(super) fn end_late_renewals(&mut self, shared: &mut Shared, now: Instant) {
         while let Some(waiter) = self.leader.waiting.take_late_renewal(now) {
             shared.waiter_count -= 1;
-            // It may have been heard of, but whoever asks again does no harm.
+            // The renewal may have taken effect, but a retry is harmless.
             let (group, have, need) =
                 (self.config.group, self.leader.reachable(&shared.links), self.config.write_quorum);
             shared.outputs.reply(waiter.token, Ended::Refused(Refusal::NoQuorum { group, have, need }));
@@ -179,7 +180,7 @@ impl Leading<'_> {
 }
 
 impl Group {
-    /// Hears of renewals from the leader, and says which ones are known here.
+    /// Records and acknowledges renewals from the leader.
     pub(super) fn handle_renewals(&mut self, shared: &mut Shared, from: ReplicaId, epoch: Epoch, heard: &Renewals<'_>) {
         if !self.follows(from, epoch) {
             return;
@@ -187,7 +188,7 @@ impl Group {
         let Role::Follower(follower) = &mut self.role else { return };
         let through = follower.hear_renewals(heard.after, heard.through);
         if through > 0 {
-            // One that was overtaken lacks what came behind it.
+            // A full set that arrives out of order must not replace newer renewals.
             let is_all = heard.after == 0 && heard.through == through;
             self.replica.state.renewals_mut().hear(heard.told, is_all);
         }

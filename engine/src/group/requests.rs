@@ -1,4 +1,4 @@
-//! What a leader does with requests: it refuses them, appends them, answers them, or has them wait.
+//! The leader's entry point for client requests, which it refuses, appends, answers or parks.
 //!
 //! # Time and units
 //! Deadlines are on the leader's monotonic clock, counted from when it received the request.
@@ -288,8 +288,8 @@ impl Leading<'_> {
         if let Some(QuorumCommand::Get { key, options }) = QuorumCommand::of(command) {
             return self.begin_quorum_read(shared, now, (token, level), (key, options));
         }
-        // What has become of a request is known by what is logged: the time of this leader is not that of the next one.
-        // The same goes for listings, which skip what has expired.
+        // A pending request's status uses the last logged time, because the next leader's clock may be behind this
+        // one's. So do listings, which skip expired items.
         let is_logged =
             matches!(command.op, Op::RequestInfo | Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::PendingList);
         let time = if is_logged { self.replica.time } else { self.leader.log_time(now) };

@@ -1,4 +1,4 @@
-//! What a group looks like from outside, for `status`, `INFO` and tests.
+//! Status reports of a group, for `status`, `INFO` and tests.
 
 use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::links::Links;
@@ -40,7 +40,7 @@ pub struct GroupStatus {
     pub used_bytes: usize,
     /// Requests that wait.
     pub waiter_count: usize,
-    /// Leases that somebody holds.
+    /// Leases currently held.
     pub lease_count: usize,
 }
 
@@ -58,12 +58,12 @@ pub enum GroupState {
     },
     /// This node would lead it, but restarted without its memory.
     Unavailable {
-        /// The run that would have to come back.
+        /// The lost incarnation.
         missing: ReplicaId,
-        /// How many replicas still follow that run.
+        /// How many replicas still follow that incarnation.
         witnesses: usize,
     },
-    /// The core has not said yet who holds it.
+    /// The core has not assigned its members yet.
     Undecided,
     /// This node has been told to lead it, and does not yet: it collects the log, or its epoch is not active.
     TakingOver,
@@ -76,7 +76,7 @@ pub enum GroupState {
     Installing,
     /// The state of this replica is wrong, or may be: it takes no part in quorums and reads.
     Diverged {
-        /// Why nobody repairs it; `None`: it copies that of its leader.
+        /// What prevents automatic repair; `None` while it is being repaired from the leader.
         why: Option<Stuck>,
     },
 }
@@ -86,9 +86,9 @@ pub enum GroupState {
 pub struct MemberStatus {
     /// Which node.
     pub node: NodeId,
-    /// Its run that is connected, or else the one that counts.
+    /// The connected incarnation, or else the voting one.
     pub incarnation: Option<Incarnation>,
-    /// What it is to the group.
+    /// Its role and health.
     pub standing: Standing,
     /// Whether it counts in quorums, when it is there.
     pub counts: bool,
@@ -96,7 +96,7 @@ pub struct MemberStatus {
     pub matched: LogIndex,
 }
 
-/// What a member is to its group.
+/// A member's role and health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It leads.
@@ -175,7 +175,7 @@ impl Group {
                 let own = member(me.node, Some(me.incarnation), Standing::Leader, last);
                 let peers = leader.peers.iter().map(|peer| {
                     let standing = match &peer.progress {
-                        // Whoever leads at the word of the core has looked for all of them before it serves.
+                        // A leader appointed by the core has tried to reach every peer before it serves.
                         Progress::Lost if peer.voter.is_none() && !leader.may_read(self.replica.commit) => {
                             Standing::Unknown
                         }

@@ -1,7 +1,6 @@
-//! Which entries have changed no key: because a condition was not met, or a lease was somebody else's, or they are about something else.
+//! Records which entries changed no key, for example because a condition failed or a lease had another holder.
 //!
-//! The log holds what was asked for. Whoever tells others what has changed has to know what came of it, and each replica learns
-//! that as it applies the entry.
+//! The log holds commands, but change feeds need their effects, which each replica learns when it applies them.
 //!
 //! # Bounds
 //! 8 bytes for each such entry that is in the log, and 16 for each such write in a transaction.
@@ -12,12 +11,12 @@ use std::collections::VecDeque;
 use crate::ids::LogIndex;
 use crate::lazy_box::LazyBox;
 
-/// See the module.
+/// The applied entries and transaction writes that changed no key.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
-    /// Up to here nothing is known.
+    /// Effects are unknown through this index.
     unknown: LogIndex,
-    /// Those behind that have changed no key, in their order.
+    /// Later entries that changed no key, ascending.
     idle: LazyBox<VecDeque<LogIndex>>,
     /// Entry and position of the writes that changed nothing, in transactions that changed something.
     idle_writes: LazyBox<VecDeque<(LogIndex, usize)>>,

@@ -1,4 +1,4 @@
-//! What a leader does when its alarm rings: it ends what has waited too long, and asks again who has not answered.
+//! The leader's timer: it times out requests and retries unanswered messages.
 //!
 //! # Time and units
 //! The leader's monotonic clock.
@@ -11,7 +11,7 @@ use crate::planted;
 use crate::time::Instant;
 
 impl Leading<'_> {
-    /// Does what time asks for.
+    /// Runs the timeouts and retries that are due.
     ///
     /// # Errors
     /// The log has no room for the group's first entry or the end of a key: the caller makes room and calls again, or leaves
@@ -56,7 +56,7 @@ impl Leading<'_> {
         self.refuse_reads(shared, now);
     }
 
-    /// Refuses the reads whose deadline is not behind `deadline`.
+    /// Refuses the reads whose deadline is at or before `deadline`.
     pub(in crate::group) fn refuse_reads(&mut self, shared: &mut Shared, deadline: Instant) {
         while let Some(read) = self.leader.waiting.take_late_read(deadline) {
             shared.waiter_count -= 1;
