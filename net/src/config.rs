@@ -1,8 +1,8 @@
-//! What a node is told: four layers in, one checked value out.
+//! Loads and validates a node's configuration.
 //!
-//! Defaults, then the file, then the environment (`QUORATE_SECTION__KEY`), then flags: each layer overrides the ones
-//! before it, and every value remembers where it came from. [`Config`] holds what was said; [`Config::build`] checks it
-//! whole and returns [`Settings`], and nothing else in this crate accepts anything but [`Settings`].
+//! There are four layers, each overriding the previous ones: defaults, the file, the environment
+//! (`QUORATE_SECTION__KEY`) and flags. [`Config`] holds the merged values with their origins. [`Config::build`]
+//! validates them together and returns the [`Settings`] that the rest of the crate uses.
 //!
 //! ```text
 //! keys (the table) ──▶ default ─┐
@@ -12,8 +12,8 @@
 //! ```
 //!
 //! # Invariants
-//! I1. A [`Settings`] exists only if nothing was wrong in any layer, overridden values included.
-//! I2. Whatever the file, the environment or a flag contains, loading returns; what is wrong is a value.
+//! - I1. A [`Settings`] exists only if every layer is valid, including values that were overridden.
+//! - I2. Loading never panics, whatever the input. Problems are returned as errors.
 //!
 //! # Bounds
 //! The file has at most [`keys::FILE_BYTES_MAX`] bytes, the peers are at most [`keys::PEERS_MAX`], and every key has
@@ -52,7 +52,7 @@ use keys::{KeyPath, PEERS_MAX};
 use source::SourceText;
 use value::{Raw, Value, cut};
 
-/// What was said about a node, not yet checked as a whole.
+/// A node's merged configuration, before it is validated as a whole.
 ///
 /// ```
 /// use quorate::config::Config;
@@ -76,14 +76,14 @@ pub struct Config {
     source: Option<Arc<SourceText>>,
 }
 
-/// Where the layers above the defaults come from.
+/// The inputs that override the defaults.
 #[derive(Debug, Default)]
 pub struct Sources<'a> {
     /// The file, if there is one.
     pub file: Option<&'a Path>,
     /// Names and values of the environment, like `std::env::vars_os()`.
     pub environment: Vec<(OsString, OsString)>,
-    /// Flags of the command line, in order; of two for one key the later one counts.
+    /// Command-line flags, in order. The last flag for a key wins.
     pub flags: Vec<Flag>,
 }
 
@@ -94,7 +94,7 @@ pub struct Flag {
     pub name: String,
     /// What it sets.
     pub target: FlagTarget,
-    /// What was written behind it.
+    /// Its argument.
     pub text: String,
 }
 
@@ -111,10 +111,10 @@ pub enum FlagTarget {
 
 type Entries = BTreeMap<KeyPath, Entry>;
 
-/// What was said about one key last.
+/// The value of a key in the highest layer that sets it.
 #[derive(Clone, Debug)]
 struct Entry {
-    /// `None` when it was wrong; the error is among the errors.
+    /// `None` if the value was invalid, in which case an error has been recorded.
     value: Option<Value>,
     origin: Origin,
 }
@@ -127,7 +127,7 @@ struct PeerEntries {
 }
 
 impl Config {
-    /// Reads all layers. What is wrong in them comes out of [`Config::build`].
+    /// Reads all layers. Errors are reported by [`Config::build`].
     #[must_use]
     pub fn load(sources: &Sources<'_>) -> Self {
         let mut config = match sources.file {
@@ -139,16 +139,16 @@ impl Config {
         config
     }
 
-    /// Reads a file that is already in memory. `name` is how errors call it.
+    /// Parses the contents of a configuration file. `name` identifies it in errors.
     #[must_use]
     pub fn from_text(name: &str, text: &str) -> Self {
         Self::from_layer(FileLayer::parse(name, text.to_owned()))
     }
 
-    /// Checks everything and returns what the node runs with.
+    /// Validates the configuration and returns the node's settings.
     ///
     /// # Errors
-    /// [`ConfigErrors`] with all that is wrong in any layer, and with all values that do not go together.
+    /// [`ConfigErrors`] with the invalid values of every layer and all conflicts between values.
     pub fn build(&self) -> Result<Settings, ConfigErrors> {
         let mut errors = self.errors.clone();
         errors.extend(check::check(self));
@@ -165,7 +165,7 @@ impl Config {
         lookup(&self.entries, Key::of(id))
     }
 
-    /// Returns where `id` was said, or [`Origin::Default`].
+    /// Returns where `id` was set, or [`Origin::Default`].
     #[must_use]
     pub fn origin(&self, id: KeyId) -> Origin {
         self.entries.get(&Key::of(id).path()).map_or(Origin::Default, |entry| entry.origin.clone())
@@ -292,7 +292,7 @@ impl PeerEntries {
     }
 }
 
-/// Returns what was said, else the default.
+/// Returns the configured value, or else the default.
 fn lookup(entries: &Entries, key: &Key) -> Option<(Value, Origin)> {
     match entries.get(&key.path()) {
         Some(entry) => Some((entry.value.clone()?, entry.origin.clone())),

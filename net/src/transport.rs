@@ -1,9 +1,9 @@
-//! What the loop of one CPU asks of the network, and what it gets: one contract, two implementations.
+//! Network I/O for one CPU's event loop, over io_uring or mio.
 //!
-//! One thread owns one transport, its listeners and its connections; nothing of it is shared but the [`Waker`]. The loop
-//! calls [`turn`](AnyTransport::turn). A turn is: flush what is queued, fetch what the kernel has, deliver it to the
-//! [`Handler`], flush what the deliveries queued. So a request's fan-out leaves in the turn that brought the request, and
-//! everything queued on a connection leaves in one send.
+//! One thread owns a transport with its listeners and connections; only the [`Waker`] is shared. Each call to
+//! [`turn`](AnyTransport::turn) flushes queued output, fetches events from the kernel, delivers them to the
+//! [`Handler`], and flushes again. Messages caused by a request therefore leave in the turn that received it, batched
+//! into one send per connection.
 //!
 //! ```text
 //!          ┌───────────────────────────────── turn ─────────────────────────────────┐
@@ -13,17 +13,17 @@
 //! ```
 //!
 //! # Invariants
-//! T1. `closed` is said once for each connection that was named, and nothing is said of it afterwards.
-//! T2. Bytes leave a connection in the order in which they were queued, and come in as the peer sent them.
-//! T3. `fetched` is called after the receive that brought the bytes of the following `received`, never before it.
-//! T4. What waits on other connections does not hold up one that is [preferred](Outbox::prefer): a turn reads a bounded part of
-//! the others, and of it besides.
+//! - T1. `closed` is called once for each connection that was given an id, and no callback for it follows.
+//! - T2. Bytes are sent in the order they were queued, and delivered in the order the peer sent them.
+//! - T3. `fetched` is called after bytes are read from the kernel and before the `received` that delivers them.
+//! - T4. A backlog on other connections does not delay a [preferred](Outbox::prefer) one: each turn has a bounded read
+//!   budget for the others, and a separate one for it.
 //!
 //! # Time and units
-//! A transport reads the clock only to give up on a slow close and to compute how long to park.
+//! A transport reads the clock only to time out slow closes, retry accepts and compute how long to park.
 //!
 //! # Bounds
-//! All in [`TransportSettings`]; what does not fit is refused as a value by the [`Outbox`], or waits in the kernel.
+//! See [`TransportSettings`]. At a limit, the [`Outbox`] returns an error or the data waits in the kernel.
 //!
 //! # Threads
 //! A transport is created on the thread that uses it and never leaves it.
@@ -56,7 +56,7 @@ pub(crate) use socket::explain as explain_listen;
 pub use uring::{UringRefusal, UringTransport};
 pub use waker::Waker;
 
-/// What the loop of one CPU does with what its transport brings.
+/// Callbacks through which a transport delivers network events.
 ///
 /// ```
 /// use quorate::transport::{CloseReason, ConnId, Handler, ListenerId, Outbox, PeerAddr};
@@ -85,8 +85,8 @@ pub use waker::Waker;
 /// }
 /// ```
 pub trait Handler {
-    /// Bytes have just been fetched from the kernel: read the clock now. What is delivered up to the next call arrived
-    /// before it (T3).
+    /// Called after fetching from the kernel, so that the handler can read the clock. Everything delivered until the
+    /// next call arrived before this one (T3).
     fn fetched(&mut self);
 
     /// Whether a turn that has received something is always followed by another one at once. A busy turn may then leave its
@@ -98,35 +98,35 @@ pub trait Handler {
     /// A peer has connected to `listener`.
     fn accepted(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr);
 
-    /// A connection asked for with [`Outbox::connect`] stands.
+    /// A connection started with [`Outbox::connect`] is established.
     fn connected(&mut self, conn: ConnId);
 
-    /// Bytes have come in, cut anywhere: framing is the handler's. They are gone after the call. Never empty.
+    /// Delivers received bytes. The slice is never empty and may end anywhere, so the handler does the framing.
     fn received(&mut self, conn: ConnId, bytes: &[u8]);
 
     /// Queued output of `conn` fell to the low-water mark after a flush had begun with more than the high one.
     fn drained(&mut self, conn: ConnId);
 
-    /// The peer will send nothing more, but may still read. By default the connection is closed as soon as the queued
-    /// output is flushed; whoever still owes answers sends them and closes then.
+    /// The peer has shut down its sending side, but may still read. The default closes the connection after a flush. A
+    /// handler with pending replies should send them first and then close.
     fn ended(&mut self, conn: ConnId) {
         self.outbox().close(conn, Close::AfterFlush);
     }
 
-    /// The connection is gone. Said once; `conn` is a stale name already (T1).
+    /// The connection has closed. Called once, when `conn` is already stale (T1).
     fn closed(&mut self, conn: ConnId, reason: CloseReason);
 
     /// The outbox of this transport; always the same one.
     fn outbox(&mut self) -> &mut Outbox;
 }
 
-/// Why a connection is gone.
+/// Why a connection closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CloseReason {
     /// [`Outbox::close`] asked for it.
     Asked,
-    /// The peer ended its stream, and then we ours.
+    /// The peer closed its side first.
     Ended,
     /// The connection could not be opened.
     Unreachable {
@@ -160,7 +160,7 @@ impl fmt::Display for CloseReason {
 pub enum Wait {
     /// Returns at once.
     No,
-    /// Parks until something happens, the [`Waker`] is used, or this time has come; `None` is without end.
+    /// Parks until an event arrives, the [`Waker`] fires or the deadline passes. `None` means no deadline.
     Until(Option<Instant>),
 }
 
@@ -173,7 +173,7 @@ pub struct TurnStats {
     pub syscalls: u32,
     /// Bytes delivered.
     pub bytes: u64,
-    /// Bytes that the kernel took.
+    /// Bytes sent.
     pub bytes_sent: u64,
 }
 
@@ -189,7 +189,7 @@ pub enum IoChoice {
     Mio,
 }
 
-/// Which implementation was taken, and why. Printed at start and shown by `INFO`.
+/// The selected implementation and the reason for it. Printed at startup and shown by `INFO`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// `io_uring` or `mio`.
@@ -211,15 +211,15 @@ pub enum OpenError {
         /// What is missing.
         refusal: UringRefusal,
     },
-    /// The system gives no descriptors or no memory.
+    /// The system is out of descriptors or memory.
     #[error("cannot set up readiness-based input and output: {source}; see the limit on open files (ulimit -n)")]
     Mio {
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
 
-/// Opens a transport on the thread that will use it. io_uring is tried out before it is chosen, never assumed.
+/// Opens a transport for the calling thread. io_uring is selected only after a successful probe.
 ///
 /// # Errors
 /// `Settings` for a value out of range, `Uring` if it was asked for and is refused, `Mio` if the system has no
@@ -246,14 +246,14 @@ fn open_mio(settings: &TransportSettings, reason: String) -> Result<(AnyTranspor
 /// The transport of one CPU. Both implementations behave alike, which one suite of tests checks.
 #[derive(Debug)]
 pub enum AnyTransport {
-    /// Over io_uring. Elsewhere than on Linux it cannot be made.
+    /// The io_uring transport, available only on Linux.
     Uring(Box<UringTransport>),
-    /// Over readiness.
+    /// The readiness-based transport.
     Mio(Box<MioTransport>),
 }
 
 impl AnyTransport {
-    /// Flushes, fetches, delivers and flushes again; see the module's text.
+    /// Runs one turn: flushes output, fetches events, delivers them to `handler`, and flushes again.
     ///
     /// Cost: an empty turn with [`Wait::No`] is a few loads and no system call over io_uring, and over readiness one
     /// failing read for each of a few connections or one poll for many. No allocation once the buffers have grown to what
@@ -268,7 +268,7 @@ impl AnyTransport {
     /// Listens at `address`. Connections come as [`Handler::accepted`].
     ///
     /// # Errors
-    /// `Taken`, `Denied`, `NotLocal`, or `Failed` with what the system said.
+    /// `Taken`, `Denied`, `NotLocal`, or `Failed` with the underlying error.
     pub fn listen(&mut self, address: &Address, options: ListenOptions) -> Result<ListenerId, ListenError> {
         match self {
             Self::Uring(transport) => transport.listen(address, options),
@@ -276,7 +276,7 @@ impl AnyTransport {
         }
     }
 
-    /// Where `listener` listens, with the port that the system chose if it was asked to; `None` if it does no more.
+    /// Returns the bound address of `listener`, including a port chosen by the system. `None` once it has stopped.
     #[must_use]
     pub fn local_address(&self, listener: ListenerId) -> Option<&Address> {
         match self {
@@ -293,7 +293,7 @@ impl AnyTransport {
         }
     }
 
-    /// What ends a park of this transport, for other threads.
+    /// Returns a handle with which other threads can wake this transport.
     #[must_use]
     pub fn waker(&self) -> Waker {
         match self {

@@ -1,6 +1,6 @@
-//! What no single value shows: settings that are each in range and cannot hold together.
+//! Checks for missing keys and for conflicts between individually valid settings.
 //!
-//! A check whose values are missing or already refused says nothing; the first mistake is enough.
+//! A check is skipped if one of its inputs is missing or invalid, to avoid follow-on errors.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,7 +11,7 @@ use super::types::{DatabaseAddress, Door, Endpoint};
 use super::value::Value;
 use super::{Config, PeerEntries};
 
-/// Returns everything that does not go together, and what is missing.
+/// Returns all conflicts and missing keys.
 pub(super) fn check(config: &Config) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     check_missing(config, &mut errors);
@@ -67,7 +67,7 @@ pub(super) fn core_nodes(config: &Config) -> Vec<u64> {
 }
 
 fn check_core(config: &Config, errors: &mut Vec<ConfigError>) {
-    // Without a number of its own, or if anything could not be read, nodes would be missing.
+    // The node list is incomplete if this node has no id or loading had errors.
     if count(config, KeyId::NodeId).is_none() || !config.errors.is_empty() {
         return;
     }
@@ -81,7 +81,7 @@ fn check_core(config: &Config, errors: &mut Vec<ConfigError>) {
     }
 }
 
-/// Returns W: what was said, else a majority.
+/// Returns W, which defaults to a majority.
 pub(super) fn write_quorum(config: &Config) -> Option<(u64, Origin)> {
     match config.entries.get(&Key::of(KeyId::WriteQuorum).path()) {
         Some(_) => count(config, KeyId::WriteQuorum),
@@ -89,12 +89,12 @@ pub(super) fn write_quorum(config: &Config) -> Option<(u64, Origin)> {
     }
 }
 
-/// The first and last port that a door takes, inclusive.
+/// Returns the inclusive port range of a listener.
 pub(super) fn door_ports(door: Door, port: u16, cpus: u16) -> (u16, u16) {
     (port, port.saturating_add(if door.is_per_cpu() { cpus } else { 0 }))
 }
 
-/// The key that sets the address of a door.
+/// Returns the key that sets a listener's address.
 pub(super) fn door_key(door: Door) -> KeyId {
     match door {
         Door::Resp => KeyId::ListenResp,
@@ -104,8 +104,8 @@ pub(super) fn door_key(door: Door) -> KeyId {
     }
 }
 
-/// Returns the port of a door of another node, which lies as far from its peer port as on this node; `None` if there
-/// is no such port.
+/// Derives another node's listener port, assuming the same offset from the peer port as on this node. Returns `None` if
+/// the result is out of range.
 pub(super) fn port_beside(peer_port: u16, own_peer: SocketAddr, own_door: SocketAddr) -> Option<u16> {
     let distance = i32::from(own_door.port()) - i32::from(own_peer.port());
     u16::try_from(i32::from(peer_port) + distance).ok().filter(|port| *port != 0)
@@ -155,7 +155,7 @@ fn is_about_peers(problem: &Problem) -> bool {
     }
 }
 
-/// Whether keys may have been written that nobody could read.
+/// Whether this problem may have prevented keys from being read.
 fn hides_keys(problem: &Problem) -> bool {
     matches!(problem, Problem::Unreadable { .. } | Problem::TooLong | Problem::NotUtf8 | Problem::Syntax { .. })
 }
@@ -216,7 +216,7 @@ fn peer_address(peer: &PeerEntries) -> Option<(Endpoint, Origin)> {
     }
 }
 
-/// Returns the door of this node that `endpoint` leads to, if it is on an address that this node listens on.
+/// Returns this node's listener at `endpoint`, if any, with its port range.
 fn own_door_at(doors: &[OwnDoor], endpoint: &Endpoint) -> Option<(Door, u16, u16)> {
     let Endpoint::Ip(address) = endpoint else { return None };
     doors
@@ -225,7 +225,7 @@ fn own_door_at(doors: &[OwnDoor], endpoint: &Endpoint) -> Option<(Door, u16, u16
         .map(|own| (own.door, own.first, own.last))
 }
 
-/// A door with its ports, first and last inclusive.
+/// A listener with its inclusive port range.
 struct OwnDoor {
     door: Door,
     address: SocketAddr,
@@ -259,7 +259,7 @@ fn check_doors(config: &Config, errors: &mut Vec<ConfigError>) {
         });
         if let Some(other) = overlapping {
             let (first, second) = ((other.door, other.first, other.last), (door, own.first, own.last));
-            // A default gives way: the error stands where something was written.
+            // Report the error at an explicit setting rather than at a default.
             let origin = if own.origin == Origin::Default { &other.origin } else { &own.origin };
             push(errors, origin.clone(), Conflict::DoorsOverlap { first, second, cpus });
         }
@@ -272,7 +272,7 @@ fn check_doors(config: &Config, errors: &mut Vec<ConfigError>) {
     for own in doors.iter().filter(|own| !own.address.ip().is_loopback()) {
         let address = own.address.to_string();
         match own.door {
-            // It knows no passwords.
+            // The admin listener has no authentication.
             Door::Admin => push(errors, own.origin.clone(), Conflict::AdminUnprotected { address }),
             Door::Peer if Protection::of(config).authenticates_peers() => {}
             door if !has_password => push(errors, own.origin.clone(), Conflict::Unprotected { door, address }),
@@ -296,7 +296,7 @@ fn check_sizes(config: &Config, errors: &mut Vec<ConfigError>) {
         return;
     };
     let entry_bytes = key_max + value_max + ENTRY_OVERHEAD;
-    // Of the keys in conflict the error stands at one that somebody wrote.
+    // Report the error at a key that was set explicitly.
     let place = |other: Origin| {
         [value_origin.clone(), other, key_origin.clone()]
             .into_iter()

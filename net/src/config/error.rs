@@ -1,12 +1,10 @@
-//! What can be wrong with a configuration, where, and what to do about it.
+//! Configuration errors.
 //!
-//! All errors are collected before anything is reported, so that one run of `config check` shows them all. Each says
-//! where it was written (file, line and column; variable; flag), what was found, what is allowed and what was probably
-//! meant.
+//! Errors are collected so that one run of `config check` shows them all. Each gives its origin (file position,
+//! variable or flag), the value found, what is allowed and, if possible, a suggestion.
 //!
 //! # Bounds
-//! At most [`ERRORS_MAX`] errors are kept; how many more there were is counted. Text from outside is cut and escaped
-//! before it is repeated.
+//! At most [`ERRORS_MAX`] errors are kept, and the rest are counted. Quoted input is truncated and escaped.
 
 use std::fmt;
 use std::io;
@@ -23,9 +21,9 @@ use super::value::{ValueProblem, did_you_mean};
 /// Where a value or an error comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody said anything.
+    /// The built-in default.
     Default,
-    /// A place in the file.
+    /// A position in the file.
     File(Place),
     /// The file as a whole.
     WholeFile(Arc<str>),
@@ -47,7 +45,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One thing that is wrong, and where.
+/// A configuration problem and its origin.
 #[derive(Clone, Debug)]
 pub struct ConfigError {
     /// Where it was written.
@@ -69,50 +67,50 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// What is wrong. The text follows the place.
+/// A problem in a configuration. Its message is printed after the origin.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum Problem {
-    /// The operating system would not give us the file.
+    /// The file could not be read.
     #[error("cannot be read: {error}; check the path and its permissions")]
     Unreadable {
-        /// What it said.
+        /// The underlying error.
         error: Arc<io::Error>,
     },
-    /// The file is no configuration file.
+    /// The file exceeds the size limit.
     #[error("is larger than {}; check that this is the configuration file", format_size(FILE_BYTES_MAX))]
     TooLong,
-    /// The file is not text.
+    /// The file is not valid UTF-8.
     #[error("contains invalid UTF-8 at this position")]
     NotUtf8,
     /// The file is not TOML.
     #[error("syntax: {message}")]
     Syntax {
-        /// What the parser expected, in its own words.
+        /// The parser's message.
         message: String,
     },
-    /// `[nodes]` and the like.
+    /// An unknown section, such as `[nodes]`.
     #[error("unknown section [{found}]{}", hint_for_section(.nearest.as_deref()))]
     UnknownSection {
-        /// What was written, escaped and cut.
+        /// The name, escaped and truncated.
         found: String,
         /// The section that was probably meant.
         nearest: Option<&'static str>,
     },
-    /// A key without a section that would be known inside one.
+    /// A key outside any section.
     #[error("`{found}` is outside any section{}", hint_for_outside(*.section))]
     OutsideSection {
-        /// What was written, escaped and cut.
+        /// The name, escaped and truncated.
         found: String,
         /// The section that has such a key.
         section: Option<&'static str>,
     },
-    /// A key that no row of the table has.
+    /// An unknown key.
     #[error("unknown key `{found}` in [{section}]; {hint}")]
     UnknownKey {
-        /// Where it stands.
+        /// The section that contains it.
         section: &'static str,
-        /// What was written, escaped and cut.
+        /// The name, escaped and truncated.
         found: String,
         /// What was probably meant.
         hint: KeyHint,
@@ -133,27 +131,27 @@ pub enum Problem {
         /// What should be there.
         expected: &'static str,
     },
-    /// A value that does not fit its key.
+    /// An invalid value.
     #[error("`{}` {problem}", .key.full_name())]
     Value {
         /// The key.
         key: &'static Key,
-        /// Why not.
+        /// Why the value is invalid.
         problem: ValueProblem,
     },
-    /// A value that is not even text.
+    /// An environment variable is not valid UTF-8.
     #[error("is not UTF-8 text")]
     NotUnicode,
     /// `--set` without an equals sign.
     #[error("is {found:?}; expected SECTION.KEY=VALUE, like node.cpus=2")]
     NotAnAssignment {
-        /// What was written, cut.
+        /// The input, truncated.
         found: String,
     },
     /// A peer of the environment or a flag that is not `ID@HOST:PORT`.
     #[error("is {found:?}; expected ID@HOST:PORT, like 2@127.0.0.1:7620")]
     NotAPeer {
-        /// What was written, cut.
+        /// The input, truncated.
         found: String,
     },
     /// More peers than a node connects to.
@@ -170,7 +168,7 @@ pub enum Problem {
         /// What to do.
         what_to_write: &'static str,
     },
-    /// Two settings that do not go together.
+    /// Conflicting settings.
     #[error(transparent)]
     Conflict(#[from] Conflict),
     /// An invalid value for a key that has no [`KeyId`](super::KeyId).
@@ -184,11 +182,11 @@ pub enum Problem {
     },
 }
 
-/// Settings that are each in range and cannot hold together.
+/// A conflict between settings that are individually valid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Conflict {
-    /// More acknowledgements asked for than there are copies.
+    /// The write quorum exceeds the number of replicas.
     #[error(
         "`cluster.write_quorum` is {write_quorum} and `cluster.replicas` is {replicas}; allowed is 1 to {replicas}"
     )]
@@ -198,7 +196,7 @@ pub enum Conflict {
         /// N.
         replicas: u64,
     },
-    /// More copies asked for than there are nodes.
+    /// There are more replicas than nodes.
     #[error(
         "`cluster.replicas` is {replicas} but only {nodes} {noun} configured; add [[peers]] or set replicas = {nodes}",
         nodes = .peers + 1,
@@ -210,7 +208,7 @@ pub enum Conflict {
         /// How many `[[peers]]` there are.
         peers: u64,
     },
-    /// A core of a size that no core has.
+    /// The consistent core does not have 1, 3 or 5 nodes.
     #[error(
         "{count} nodes are marked as the consistent core (node.core, core under [[peers]]); mark the same 1, 3 or 5 \
          nodes in every node's configuration"
@@ -219,13 +217,13 @@ pub enum Conflict {
         /// How many are marked.
         count: usize,
     },
-    /// Tables of the user's own, and nothing that has them.
+    /// Table mappings are configured without a PostgreSQL sink.
     #[error("`sink.tables` requires PostgreSQL; set sink.database to a PostgreSQL URL, or remove sink.tables")]
     TablesWithoutServer,
-    /// Writes that are to wait for a database, and would not.
+    /// `sink.group` or `sink.sync` is set without a database.
     #[error("`sink.group` and `sink.sync` require a database; set sink.database, or remove them")]
     ModeWithoutDatabase,
-    /// A cache that votes.
+    /// A cache node belongs to the consistent core.
     #[error(
         "`node.cache` is not allowed on a core node; set core = false under [node], and core = true for the core \
          nodes under [[peers]]"
@@ -242,7 +240,7 @@ pub enum Conflict {
     PeerTwice {
         /// The id.
         id: u64,
-        /// Where it was first.
+        /// Where it was first listed.
         first: Origin,
     },
     /// Two peers with one address.
@@ -266,14 +264,14 @@ pub enum Conflict {
         id: u64,
         /// Its address.
         address: String,
-        /// Which door of this node.
+        /// This node's listener on that port.
         door: Door,
         /// Its first port.
         first: u16,
         /// Its last port, inclusive.
         last: u16,
     },
-    /// A door of a peer that cannot lie where it would follow from this node's doors.
+    /// A peer's listener port cannot be derived from this node's port offsets.
     #[error(
         "cannot derive the {0} port of peer {id} at {address}: the offset from `listen.peer` to `listen.{0}` gives \
          an invalid port; set its {0} address under [[peers]]",
@@ -282,52 +280,52 @@ pub enum Conflict {
     PeerDoorUnknown {
         /// The peer.
         id: u64,
-        /// The door.
+        /// The listener.
         door: Door,
-        /// The address of its peer door.
+        /// The address of its peer listener.
         address: String,
     },
-    /// Two doors that want one port.
+    /// The port ranges of two listeners overlap.
     #[error(
         "`listen.{}` uses ports {} to {}, which overlap `listen.{}` ports {} to {}; with cpus = {cpus} keep base \
          ports at least {} apart (each CPU also listens on base + 1 + its index)",
         .second.0.name(), .second.1, .second.2, .first.0.name(), .first.1, .first.2, .cpus + 1
     )]
     DoorsOverlap {
-        /// The earlier door with its first and last port, inclusive.
+        /// The first listener and its inclusive port range.
         first: (Door, u16, u16),
-        /// The later door with its first and last port, inclusive.
+        /// The second listener and its inclusive port range.
         second: (Door, u16, u16),
         /// CPUs of this node.
         cpus: u16,
     },
-    /// No room above the base port for the doors of the CPUs.
+    /// The per-CPU ports above a base port would exceed 65535.
     #[error(
         "`listen.{}` has port {port}; with cpus = {cpus} allowed is 1 to {} (each CPU also listens on base + 1 + \
          its index)",
         .door.name(), u16::MAX - .cpus
     )]
     PortTooHigh {
-        /// The door.
+        /// The listener.
         door: Door,
         /// Its base port.
         port: u16,
         /// CPUs of this node, at most [`CPUS_MAX`].
         cpus: u16,
     },
-    /// Open to the network without a password.
+    /// A listener is exposed to the network without a password.
     #[error(
         "`listen.{}` = {address} can be reached from other machines; set security.requirepass, listen on 127.0.0.1, \
          or pass --insecure if the network is trusted",
         .door.name()
     )]
     Unprotected {
-        /// The door.
+        /// The listener.
         door: Door,
         /// Its address.
         address: String,
     },
-    /// HTTP is open to the network, where nobody is asked for a password.
+    /// The admin listener, which has no authentication, is exposed to the network.
     #[error(
         "`listen.admin` = {address} can be reached from other machines and has no authentication; listen on \
          127.0.0.1, or pass --insecure if the network is trusted"
@@ -336,7 +334,7 @@ pub enum Conflict {
         /// Its address.
         address: String,
     },
-    /// A value that no group could ever log.
+    /// The largest allowed entry does not fit in a group's share of the log.
     #[error(
         "an entry with the longest key and value takes {}, but a group may hold {} of uncommitted entries (1/{LOG_SHARE} \
          of a CPU's part of the log, with cpus = {cpus}); raise node.log_memory to {} or lower limits.value_max",
@@ -345,14 +343,14 @@ pub enum Conflict {
     EntryBeyondLog {
         /// The longest key and value with their overhead.
         entry_bytes: u64,
-        /// What one group may hold.
+        /// One group's share of the log.
         share_bytes: u64,
         /// CPUs of this node.
         cpus: u16,
-        /// What the log would need to be.
+        /// The log memory required, in bytes.
         log_memory_min: u64,
     },
-    /// Partitions would wait for each other's memory.
+    /// There is too little log memory for the number of partitions.
     #[error(
         "{partitions} partitions need more than {} of log memory; raise node.log_memory to {}", format_size(*.log_memory),
         format_size(*.log_memory_min)
@@ -360,12 +358,12 @@ pub enum Conflict {
     LogBelowPartitions {
         /// How many there are.
         partitions: u64,
-        /// What the log is.
+        /// The configured log memory, in bytes.
         log_memory: u64,
-        /// What it would need to be.
+        /// The log memory required, in bytes.
         log_memory_min: u64,
     },
-    /// A value that could never be sent.
+    /// The largest allowed entry exceeds another size limit.
     #[error(
         "an entry with the longest key and value takes {}, but {key} is {}; raise it to {} or lower limits.value_max",
         format_size(*.entry_bytes), format_size(*.room_bytes), format_size(*.room_bytes_min)
@@ -375,9 +373,9 @@ pub enum Conflict {
         key: &'static str,
         /// The longest key and value with their overhead.
         entry_bytes: u64,
-        /// What the key says.
+        /// The key's configured value.
         room_bytes: u64,
-        /// What it would need to say.
+        /// The value required.
         room_bytes_min: u64,
     },
     /// A key that has no effect without another.
@@ -398,7 +396,7 @@ pub enum Conflict {
     },
 }
 
-/// What was probably meant by an unknown key.
+/// A suggestion for an unknown key.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum KeyHint {
     /// A key of the same section.
@@ -412,12 +410,12 @@ pub enum KeyHint {
         /// That key.
         key: &'static str,
     },
-    /// Nothing is near: all keys of the section.
+    /// All keys of the section, if none is similar.
     #[error("its keys are {}", .0.join(", "))]
     Listed(Vec<&'static str>),
 }
 
-/// All that is wrong with a configuration, in the order of the file; what is not in the file comes last.
+/// The errors of a configuration: those of the file in line order, then the rest.
 #[derive(Clone, Debug)]
 pub struct ConfigErrors {
     errors: Vec<ConfigError>,
@@ -453,7 +451,7 @@ impl ConfigErrors {
         self.errors.len() + self.omitted
     }
 
-    /// Whether only flags of the command line are wrong: then it is the call that has to be mended, no file.
+    /// Whether all errors come from command-line flags, which makes this a usage error.
     #[must_use]
     pub fn is_usage(&self) -> bool {
         self.errors.iter().all(|error| matches!(error.origin, Origin::Flag(_)))
@@ -483,7 +481,7 @@ impl fmt::Display for ConfigErrors {
 
 impl std::error::Error for ConfigErrors {}
 
-/// The most errors that are reported: beyond a screenful nobody reads on.
+/// Maximum number of errors reported: about one screenful.
 pub const ERRORS_MAX: usize = 50;
 
 const _: () = assert!(CPUS_MAX < PORT_DISTANCE as usize, "a node and its CPUs' doors fit between two base ports");

@@ -1,7 +1,7 @@
-//! The file: TOML to entries of the table of keys, with the place of each.
+//! Parses the TOML file into entries with source positions.
 //!
-//! The parser recovers after a syntax error, so that one run shows all of them. A line with a syntax error gives no
-//! other error: what the parser made of its rest was never written.
+//! The parser recovers from syntax errors so that one run reports them all. Other errors on a line with a syntax error
+//! are suppressed, since they may be artefacts of the recovery.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -18,7 +18,7 @@ use super::source::SourceText;
 use super::value::{Raw, cut};
 use super::{Entries, Entry, PeerEntries, registry};
 
-/// What a file says.
+/// The entries and errors of a configuration file.
 #[derive(Debug, Default)]
 pub(super) struct FileLayer {
     pub(super) entries: Entries,
@@ -183,7 +183,7 @@ fn unknown_at_root(found: &str, value: &DeValue<'_>) -> Problem {
     Problem::OutsideSection { found: shown(found), section }
 }
 
-/// Says what was probably meant: the nearest key of the section, else the nearest of any section, else all of them.
+/// Builds the error for an unknown key. It suggests a similar key, or else lists the section's keys.
 pub(super) fn unknown_key(section: &'static str, found: &str) -> Problem {
     let own = || registry::all().filter(|key| key.section == section).map(|key| key.name);
     let elsewhere = registry::all().find(|key| key.name == found);

@@ -22,7 +22,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         .map(|(_, candidate)| candidate)
 }
 
-/// Drops what people mix up without noticing.
+/// Normalizes case and dashes.
 fn plain(word: &str) -> String {
     word.to_ascii_lowercase().replace('-', "_")
 }

@@ -1,6 +1,6 @@
-//! Writes a configuration and the table of keys, for people and for programs.
+//! Prints a configuration and the key reference, as text or JSON.
 //!
-//! What `to_toml` writes is a file that says the same again, except for the password, which is never written.
+//! The output of `to_toml` loads as the same configuration, except that secrets are never printed.
 
 use std::fmt::Write as _;
 
@@ -13,7 +13,7 @@ use super::units::{format_size, format_span};
 use super::value::Value;
 use super::{Config, Entries, lookup, registry};
 
-/// Whether each value is written with the place it comes from.
+/// Whether to print each value's origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origins {
     /// Values only.
@@ -22,7 +22,7 @@ pub enum Origins {
     Shown,
 }
 
-/// Writes every key with its value in the form of the file. Keys without a value are comments that say what that means.
+/// Renders the configuration as TOML. An unset key appears as a comment that explains the effect.
 #[must_use]
 pub fn to_toml(config: &Config, origins: Origins) -> String {
     let mut out = String::new();
@@ -50,7 +50,7 @@ pub fn to_json(config: &Config, origins: Origins) -> Json {
     Json::Object(root)
 }
 
-/// Writes the table of keys for people: name, default, what it takes, what it does.
+/// Renders the key reference: each key's name, purpose, accepted values and default.
 #[must_use]
 pub fn reference() -> String {
     let mut out = String::new();
@@ -141,7 +141,7 @@ fn section_json(config: &Config, entries: &Entries, section: &str, origins: Orig
     Json::Object(object)
 }
 
-/// Returns what holds for a key, a derived value included.
+/// Returns a key's effective value, including a derived default.
 fn effective(config: &Config, entries: &Entries, key: &Key) -> Option<(Value, Origin)> {
     match lookup(entries, key) {
         None if key.id == KeyId::WriteQuorum => {

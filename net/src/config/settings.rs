@@ -1,7 +1,7 @@
-//! What a node runs with: checked once, trusted afterwards.
+//! Validated node settings.
 //!
-//! [`Settings`] is made by [`Config::build`](super::Config::build) only and never changes. Its parts are plain data; a
-//! module is given the part it needs.
+//! Only [`Config::build`](super::Config::build) creates [`Settings`], and they are immutable. The sections are plain
+//! data, so each module can take just the one it needs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +23,7 @@ use super::types::{CpuPlan, DatabaseAddress, Door, Durability, Endpoint, Io, Pol
 use super::value::Value;
 use super::{Config, PeerEntries, lookup, registry};
 
-/// Everything a node is told, checked.
+/// The validated configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Settings {
     cluster: ClusterSettings,
@@ -42,7 +42,7 @@ pub struct Settings {
     durability: &'static str,
 }
 
-/// What is the same on every node.
+/// Settings that must be equal on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// The name; 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
@@ -55,12 +55,12 @@ pub struct ClusterSettings {
     pub write_quorum: u8,
 }
 
-/// What concerns this node alone.
+/// Settings specific to this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSettings {
     /// Its number; 1 and up.
     pub id: NodeId,
-    /// How many threads, and where.
+    /// The number of threads and their CPU affinity.
     pub cpus: CpuPlan,
     /// Bytes for keys and values.
     pub memory_bytes_max: u64,
@@ -70,15 +70,15 @@ pub struct NodeSettings {
     pub poll: Poll,
     /// Which transport.
     pub io: Io,
-    /// Where a node of the core keeps what was agreed on.
+    /// The directory for persistent state, such as the core store.
     pub data_dir: PathBuf,
-    /// Patterns of the keys that it keeps copies of, if it is a cache and holds no group; else none.
+    /// Patterns of the keys to cache. Empty unless this is a cache node, which holds no groups.
     pub cache: Vec<String>,
     /// See [`Settings::durability`].
     pub durability: Durability,
 }
 
-/// The doors of this node.
+/// The listener addresses of this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenSettings {
     /// For Redis clients.
@@ -91,11 +91,11 @@ pub struct ListenSettings {
     pub admin: SocketAddr,
     /// The directory of the Unix sockets, if there are any.
     pub unix: Option<PathBuf>,
-    /// Under which address others reach doors that listen on all addresses.
+    /// The IP address to advertise for listeners bound to a wildcard address.
     pub advertise: Option<IpAddr>,
 }
 
-/// Who may connect, and what they may do.
+/// Client access settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecuritySettings {
     /// The password of the default user.
@@ -104,7 +104,7 @@ pub struct SecuritySettings {
     pub has_debug_commands: bool,
 }
 
-/// What a client may ask for.
+/// Limits on client connections and requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes of the longest key.
@@ -125,29 +125,29 @@ pub struct Limits {
     pub output_bytes_max: usize,
 }
 
-/// What holds between the nodes.
+/// Replication and failure detection settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicationSettings {
     /// Bytes sent to one peer and not yet acknowledged, per group.
     pub window_bytes: u64,
-    /// Bytes of state that a CPU sends in a second to nodes that lack it.
+    /// Snapshot transfer rate per CPU, in bytes per second.
     pub copy_rate: u64,
     /// L, how long a leader may answer reads after its quorum's last acknowledgement.
     pub read_lease: Duration,
     /// How long a node may be silent before it is suspected.
     pub suspicion: Duration,
-    /// Whether a replica whose state is wrong copies that of its leader.
+    /// Whether a diverged replica is repaired from its leader.
     pub repair: bool,
 }
 
-/// A database that gets what is written here.
+/// Settings of the database sink, which copies writes to a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SinkSettings {
-    /// Where it is.
+    /// The database's address.
     pub database: DatabaseAddress,
-    /// Patterns of the keys that it gets; `None` for all keys.
+    /// Patterns of the keys to store; `None` for all keys.
     pub keys: Option<Vec<String>>,
-    /// Tables of the user's own.
+    /// Mappings from keys to user-defined tables.
     pub tables: Vec<TableMap>,
     /// When a write to these keys is acknowledged.
     pub mode: SinkMode,
@@ -157,45 +157,45 @@ pub struct SinkSettings {
     pub interval: Duration,
 }
 
-/// Another node.
+/// The id and addresses of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerSettings {
     /// Its number.
     pub id: NodeId,
-    /// Its peer door.
+    /// Its peer listener.
     pub peer: Endpoint,
-    /// Its RESP door, as clients are told.
+    /// Its RESP listener, as advertised to clients.
     pub resp: Endpoint,
-    /// Its native door, as clients are told.
+    /// Its native listener, as advertised to clients.
     pub native: Endpoint,
     /// The directory of its Unix sockets; then it is reached through them.
     pub unix: Option<PathBuf>,
 }
 
-/// Something that is allowed and that its owner should know.
+/// A warning about a valid configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Note {
-    /// W is not a majority: cheap writes, dear takeovers.
+    /// W is below a majority, so writes need fewer replicas and failover needs more.
     FlexibleQuorum {
         /// W.
         write_quorum: u8,
         /// N.
         replicas: u8,
     },
-    /// W is more than a majority: writes stop early.
+    /// W is above a majority, so writes tolerate fewer failures.
     StrictQuorum {
         /// W.
         write_quorum: u8,
         /// N.
         replicas: u8,
     },
-    /// An even N outlives no more than the odd one below it.
+    /// N is even, which tolerates no more failures than N - 1.
     EvenReplicas {
         /// N.
         replicas: u8,
     },
-    /// The peer door is open to the network; a password guards the doors of clients only.
+    /// The peer listener is exposed to the network. The password protects only the client listeners.
     PeerDoorOpen {
         /// Its address.
         address: SocketAddr,
@@ -203,7 +203,7 @@ pub enum Note {
 }
 
 impl Settings {
-    /// Takes over a configuration in which [`super::check`] found nothing.
+    /// Converts a configuration that has passed [`super::check`].
     pub(super) fn from_checked(config: &Config) -> Self {
         let listen = listen(config);
         let peers = config.peers.iter().map(|peer| peer_settings(peer, &listen)).collect();
@@ -290,49 +290,49 @@ impl Settings {
         if let Value::Name(zone) = self.named(&registry::NODE_ZONE)? { Some(zone) } else { None }
     }
 
-    /// Returns what is the same on every node.
+    /// Returns the cluster-wide settings.
     #[must_use]
     pub fn cluster(&self) -> &ClusterSettings {
         &self.cluster
     }
 
-    /// Returns what concerns this node alone.
+    /// Returns the settings specific to this node.
     #[must_use]
     pub fn node(&self) -> &NodeSettings {
         &self.node
     }
 
-    /// Returns the doors.
+    /// Returns the listener addresses.
     #[must_use]
     pub fn listen(&self) -> &ListenSettings {
         &self.listen
     }
 
-    /// Returns who may connect.
+    /// Returns the client access settings.
     #[must_use]
     pub fn security(&self) -> &SecuritySettings {
         &self.security
     }
 
-    /// Returns what a client may ask for.
+    /// Returns the client limits.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// Returns what holds between the nodes.
+    /// Returns the replication settings.
     #[must_use]
     pub fn replication(&self) -> &ReplicationSettings {
         &self.replication
     }
 
-    /// Returns patterns of the keys that every node answers for.
+    /// Returns the patterns of the keys for which any node serves reads.
     #[must_use]
     pub fn reads_any(&self) -> &[String] {
         &self.reads_any
     }
 
-    /// Returns what is to be known of the database, if there is one.
+    /// Returns the sink settings, if a database is configured.
     #[must_use]
     pub fn sink(&self) -> Option<&SinkSettings> {
         self.sink.as_ref()
@@ -364,7 +364,7 @@ impl Settings {
         self.core.contains(&self.node.id)
     }
 
-    /// Returns what is allowed and should be known; to be printed at start.
+    /// Returns the warnings to print at startup.
     #[must_use]
     pub fn notes(&self) -> &[Note] {
         &self.notes
@@ -372,7 +372,7 @@ impl Settings {
 }
 
 impl ListenSettings {
-    /// Returns where others reach this node, as far as it knows itself.
+    /// Returns the addresses to advertise, or `None` if one is a wildcard and `advertise` is unset.
     #[must_use]
     pub fn advertised(&self) -> Option<Doors> {
         let seen = |door: SocketAddr| {
@@ -382,7 +382,7 @@ impl ListenSettings {
         Some(Doors { resp: seen(self.resp)?, native: seen(self.native)?, peer: seen(self.peer)? })
     }
 
-    /// Returns the address of a door that all CPUs share.
+    /// Returns a listener's base address, which all CPUs share.
     #[must_use]
     pub fn base(&self, door: Door) -> SocketAddr {
         match door {
@@ -393,10 +393,10 @@ impl ListenSettings {
         }
     }
 
-    /// Returns the address of a CPU's own door: base port + 1 + CPU.
+    /// Returns the address of a per-CPU listener: base port + 1 + CPU.
     ///
     /// # Panics
-    /// For a CPU that this node does not have: the check left room for its own CPUs only.
+    /// For the admin listener, or if the port overflows. Validation rules that out only for this node's CPUs.
     #[must_use]
     pub fn of_cpu(&self, door: Door, cpu: CpuId) -> SocketAddr {
         assert!(door.is_per_cpu(), "CPUs have no {} door of their own", door.name());
@@ -405,8 +405,8 @@ impl ListenSettings {
         SocketAddr::new(base.ip(), port.expect("the check leaves room for every CPU above the base port"))
     }
 
-    /// Returns the Unix socket of a door: `NAME.sock` for the base, `NAME-CPU.sock` for a CPU's own; `None` without
-    /// `listen.unix` and for the admin door.
+    /// Returns a listener's Unix socket: `NAME.sock`, or `NAME-CPU.sock` for one CPU. `None` without `listen.unix` and
+    /// for the admin listener.
     #[must_use]
     pub fn unix_socket(&self, door: Door, cpu: Option<CpuId>) -> Option<PathBuf> {
         unix_socket(self.unix.as_ref()?, door, cpu)
@@ -414,13 +414,13 @@ impl ListenSettings {
 }
 
 impl PeerSettings {
-    /// Returns the Unix socket of a door of that node, if it is to be reached through one.
+    /// Returns the Unix socket of one of the peer's listeners, if it is reached through Unix sockets.
     #[must_use]
     pub fn unix_socket(&self, door: Door, cpu: Option<CpuId>) -> Option<PathBuf> {
         unix_socket(self.unix.as_ref()?, door, cpu)
     }
 
-    /// Returns the address of the peer door of one of its CPUs: base port + 1 + CPU; `None` beyond the last port.
+    /// Returns the address of its peer listener for `cpu`: base port + 1 + CPU. `None` if the port overflows.
     #[must_use]
     pub fn of_cpu(&self, cpu: CpuId) -> Option<Endpoint> {
         let port = self.peer.port().checked_add(cpu.0)?.checked_add(1)?;

@@ -1,4 +1,4 @@
-//! The text of a configuration file, and places in it.
+//! The text of a configuration file, with positions and excerpts for error messages.
 //!
 //! # Time and units
 //! Lines and columns count from 1; a column is a character, as editors count them.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::keys::{Key, Kind};
 
-/// A place in a file.
+/// A span within one line of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The name of the file, as it was given.
@@ -18,7 +18,7 @@ pub struct Place {
     pub line: usize,
     /// The column in characters, from 1.
     pub column: usize,
-    /// How many characters of that line are meant, at least 1.
+    /// The length in characters, at least 1.
     pub len: usize,
 }
 
@@ -28,7 +28,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// A file that has been read.
+/// The name and contents of a configuration file.
 #[derive(Debug)]
 pub struct SourceText {
     name: Arc<str>,
@@ -48,9 +48,9 @@ impl SourceText {
         &self.text
     }
 
-    /// Returns the place of a range of bytes. A range beyond the end is at the end.
+    /// Converts a byte range to a line and column, clamping it to the end of the text.
     ///
-    /// Cost: O(length of the text); it is asked only for values and errors of a file that is small.
+    /// Cost: O(length of the text), which is small.
     #[must_use]
     pub fn place(&self, span: Range<usize>) -> Place {
         let start = floor_boundary(&self.text, span.start);
@@ -66,9 +66,10 @@ impl SourceText {
         }
     }
 
-    /// Returns the line of `place` with a mark below it. Shown whole are only section headers and lines of keys that
-    /// are known and hold no password; of others, which may be a password behind a mistyped key, only the part before
-    /// the equals sign. `None` if the place is not in what may be shown.
+    /// Returns the line of `place` with carets below it, or `None` if that part of the line is hidden.
+    ///
+    /// Only section headers and lines with known, non-secret keys are shown in full. Other lines show at most the key,
+    /// since a mistyped key may be followed by a password.
     #[must_use]
     pub fn excerpt(&self, place: &Place) -> Option<String> {
         let line = showable(self.text.lines().nth(place.line - 1)?)?;

@@ -1,14 +1,14 @@
-//! How keys of one kind become rows of a table of the user's own: `match:<id> -> matches(id, score)`.
+//! Maps keys to rows of a user-defined table: `match:<id> -> matches(id, score)`.
 //!
-//! What stands for `<id>` in a key is the value of column `id`. Of a hash, each other column gets the field that is called like it; of a string, the
-//! only other column gets the value.
+//! The part of a key that matches `<id>` goes into column `id`. For a hash, each other column takes the field of the
+//! same name. For a string, the one other column takes the value.
 
 use std::fmt;
 
-/// See the module.
+/// A mapping from a key pattern to a table, such as `match:<id> -> matches(id, score)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableMap {
-    /// What the keys look like.
+    /// The key pattern.
     pub keys: Vec<Piece>,
     /// The table, with its schema if one is named.
     pub table: Vec<String>,
@@ -16,17 +16,18 @@ pub struct TableMap {
     pub columns: Vec<String>,
 }
 
-/// Part of a key.
+/// A segment of a key pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// These characters.
+    /// Literal text.
     Text(String),
-    /// Whatever stands in this column, at least one character: up to the one that follows, or to the end.
+    /// A placeholder for this column. It matches at least one character, up to the next literal character or the end of
+    /// the key.
     Column(String),
 }
 
 impl TableMap {
-    /// Reads one, as it is written in the configuration.
+    /// Parses a mapping in the configuration syntax.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (keys, rest) = text.split_once("->")?;
         let (table, columns) = rest.trim().strip_suffix(')')?.split_once('(')?;
@@ -54,7 +55,7 @@ fn is_name(name: &str) -> bool {
     (1..=NAME_LEN_MAX).contains(&name.len()) && name.chars().all(is_letter)
 }
 
-/// Two columns need something between them, or nobody knows where one ends.
+/// Parses a key pattern. Adjacent placeholders are rejected as ambiguous.
 fn pieces(keys: &str) -> Option<Vec<Piece>> {
     let (mut pieces, mut rest) = (Vec::new(), keys);
     while !rest.is_empty() {
@@ -90,7 +91,7 @@ impl fmt::Display for TableMap {
     }
 }
 
-/// As PostgreSQL has it.
+/// PostgreSQL's limit on identifiers.
 const NAME_LEN_MAX: usize = 63;
 
 #[cfg(test)]

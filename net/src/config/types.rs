@@ -1,4 +1,4 @@
-//! The types that settings are made of: what has been checked once and is trusted afterwards.
+//! Validated value types used in settings.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::postgres_url;
 
-/// A password. It compares in constant time and never shows itself, in logs or anywhere else.
+/// A password that is hidden in `Debug` output. `matches` compares it in constant time.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Box<str>);
 
@@ -41,7 +41,7 @@ impl fmt::Debug for Secret {
 /// How many threads serve data, and whether each is bound to a CPU.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CpuPlan {
-    /// So many threads; the kernel places them.
+    /// This many unpinned threads.
     Count(u16),
     /// One thread on each of these CPUs, none twice.
     Pinned(Vec<u16>),
@@ -146,12 +146,12 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// A database, and how to be let in.
+/// A database's location and credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseAddress {
     /// A PostgreSQL server. Its password is not shown.
     Postgres(Box<tokio_postgres::Config>),
-    /// A file of this node's own; without a name `keys.redb` in its `node.data_dir`.
+    /// A local redb file. An empty path means `keys.redb` in `node.data_dir`.
     Redb(PathBuf),
 }
 
@@ -159,7 +159,7 @@ impl DatabaseAddress {
     /// Reads the address of a database.
     ///
     /// # Errors
-    /// Why it is none, without what was written: that may hold a password.
+    /// Why the address is invalid. The message omits the input, which may contain a password.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text == "redb" {
             return Ok(Self::Redb(PathBuf::new()));
@@ -184,14 +184,14 @@ impl fmt::Display for DatabaseAddress {
     }
 }
 
-/// When a write to a key that a database gets is acknowledged. The stricter mode is the greater one.
+/// When a write to a database-backed key is acknowledged. Stricter modes compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SinkMode {
     /// When a quorum holds it; the database follows.
     Behind,
     /// When the database has it too.
     Group,
-    /// When the database has agreed to it; before that, nobody sees it.
+    /// When the database has accepted it. Until then it is invisible to reads.
     Sync,
 }
 
@@ -224,7 +224,7 @@ pub enum Durability {
     Memory,
 }
 
-/// The four doors of a node.
+/// The four listeners of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Door {
     /// Redis clients.
@@ -241,7 +241,7 @@ impl Door {
     /// All of them, in the order in which they are printed.
     pub const ALL: [Self; 4] = [Self::Resp, Self::Native, Self::Peer, Self::Admin];
 
-    /// Returns the name, as it stands in the file.
+    /// Returns the listener's name in the configuration file.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -252,7 +252,7 @@ impl Door {
         }
     }
 
-    /// Whether each CPU has a door of this kind of its own, at base port + 1 + CPU.
+    /// Whether each CPU also has its own listener of this kind, at base port + 1 + CPU.
     #[must_use]
     pub const fn is_per_cpu(self) -> bool {
         !matches!(self, Self::Admin)

@@ -1,8 +1,7 @@
-//! Sizes and durations as people write them: a whole number and a unit.
+//! Parses and formats sizes and durations: an integer and a unit.
 //!
-//! `64 KiB` and `64KiB` are the same; a number without a unit is bytes for a size and refused for a duration, because
-//! nobody can tell seconds from milliseconds by looking at it. KiB counts in 1024, kB in 1000. There are no fractions:
-//! what is printed is exactly what is read back.
+//! The space in `64 KiB` is optional. A size without a unit is in bytes; a duration without one is rejected as
+//! ambiguous. KiB is 1024 bytes and kB is 1000. There are no fractions, so printed values parse back exactly.
 
 use std::time::Duration;
 
@@ -47,7 +46,7 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-/// Writes a duration with the largest unit that divides it. What is below a nanosecond does not exist.
+/// Writes a duration with the largest unit that divides it.
 #[must_use]
 pub fn format_span(span: Duration) -> String {
     let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);

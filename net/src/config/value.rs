@@ -1,7 +1,7 @@
-//! From what was written to a value of a key's type and range.
+//! Converts raw input to a value of a key's type and range.
 //!
-//! The file has types of its own (a quoted string is no number), the environment and the flags have none; [`Raw`] is
-//! what all three have in common. Everything in it is hostile until [`Value::read`] returns `Ok`.
+//! TOML values are typed, so a quoted string is not a number, while environment variables and flags are plain text.
+//! [`Raw`] represents all three. It is untrusted until [`Value::read`] returns `Ok`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use super::table_map::TableMap;
 use super::types::{CpuPlan, DatabaseAddress, Endpoint, Secret};
 use super::units::{format_size, format_span, parse_size, parse_span};
 
-/// What was written, before anyone asked what it should be.
+/// An input value that has not been checked against its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Raw {
     /// A quoted string of the file.
@@ -28,11 +28,11 @@ pub enum Raw {
     Boolean(bool),
     /// An array of the file.
     List(Vec<Self>),
-    /// Something that no key takes, by name: `a float`, `a date`, `a table`.
+    /// The name of a type that no key accepts: `a float`, `a date`, `a table`.
     Other(&'static str),
 }
 
-/// A value that fits its key.
+/// A validated value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// [`Kind::Name`].
@@ -67,11 +67,11 @@ pub enum Value {
     Cpus(CpuPlan),
 }
 
-/// Why what was written is no value of its key. The text follows the name of the key.
+/// Why a value is invalid for its key. The message is printed after the key's name.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ValueProblem {
-    /// A number where a string belongs, and the like.
+    /// The value has the wrong type.
     #[error("is {found}; expected {expected}")]
     WrongType {
         /// What it is.
@@ -84,12 +84,12 @@ pub enum ValueProblem {
     OutOfRange {
         /// What was written.
         found: String,
-        /// The least, inclusive.
+        /// The minimum, inclusive.
         min: String,
-        /// The most, inclusive.
+        /// The maximum, inclusive.
         max: String,
     },
-    /// The right type, but it cannot be read.
+    /// The value has the right type but cannot be parsed.
     #[error("is {found:?}; expected {expected}")]
     Malformed {
         /// What was written, cut to a readable length.
@@ -97,7 +97,7 @@ pub enum ValueProblem {
         /// What it should look like.
         expected: String,
     },
-    /// The same, where what was written may hold a password.
+    /// As `Malformed`, without quoting the input, which may contain a password.
     #[error("cannot be used: {why}; expected {expected}")]
     Unusable {
         /// What is wrong with it.
@@ -115,12 +115,12 @@ pub enum ValueProblem {
         /// The word that was probably meant.
         nearest: Option<&'static str>,
     },
-    /// A word of a part that does not exist yet.
+    /// A choice that is reserved for an unimplemented feature.
     #[error("is {word:?}, which is not built yet; use {instead:?}")]
     NotBuilt {
         /// The word.
         word: &'static str,
-        /// What to write today.
+        /// The choice to use instead.
         instead: &'static str,
     },
     /// The list of CPUs names one of them twice.
@@ -163,7 +163,7 @@ impl Value {
         }
     }
 
-    /// Writes the value as it stands in the file; a secret is never written.
+    /// Formats the value as TOML, with secrets hidden.
     #[must_use]
     pub fn to_toml(&self) -> String {
         match self {
@@ -191,7 +191,7 @@ impl Value {
         }
     }
 
-    /// Writes the value for a program: sizes in bytes, durations in nanoseconds, a secret as whether it is set.
+    /// Converts the value to JSON: sizes in bytes, durations in nanoseconds, and secrets as `"(hidden)"`.
     #[must_use]
     pub fn to_json(&self) -> serde_json::Value {
         match self {
@@ -215,7 +215,7 @@ impl Value {
 }
 
 impl Kind {
-    /// Says in words what a key of this kind takes.
+    /// Describes the values that a key of this kind accepts.
     #[must_use]
     pub fn expected(&self) -> String {
         match self {
@@ -332,7 +332,7 @@ fn read_address(kind: Kind, text: &str) -> Result<SocketAddr, ValueProblem> {
         Some(port) => port.parse().ok().map(|port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)),
         None => text.parse().ok(),
     };
-    // A port of the system's choice would leave no port for base + 1 + CPU, and nobody could be told.
+    // Port 0 is rejected: the per-CPU ports derive from the base port, and other nodes must know it.
     address.filter(|address| address.port() != 0).ok_or_else(|| malformed(kind, text))
 }
 
@@ -356,7 +356,7 @@ fn read_tables(kind: Kind, raw: &Raw, len_max: usize) -> Result<Vec<TableMap>, V
     texts.iter().map(|text| TableMap::parse(text).ok_or_else(|| malformed(kind, text))).collect()
 }
 
-/// Reads a list of texts, in the environment with this between two.
+/// Reads a list of strings. Text from the environment or a flag is split where `is_between` matches.
 fn read_texts(
     kind: Kind,
     raw: &Raw,
@@ -446,7 +446,7 @@ fn wrong_type(kind: Kind, raw: &Raw) -> ValueProblem {
     ValueProblem::WrongType { found, expected: kind.expected() }
 }
 
-/// Writes a string of the file. Only quotes, backslashes and control characters need help.
+/// Formats a TOML string, escaping quotes, backslashes and control characters.
 fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');

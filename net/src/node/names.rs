@@ -1,10 +1,10 @@
-//! Other nodes that stand under a host name: where they are is asked again and again, as it may change while both run.
+//! Periodically resolves the host names of peers.
 //!
-//! Whoever gives machines their names may not know one yet that is about to start, and give it another address each time it does. So a
-//! name that nobody knows is no error, and a node is dialled where its name leads now.
+//! An orchestrator may publish a name only once its node starts, and with a new address each time. So a failed lookup
+//! is not fatal, and connections use the latest address.
 //!
 //! # Threads
-//! One, if there are names at all: the system has no way to ask without waiting for the answer. It ends with the process.
+//! One, because the system resolver blocks. It exists only if some peer has a host name, and exits when the node stops.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,15 +17,15 @@ use super::Shared;
 use super::facts::Facts;
 use crate::config::{Endpoint, PeerSettings};
 
-/// How long to wait between two questions for all names. What a name server says is kept for about as long anyway.
+/// Interval between lookups. DNS answers are cached for about this long anyway.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// The same, as long as one of them has no address.
+/// The interval while any name fails to resolve.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// Begins to follow the names of other nodes.
+/// Starts the resolver thread, if one is needed.
 ///
 /// # Errors
-/// The system starts no thread.
+/// The thread cannot be spawned.
 pub(super) fn follow(facts: &Arc<Facts>, shared: &Arc<Shared>) -> io::Result<()> {
     let is_name = |peer: &&PeerSettings| matches!(peer.peer, Endpoint::Name { .. });
     let peers: Vec<PeerSettings> = facts.settings.peers().iter().filter(is_name).cloned().collect();
@@ -45,7 +45,7 @@ pub(super) fn follow(facts: &Arc<Facts>, shared: &Arc<Shared>) -> io::Result<()>
                             tracing::info!(node = peer.id.0, name = %peer.peer, %address, "resolved peer address");
                         }
                     }
-                    // Where it was last is as good as any other guess.
+                    // Keep the last known address.
                     Err(error) if unknown.insert(peer.id) => {
                         tracing::warn!(node = peer.id.0, name = %peer.peer, %error, "cannot resolve a host name under [[peers]]; retrying");
                     }
@@ -58,7 +58,7 @@ pub(super) fn follow(facts: &Arc<Facts>, shared: &Arc<Shared>) -> io::Result<()>
     std::thread::Builder::new().name("names".to_owned()).spawn(run).map(drop)
 }
 
-/// Returns where a name leads: of several addresses, one like that at which this node listens for others.
+/// Resolves `endpoint`, preferring the address family of this node's peer listener.
 fn resolve(endpoint: &Endpoint, own: SocketAddr) -> io::Result<SocketAddr> {
     let addresses = (endpoint.host(), endpoint.port()).to_socket_addrs()?;
     addresses.min_by_key(|address| address.is_ipv4() != own.is_ipv4()).ok_or_else(|| io::ErrorKind::NotFound.into())

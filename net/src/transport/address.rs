@@ -1,12 +1,12 @@
-//! Where connections come from and go to.
+//! Socket addresses and listener options.
 //!
-//! TCP and Unix stream sockets behave alike behind the transport, so an address is the only place that tells them apart.
+//! To the handler, TCP and Unix stream sockets differ only in their address.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// A place to listen at or to connect to.
+/// An address to listen on or connect to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Address {
     /// IPv4 or IPv6 and a port; port 0 lets the system choose when listening.
@@ -33,7 +33,7 @@ impl fmt::Display for Address {
 /// The other end of an accepted connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PeerAddr {
-    /// A TCP peer. `0.0.0.0:0` if it had gone again before it could be asked for.
+    /// A TCP peer, or `0.0.0.0:0` if it disconnected before its address could be read.
     Tcp(SocketAddr),
     /// A process on this machine, over a Unix socket.
     Unix,
@@ -48,18 +48,18 @@ impl fmt::Display for PeerAddr {
     }
 }
 
-/// Names one listening socket of one transport. Never reused.
+/// Identifies a listening socket within a transport. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ListenerId(pub u32);
 
-/// How to listen.
+/// Options of a listening socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenOptions {
-    /// Connections the kernel keeps until they are accepted; it may cut this to its own limit.
+    /// Length of the accept queue. The kernel may cap it.
     pub backlog: u32,
     /// Whether other sockets may listen on the same port.
     pub port: PortSharing,
-    /// Who connects.
+    /// The kind of peer that connects here.
     pub remote: Remote,
 }
 
@@ -69,13 +69,13 @@ impl Default for ListenOptions {
     }
 }
 
-/// Who is at the other end of a connection.
+/// The kind of peer on a connection, which determines its keepalive settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remote {
-    /// Somebody who may be silent for as long as he likes, if his machine answers.
+    /// A client, which may stay idle as long as its host answers keepalive probes.
     Client,
-    /// A node of the cluster: if its machine is not heard for [`NODE_SILENCE`](super::NODE_SILENCE), the connection is over. Means
-    /// nothing for Unix sockets.
+    /// A cluster node. The connection closes if its host is unresponsive for [`NODE_SILENCE`](super::NODE_SILENCE).
+    /// Ignored for Unix sockets.
     Node,
 }
 

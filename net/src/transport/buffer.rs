@@ -1,15 +1,14 @@
-//! Send buffers: where encoders write, and who may touch the bytes until the kernel has them.
+//! Send buffers, their pool, and their ownership during an asynchronous send.
 //!
-//! A connection holds a buffer only while something is queued on it. A buffer that has been emptied goes back to a pool
-//! and comes out of it first, warm in the cache, so ten thousand idle connections hold none and a busy one does not
-//! allocate once it has grown to what its turns need.
+//! A connection holds a buffer only while it has queued output. Empty buffers return to a LIFO pool, which keeps them
+//! warm in the CPU cache. Idle connections therefore hold no buffer, and busy ones do not allocate in steady state.
 //!
 //! A transport that copies bytes into the kernel sends them straight from the [`SendBuffer`]. One that lends them to the
 //! kernel moves the memory into a [`KernelSend`], and new output goes to another buffer meanwhile.
 //!
 //! # Bounds
 //! [`BufferPool`] keeps at most [`POOL_BYTES_MAX`] of idle capacity and no single buffer above
-//! [`POOLED_BUFFER_BYTES_MAX`]. How much may be queued is the outbox's business.
+//! [`POOLED_BUFFER_BYTES_MAX`]. The outbox limits queued output.
 //!
 //! # Threads
 //! Single owner.
@@ -18,7 +17,7 @@ use std::io;
 
 use super::settings::{POOL_BYTES_MAX, POOLED_BUFFER_BYTES_MAX};
 
-/// Queued output of one connection. Append only; what has been sent is gone from it.
+/// An append-only buffer for the unsent output of one connection.
 #[derive(Debug, Default)]
 pub struct SendBuffer {
     /// Bytes before `start` are sent.
@@ -45,11 +44,10 @@ impl SendBuffer {
         self.bytes.reserve(additional);
     }
 
-    /// The vector behind the buffer, for encoders that append to one.
+    /// Returns the underlying vector, for encoders that append to a `Vec`.
     ///
-    /// It may begin with bytes that are sent already, and holds what other messages queued. Append, and change only what
-    /// was appended since: a length prefix, a checksum. Whoever shortens it below its length at this call corrupts the
-    /// stream of this one connection.
+    /// It may already contain sent bytes and other messages. Only append, or patch bytes that you appended, such as a
+    /// length prefix or checksum. Truncating existing content corrupts this connection's stream.
     #[inline]
     pub fn as_vec(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
@@ -98,7 +96,7 @@ impl SendBuffer {
         Self { bytes, start: 0 }
     }
 
-    /// Gives the memory away; with it `start`, the number of bytes at its front that are sent.
+    /// Returns the vector and the length of its already sent prefix.
     pub(super) fn into_parts(self) -> (Vec<u8>, usize) {
         (self.bytes, self.start)
     }
@@ -152,7 +150,7 @@ impl BufferPool {
     }
 }
 
-/// The bytes of one send, and who may touch them.
+/// The buffer of one asynchronous send, and its current owner.
 ///
 /// ```text
 ///          load          submit             complete
@@ -173,7 +171,7 @@ pub(super) enum KernelSend {
     Loaded(Sending),
     /// The kernel's, until its completion.
     Submitted(Sending),
-    /// The kernel's until its completion, which nobody waits for: the connection is being closed.
+    /// Owned by the kernel until completion. The connection is closing, so the result is ignored.
     Orphaned(Sending),
 }
 
@@ -191,7 +189,7 @@ pub(super) struct Sending {
 pub(super) enum Sent {
     /// The send was short: submit the rest.
     Partly,
-    /// All of it is sent, or nobody wants the rest: here is the memory.
+    /// The send is complete or orphaned, and its buffer can be reused.
     All(Vec<u8>),
 }
 
@@ -225,7 +223,7 @@ impl KernelSend {
         (start, len)
     }
 
-    /// Notes that nobody waits for the rest. Returns the memory if the kernel does not have it.
+    /// Abandons the unsent bytes. Returns the buffer unless the kernel owns it.
     pub(super) fn orphan(&mut self) -> Option<Vec<u8>> {
         match std::mem::take(self) {
             Self::Free => None,
@@ -254,7 +252,7 @@ impl KernelSend {
         }
     }
 
-    /// Leaves the bytes to the kernel for ever. Only for a ring that does not give them back.
+    /// Leaks the buffer if the kernel owns it. Only for a ring that fails to complete the send.
     pub(super) fn leak(self) {
         match self {
             Self::Submitted(sending) | Self::Orphaned(sending) => std::mem::forget(sending),

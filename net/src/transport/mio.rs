@@ -1,29 +1,28 @@
-//! The transport for systems without io_uring, and wherever it is refused: non-blocking calls, and epoll through `mio`.
+//! The fallback transport for when io_uring is unavailable: non-blocking sockets and epoll, through `mio`.
 //!
-//! It tries the read before it polls. With up to `direct_reads_max` connections every turn reads each of them straight
-//! away: one that finds something has saved the poll. Then epoll is asked only every [`POLL_EVERY_TURNS`] turns for what
-//! reads do not show: new connections, sockets that take output again, wakes. With more connections every turn asks epoll
-//! without waiting and reads what it names, because a failing read costs twice an empty poll (300 and 150 ns on the
-//! machine where this was measured).
+//! With up to `direct_reads_max` connections, each turn reads all of them without polling, which saves a system call
+//! when there is data. Epoll then runs only every [`POLL_EVERY_TURNS`] turns, for accepts, writability and wakeups.
+//! With more connections, each turn polls and reads only the ready ones, because a failed read costs twice as much as
+//! an empty poll (measured at 300 and 150 ns).
 //!
 //! ```text
-//!   dial ─► Dialling ─► Open ─► Lingering (ours ended, discards until theirs has) ─► Vacant
-//!   accepted ────────────┘└───────────────► Gone (`closed` is still to be said) ───────▲
+//!   dial ─► Dialling ─► Open ─► Lingering (shut down; discards input until EOF)   ─► Vacant
+//!   accepted ────────────┘└───────────────► Gone (`closed` not yet delivered) ───────────▲
 //! ```
 //!
 //! # Invariants
-//! E1. Epoll speaks once per change, so a connection that may have unread bytes stays in `ready` until a read came back
-//! short or empty; nothing parks while `ready` is not empty.
-//! E2. Interest in writing is registered exactly while output waits for room, and while dialling. Otherwise the reads of
-//! a peer on a Unix socket would wake us each time.
+//! - E1. Epoll is edge-triggered, so a connection stays in `ready` until a read is short or empty. The transport parks
+//!   only when `ready` is empty.
+//! - E2. Write interest is registered exactly while output is blocked or a connect is in progress. Otherwise every read
+//!   by a Unix socket's peer would cause a wakeup.
 //!
 //! # Time and units
-//! Epoll waits whole milliseconds, rounded up: a park may end up to 1 ms late.
+//! Epoll timeouts are rounded up to milliseconds, so a park may end up to 1 ms late.
 //!
 //! # Bounds
-//! One read buffer for all connections. A turn reads once of each connection until `TURN_BYTES` have come, and the next one goes
-//! on there; of each preferred one it reads up to `PREFERRED_BYTES`. It takes at most [`ACCEPTS_PER_TURN`] new connections. So
-//! nobody starves the others.
+//! All connections share one read buffer. For fairness, a turn reads each connection once until it has `TURN_BYTES`,
+//! and the next turn resumes there. It also reads up to `PREFERRED_BYTES` from each preferred connection, and accepts
+//! at most [`ACCEPTS_PER_TURN`] connections per listener.
 //!
 //! # Threads
 //! Single owner.
@@ -51,7 +50,7 @@ mod flush;
 
 use conn::Conn;
 
-/// Turns between two looks at epoll while few connections are read directly.
+/// Turns between polls while connections are read directly.
 const POLL_EVERY_TURNS: u32 = 16;
 
 /// New connections of one listener in a turn.
@@ -63,7 +62,7 @@ const EVENTS_CAPACITY: usize = 256;
 const WAKER: Token = Token(usize::MAX >> 1);
 const FIRST_LISTENER: usize = 1 << 30;
 
-/// A transport over readiness. See the module's text.
+/// A readiness-based transport that uses non-blocking sockets and `mio`.
 #[derive(Debug)]
 pub struct MioTransport {
     epoll: Epoll,
@@ -74,7 +73,7 @@ pub struct MioTransport {
     pending: Pending,
     grace: Grace,
     buffer: Box<[u8]>,
-    /// Connections of which epoll has to say something: dialling, or waiting for room.
+    /// Number of connections waiting for writability: connecting, or blocked on output.
     expecting: u32,
     settings: TransportSettings,
     stats: TurnStats,
@@ -162,7 +161,7 @@ impl MioTransport {
         self.stats
     }
 
-    /// Whether few enough connections are open to read each of them without asking.
+    /// Whether few enough connections are open to read them all without polling.
     fn is_direct(&self) -> bool {
         self.lists.open.len() <= self.settings.direct_reads_max as usize
     }
@@ -178,7 +177,7 @@ impl MioTransport {
         let retries = self.listeners.iter().filter_map(|listener| listener.retry_at);
         let end = retries.chain(until).chain(self.grace.next_end(outbox)).min()?;
         let left = end.since(clock::now());
-        // Whole milliseconds, rounded up, so that a timer is never found early and asked for again and again.
+        // Round up to milliseconds: waking before the deadline would spin.
         Some(Duration::from_millis(u64::try_from(left.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)))
     }
 }
@@ -190,7 +189,7 @@ struct Epoll {
     turns_since_poll: u32,
 }
 
-/// Indexes of connections that need a look.
+/// Work lists of connection indexes.
 #[derive(Debug, Default)]
 struct Lists {
     /// They are open and read, in no order.
@@ -205,7 +204,7 @@ struct Lists {
 #[derive(Debug)]
 struct Listener {
     opened: Option<ListenSocket>,
-    /// Somebody may be waiting.
+    /// Connections may be waiting to be accepted.
     is_ready: bool,
     retry_at: Option<Instant>,
 }

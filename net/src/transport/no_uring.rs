@@ -1,4 +1,4 @@
-//! Stands in for io_uring on systems that have none: it is always refused, and the transport cannot be made.
+//! A stub of the io_uring transport for systems other than Linux. Opening it always fails.
 
 use std::convert::Infallible;
 
@@ -19,7 +19,7 @@ pub enum UringRefusal {
     NotLinux,
 }
 
-/// A transport that does not exist here.
+/// A placeholder that cannot be constructed on this system.
 #[derive(Debug)]
 pub struct UringTransport(Infallible);
 

@@ -1,24 +1,24 @@
-//! What a handler wants its transport to do: bytes to send, connections to open, to pause, to close.
+//! Queues a handler's requests to its transport: send, connect, pause and close.
 //!
-//! The handler owns the outbox and fills it at any time, also from inside a callback; the transport empties it at the
-//! flushes of a turn. So a hundred replies to one connection leave in one write, and a handler never waits for the
-//! kernel. Both transports share this code, and with it the rules for connection names.
+//! The handler owns the outbox and may use it at any time, including inside a callback. The transport drains it at each
+//! flush, so replies to one connection are batched into one write and the handler never blocks. The outbox also
+//! allocates connection ids for both transports.
 //!
 //! ```text
-//!            connect(), accepted                 close()              `closed` said          kernel done
+//!            connect(), accepted                 close()            `closed` called          kernel done
 //!   Vacant ────────────────────────► Live ──────────────► Closing ────────────────► Retired ─────────────► Vacant
 //!                                      └──────────────── the peer went away ───────────▲                generation + 1
 //! ```
 //!
 //! # Invariants
-//! O1. An index is named again only when the kernel holds nothing of its former connection.
-//! O2. A connection that needs something from the transport is in `touched` exactly once. Corked output does not count.
-//! O3. `total` is the sum of `counted` over all entries, and `counted` what was queued at the last look.
+//! - O1. An index is reused only when the kernel holds nothing of its previous connection.
+//! - O2. A connection that needs work from the transport is in `touched` exactly once. Corked output does not count.
+//! - O3. `total` is the sum of `counted` over all entries, and `counted` is an entry's backlog when last measured.
 //!
 //! # Bounds
-//! `connections_max` connections. A buffer takes a message while less than `send_bytes_max` is queued, so it holds at
-//! most that and one message; a connection with a backlog is also refused while all backlogs together exceed
-//! `send_total_bytes_max`. Each refusal is a value.
+//! At most `connections_max` connections. A buffer accepts a message while less than `send_bytes_max` is queued, so it
+//! exceeds that by at most one message. A connection with a backlog is also refused while the total backlog exceeds
+//! `send_total_bytes_max`. Every refusal is returned as an error.
 //!
 //! # Threads
 //! Single owner.
@@ -34,7 +34,7 @@ use super::buffer::{BufferPool, SendBuffer};
 use super::settings::TransportSettings;
 use layered::Layered;
 
-/// Names one connection of one transport. A name is never used again, so a stale one is harmless.
+/// Identifies a connection within a transport. Ids are not reused, so a stale one is harmless.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId {
     index: u32,
@@ -42,13 +42,13 @@ pub struct ConnId {
 }
 
 impl ConnId {
-    /// The connection's place in a table of `connections_max` rows. Places are used again; compare whole names.
+    /// Returns the connection's table index, below `connections_max`. Indexes are reused, so compare whole ids.
     #[must_use]
     pub const fn index(self) -> usize {
         self.index as usize
     }
 
-    /// Both parts in one number, for logs and for `CLIENT ID`. Never 0.
+    /// Packs the generation and index into one number, for logs and `CLIENT ID`. Never 0.
     #[must_use]
     pub const fn to_u64(self) -> u64 {
         ((self.generation as u64) << 32) | self.index as u64
@@ -64,21 +64,21 @@ impl fmt::Debug for ConnId {
 /// How to end a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Close {
-    /// Send what is queued, say that nothing follows, and let the peer read it; at most for
+    /// Flush, shut down the sending side and wait for the peer to close, for at most
     /// [`CLOSE_GRACE`](super::settings::CLOSE_GRACE).
     AfterFlush,
-    /// Forget what is queued.
+    /// Discard queued output and close immediately.
     Now,
 }
 
-/// Why nothing can be queued.
+/// Why the outbox refused a send or a connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Refused {
     /// The connection is closed or being closed.
     #[error("the connection is gone")]
     Gone,
-    /// The peer does not take what is queued already.
+    /// The send backlog is at its limit.
     #[error("{queued} bytes are queued, the limit is {limit}")]
     Full {
         /// Bytes queued on this connection, or on all if their sum is what exceeds the limit.
@@ -94,12 +94,13 @@ pub enum Refused {
     },
 }
 
-/// Send buffers and requests of all connections of one transport. See the module's text.
+/// The send buffers and pending operations of a transport's connections. The handler fills it, and each flush drains
+/// it.
 #[derive(Debug)]
 pub struct Outbox {
     entries: Vec<Entry>,
     vacant: Vec<u32>,
-    /// Indexes that need a look at the next flush (O2).
+    /// Indexes that the next flush must visit (O2).
     touched: Vec<u32>,
     /// See [`Outbox::flush_first`].
     first: Option<u32>,
@@ -130,7 +131,7 @@ impl Outbox {
         }
     }
 
-    /// Returns the buffer of `conn` to append one message to, and has it sent at the next flush.
+    /// Returns the send buffer of `conn` for appending one message, and schedules a flush.
     ///
     /// # Errors
     /// `Gone` for a connection that is closed or closing, `Full` if its backlog is at a limit: then keep the message
@@ -146,7 +147,7 @@ impl Outbox {
         self.output_of(conn, false)
     }
 
-    /// Has the output of `conn` sent at the next flush.
+    /// Schedules the output of `conn` for the next flush.
     #[inline]
     pub(crate) fn uncork(&mut self, conn: ConnId) {
         if self.named(conn).is_some() {
@@ -177,14 +178,14 @@ impl Outbox {
         Ok(&mut entry.output)
     }
 
-    /// Has `conn` come first in every flush, until another connection is named.
+    /// Flushes `conn` before all others, until this is called for another connection.
     #[inline]
     pub(crate) fn flush_first(&mut self, conn: ConnId) {
         self.first = Some(conn.index);
     }
 
-    /// Has others not hold up `conn` from now on. It is read in every turn, however much they have sent (T4), and only `send_bytes_max`
-    /// holds for it, however little they read.
+    /// Isolates `conn` from load on other connections. It is read in every turn (T4) and is exempt from
+    /// `send_total_bytes_max`.
     pub fn prefer(&mut self, conn: ConnId) {
         if let Some(entry) = self.named(conn) {
             entry.is_preferred = true;
@@ -201,8 +202,9 @@ impl Outbox {
         Ok(())
     }
 
-    /// Opens a connection to a node at `address`; see [`Remote::Node`](super::Remote::Node). The name is good at once: what is queued leaves when the connection stands.
-    /// Later comes [`connected`](super::Handler::connected), or [`closed`](super::Handler::closed) with the reason.
+    /// Starts connecting to the node at `address`; see [`Remote::Node`](super::Remote::Node). Output can be queued
+    /// immediately and is sent once connected. The handler later gets [`connected`](super::Handler::connected) or
+    /// [`closed`](super::Handler::closed).
     ///
     /// # Errors
     /// `TooManyConnections`.
@@ -213,8 +215,8 @@ impl Outbox {
         Ok(conn)
     }
 
-    /// Ends a connection. It accepts no more output and brings no more bytes; `closed` follows, once. A second call can
-    /// only turn `AfterFlush` into `Now`. Does nothing for a connection that is gone.
+    /// Closes a connection. It accepts no more output and delivers no more input, and `closed` follows once. A second
+    /// call can only turn `AfterFlush` into `Now`. Does nothing for a stale id.
     pub fn close(&mut self, conn: ConnId, how: Close) {
         let Some(entry) = self.named(conn) else { return };
         match (entry.phase, how) {
@@ -226,8 +228,8 @@ impl Outbox {
         }
     }
 
-    /// Ends a connection that takes no more, with a short message behind all that is queued, beyond its limit. While all connections together
-    /// are at theirs, it ends at once and without a word: others need the room. Does nothing for one that is closing or gone.
+    /// Queues a short final message, even if the buffer is full, and closes after flushing. If the total backlog is at
+    /// its limit, closes immediately instead to free the memory. Does nothing if `conn` is closing or closed.
     pub fn dismiss(&mut self, conn: ConnId, last_words: &[u8]) {
         let how = if self.total < self.limits.all { Close::AfterFlush } else { Close::Now };
         if let Some(entry) = self.named(conn).filter(|entry| entry.phase == Phase::Live) {
@@ -236,13 +238,13 @@ impl Outbox {
         }
     }
 
-    /// Stops bringing bytes of `conn` until [`resume_reading`](Self::resume_reading). No `received` follows this call.
-    /// The peer is held up by its own socket. While reading is paused, the peer's end goes unnoticed too.
+    /// Stops delivering input from `conn`, with immediate effect, until [`resume_reading`](Self::resume_reading). The
+    /// peer gets backpressure from its socket. EOF is not reported during the pause either.
     pub fn pause_reading(&mut self, conn: ConnId) {
         self.set_reading(conn, Reading::Paused);
     }
 
-    /// Brings the bytes of `conn` again, those first that had come in before the pause took effect.
+    /// Resumes delivering input from `conn`, starting with any bytes that were held back.
     pub fn resume_reading(&mut self, conn: ConnId) {
         self.set_reading(conn, Reading::On);
     }
@@ -253,7 +255,7 @@ impl Outbox {
         self.total
     }
 
-    /// Bytes that were queued on `conn` and that the kernel has not taken; 0 if it is gone.
+    /// Returns the number of unsent bytes queued on `conn`, or 0 for a stale id.
     #[must_use]
     pub fn queued_bytes(&self, conn: ConnId) -> usize {
         match self.entries.get(conn.index()) {
@@ -268,7 +270,7 @@ impl Outbox {
         self.phase(conn) == Some(Phase::Live)
     }
 
-    /// Connections that are not fully gone, those that are being closed included.
+    /// Returns the number of connections, including those still closing.
     #[must_use]
     pub fn connection_count(&self) -> usize {
         self.entries.len() - self.vacant.len()
@@ -303,9 +305,9 @@ impl Outbox {
     }
 }
 
-/// What only transports may do.
+/// The transport's side of the outbox.
 impl Outbox {
-    /// Names a new connection; `None` if there are too many.
+    /// Allocates a connection id, or returns `None` at the limit.
     pub(super) fn open(&mut self) -> Option<ConnId> {
         let index = match self.vacant.pop() {
             Some(index) => index,
@@ -322,7 +324,7 @@ impl Outbox {
         Some(ConnId { index, generation: entry.generation })
     }
 
-    /// Moves the indexes that need a look into `into`, which must be empty, in the order in which to flush them.
+    /// Moves the touched indexes into the empty vector `into`, in flush order.
     pub(super) fn take_touched(&mut self, into: &mut Vec<u32>) {
         debug_assert!(into.is_empty());
         std::mem::swap(&mut self.touched, into);
@@ -334,12 +336,12 @@ impl Outbox {
         }
     }
 
-    /// The connection named now by `index`.
+    /// Returns the id of the connection now at `index`.
     pub(super) fn conn(&self, index: u32) -> ConnId {
         ConnId { index, generation: self.entries[index as usize].generation }
     }
 
-    /// The state of `conn`; `None` for a stale name.
+    /// Returns the phase of `conn`, or `None` for a stale id.
     pub(super) fn phase(&self, conn: ConnId) -> Option<Phase> {
         let entry = self.entries.get(conn.index())?;
         (entry.generation == conn.generation).then_some(entry.phase)
@@ -396,7 +398,8 @@ impl Outbox {
     pub(super) fn record_sent(&mut self, index: u32, count: usize) {
         let entry = &mut self.entries[index as usize];
         assert!(count <= entry.lent, "{count} bytes sent of {} lent", entry.lent);
-        // The handler may have seen more than the high mark since the last flush, and wait to hear of the fall.
+        // The backlog may have passed the high-water mark since the last flush, with the handler now waiting for
+        // `drained`.
         entry.was_high |= entry.queued() > self.limits.high;
         entry.lent -= count;
     }
@@ -412,7 +415,7 @@ impl Outbox {
         entry.was_high |= entry.queued() > self.limits.high;
     }
 
-    /// Counts what is queued at `index` now, after a send. Returns whether the handler is to be told that it fell.
+    /// Updates the backlog count after a send. Returns whether the handler is due a `drained` call.
     pub(super) fn note_queued(&mut self, index: u32) -> bool {
         let entry = &mut self.entries[index as usize];
         let queued = entry.queued();
@@ -425,7 +428,7 @@ impl Outbox {
         is_drained && entry.phase == Phase::Live
     }
 
-    /// Makes the name of `conn` stale: the handler is about to hear `closed`. Returns false if it has heard it.
+    /// Invalidates `conn` just before `closed` is delivered. Returns `false` if it was already retired.
     pub(super) fn retire(&mut self, conn: ConnId) -> bool {
         let Some(entry) = self.named(conn) else { return false };
         entry.phase = Phase::Retired;
@@ -448,27 +451,27 @@ impl Outbox {
     }
 }
 
-/// Where a connection stands between its name's birth and its end.
+/// The lifecycle state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No connection has this index.
     Vacant,
-    /// Takes output and brings bytes.
+    /// Accepts output and delivers input.
     Live,
-    /// The handler has asked for its end.
+    /// The handler has requested a close.
     Closing(Close),
-    /// The handler has heard its end; the kernel may still hold something.
+    /// `closed` has been delivered, but kernel operations may still be in flight.
     Retired,
 }
 
-/// What becomes of bytes that have come in.
+/// What to do with received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
     /// The handler gets them.
     Deliver,
     /// The handler gets them when it reads again.
     Hold,
-    /// Nobody wants them.
+    /// They are dropped.
     Discard,
 }
 

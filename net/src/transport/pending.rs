@@ -1,7 +1,7 @@
-//! What happened outside of a delivery and is to be told at the next one, and the patience with slow closes.
+//! Deferred handler events and close timeouts.
 //!
-//! A flush finds out that a connection broke, that a backlog fell, that a close is done. The handler is not called from
-//! there: it is told when the turn delivers, or first thing in the next turn, which then does not park.
+//! A flush may find that a connection broke, drained or finished closing, but it does not call the handler. The event
+//! is queued for this turn's delivery, or for the start of the next turn, which then does not park.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use super::outbox::{ConnId, Outbox, Phase};
 use super::settings::CLOSE_GRACE;
 use super::{CloseReason, Handler};
 
-/// News for the handler, in order.
+/// A queue of events for the handler.
 ///
 /// Bounds: `Connected` and `Closed` once for each connection, `Drained` once for each time its backlog falls, which needs
 /// a delivery in between to rise again.
@@ -44,8 +44,8 @@ impl Pending {
         self.events.is_empty()
     }
 
-    /// Tells the handler the next piece of news; the outer `None` if there is none. Returns the connection whose end it
-    /// was, so that the transport gives its index back when the kernel holds nothing of it.
+    /// Delivers the next event, or returns `None` if there is none. For a `Closed` event, the inner value is the
+    /// connection, whose index the transport releases once the kernel is done with it.
     pub(super) fn tell_next<H: Handler>(&mut self, handler: &mut H) -> Option<Option<ConnId>> {
         match self.events.pop_front()? {
             Event::Connected(conn) => {
@@ -70,19 +70,19 @@ impl Pending {
     }
 }
 
-/// Connections that are being closed, with the time at which patience ends; the same patience for all, so in order.
+/// Deadlines of closing connections. All have the same timeout, so the queue is sorted.
 #[derive(Debug, Default)]
 pub(super) struct Grace {
     queue: VecDeque<(Instant, ConnId)>,
 }
 
 impl Grace {
-    /// Starts the patience with `conn`.
+    /// Starts the close timeout of `conn`.
     pub(super) fn begin(&mut self, conn: ConnId, now: Instant) {
         self.queue.push_back((now.saturating_add(CLOSE_GRACE), conn));
     }
 
-    /// When the next patience ends, after forgetting connections that are gone.
+    /// Returns the next deadline, skipping connections that have finished closing.
     pub(super) fn next_end(&mut self, outbox: &Outbox) -> Option<Instant> {
         while let Some(&(end, conn)) = self.queue.front() {
             if matches!(outbox.phase(conn), Some(Phase::Closing(_) | Phase::Retired)) {
@@ -93,7 +93,7 @@ impl Grace {
         None
     }
 
-    /// Takes a connection whose patience has ended at `now`.
+    /// Takes a connection whose deadline has passed.
     pub(super) fn take_expired(&mut self, now: Instant) -> Option<ConnId> {
         let &(end, conn) = self.queue.front()?;
         if end > now {

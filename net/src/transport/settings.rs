@@ -1,4 +1,4 @@
-//! Every size and limit of a transport in one place.
+//! Buffer sizes, limits and timeouts of a transport.
 //!
 //! # Bounds
 //! Per CPU at the defaults: the receive buffers are reserved at start and become resident only as far as they are used;
@@ -12,26 +12,27 @@ pub(super) const POOL_BYTES_MAX: usize = 8 << 20;
 /// Capacity above which an idle send buffer is not kept. Larger ones exist only while a large reply or a backlog does.
 pub(super) const POOLED_BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Received bytes after which a turn ends and what it caused is sent. More would be cheaper for each byte, but while a CPU
-/// works through a large batch, those that wait for its first answers and appends stand idle: with 512 requests of 64
-/// bytes under way, a tenth more of them were acknowledged each second with 32 KiB than with 128 KiB.
+/// The read budget of a turn. Larger batches cost less per byte, but leave clients and followers idle until the flush.
+/// With 512 requests of 64 bytes in flight, 32 KiB gave 10% more throughput than 128 KiB.
 pub(super) const TURN_BYTES: u64 = 32 << 10;
 
-/// What a turn reads of preferred connections besides. Several times as much: a short request of a client becomes a longer one to its
-/// leader, appends, acknowledgements and a reply, and what is begun has to be finished faster than more is begun.
+/// The separate read budget for preferred connections. It is larger because each client request causes a forward,
+/// appends, acknowledgements and a reply, and work must finish faster than it is admitted.
 pub(super) const PREFERRED_BYTES: u64 = 8 * TURN_BYTES;
 
-/// How long a connection that is being closed may take to flush and to hear the peer's end of stream.
+/// How long a closing connection may take to flush and receive the peer's EOF.
 pub const CLOSE_GRACE: core::time::Duration = core::time::Duration::from_secs(2);
 
-/// How long another node may leave unacknowledged what was sent to it, or say nothing to questions of the kernel when nothing was
-/// sent, until the connection to it is over. Counted by the kernel, on its clock. A process that hangs is none of that: its
-/// kernel answers. Much longer, and connections that were cut off for long would stay so after all is well again, for as long as
-/// the kernel waits between two attempts: up to two minutes; or for good, if the other end has given up and this one has nothing to say.
+/// How long another node's host may leave data or keepalive probes unacknowledged before the kernel closes the
+/// connection.
+///
+/// A hung process does not trigger this, because its kernel still responds. A much longer timeout would delay recovery
+/// from a partition by the retransmission backoff, up to two minutes. An idle connection that the peer has dropped
+/// might never recover.
 pub const NODE_SILENCE: core::time::Duration = core::time::Duration::from_secs(3);
 
-/// How long a client and its machine may be silent until the kernel asks whether they are there. It asks three times, and what nobody answers
-/// is closed: connections of machines that were switched off would stay for good.
+/// Idle time before keepalive probes are sent to a client. Three unanswered probes close the connection, so hosts that
+/// were switched off do not leak connections.
 pub(super) const CLIENT_SILENCE: core::time::Duration = core::time::Duration::from_secs(300);
 
 /// How long accepting pauses after the system had no descriptor or no memory for a new connection.
@@ -40,7 +41,7 @@ pub const ACCEPT_RETRY: core::time::Duration = core::time::Duration::from_millis
 /// Sizes and limits of one transport. [`Default`] suits a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransportSettings {
-    /// Connections at a time, 1 to 2^20. One more is accepted and closed at once.
+    /// Maximum open connections, 1 to 2^20. Further ones are accepted and closed immediately.
     pub connections_max: u32,
     /// Entries of the submission queue (io_uring), a power of two, 4 to 4096. Too few cost system calls, nothing else.
     pub submission_entries: u32,
@@ -53,13 +54,12 @@ pub struct TransportSettings {
     pub receive_buffer_bytes: u32,
     /// Bytes of the one read buffer (mio), 1 to 16 MiB.
     pub read_buffer_bytes: u32,
-    /// Connections up to which every turn tries to read each of them instead of asking which are readable (mio). With 3
-    /// that was 5 % faster per write, with 5 no faster, with 7 a tenth slower: a failing read of a TCP socket costs twice
-    /// an empty poll.
+    /// Up to this many connections, each turn reads them all instead of polling (mio). Writes were 5% faster with 3, no
+    /// faster with 5 and 10% slower with 7: a failed TCP read costs twice as much as an empty poll.
     pub direct_reads_max: u32,
-    /// Above this many queued bytes at a flush, the handler hears [`drained`](super::Handler::drained) later.
+    /// High-water mark. If a flush finds more bytes queued, [`drained`](super::Handler::drained) is called later.
     pub send_high_bytes: usize,
-    /// At or below this many queued bytes it hears it. Below the high one.
+    /// Low-water mark, at or below which `drained` is called. Must be less than `send_high_bytes`.
     pub send_low_bytes: usize,
     /// Queued bytes at which one connection's buffer refuses more.
     pub send_bytes_max: usize,
@@ -120,7 +120,7 @@ pub enum SettingsError {
     Range {
         /// Which setting.
         name: &'static str,
-        /// What it was.
+        /// The invalid value.
         value: u64,
         /// Smallest allowed, inclusive.
         least: u64,
@@ -132,7 +132,7 @@ pub enum SettingsError {
     NotPowerOfTwo {
         /// Which setting.
         name: &'static str,
-        /// What it was.
+        /// The invalid value.
         value: u64,
     },
 }

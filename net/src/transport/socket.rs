@@ -1,8 +1,8 @@
-//! Sockets as both transports want them: listening, dialled, accepted.
+//! Socket setup shared by both transports.
 //!
-//! TCP sockets have `TCP_NODELAY` at both ends, because a turn sends everything it has in one piece and nothing is gained
-//! by holding that back. Those of nodes are over when the machine at the other end is not heard any more. Addresses can be reused after a restart. A Unix socket file that a dead process left behind is
-//! replaced, one that is in use is not.
+//! TCP sockets use `TCP_NODELAY`, because each turn already batches its output. Connections between nodes time out when
+//! the remote host stops responding. Addresses can be rebound after a restart. A stale Unix socket file is replaced,
+//! but one in use is not.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -14,17 +14,17 @@ use thiserror::Error;
 use super::address::{Address, ListenOptions, PeerAddr, PortSharing, Remote};
 use super::settings::{CLIENT_SILENCE, NODE_SILENCE, TransportSettings};
 
-/// Why an address cannot be listened at.
+/// Why a listener could not be opened.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ListenError {
-    /// Somebody listens there.
+    /// The address is in use.
     #[error("{address} is taken by another process; stop that one, or choose another address")]
     Taken {
         /// The address asked for.
         address: Address,
     },
-    /// The system does not allow it.
+    /// Permission was denied.
     #[error("listening at {address} is not permitted; ports below 1024 and foreign directories need privileges")]
     Denied {
         /// The address asked for.
@@ -36,12 +36,12 @@ pub enum ListenError {
         /// The address asked for.
         address: Address,
     },
-    /// Anything else the system says.
+    /// Any other system error.
     #[error("cannot listen at {address}")]
     Failed {
         /// The address asked for.
         address: Address,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -74,7 +74,7 @@ impl ListenSocket {
 impl Drop for ListenSocket {
     fn drop(&mut self) {
         if let Address::Unix(path) = &self.address {
-            // Whoever removed it before us did what we want.
+            // The file may already have been removed.
             let _ = std::fs::remove_file(path);
         }
     }
@@ -105,13 +105,13 @@ pub(super) fn dial(
     Ok((socket, target))
 }
 
-/// Sets up a socket that was just accepted, and says who is at its other end.
+/// Configures an accepted socket and returns the peer's address.
 pub(super) fn welcome(socket: &Socket, listener: &Address, settings: &TransportSettings) -> io::Result<PeerAddr> {
     adjust(socket, listener.is_tcp(), settings)?;
     if !listener.is_tcp() {
         return Ok(PeerAddr::Unix);
     }
-    // A peer that has reset the connection already is nobody; its end is noticed by the first read.
+    // A peer that has already reset the connection has no address. The first read detects the reset.
     let unknown = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
     Ok(PeerAddr::Tcp(socket.peer_addr().ok().and_then(|address| address.as_socket()).unwrap_or(unknown)))
 }
@@ -142,7 +142,7 @@ fn adjust(socket: &Socket, is_tcp: bool, settings: &TransportSettings) -> io::Re
     Ok(())
 }
 
-/// Has the kernel end a connection whose other machine is not heard for [`NODE_SILENCE`], whether anything was sent or not.
+/// Makes the kernel close the connection, idle or not, if the remote host is unresponsive for [`NODE_SILENCE`].
 fn end_when_silent(socket: &Socket) -> io::Result<()> {
     let third = NODE_SILENCE / 3;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(third).with_interval(third).with_retries(2))?;
@@ -174,7 +174,7 @@ fn try_listen(
     // Accepted sockets inherit it.
     match options.remote {
         Remote::Node if address.is_tcp() => end_when_silent(&socket)?,
-        // A client may be silent for as long as it likes, but not be gone.
+        // Keep idle clients, but detect dead hosts.
         Remote::Client if address.is_tcp() => {
             let probes =
                 TcpKeepalive::new().with_time(CLIENT_SILENCE).with_interval(CLIENT_SILENCE / 10).with_retries(3);
@@ -194,12 +194,12 @@ fn try_listen(
     Ok(socket)
 }
 
-/// Whether `path` is a socket that nobody answers at.
+/// Whether `path` is a socket file without a listener.
 fn is_left_behind(path: &PathBuf, target: &SockAddr) -> bool {
     use std::os::unix::fs::FileTypeExt as _;
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     let Ok(knock) = Socket::new(Domain::UNIX, Type::STREAM, None) else { return false };
-    // A full backlog must not hold us up, and means that somebody listens.
+    // Do not block on a full accept queue, which means that there is a listener.
     if knock.set_nonblocking(true).is_err() {
         return false;
     }
@@ -213,7 +213,7 @@ fn actual_address(socket: &Socket, asked: &Address) -> Address {
     }
 }
 
-/// Says what the system means by not letting somebody listen at an address.
+/// Classifies an error from `bind` or `listen`.
 pub(crate) fn explain(address: Address, source: io::Error) -> ListenError {
     match source.kind() {
         io::ErrorKind::AddrInUse => ListenError::Taken { address },

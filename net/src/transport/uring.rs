@@ -1,26 +1,25 @@
-//! The transport over io_uring.
+//! The io_uring transport.
 //!
-//! One ring per thread. Receives and accepts are armed once and go on completing; bytes come in buffers that the kernel
-//! picks from a ring of them. A turn enters the kernel at most once to fetch, and not at all if the flag in shared memory
-//! says that nothing waits; it goes on entering while the flag stays set, because one call works on some twenty completions
-//! only. What the deliveries queued leaves at the end of the turn, one plain `send` for each connection; only what a socket
-//! has no room for is lent to the kernel. Sends as submissions were measured and are slower here: see `review_output`.
+//! Each thread has one ring. Receives and accepts are multishot, and data arrives in a ring of provided buffers. A turn
+//! enters the kernel to fetch only while a shared flag shows pending work; it may do so repeatedly, because one call
+//! processes only about twenty completions. Output leaves at the end of the turn, in one plain `send` per connection,
+//! which measured faster than submitting it (see `review_output`). Only output that would block goes through the ring.
 //!
-//! The kernel owns what it was given until it says otherwise. Send buffers are moved into `KernelSend`, receive buffers
-//! are counted by `ReceiveBuffers`, and an ended connection keeps its index and descriptor until the last of its
-//! submissions has completed (S1).
+//! The kernel owns a submission's resources until its final completion. `KernelSend` and `ReceiveBuffers` track buffer
+//! ownership, and a closed connection keeps its index and descriptor until all its submissions have completed (S1).
 //!
 //! # Invariants
-//! U1. A slot that wants a submission is in the list of work exactly once; it stays there while the submission queue is full.
-//! U2. `in_flight` counts all submissions that have not completed for the last time; memory the kernel may touch is freed
-//! only at 0, or never.
+//! - U1. A slot that needs a submission is in the work list exactly once, and stays there while the submission queue is
+//!   full.
+//! - U2. `in_flight` counts submissions that await their final completion. Memory that the kernel may access is freed
+//!   only at 0, and is leaked otherwise.
 //!
 //! # Time and units
-//! A park ends within microseconds of its time.
+//! A park ends within microseconds of its deadline.
 //!
 //! # Bounds
-//! All in `TransportSettings`. A full submission queue costs a system call; a full completion queue stays in the kernel
-//! until it is emptied; without receive buffers a receive ends, and is armed again after buffers went back.
+//! See `TransportSettings`. A full submission queue costs a system call. Completions that overflow their queue wait in
+//! the kernel. A receive that runs out of buffers ends, and is rearmed once some are returned.
 //!
 //! # Threads
 //! Single owner; the kernel refuses other threads.
@@ -60,11 +59,11 @@ const FETCHES_PER_TURN: u32 = 8;
 /// After receiving this much, one send per connection and turn matters more than the earliest reply.
 const BUSY_TURN_BYTES: u64 = 2 << 10;
 
-/// Waits for the kernel to give everything back when the transport is dropped, each at most [`DROP_WAIT`].
+/// How often `drop` waits for outstanding completions, for at most [`DROP_WAIT`] each time.
 const DROP_WAITS_MAX: u32 = 40;
 const DROP_WAIT: Duration = Duration::from_millis(25);
 
-/// A transport over io_uring. See the module's text.
+/// A transport that uses one io_uring, with multishot accepts and receives.
 #[derive(Debug)]
 pub struct UringTransport {
     ring: Ring,
@@ -75,7 +74,7 @@ pub struct UringTransport {
     completions: Vec<Completion>,
     pending: Pending,
     grace: Grace,
-    /// Submissions that have not completed for the last time (U2).
+    /// Submissions that await their final completion (U2).
     in_flight: u64,
     settings: TransportSettings,
     stats: TurnStats,
@@ -163,8 +162,8 @@ impl UringTransport {
         self.ring.enter();
     }
 
-    /// Takes completions and delivers them, entering the kernel as long as it says that there are more, until
-    /// [`TURN_BYTES`] have come. Of what is left then, that of preferred connections does not wait.
+    /// Fetches and delivers completions until none remain or [`TURN_BYTES`] are received. Those of preferred
+    /// connections are delivered beyond that budget.
     fn fetch<H: Handler>(&mut self, handler: &mut H) {
         for _ in 0..FETCHES_PER_TURN {
             let bytes_left = TURN_BYTES.saturating_sub(self.stats.bytes);
@@ -219,14 +218,14 @@ impl UringTransport {
 
 impl Drop for UringTransport {
     fn drop(&mut self) {
-        // The kernel may still read send buffers and fill receive buffers: ask for everything back, and wait.
+        // The kernel may still access the buffers, so cancel everything and wait.
         let is_alone = self.cancel_everything();
         if is_alone {
-            // A refusal means that the ring goes first, which unregisters as well.
+            // If this fails, closing the ring unregisters them.
             let _ = self.receive.unregister(&self.ring.submitter());
             return;
         }
-        // U2: rather lose memory than let the kernel write to what belongs to somebody else.
+        // U2: leak the memory rather than let the kernel write to it after it is freed.
         self.receive.leak();
         for slot in &mut self.slots {
             std::mem::take(&mut slot.send).leak();
@@ -266,7 +265,7 @@ impl UringTransport {
     }
 }
 
-/// Where news comes from that belongs to no connection.
+/// Event sources other than connections.
 #[derive(Debug)]
 struct Doors {
     waker: Waker,
@@ -276,7 +275,7 @@ struct Doors {
     needs_arming: bool,
 }
 
-/// Indexes of slots that need a look.
+/// Work lists of slot indexes.
 #[derive(Debug, Default)]
 struct Lists {
     /// They want submissions (U1).
@@ -293,7 +292,7 @@ struct Listener {
     retry_at: Option<Instant>,
 }
 
-/// The state of the accept that brings connections until it is stopped.
+/// The state of a listener's multishot accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Accept {
     Idle,

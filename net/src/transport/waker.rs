@@ -1,7 +1,6 @@
 //! Wakes a transport that is parked in the kernel, from another thread.
 //!
-//! Every wake is a system call, so whoever may wake often first asks a doorbell whether the other side is parked; that
-//! is not decided here.
+//! Every wake is a system call, so frequent callers should first check, with a doorbell, that the thread is parked.
 //!
 //! # Threads
 //! [`Waker`] is `Send`, `Sync` and cheap to clone; everything else of a transport stays on its thread.
@@ -10,7 +9,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 
-/// Ends the wait of one transport, now or at its next attempt to park.
+/// Wakes a parked transport, or makes its next park return immediately.
 #[derive(Clone, Debug)]
 pub struct Waker {
     signal: Arc<Signal>,
@@ -21,14 +20,14 @@ impl Waker {
         Ok(Self { signal: Arc::new(Signal::new()?) })
     }
 
-    /// Wakes the transport. Any number of calls before it looks count as one.
+    /// Wakes the transport. Pending wakeups are coalesced.
     ///
     /// Cost: one system call.
     pub fn wake(&self) {
         self.signal.raise();
     }
 
-    /// Forgets the calls so far.
+    /// Clears pending wakeups.
     pub(super) fn drain(&self) {
         self.signal.drain();
     }
@@ -57,7 +56,7 @@ impl Signal {
     }
 
     fn drain(&self) {
-        // It can only fail because the counter is zero: nobody called.
+        // It can only fail because no wakeup is pending.
         let _ = self.0.read();
     }
 

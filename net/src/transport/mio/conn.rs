@@ -1,4 +1,4 @@
-//! One connection over readiness, and the table of them.
+//! Per-connection state of the mio transport.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, RawFd};
@@ -16,7 +16,7 @@ pub(super) struct Conn {
     pub(super) index: u32,
     pub(super) stage: Stage,
     pub(super) socket: Option<Socket>,
-    /// Its place in `open`.
+    /// Its index in `open`.
     pub(super) open_at: Option<usize>,
     /// It is in `ready`.
     pub(super) is_listed: bool,
@@ -28,7 +28,7 @@ pub(super) struct Conn {
     pub(super) is_blocked: bool,
     /// A read was due while reading was paused.
     pub(super) is_held: bool,
-    /// Patience with its close has begun.
+    /// Its close timeout has started.
     pub(super) is_timed: bool,
 }
 
@@ -62,9 +62,9 @@ pub(super) enum Stage {
     Vacant,
     Dialling,
     Open,
-    /// Our side is ended and `closed` is said or pending; input is discarded until the peer ends its own.
+    /// Our side is shut down and `closed` is delivered or pending. Input is discarded until EOF.
     Lingering,
-    /// There is no socket any more, but `closed` is still to be said.
+    /// The socket is closed, but `closed` has not been delivered yet.
     Gone,
 }
 

@@ -1,4 +1,4 @@
-//! From epoll and the sockets to the handler.
+//! The input path: polls, accepts, reads and calls the handler.
 
 use std::io::{self, Read as _};
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl MioTransport {
             }
             false
         });
-        // Who was not read comes before who has more.
+        // Connections that were skipped go ahead of those that were read and have more.
         list.append(&mut self.lists.ready);
         self.lists.scratch = std::mem::replace(&mut self.lists.ready, list);
         self.tell_pending(handler);
@@ -102,7 +102,7 @@ impl MioTransport {
         while self.read_once(index, handler) {
             asked += self.buffer.len() as u64;
             if asked >= enough {
-                // Others have their turn first (E1), and what came so far is answered.
+                // Stay ready (E1), but let other connections be read and replies be flushed first.
                 self.conns[index as usize].mark_ready(&mut self.lists.ready);
                 break;
             }
@@ -153,7 +153,7 @@ impl MioTransport {
             }
             // The flush decides whether the close is complete now.
             Some(Phase::Closing(_)) => self.lists.writable.push(index),
-            // We said our end before: the linger is over.
+            // Our side is already shut down, so lingering is over.
             _ => self.drop_lingering(index, handler.outbox()),
         }
     }
@@ -198,7 +198,8 @@ impl MioTransport {
                     }
                     io::ErrorKind::Interrupted | io::ErrorKind::ConnectionAborted => {}
                     _ => {
-                        // No descriptor or no memory: epoll will not speak again of those who wait already.
+                        // Out of descriptors or memory. Retry on a timer: epoll will not report the queued connections
+                        // again.
                         listener.is_ready = false;
                         listener.retry_at = Some(clock::now().saturating_add(ACCEPT_RETRY));
                         return;
@@ -213,7 +214,7 @@ impl MioTransport {
         if socket.set_nonblocking(true).is_err() {
             return;
         }
-        // One too many: dropping the socket is the answer.
+        // At the connection limit, drop the socket.
         let Some(id) = handler.outbox().open() else { return };
         self.install(id, socket, Stage::Open);
         if self.register(id, Interest::READABLE).is_err() {

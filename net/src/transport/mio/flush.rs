@@ -1,4 +1,4 @@
-//! From the outbox to the sockets: sending, opening, closing.
+//! The output path: performs the sends, connects and closes queued in the outbox.
 
 use std::io;
 
@@ -108,8 +108,8 @@ impl MioTransport {
         if conn.is_read_to_end {
             return self.finish(index, CloseReason::Ended);
         }
-        // Whoever closes a socket with unread input resets the connection, and the peer may lose our last answer. So end
-        // our side, and discard until the peer ends its own.
+        // Closing a socket with unread input resets the connection, and the peer may lose the last reply. So shut down
+        // our side and discard input until EOF.
         let Some(socket) = &conn.socket else { return };
         self.stats.syscalls += 1;
         if socket.shutdown(std::net::Shutdown::Write).is_err() {
@@ -158,7 +158,7 @@ impl MioTransport {
             Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {}
             Err(error) => return self.finish(index_of(id), unreachable_because(&error)),
         }
-        // A connection that stands already is reported by epoll like one that takes its time.
+        // Epoll also reports a connect that succeeded immediately.
         if let Err(error) = self.register(id, Interest::READABLE | Interest::WRITABLE) {
             self.finish(index_of(id), unreachable_because(&error));
         }
@@ -209,7 +209,7 @@ impl MioTransport {
         }
     }
 
-    /// Ends a connection of which `closed` is still to be said.
+    /// Closes a connection and queues its `closed` event.
     pub(super) fn finish(&mut self, index: u32, reason: CloseReason) {
         let conn = &self.conns[index as usize];
         assert!(matches!(conn.stage, Stage::Open | Stage::Dialling), "T1: {:?} finished in {:?}", conn.id, conn.stage);
@@ -218,10 +218,10 @@ impl MioTransport {
         self.pending.closed(id, reason);
     }
 
-    /// Ends a connection of which `closed` has been said, or is about to be.
+    /// Closes a connection whose `closed` event is already delivered or queued.
     pub(super) fn drop_lingering(&mut self, index: u32, outbox: &mut Outbox) {
         let id = self.conns[index as usize].id;
-        // While `closed` is pending, the index is given back by whoever says it.
+        // If `closed` is still pending, its delivery releases the index.
         if outbox.phase(id) == Some(Phase::Retired) {
             self.shed(index, Stage::Vacant);
             outbox.release(index);

@@ -1,4 +1,4 @@
-//! From the completion queue to the handler.
+//! The input path: turns completions into handler calls.
 #![expect(unsafe_code, reason = "descriptors of accepted connections come as numbers")]
 
 use std::os::fd::{FromRawFd as _, OwnedFd};
@@ -17,7 +17,7 @@ use super::{Accept, UringTransport, index_of};
 use crate::clock;
 
 impl UringTransport {
-    /// Delivers what the completions bring, in their order.
+    /// Handles completions in order.
     pub(super) fn deliver<H: Handler>(&mut self, completions: &[Completion], handler: &mut H) {
         handler.fetched();
         for &completion in completions {
@@ -60,7 +60,7 @@ impl UringTransport {
         }
     }
 
-    /// Delivers what came in before a pause took effect and reading was resumed.
+    /// Delivers the bytes held for connections whose reading has resumed.
     pub(super) fn deliver_resumed<H: Handler>(&mut self, handler: &mut H) {
         while let Some(index) = self.lists.resumed.pop() {
             handler.fetched();
@@ -149,7 +149,7 @@ impl UringTransport {
         }
     }
 
-    /// The peer's stream has ended; a paused connection hears it later.
+    /// Handles EOF, or defers it if the connection is paused.
     fn on_stream_end<H: Handler>(&mut self, index: u32, handler: &mut H) {
         let slot = &mut self.slots[index as usize];
         if slot.stage == Stage::Lingering {
@@ -228,11 +228,11 @@ impl UringTransport {
             }
         }
         if completion.result >= 0 {
-            // SAFETY: the kernel has just opened this descriptor for us and told nobody else.
+            // SAFETY: the kernel has just opened this descriptor, and it has no other owner.
             let descriptor = unsafe { OwnedFd::from_raw_fd(completion.result) };
             self.admit(number, Socket::from(descriptor), handler);
         } else if !is_passing(completion.result) && -completion.result != libc::ECONNABORTED {
-            // No descriptor or no memory: who waits goes on waiting.
+            // Out of descriptors or memory. New connections stay queued until the retry.
             listener.retry_at = Some(clock::now().saturating_add(ACCEPT_RETRY));
         }
     }
@@ -241,7 +241,7 @@ impl UringTransport {
         let listener = &self.doors.listeners[number as usize];
         let Some(opened) = listener.opened.as_ref().filter(|_| listener.accept.is_wanted()) else { return };
         let Ok(peer) = socket::welcome(&socket, &opened.address, &self.settings) else { return };
-        // One too many: dropping the socket is the answer.
+        // At the connection limit, drop the socket.
         let Some(id) = handler.outbox().open() else { return };
         let slot = self.place(id);
         slot.socket = Some(socket);
@@ -263,13 +263,13 @@ impl UringTransport {
         }
     }
 
-    /// Takes back what a completion gives back, for a transport that is being dropped.
+    /// Releases a completion's resources while the transport is being dropped.
     pub(super) fn discard(&mut self, completion: Completion) {
         let tag = self.note_completion(completion);
         match tag.kind {
             Kind::Send => drop(self.slots[tag.index as usize].send.complete(0)),
             Kind::Accept if completion.result >= 0 => {
-                // SAFETY: the kernel has just opened this descriptor for us and told nobody else.
+                // SAFETY: the kernel has just opened this descriptor, and it has no other owner.
                 drop(unsafe { OwnedFd::from_raw_fd(completion.result) });
             }
             _ => {}
@@ -277,7 +277,7 @@ impl UringTransport {
     }
 }
 
-/// Whether a result is no verdict on the connection: try again.
+/// Whether `result` is a transient error.
 fn is_passing(result: i32) -> bool {
     matches!(-result, libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN)
 }

@@ -1,7 +1,7 @@
-//! From the outbox to the submission queue: what the handler asked for, and what has to be armed again.
+//! The output path: performs the outbox's requests and rearms multishot operations.
 //!
-//! Slots note what they want and line up; the line moves as far as the submission queue has room, and a full queue is
-//! entered once to make some. What finds no room stays in line for the next turn (U1).
+//! Slots record the submissions that they need and join a work list. If the submission queue fills, the kernel is
+//! entered once to drain it. Slots that still do not fit wait for the next turn (U1).
 #![expect(unsafe_code, reason = "submissions point to memory that the kernel reads and writes later")]
 
 use std::io;
@@ -21,7 +21,7 @@ use super::slot::{Kind, Receive, Stage, Tag};
 use super::{Accept, UringTransport, index_of};
 use crate::clock;
 
-/// A peer that is gone is an error to us, not a signal.
+/// Report a closed peer as an error instead of raising `SIGPIPE`.
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL;
 
 impl UringTransport {
@@ -94,9 +94,8 @@ impl UringTransport {
         }
     }
 
-    /// Sends what is queued. A plain call does it as long as the socket has room: on loopback it was 5 % of a write's
-    /// whole way faster than a submission, and no slower with 256 connections in a turn. What it leaves is lent to the
-    /// kernel, which sends it when there is room again.
+    /// Sends queued output with a plain `send`. On loopback this made writes 5% faster end to end than a submission,
+    /// and no slower with 256 connections per turn. Any remainder is submitted to the ring.
     fn review_output(&mut self, index: u32, outbox: &mut Outbox) {
         outbox.encode(index);
         outbox.note_high(index);
@@ -310,8 +309,8 @@ impl UringTransport {
         if slot.is_read_to_end {
             return self.finish(index, CloseReason::Ended);
         }
-        // Whoever closes a socket with unread input resets the connection, and the peer may lose our last answer. So end
-        // our side, and discard until the peer ends its own.
+        // Closing a socket with unread input resets the connection, and the peer may lose the last reply. So shut down
+        // our side and discard input until EOF.
         let Some(socket) = &slot.socket else { return };
         self.stats.syscalls += 1;
         if socket.shutdown(Shutdown::Write).is_err() {
@@ -349,7 +348,7 @@ impl UringTransport {
         }
     }
 
-    /// Ends a connection of which `closed` is still to be said.
+    /// Closes a connection and queues its `closed` event.
     pub(super) fn finish(&mut self, index: u32, reason: CloseReason) {
         let slot = &mut self.slots[index as usize];
         assert!(matches!(slot.stage, Stage::Open | Stage::Dialling), "T1: {:?} finished in {:?}", slot.id, slot.stage);
@@ -358,7 +357,7 @@ impl UringTransport {
         self.pending.closed(id, reason);
     }
 
-    /// Ends a connection of which `closed` has been said, or is about to be.
+    /// Closes a connection whose `closed` event is already delivered or queued.
     pub(super) fn drain(&mut self, index: u32, outbox: &mut Outbox) {
         self.begin_drain(index);
         self.settle(index, outbox);
@@ -375,15 +374,15 @@ impl UringTransport {
         }
         if let Some(socket) = &slot.socket {
             self.stats.syscalls += 1;
-            // Wakes what a cancel may find running. It may not be connected, which is what we want.
+            // Interrupts running operations that a cancel could miss. An unconnected socket fails harmlessly.
             let _ = socket.shutdown(Shutdown::Both);
         }
         slot.wants.cancel_all = true;
         self.line_up(index);
     }
 
-    /// Closes the descriptor of an ended connection when the kernel holds nothing of it, and gives the index back when
-    /// `closed` has been said too (S1, O1).
+    /// Closes a draining connection's descriptor once nothing is in flight, and releases its index once `closed` has
+    /// also been delivered (S1, O1).
     pub(super) fn settle(&mut self, index: u32, outbox: &mut Outbox) {
         let slot = &mut self.slots[index as usize];
         if slot.stage == Stage::Draining && slot.submissions == 0 {

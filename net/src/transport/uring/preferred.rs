@@ -1,13 +1,13 @@
-//! How a preferred connection gets past what waits on others (T4).
+//! Lets preferred connections bypass the backlog of others (T4).
 //!
-//! Two things are shared by all connections, and a few that send much fill both: the queue of completions, and the receive buffers.
-//! That is megabytes of requests, and takes longer to work through than nodes wait for each other. So completions of preferred
-//! connections are picked out of the queue, in their order, and one that finds no buffer is read by plain calls. Neither happens in
-//! a turn that gets through all there is.
+//! All connections share the completion queue and the receive buffers. A few heavy senders can fill both with megabytes
+//! of requests, which take longer to process than the timeouts between nodes allow. So completions of preferred
+//! connections are taken out of the queue early, in order, and a preferred connection that gets no buffer is read with
+//! plain system calls. Neither happens in a turn that handles all pending input.
 //!
 //! # Bounds
-//! [`PREFERRED_BYTES`] in a turn from the queue, and as many of each connection that has found no buffer. What is put aside is
-//! bounded as what the kernel keeps is: by the receive buffers, the submissions and the descriptors of the process.
+//! Per turn, [`PREFERRED_BYTES`] from the queue and as much again from each connection without a buffer. Deferred
+//! completions are bounded by the number of receive buffers, submissions and file descriptors.
 
 use std::mem::MaybeUninit;
 
@@ -20,13 +20,13 @@ use super::super::{CloseReason, Handler, layer};
 use super::UringTransport;
 use super::slot::{Kind, Receive, Tag};
 
-/// Calls into the kernel to get at later completions, each of which works on some twenty.
+/// Maximum kernel entries to reach later completions. Each processes about twenty.
 const ENTERS_MAX: u32 = 64;
 /// Bytes of one plain read.
 const READ_BYTES: usize = 32 << 10;
 
 impl UringTransport {
-    /// Delivers completions of preferred connections, whatever stands before them.
+    /// Delivers the completions of preferred connections ahead of the others.
     #[inline(never)]
     pub(super) fn overtake<H: Handler>(&mut self, handler: &mut H) {
         for _ in 0..ENTERS_MAX {

@@ -1,8 +1,8 @@
-//! Whether io_uring works here, found out by using it.
+//! Probes whether io_uring is usable.
 //!
-//! Containers refuse the set-up, administrators switch it off, older kernels lack parts of it. None of that can be read
-//! off a version number, so a ring is set up, asked what it knows, and made to receive a byte over a pair of sockets the
-//! way the transport does.
+//! Containers block it, administrators disable it and older kernels lack features, so the kernel version is not enough.
+//! The probe creates a ring, checks its features and opcodes, and receives one byte over a socket pair as the transport
+//! would.
 #![expect(unsafe_code, reason = "the trial receive is a submission")]
 
 use std::io;
@@ -23,28 +23,28 @@ use super::ring::{Completion, Ring};
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum UringRefusal {
-    /// The system call is refused.
+    /// `io_uring_setup` failed.
     #[error("io_uring_setup refused: {source} ({})", setup_hint(.source))]
     Setup {
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// An operation that is needed does not exist.
+    /// A required operation is unsupported.
     #[error("this kernel's io_uring has no operation {opcode}; Linux 6.0 or newer is needed")]
     Operation {
         /// Its number.
         opcode: u8,
     },
-    /// A property that is needed does not exist.
+    /// A required feature is unsupported.
     #[error("this kernel's io_uring may drop completions or cannot wait for a time; Linux 6.0 or newer is needed")]
     Features,
-    /// The kernel does not take receive buffers.
+    /// The receive buffers could not be registered.
     #[error("io_uring takes no ring of receive buffers: {source}; Linux 6.0 or newer is needed, and memory")]
     Buffers {
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A trial receive did not do what it should.
+    /// The trial receive gave an unexpected result.
     #[error("a trial receive over io_uring gave {result} with flags {flags:#x}; Linux 6.0 or newer is needed")]
     Trial {
         /// Result of its first completion; 0 if none came.
@@ -52,10 +52,10 @@ pub enum UringRefusal {
         /// Flags of its first completion.
         flags: u32,
     },
-    /// Something else that is needed was refused.
+    /// The waker or the trial socket pair could not be set up.
     #[error("no descriptors for io_uring: {source}")]
     Descriptors {
-        /// What the kernel said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -70,7 +70,7 @@ fn setup_hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// Opens a transport, if everything it needs works here. Returns with it how its ring is set up.
+/// Probes io_uring and opens a transport. Also returns a description of the ring's setup.
 pub(in crate::transport) fn open(settings: &TransportSettings) -> Result<(UringTransport, String), UringRefusal> {
     try_out()?;
     let ring = Ring::open(settings.submission_entries, settings.completion_entries)
@@ -109,7 +109,7 @@ fn try_out() -> Result<(), UringRefusal> {
         ReceiveBuffers::register(&ring.submitter(), 2, 64).map_err(|source| UringRefusal::Buffers { source })?;
     let outcome = try_receive(&mut ring, &buffers);
     if matches!(outcome, Err(UringRefusal::Trial { .. })) || buffers.unregister(&ring.submitter()).is_err() {
-        // Whatever this kernel does with the buffers, it does it to memory that stays ours.
+        // This kernel may still write to the buffers, so they must not be freed.
         buffers.leak();
     }
     outcome
@@ -123,7 +123,7 @@ fn try_receive(ring: &mut Ring, _buffers: &ReceiveBuffers) -> Result<(), UringRe
     ring.enter();
     theirs.send(b"!").map_err(|source| UringRefusal::Descriptors { source })?;
     let first = trial_wait(ring);
-    // It must bring the byte in a buffer and go on.
+    // The receive must deliver the byte in a provided buffer and stay armed.
     let Some(first) = first.filter(|first| first.result == 1 && first.buffer().is_some() && first.has_more()) else {
         let (result, flags) = first.map_or((0, 0), |first| (first.result, first.flags));
         return Err(UringRefusal::Trial { result, flags });

@@ -1,14 +1,14 @@
-//! Buffers that the kernel fills as bytes come in, shared by all connections of a ring.
+//! The provided-buffer ring, shared by all connections of a transport.
 //!
-//! They lie in one piece of memory. A ring of entries tells the kernel which of them it may fill; it takes one for each
-//! completion, and we put it back when its bytes are delivered.
+//! The buffers form one allocation. The kernel takes one from the ring for each receive completion, and the transport
+//! returns it after delivering its bytes.
 //!
 //! # Invariants
-//! R1. A buffer is either the kernel's (its entry is in the ring) or ours; only ours are read, and only they go back.
+//! R1. A buffer is owned either by the kernel (its entry is in the ring) or by us. We read and return only our own.
 //!
 //! # Bounds
-//! `count` buffers, a power of two up to 32768. When the kernel has none left, receiving ends with `ENOBUFS` and is armed
-//! again once buffers went back.
+//! `count` buffers, a power of two up to 32768. When they run out, a receive ends with `ENOBUFS` and is rearmed once
+//! some are returned.
 //!
 //! # Threads
 //! Single owner on our side; the tail is shared with the kernel.
@@ -29,10 +29,10 @@ pub(super) const GROUP: u16 = 0;
 /// The entries must lie on a page boundary; this is the largest page size there is.
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
-/// What every allocator gives without extra work: a larger one would have the memory zeroed by hand, and so resident.
+/// The allocator's natural alignment. With a larger one it would zero the memory explicitly, making it resident.
 const BYTES_ALIGN: usize = 16;
 
-/// The buffers of one ring. See the module's text.
+/// The receive buffers of one ring, and the owner of each.
 #[derive(Debug)]
 pub(super) struct ReceiveBuffers {
     entries: Memory,
@@ -57,7 +57,7 @@ impl ReceiveBuffers {
     /// The memory becomes resident only as far as it is used.
     ///
     /// # Errors
-    /// What the kernel says to the registration.
+    /// The kernel rejects the registration.
     pub(super) fn register(submitter: &Submitter<'_>, count: u16, each: u32) -> io::Result<Self> {
         assert!(count.is_power_of_two() && each > 0, "{count} buffers of {each} bytes");
         let entries = Memory::new(usize::from(count) * size_of::<BufRingEntry>(), PAGE_BYTES_MAX);
@@ -103,7 +103,7 @@ impl ReceiveBuffers {
         // SAFETY: `slot < count`, so this stays inside the allocation of `count` entries.
         let entry = unsafe { self.entries.start.as_ptr().cast::<BufRingEntry>().add(slot) };
         // SAFETY: the kernel does not look at this entry: at most `count` buffers are in the ring, so the entry `count`
-        // before it was consumed, and the tail does not cover it yet. Nobody else has a reference.
+        // before it was consumed, and the tail does not cover it yet. No other reference exists.
         let entry = unsafe { &mut *entry };
         entry.set_addr(self.bytes.start.as_ptr() as u64 + u64::from(buffer) * u64::from(self.each));
         entry.set_len(self.each);
@@ -111,7 +111,7 @@ impl ReceiveBuffers {
         self.tail = self.tail.wrapping_add(1);
     }
 
-    /// Shows the kernel what was given back.
+    /// Makes returned buffers visible to the kernel.
     pub(super) fn publish(&mut self) {
         // SAFETY: the entries begin with an initialised (zeroed) entry, as `tail` asks.
         let tail = unsafe { BufRingEntry::tail(self.entries.start.as_ptr().cast()) };
@@ -128,14 +128,14 @@ impl ReceiveBuffers {
         submitter.unregister_buf_ring(GROUP)
     }
 
-    /// Leaves the memory to the kernel for ever. Only for a ring that does not give it back.
+    /// Leaks the memory. Only for a ring whose receives fail to complete.
     pub(super) fn leak(&mut self) {
         self.entries.is_leaked = true;
         self.bytes.is_leaked = true;
     }
 }
 
-/// A piece of zeroed memory that keeps its place.
+/// A zeroed allocation with a stable address.
 #[derive(Debug)]
 struct Memory {
     start: NonNull<u8>,

@@ -1,12 +1,12 @@
-//! The two queues shared with the kernel, and the one system call.
+//! Wraps the submission and completion queues and `io_uring_enter`.
 //!
-//! Set up so that nothing interrupts the thread: completions are worked on only inside our own calls
-//! (`DEFER_TASKRUN`, or `COOP_TASKRUN` before Linux 6.1), and a flag in shared memory says that there are some
-//! (`TASKRUN_FLAG`). So an empty turn is one load and no system call. The descriptor of the ring is registered with the
-//! thread, which saves its look-up in every call.
+//! The kernel processes completions only during this thread's system calls (`DEFER_TASKRUN`, or `COOP_TASKRUN` before
+//! Linux 6.1), so it never interrupts the thread. `TASKRUN_FLAG` signals pending work in shared memory, so an empty
+//! turn costs one load and no system call. The ring's descriptor is registered to avoid a lookup in each call.
 //!
 //! # Bounds
-//! A full submission queue is a value; a full completion queue is kept by the kernel and shown by a flag.
+//! Pushing to a full submission queue returns an error. If the completion queue overflows, the kernel keeps the excess
+//! and sets a flag.
 //!
 //! # Threads
 //! Single owner: with `SINGLE_ISSUER` the kernel refuses any other thread.
@@ -55,7 +55,7 @@ fn completion_of(entry: cqueue::Entry) -> Completion {
     Completion { user_data: entry.user_data(), result: entry.result(), flags: entry.flags() }
 }
 
-/// How completions are worked on.
+/// When the kernel processes completions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Setup {
     /// Inside our calls only.
@@ -80,7 +80,7 @@ impl fmt::Display for Setup {
 pub(super) struct Ring {
     ring: IoUring,
     setup: Setup,
-    /// Its place among the thread's registered descriptors.
+    /// Its index among the thread's registered descriptors.
     registered: Option<u32>,
     /// Completions that were moved out of the shared queue to get at later ones, oldest first.
     aside: VecDeque<Completion>,
@@ -90,7 +90,7 @@ impl Ring {
     /// Sets up a ring with the best of the three setups that the kernel takes.
     ///
     /// # Errors
-    /// What the kernel says to the plainest one.
+    /// The error of the plain setup, if all three fail.
     pub(super) fn open(submission_entries: u32, completion_entries: u32) -> io::Result<Self> {
         Self::open_as(Setup::Deferred, submission_entries, completion_entries)
             .or_else(|_| Self::open_as(Setup::Cooperative, submission_entries, completion_entries))

@@ -1,8 +1,8 @@
-//! One connection as the ring sees it: its descriptor, what the kernel holds of it, and what is to be submitted for it.
+//! Per-connection state of the io_uring transport.
 //!
 //! # Invariants
-//! S1. `submissions` counts what the kernel has not completed for the last time; the descriptor is closed, and the index
-//! given back, only at 0.
+//! S1. `submissions` counts operations that await their final completion. The descriptor is closed and the index
+//! released only at 0.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use socket2::{SockAddr, Socket};
 use super::super::buffer::KernelSend;
 use super::super::outbox::ConnId;
 
-/// See the module's text.
+/// A connection's socket, with its pending and in-flight operations.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) id: ConnId,
@@ -21,14 +21,14 @@ pub(super) struct Slot {
     pub(super) send: KernelSend,
     /// Where a connection is being opened to; the kernel may read it until that completes.
     pub(super) target: Option<Box<SockAddr>>,
-    /// Submissions that have not completed for the last time (S1).
+    /// Submissions that await their final completion (S1).
     pub(super) submissions: u32,
     pub(super) wants: Wants,
-    /// It is in the list of slots that want something.
+    /// It is in the work list.
     pub(super) is_listed: bool,
     /// The end of the peer's stream has been read.
     pub(super) is_read_to_end: bool,
-    /// Patience with its close has begun.
+    /// Its close timeout has started.
     pub(super) is_timed: bool,
     /// What came in after reading was paused.
     pub(super) held: Option<Box<Held>>,
@@ -52,14 +52,14 @@ impl Slot {
         }
     }
 
-    /// Notes that a submission has completed for the last time.
+    /// Records the final completion of a submission.
     pub(super) fn record_completion(&mut self) {
         assert!(self.submissions > 0, "S1: a submission of {:?} completed twice", self.id);
         self.submissions -= 1;
     }
 }
 
-/// Where a connection stands.
+/// The lifecycle state of a connection.
 ///
 /// ```text
 ///   dial ─► Dialling ─► Open ─► Lingering (ours ended, discards until theirs has) ─► Draining ─► Gone ─► Vacant
@@ -70,15 +70,15 @@ pub(super) enum Stage {
     Vacant,
     Dialling,
     Open,
-    /// Our side is ended and `closed` is said or pending; input is discarded until the peer ends its own.
+    /// Our side is shut down and `closed` is delivered or pending. Input is discarded until EOF.
     Lingering,
-    /// Ended, but the kernel still holds something.
+    /// Closed, with operations still in flight.
     Draining,
-    /// The kernel holds nothing, but `closed` is still to be said.
+    /// Nothing is in flight, but `closed` has not been delivered yet.
     Gone,
 }
 
-/// The state of the receive that brings bytes until it is stopped.
+/// The state of a connection's multishot receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Receive {
     /// The kernel has none.
@@ -99,7 +99,7 @@ pub(super) struct Wants {
     pub(super) cancel_all: bool,
 }
 
-/// What came in between a pause and the end of the receive.
+/// Input that arrived after a pause, before the receive was cancelled.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     pub(super) bytes: Vec<u8>,
@@ -123,7 +123,7 @@ pub(super) enum Kind {
     Cancel = 4,
     Accept = 5,
     Wake = 6,
-    /// The end of an accept; nobody waits for it.
+    /// A cancellation whose completion is ignored.
     Forgotten = 7,
 }
 
