@@ -1,4 +1,4 @@
-//! Models and stages for tests, fuzzing and simulation. Nothing here changes what is shipped.
+//! Models and harnesses for tests, fuzzing and simulation. Nothing here affects production builds.
 
 pub mod cluster;
 pub mod database;

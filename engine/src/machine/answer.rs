@@ -1,10 +1,10 @@
-//! What a command answers, as bytes that every door turns into its own protocol.
+//! The protocol-neutral encoding of replies, which each listener translates for its clients.
 //!
-//! An answer is a tree of a few kinds, written front to back without look-ups: a tag byte, then a 64-bit number, or a
-//! 32-bit length and bytes, or a 32-bit count and so many answers. All numbers are little endian.
+//! An answer is a tree, written in one pass. Each node is a tag byte and its payload, if any: a 64-bit integer, a
+//! 32-bit length and bytes, or a 32-bit count and the elements. All numbers are little-endian.
 //!
 //! # Bounds
-//! Readers treat the bytes as hostile (they also come from other nodes): nesting is limited to [`DEPTH_MAX`].
+//! Answers also arrive from other nodes, so readers treat them as untrusted and limit nesting to [`DEPTH_MAX`].
 
 /// Deepest nesting of arrays and maps that [`Answer::check`] accepts.
 pub const DEPTH_MAX: usize = 4;
@@ -18,40 +18,40 @@ const MAP: u8 = 5;
 const ERROR: u8 = 6;
 const WORD: u8 = 7;
 
-/// One answer, read in place.
+/// A decoded answer that borrows from its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer<'a> {
-    /// Done, nothing to say.
+    /// Success without a value.
     Ok,
-    /// There is no such thing.
+    /// No value.
     Nil,
     /// A number.
     Int(i64),
-    /// Bytes of a user.
+    /// A byte string.
     Bulk(&'a [u8]),
-    /// A short word of ours, such as the name of a type.
+    /// A short status string, such as the name of a type.
     Word(&'a [u8]),
     /// The command was applied and refused; the text begins with an upper-case code.
     Error(&'a [u8]),
     /// `count` answers in a row.
     Array {
-        /// How many.
+        /// The number of elements.
         count: u32,
-        /// Their bytes, and whatever stands behind them.
+        /// The encoded elements and any bytes after them.
         rest: &'a [u8],
     },
     /// `count` pairs of answers.
     Map {
         /// How many pairs.
         count: u32,
-        /// Their bytes, and whatever stands behind them.
+        /// The encoded pairs and any bytes after them.
         rest: &'a [u8],
     },
 }
 
 impl<'a> Answer<'a> {
-    /// Reads the answer at the front of `bytes` and what stands behind its own bytes (behind the *head* of an array or
-    /// map, whose members follow). `None` if it is not whole.
+    /// Decodes the first answer in `bytes` and returns it with the remaining bytes. For an array or map, only the
+    /// header is consumed. Returns `None` if the input is truncated or malformed.
     #[must_use]
     #[inline]
     pub fn read(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
@@ -89,7 +89,7 @@ impl<'a> Answer<'a> {
     }
 }
 
-/// Returns what stands behind the whole answer at the front of `bytes`, members included.
+/// Returns the bytes after the first answer and all its elements.
 fn skip(bytes: &[u8], depth: usize) -> Option<&[u8]> {
     let (answer, mut rest) = Answer::read(bytes)?;
     let members = match answer {
@@ -106,11 +106,11 @@ fn skip(bytes: &[u8], depth: usize) -> Option<&[u8]> {
     Some(rest)
 }
 
-/// Where a state machine writes its answer: into a buffer if someone waits for it, else nowhere.
+/// Encodes an answer into a buffer, or discards it if no client is waiting.
 #[derive(Debug)]
 pub struct AnswerSink<'a> {
     out: Option<&'a mut Vec<u8>>,
-    /// How long the buffer may become, and whether it was to become longer: then nothing is written any more.
+    /// The buffer's length limit. Exceeding it sets `is_over`, after which nothing is written.
     end_max: usize,
     is_over: bool,
 }
@@ -122,7 +122,7 @@ impl<'a> AnswerSink<'a> {
         Self { out: Some(out), end_max: usize::MAX, is_over: false }
     }
 
-    /// Creates a sink that forgets everything.
+    /// Creates a sink that discards everything.
     #[must_use]
     pub fn discard() -> Self {
         Self { out: None, end_max: usize::MAX, is_over: false }
@@ -166,7 +166,7 @@ impl<'a> AnswerSink<'a> {
         self.room(len).map(|out| out.reserve(len)).is_some()
     }
 
-    /// Whether someone waits for it.
+    /// Whether a client is waiting for the answer.
     pub(crate) fn is_wanted(&self) -> bool {
         self.out.is_some()
     }
@@ -209,14 +209,14 @@ impl<'a> AnswerSink<'a> {
         self.text(ERROR, text.as_bytes());
     }
 
-    /// As [`AnswerSink::error`], with a text that is made only if someone waits for it.
+    /// As [`AnswerSink::error`], but builds the text only if the answer is wanted.
     pub fn error_with(&mut self, text: impl FnOnce() -> String) {
         if self.is_wanted() {
             self.error(&text());
         }
     }
 
-    /// Gives an answer again that was written before, as it is.
+    /// Copies an already encoded answer.
     pub(crate) fn whole(&mut self, answer: &[u8]) {
         if let Some(out) = self.room(answer.len()) {
             out.extend_from_slice(answer);
@@ -233,7 +233,7 @@ impl<'a> AnswerSink<'a> {
         self.head(MAP, count);
     }
 
-    /// Returns the buffer, if someone waits for it and it takes so many bytes more.
+    /// Returns the buffer, if there is one and `bytes` more fit within its limit.
     #[inline]
     fn room(&mut self, bytes: usize) -> Option<&mut Vec<u8>> {
         let out = self.out.as_deref_mut()?;

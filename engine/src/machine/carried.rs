@@ -1,8 +1,7 @@
-//! What a write brings with it beside itself: the token of a lease, and the id of its request.
+//! The envelope that attaches a fencing token or a request id to a write.
 //!
-//! Most writes have neither and are themselves. One that has travels inside an [`Op::Carry`]: the command as it would be alone is
-//! its value, so that nothing that is done to commands on their way has to know two forms of each. A command without a key brings
-//! nothing: it is about more than one slot.
+//! Most writes have neither and need no envelope. The others are wrapped in an [`Op::Carry`] whose value is the
+//! unchanged encoded command, so each command has only one encoding. Keyless commands span slots and cannot be wrapped.
 //!
 //! ```text
 //!  Carry { flags: what there is, number, time: the token, key: the id, value: [ command ] }
@@ -11,12 +10,12 @@
 use super::command::{Command, Flags, Op};
 use crate::ids::{EntryId, Epoch, LogIndex};
 
-/// See the module.
+/// The fencing token and request id of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Carried<'a> {
-    /// The token of the lease by whose right the keys are written.
+    /// The token of the lease that authorizes the write.
     pub fence: Option<EntryId>,
-    /// The id of the request: it has its effect once.
+    /// The request id, which makes retries idempotent.
     pub request: Option<&'a [u8]>,
 }
 
@@ -24,7 +23,7 @@ const HAS_FENCE: Flags = Flags(1);
 const HAS_REQUEST: Flags = Flags(1 << 1);
 
 impl<'a> Carried<'a> {
-    /// Reads what an [`Op::Carry`] brings, and the command in it, which was checked before.
+    /// Unwraps a validated [`Op::Carry`] into its options and inner command.
     #[must_use]
     pub fn read(command: &Command<'a>) -> Option<(Self, Command<'a>)> {
         let inner = Command::decode(command.value).ok()?;
@@ -35,13 +34,13 @@ impl<'a> Carried<'a> {
         Some((Self { fence, request }, inner))
     }
 
-    /// Whether there is anything.
+    /// Whether there is neither a token nor a request id.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.fence.is_none() && self.request.is_none()
     }
 
-    /// Returns the command that brings this with `command`, which is one as it is encoded alone.
+    /// Wraps an encoded command in an envelope with these options.
     #[must_use]
     pub fn around(&self, command: &'a [u8]) -> Command<'a> {
         let token = self.fence.unwrap_or(EntryId::START);
@@ -57,12 +56,12 @@ impl<'a> Carried<'a> {
         }
     }
 
-    /// Whether a command is one that brings something with a write.
+    /// Whether an envelope and the write inside it are valid.
     pub(super) fn is_valid(command: &Command<'_>) -> bool {
         let is_known = command.flags.0 & !HAS_FENCE.with(HAS_REQUEST).0 == 0;
-        // The answer to who has asked for a lease says how long that runs: given again, it would promise time that has passed.
+        // Lease commands take no request id: a replayed reply would promise time that has already passed.
         let has_id = command.flags.has(HAS_REQUEST);
-        // One level: whatever is hostile in here is looked at once.
+        // Envelopes do not nest, which bounds the work on untrusted input.
         let is_inner = |inner: Command<'_>| {
             let is_apt = inner.op != Op::Carry && !(has_id && inner.op == Op::Lease);
             is_apt && inner.op.is_write() && !inner.op.is_keyless() && inner.validate().is_ok()

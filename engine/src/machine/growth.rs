@@ -1,8 +1,7 @@
-//! How much memory a command can take at most, said before it is applied.
+//! Upper bounds on the memory that a command can add.
 //!
-//! A leader counts this for every write from when it is appended until it is applied, so that writes that come together
-//! do not pass a limit that each of them keeps. What is there already is not looked at: it may be another one when the
-//! command is applied.
+//! The leader reserves this amount for each write from append until apply, so that concurrent writes cannot together
+//! exceed a limit. The bound ignores existing values, which may change before the command is applied.
 
 use super::automaton::STEP_BYTES_MAX;
 use super::carried::Carried;
@@ -42,7 +41,7 @@ fn growth_of_any(command: &Command<'_>) -> usize {
         Op::HashIncrementFloat => key + FIELD_OVERHEAD_BYTES + value + FLOAT_TEXT_BYTES_MAX,
         Op::Carry => Carried::read(command).map_or(0, |(carried, inner)| carried_growth_max(&carried, &inner)),
         Op::Lease => match LeaseVerb::of(command) {
-            // With full memory too, leases can be renewed and given back.
+            // Leases can be renewed and released even when memory is full.
             Some(
                 LeaseVerb::KeepAlive | LeaseVerb::Release | LeaseVerb::Discard | LeaseVerb::Unprotect | LeaseVerb::End,
             )
@@ -56,7 +55,7 @@ fn growth_of_any(command: &Command<'_>) -> usize {
         }
         Op::Pending => module_of(command).map_or(0, |module| module.growth_max(command)),
         Op::Machine => RECORD_OVERHEAD_BYTES + key + 2 * value + STEP_BYTES_MAX,
-        // What it will take when it is settled is taken from now on. What gives memory back is let through where there is none.
+        // Reserve now for the settled write. Writes that only free memory are admitted even when it is full.
         Op::Propose => match Command::decode(command.value).map_or(0, |write| growth_max(&write)) {
             0 => 0,
             growth => RECORD_OVERHEAD_BYTES + 16 + value + growth,
@@ -113,7 +112,7 @@ fn growth_of_any(command: &Command<'_>) -> usize {
 fn carried_growth_max(carried: &Carried<'_>, inner: &Command<'_>) -> usize {
     let kept = carried.request.map_or(0, |id| RECORD_OVERHEAD_BYTES + id.len() + ANSWER_BYTES_MAX);
     let growth = growth_max(inner);
-    // It may be staged. What gives memory back is let through where there is none, though it takes a little until then.
+    // The write may be staged. One that only frees memory is always admitted, although staging it takes a little.
     let is_kept = carried.fence.is_some() && growth > 0 && staged::can_wait(inner);
     growth + kept + if is_kept { RECORD_OVERHEAD_BYTES + staged::bytes_of(inner) } else { 0 }
 }

@@ -1,9 +1,11 @@
-//! A state machine of the host's own, replicated beside the keys.
+//! Application-defined state machines, replicated alongside the keys.
 //!
-//! For what no command does: an order book, a ledger, a game. The host says what an input does ([`StateMachine`]) and has one
-//! made for each copy of a group ([`Config::machine`](crate::config::Config::machine)); the engine sees to it that all of them are given
-//! the same inputs in the same order, and a copy that was away the state of another one. An input goes under a key, which decides its slot,
-//! and may be written only as that key may: leases protect it, and with the id of a request it has its effect once.
+//! Use one for logic that the built-in commands lack, such as an order book or a ledger. Implement [`StateMachine`] and
+//! set [`Config::machine`](crate::config::Config::machine), which creates an instance per replica. The engine gives all
+//! instances the same inputs in the same order, and catches up a lagging replica from a snapshot.
+//!
+//! Each input has a key, which selects its slot. It is treated like a write to that key: leases fence it, and a request
+//! id makes it idempotent.
 //!
 //! ```
 //! use quorate_engine::ids::Slot;
@@ -37,16 +39,16 @@
 //! }
 //! ```
 //!
-//! `engine/examples/ledger` is one that runs: inputs are [`Op::Hosted`](super::command::Op::Hosted), questions
-//! [`Op::HostedInfo`](super::command::Op::HostedInfo).
+//! Submit inputs with [`Op::Hosted`](super::command::Op::Hosted) and queries with
+//! [`Op::HostedInfo`](super::command::Op::HostedInfo). `engine/examples/ledger` is a complete example.
 //!
 //! # Invariants
-//! I1. Equal inputs give equal states and replies, on every build and machine: nothing but what [`StateMachine::apply`] is given may decide
-//! anything, no clock, no random number, no order of a hash map, no pointer. Replies are compared between replicas with everything else,
-//! so one that breaks this is found when its replies differ.
+//! I1. Equal inputs give equal states and replies on every build and machine. [`StateMachine::apply`] must not depend
+//! on clocks, random numbers, hash map order or addresses. Replies enter the replica digests, so a violation is
+//! detected once replies differ.
 //!
 //! # Bounds
-//! What it holds of one slot travels as one piece, of up to 96 MiB. Its memory is not counted against any limit.
+//! A slot's snapshot is sent in one piece of up to 96 MiB. The machine's memory counts toward no limit.
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -61,42 +63,42 @@ use crate::ids::{EntryId, Slot};
 use crate::lazy_box::LazyBox;
 use crate::time::LogTime;
 
-/// See the module.
+/// A deterministic, application-defined state machine whose state is partitioned by slot.
 pub trait StateMachine: Send + Sync {
-    /// Executes an input that is committed, and writes what whoever has sent it is told. Runs on every replica; whatever takes long
-    /// here delays all writes of the CPU.
+    /// Applies a committed input and writes the client's reply. Runs on every replica, and blocks all other writes on
+    /// its CPU meanwhile.
     fn apply(&mut self, at: &Applied<'_>, input: &[u8], reply: &mut Vec<u8>);
 
-    /// Answers a question about a slot.
+    /// Answers a read-only query about a slot.
     fn ask(&self, slot: Slot, question: &[u8], reply: &mut Vec<u8>);
 
-    /// Writes all that it holds of a slot: nothing if that is nothing.
+    /// Serializes the state of a slot. Writes nothing if the slot is empty.
     fn snapshot(&self, slot: Slot, out: &mut Vec<u8>);
 
-    /// Holds what [`StateMachine::snapshot`] has written, in place of all that it holds of the slot. Returns whether the bytes are such: they
-    /// come from another node.
+    /// Replaces the state of a slot with the output of [`StateMachine::snapshot`]. The bytes come from another node;
+    /// returns `false` if they are invalid.
     fn restore(&mut self, slot: Slot, snapshot: &[u8]) -> bool;
 }
 
-/// Where an input stands.
+/// The context in which an input is applied.
 #[derive(Clone, Copy, Debug)]
 pub struct Applied<'a> {
-    /// Its place in the log: greater than that of every input before it.
+    /// The input's log entry, which is greater than that of every earlier input.
     pub id: EntryId,
     /// The key under which it was sent.
     pub key: &'a [u8],
-    /// The slot of that: whatever depends on it belongs to that slot, and travels with it.
+    /// The key's slot. State that depends on this input must be part of this slot's snapshot.
     pub slot: Slot,
-    /// When it was appended: the only time that counts here. It never goes back.
+    /// The entry's log time, which never decreases. This is the only clock that the machine may use.
     pub time: LogTime,
 }
 
-/// Makes a state machine for each copy of a group.
+/// A factory that creates a state machine for each replica.
 #[derive(Clone)]
 pub struct Maker(Arc<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>);
 
 impl Maker {
-    /// Creates one that calls `make` for each.
+    /// Creates a factory that calls `make` for each replica.
     pub fn new<M: StateMachine + 'static>(make: impl Fn() -> M + Send + Sync + 'static) -> Self {
         Self(Arc::new(move || Box::new(make())))
     }
@@ -117,7 +119,7 @@ impl PartialEq for Maker {
 
 impl Eq for Maker {}
 
-/// The machine of one copy of a group, if there is one, and what stands for its state.
+/// A replica's application state machine, if any, and the digest of its replies.
 #[derive(Default)]
 pub(super) struct Hosted {
     machine: Option<Box<dyn StateMachine>>,
@@ -209,7 +211,7 @@ impl AnyTable for Hosted {
     /// Only embedded groups host a machine, and they are never merged.
     fn delay(&mut self, _ns: u64) {}
 
-    /// What memory has changed in the machine is found when its replies differ.
+    /// Memory corruption in the machine is detected only when its replies differ.
     fn scrub(&mut self, _budget: &mut i64) -> Result<bool, Changed> {
         Ok(true)
     }

@@ -1,4 +1,4 @@
-//! A key or field name as it is kept: short ones in place, long ones on the heap.
+//! Storage for key and field names: inline if short, otherwise on the heap.
 //!
 //! Most keys are short, and comparing keys in place saves the cache miss that following a pointer costs at every step
 //! of a look-up.

@@ -1,21 +1,22 @@
-//! Leases: who alone may write a resource, until when, and the token that proves it.
+//! Leases: the exclusive, time-limited right to write a resource, proved by a fencing token.
 //!
-//! A resource is a name. Its lease protects the key of that name and all keys that carry it as their `{tag}`. While one is held,
-//! a write to them must bring its token (FENCE), and it is decided here, when the write is applied, whether that is still the
-//! one: a holder that has stood still and goes on after its lease has passed to somebody else is refused, however late its write
-//! comes. A token is the place of the grant in the log, so each is greater than all before it.
+//! A resource is a name. Its lease protects the key of that name and all keys with that `{tag}`. While the lease is
+//! held, writes to them must carry its token (`FENCE`). The token is checked at apply, so a holder that was paused and
+//! lost the lease is refused however late its write arrives. A token is the id of the grant's log entry, so tokens only
+//! increase.
 //!
-//! The writes of a holder who asks for that ([`LeaseVerb::Stage`]) are kept aside until it releases the lease, and take effect
-//! together then: see [`staged`](super::staged).
+//! With [`LeaseVerb::Stage`], the holder's writes are buffered and applied atomically on release; see
+//! [`staged`](super::staged).
 //!
 //! # Invariants
-//! I6. An accepted fenced write carries the largest token ever granted for its resource: it equals that of the lease that runs, and
-//! a later grant would have put another in its place.
+//! I6. An accepted fenced write carries the largest token ever granted for its resource: it matches the current lease,
+//! which any later grant would have replaced.
 //!
 //! # Time and units
-//! Logged time, nanoseconds. A lease ends by an entry, which the leader appends when its time has come and its holder was not
-//! [heard of](super::renewals) since: until that is applied it is his, and nobody else gets it. Nobody compares that time with a
-//! clock of his own but the holder, who must count from when he *asked*, and a bound for the rates of two clocks less: answers carry it.
+//! Log time, in nanoseconds. A lease expires through an entry, which the leader appends once the deadline has passed
+//! without a [renewal](super::renewals). It cannot be granted to another holder until that entry is applied. Only the
+//! holder measures the lease on a local clock. It must count from when it *sent* its request, and subtract the clock
+//! drift bound given in the reply.
 //!
 //! # Source
 //! Gray and Cheriton, "Leases", SOSP 1989; fencing tokens after Burrows, "The Chubby lock service", OSDI 2006, section 2.4
@@ -34,11 +35,11 @@ use crate::planted;
 use crate::slots::hash_tag;
 use crate::time::{LogTime, nanos};
 
-/// The shortest time for which a lease can be granted: shorter than messages take under load, it would protect nobody.
+/// The minimum lease duration. A lease shorter than the message delay under load would be useless.
 pub const LEASE_TTL_MIN: Duration = Duration::from_millis(10);
-/// The longest time: a lease has to end by itself when its holder is gone, and be it over night.
+/// The maximum lease duration, so that a dead holder's lease eventually expires.
 pub const LEASE_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Longest key that a lease or a business request can be about, in bytes: whoever waits for one holds a copy.
+/// The longest key of a lease or pending request, in bytes. Each waiter holds a copy of the key.
 pub const NAME_BYTES_MAX: usize = 1024;
 /// Longest name of a holder, in bytes.
 pub const HOLDER_BYTES_MAX: usize = 128;
@@ -46,32 +47,32 @@ pub const HOLDER_BYTES_MAX: usize = 128;
 /// Parts per thousand by which the rates of two clocks may differ.
 const CLOCK_BOUND_PERMILLE: u64 = 20;
 
-/// What a command does about a lease. The numbers are part of the log and wire format.
+/// A lease subcommand. The numbers are part of the log and wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum LeaseVerb {
-    /// Gives it to the holder `value` for `number` nanoseconds, if nobody else has it.
+    /// Grants the lease to holder `value` for `number` nanoseconds, unless another holder has it.
     Grant,
-    /// Has it run from now on again, as long as before or for `number` nanoseconds. Needs its token.
+    /// Renews the lease for `number` nanoseconds, or for its previous duration if 0. Needs its token.
     KeepAlive,
-    /// Ends it. Needs its token.
+    /// Releases the lease. Needs its token.
     Release,
-    /// Gives it to `value` in place of the holder, for as long. Needs its token.
+    /// Transfers the lease to holder `value`. Needs its token.
     Transfer,
-    /// From now on writes need a token even while nobody has the lease.
+    /// Requires a token for writes even while the lease is not held.
     Protect,
-    /// They do not any more.
+    /// Reverses `Protect`.
     Unprotect,
-    /// Ends it because its time, `time`, has come; appended by the leader only.
+    /// Expires the lease at its deadline, `time`; appended by the leader only.
     End,
     /// As [`LeaseVerb::Grant`], and what the holder writes takes effect when it releases the lease.
     Stage,
-    /// Ends it, and forgets what was staged. Needs its token.
+    /// Releases the lease and drops its staged writes. Needs its token.
     Discard,
 }
 
 impl LeaseVerb {
-    /// Reads the verb of a command.
+    /// Decodes the subcommand from a command's flags.
     #[must_use]
     pub fn of(command: &Command<'_>) -> Option<Self> {
         const ALL: [LeaseVerb; 9] = [
@@ -107,16 +108,15 @@ struct Held {
     holder: Key,
     token: EntryId,
     ttl: u64,
-    /// When it ends, for all that the log says.
+    /// The deadline according to the log.
     until: LogTime,
-    /// When the leader has to look at it: then, or later if it has found since that its holder was heard of. No other replica needs to
-    /// agree.
+    /// When the leader next checks for expiry: at `until`, or later after an unlogged renewal. Local to this replica.
     due: LogTime,
-    /// Whether what he writes takes effect when he releases it.
+    /// Whether the holder's writes are staged until release.
     is_staging: bool,
 }
 
-/// Where a command about a lease stands.
+/// The entry, slot and log time at which a command is applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct At {
     pub(super) id: EntryId,
@@ -124,48 +124,48 @@ pub(super) struct At {
     pub(super) time: LogTime,
 }
 
-/// What has become of a lease, for those who want to know.
+/// A notification that a lease changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseNews {
     /// The slot of the resource.
     pub slot: Slot,
     /// The resource.
     pub resource: Vec<u8>,
-    /// What.
+    /// The change.
     pub what: LeaseChange,
 }
 
-/// What has become of a lease.
+/// A change in the ownership of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// Somebody has it now, who did not have it before or has asked anew.
+    /// The lease was granted, possibly to the same holder again.
     Granted(Grant),
-    /// Its holder has given it to somebody else.
+    /// The lease was transferred by its holder.
     Transferred(Grant),
-    /// Its holder has given it back.
+    /// The lease was released by its holder.
     Released {
-        /// What proved it.
+        /// Its fencing token.
         token: EntryId,
         /// How many writes were staged under it, and have taken effect now.
         written: usize,
     },
     /// Its holder did not renew it.
     Expired {
-        /// What proved it.
+        /// Its fencing token.
         token: EntryId,
         /// How many writes were staged under it, and never take effect.
         dropped: usize,
     },
 }
 
-/// Who has a lease.
+/// A granted lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Who.
+    /// The holder's name.
     pub holder: Vec<u8>,
-    /// What proves it.
+    /// The fencing token.
     pub token: EntryId,
-    /// For how long, in nanoseconds.
+    /// The duration, in nanoseconds.
     pub ttl: u64,
 }
 
@@ -270,14 +270,14 @@ pub(super) fn shown(name: &[u8]) -> String {
     String::from_utf8_lossy(&name[..name.len().min(SHOWN_BYTES_MAX)]).into_owned()
 }
 
-/// Whether a write to the keys of `command` may happen, given the token that it brings.
+/// Checks that `fence` authorizes writing every key of `command`.
 pub(super) fn check(
     leases: &Table<Lease>,
     at: At,
     fence: Option<EntryId>,
     command: &Command<'_>,
 ) -> Result<(), Fenced> {
-    // What a key's own deadline does was decided when that was set.
+    // A key's expiry was authorized when it was set.
     if command.op == Op::Expired {
         return Ok(());
     }
@@ -304,7 +304,7 @@ pub(super) fn check_key(leases: &Table<Lease>, at: At, fence: Option<EntryId>, k
     }
 }
 
-/// Whether a token is that of the lease that runs.
+/// Checks a token against the current lease.
 fn prove(held: Option<&Held>, fence: Option<EntryId>, resource: &[u8]) -> Result<(), Fenced> {
     let resource = || shown(resource);
     match (held, fence) {
@@ -338,7 +338,7 @@ pub(super) fn protects(leases: &Table<Lease>, at: At, key: &[u8]) -> bool {
     check_key(leases, at, None, key).is_err()
 }
 
-/// Returns whether whoever asks for a lease by `command` has it already, under the same name; `None` if nobody has it.
+/// Returns whether the holder named in `command` already has the lease, or `None` if the lease is free.
 pub(super) fn is_held_by_asker(leases: &Table<Lease>, slot: Slot, command: &Command<'_>) -> Option<bool> {
     let held = held_of(leases.get(slot, command.key));
     held.map(|held| held.holder.as_bytes() == command.value)
@@ -349,7 +349,7 @@ pub(super) fn is_valid(command: &Command<'_>) -> bool {
     let ttl_range = nanos(LEASE_TTL_MIN)..=nanos(LEASE_TTL_MAX);
     let is_ttl = u64::try_from(command.number).is_ok_and(|ttl| ttl_range.contains(&ttl));
     let is_holder = (1..=HOLDER_BYTES_MAX).contains(&command.value.len());
-    // One lease is on all keys of a tag: with another on one of them there would be two who may write it.
+    // A lease covers a whole tag. A separate lease on one tagged key would give that key two writers.
     let is_resource = hash_tag(command.key) == command.key && command.key.len() <= NAME_BYTES_MAX;
     match LeaseVerb::of(command) {
         Some(LeaseVerb::Grant | LeaseVerb::Stage) => is_resource && is_ttl && is_holder,
@@ -363,7 +363,7 @@ pub(super) fn is_valid(command: &Command<'_>) -> bool {
     }
 }
 
-/// Refuses a lease that somebody has. How long he will is not for the log to say: he may renew it, or have done so.
+/// Refuses a lease that is held. The reply omits the remaining time, which depends on unlogged renewals.
 fn refuse_held(held: &Held, resource: &[u8], answer: &mut AnswerSink<'_>) {
     answer.error_with(|| {
         let (resource, holder, ttl_ms) = (shown(resource), shown(held.holder.as_bytes()), held.ttl / 1_000_000);
@@ -374,7 +374,7 @@ fn refuse_held(held: &Held, resource: &[u8], answer: &mut AnswerSink<'_>) {
     });
 }
 
-/// Refuses a lease to somebody who has waited for it in vain.
+/// Refuses a lease to a client whose wait has ended without a grant.
 pub(super) fn refuse(leases: &Table<Lease>, slot: Slot, resource: &[u8], answer: &mut AnswerSink<'_>) {
     match held_of(leases.get(slot, resource)) {
         Some(held) => refuse_held(held, resource, answer),
@@ -382,8 +382,8 @@ pub(super) fn refuse(leases: &Table<Lease>, slot: Slot, resource: &[u8], answer:
     }
 }
 
-/// Executes a command about one lease; returns what has become of it, if that is for others to know. Whoever has given one back is
-/// not answered yet: what was staged under it is for others to see to.
+/// Applies a lease command and returns the notification to publish, if any. After a release, the caller handles the
+/// staged writes and writes the reply.
 pub(super) fn apply(
     leases: &mut Table<Lease>,
     at: At,
@@ -455,7 +455,7 @@ fn grant(
         refuse_held(held, command.key, answer);
         return None;
     }
-    // Whoever asks again under the same name has forgotten its token, or is another process: the one before is over.
+    // A repeated request under the same name means a lost token or a new process, so it replaces the old grant.
     let ttl = u64::try_from(command.number).unwrap_or(0);
     let is_protected = lease.as_ref().is_some_and(|lease| lease.is_protected);
     let until = at.time.after(ttl);
@@ -471,7 +471,7 @@ fn refuse_fenced(fenced: &Fenced, answer: &mut AnswerSink<'_>) -> Option<LeaseCh
     None
 }
 
-/// Returns the lease that runs, if the token of a command proves it.
+/// Returns the current lease if `fence` is its token.
 fn proved<'a>(lease: &'a mut Option<Lease>, fence: Option<EntryId>, resource: &[u8]) -> Result<&'a mut Held, Fenced> {
     let held = held_of(lease.as_ref());
     if let (Some(held), None) = (held, fence) {
@@ -482,7 +482,7 @@ fn proved<'a>(lease: &'a mut Option<Lease>, fence: Option<EntryId>, resource: &[
     Ok(lease.as_mut().and_then(|lease| lease.held.as_mut()).expect("it was proved just now"))
 }
 
-/// Ends a lease; returns what proved it.
+/// Ends a lease and returns its token.
 fn end(lease: &mut Option<Lease>) -> Option<EntryId> {
     let held = lease.as_mut()?.held.take();
     lease.take_if(|lease| !lease.is_protected);
@@ -504,18 +504,17 @@ pub(super) fn renew(leases: &mut Table<Lease>, time: LogTime, holder: &[u8], ans
     answer.count(his.len());
 }
 
-/// Returns how many leases a holder has, if none of them is due at `time`: only the log knows whether one that is ends before it is
-/// renewed.
+/// Counts a holder's leases. Returns `None` if one is overdue at `time`, because only log order can decide between its
+/// expiry and its renewal.
 ///
-/// Cost: a look at each of them.
+/// Cost: linear in the holder's leases.
 pub(super) fn count_of(leases: &Table<Lease>, renewals: &Renewals, time: LogTime, holder: &[u8]) -> Option<usize> {
     let heard_at = renewals.heard_at(holder);
     let mut his = leases.owned_by(holder).filter_map(|(.., lease)| lease.held.as_ref());
     his.try_fold(0, |count, held| (held.ends(heard_at) > time).then_some(count + 1))
 }
 
-/// Looks at a lease that is due: returns the end that the log gives it if that, or any renewal of its holder, is over at `time`. If not,
-/// it is due again when it is.
+/// Returns a due lease's logged deadline if it has expired at `time`, counting renewals. Otherwise postpones the check.
 pub(super) fn look_at_due(
     leases: &mut Table<Lease>,
     renewals: &Renewals,
@@ -540,7 +539,7 @@ pub(super) fn overdue(
     held_of(leases.get(slot, name)).filter(|held| held.is_over(renewals, time)).map(|held| held.until)
 }
 
-/// Answers who has the lease of a resource, or nil if there is nothing to say of it.
+/// Answers a resource's lease status, or nil if it is neither leased nor protected.
 pub(super) fn read(
     (leases, renewals): (&Table<Lease>, &Renewals),
     slot: Slot,
@@ -564,7 +563,7 @@ pub(super) fn read(
     }
 }
 
-/// Answers all leases that somebody has, each with its resource in front.
+/// Answers all held leases with their resources.
 pub(super) fn list(leases: &Table<Lease>, renewals: &Renewals, time: LogTime, answer: &mut AnswerSink<'_>) {
     let held = || leases.iter().filter_map(|(_, name, lease)| Some((name, lease.held.as_ref()?)));
     let held = || held().filter(|(_, held)| !held.is_over(renewals, time));
@@ -605,13 +604,13 @@ fn micros(ns: u64) -> i64 {
 }
 
 impl Held {
-    /// Has it run from `time` on again.
+    /// Restarts the lease's duration at `time`.
     fn renew(&mut self, time: LogTime) {
         self.until = time.after(self.ttl);
         self.due = self.until;
     }
 
-    /// Returns when it ends if its holder, who was last heard of at `heard_at`, is not heard of any more.
+    /// Returns the deadline, given the holder's last renewal.
     fn ends(&self, heard_at: Option<LogTime>) -> LogTime {
         heard_at.map_or(self.until, |at| at.after(self.ttl).max(self.until))
     }

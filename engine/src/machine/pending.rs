@@ -1,28 +1,25 @@
-//! Business requests that wait: a trade until clearing and settlement have confirmed it, a claim until two of three agree.
+//! Pending business requests that wait for confirmations, such as a claim that two of three parties must approve.
 //!
-//! Whoever submits one says who may confirm, how many have to, who of them in any case, and which fields all must name alike. Each
-//! confirmation is an entry of the log, so the request ends once, for one reason, and whoever leads knows all that was said. One
-//! that has ended is kept for a while: for those who ask late, and for confirmations that come late, which are noted and change
-//! nothing.
+//! The submitter specifies who may confirm, how many must, which parties are mandatory, and which fields must match.
+//! Each confirmation is a log entry, so a request has exactly one outcome and survives failover. A finished request is
+//! retained for a while to serve late queries. Late confirmations are recorded but do not change the outcome.
 //!
 //! ```text
-//!            confirmations ≥ need, with all that must ──▶ APPROVED ┐
-//!  PENDING ──┤ a field differs ──────────────────────────▶ DISCREPANCY │ kept, then gone
-//!            │ too few are left, or one that must says no ▶ REJECTED ├──────────────────▶
-//!            ├ its time has come ────────────────────────▶ EXPIRED ┤
-//!            └ whoever has submitted it wants it no more ──▶ CANCELLED ┘
+//!            ┌ enough confirmations, including mandatory ones ──▶ APPROVED    ┐
+//!            ├ a field differs ─────────────────────────────────▶ DISCREPANCY │
+//!  PENDING ──┼ too few parties left, or a mandatory one rejects ▶ REJECTED    ├─▶ retained, then deleted
+//!            ├ the deadline passes ─────────────────────────────▶ EXPIRED     │
+//!            └ the submitter cancels ───────────────────────────▶ CANCELLED   ┘
 //! ```
 //!
 //! # Invariants
-//! I8. A request ends once: what it ended as is never changed.
+//! I8. A request finishes once, and its outcome never changes.
 //!
 //! # Time and units
-//! Logged time, in nanoseconds. A deadline counts from the entry that submitted the request, and stands still with the group's
-//! clock while nobody leads.
+//! Log time, in nanoseconds. A deadline counts from the submitting entry, and pauses while the group has no leader.
 //!
 //! # Bounds
-//! `WAITING_PER_SLOT_MAX` requests in a slot, `PARTIES_MAX` names that may confirm one, and so many confirmations of one that
-//! anybody may confirm.
+//! `WAITING_PER_SLOT_MAX` requests per slot, and `PARTIES_MAX` parties per request, whether named in advance or not.
 
 mod module;
 
@@ -39,25 +36,25 @@ pub(super) use module::WaitingList;
 pub const WAITING_PER_SLOT_MAX: usize = 100_000;
 /// Most parties of one request.
 pub const PARTIES_MAX: usize = 64;
-/// Longest id of one, in bytes.
+/// Longest request id, in bytes.
 pub const PENDING_ID_BYTES_MAX: usize = 128;
 
-/// What a command does about a request that waits. The numbers are part of the log and wire format.
+/// A write subcommand for pending requests. The numbers are part of the log and wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum PendingVerb {
-    /// Has it wait: `value` is its [`Terms`], `time` how long at most, in nanoseconds, or 0.
+    /// Submits a request. `value` is its [`Terms`], and `time` its timeout in nanoseconds, or 0 for none.
     Submit,
-    /// Says what a party does, whose [`Said`] is `value`.
+    /// Records a party's response. `value` is a [`Said`].
     Confirm,
-    /// Ends or forgets the one that the table knows as `value`, as its time, `time`, has come; appended by the leader only.
+    /// Expires or deletes the request with table name `value` at its deadline, `time`; appended by the leader only.
     End,
-    /// Ends the one with the id `value`, if it waits still.
+    /// Cancels the request with id `value`, if it is still pending.
     Cancel,
 }
 
 impl PendingVerb {
-    /// Reads the verb of a command.
+    /// Decodes the subcommand from a command's flags.
     #[must_use]
     pub fn of(command: &Command<'_>) -> Option<Self> {
         match command.flags.0 {
@@ -70,49 +67,49 @@ impl PendingVerb {
     }
 }
 
-/// What is asked about a request that waits: the flags of a read.
+/// A read subcommand for pending requests, stored in the command's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum PendingQuestion {
-    /// All that is known of it.
+    /// Returns the request's details.
     Get,
-    /// Which conditions are met.
+    /// Returns which conditions are met.
     Why,
-    /// What it ended as; for up to `time` nanoseconds it is waited for that.
+    /// Returns the outcome, blocking for up to `time` nanoseconds.
     Await,
 }
 
-/// What a request waits for, as whoever submits it says. Lists are packed items.
+/// A request and its conditions for approval. Lists are packed items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms<'a> {
-    /// Its name beside the key.
+    /// The request's id, unique within its key.
     pub id: &'a [u8],
-    /// What it is about, for those who confirm.
+    /// Opaque data for the confirming parties.
     pub payload: &'a [u8],
     /// How many have to confirm it.
     pub need: u32,
     /// For how long it is kept when it has ended, in nanoseconds.
     pub keep: u64,
-    /// Who may confirm it; nobody is named: anybody may.
+    /// The parties that may confirm. If empty, any party may.
     pub parties: &'a [u8],
-    /// Who has to, in any case.
+    /// The parties whose confirmation is mandatory.
     pub must: &'a [u8],
-    /// Fields that all have to name, and alike.
+    /// The fields that every confirmation must include, with equal values.
     pub matching: &'a [u8],
-    /// What whoever submits it says of fields: names and values.
+    /// The submitter's fields, as alternating names and values.
     pub fields: &'a [u8],
 }
 
-/// What a party says of a request.
+/// A party's confirmation or rejection of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Said<'a> {
-    /// Of which.
+    /// The request's id.
     pub id: &'a [u8],
-    /// Who.
+    /// The party's name.
     pub by: &'a [u8],
-    /// Why not; nothing if it confirms.
+    /// The reason for a rejection, or `None` for a confirmation.
     pub refusal: Option<&'a [u8]>,
-    /// What it says of fields: names and values.
+    /// The party's fields, as alternating names and values.
     pub fields: &'a [u8],
 }
 
@@ -125,7 +122,7 @@ impl<'a> Terms<'a> {
         }
     }
 
-    /// Reads terms; `None` if these are none, or go beyond a bound.
+    /// Decodes terms. Returns `None` if they are malformed or invalid.
     #[must_use]
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut list = items(value);
@@ -145,7 +142,7 @@ impl<'a> Terms<'a> {
         (list.next().is_none() && terms.fault().is_none()).then_some(terms)
     }
 
-    /// Returns what is wrong with the terms, in words.
+    /// Returns why the terms are invalid, if they are.
     #[must_use]
     pub fn fault(&self) -> Option<&'static str> {
         let Self { id, need, parties, must, matching, fields, .. } = *self;
@@ -176,7 +173,7 @@ impl<'a> Terms<'a> {
 }
 
 impl<'a> Said<'a> {
-    /// Appends what was said as the value of a command.
+    /// Appends the response as the value of a command.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let Self { id, by, refusal, fields } = self;
         let refuses: &[u8] = if refusal.is_some() { &[1] } else { &[] };
@@ -185,7 +182,7 @@ impl<'a> Said<'a> {
         }
     }
 
-    /// Reads what was said; `None` if it is nothing.
+    /// Decodes a response. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut list = items(value);
@@ -237,8 +234,7 @@ struct Pending {
     /// When it expires, or, once it has ended, is forgotten.
     until: Option<LogTime>,
     terms: Box<[u8]>,
-    /// One item for each party that has said something, in the order in which they did: a byte that says whether it came late, and
-    /// what it said.
+    /// One item per response, in arrival order: a byte that flags it as late, then the encoded `Said`.
     said: Box<[u8]>,
     ended: Option<Box<Ended>>,
 }
@@ -336,7 +332,7 @@ impl Record for Pending {
     }
 }
 
-/// Whether the arguments of a command about such a request are what they have to be.
+/// Whether a command's arguments are valid.
 fn is_valid(command: &Command<'_>) -> bool {
     match PendingVerb::of(command) {
         Some(PendingVerb::Submit) => {
@@ -349,7 +345,7 @@ fn is_valid(command: &Command<'_>) -> bool {
     }
 }
 
-/// Executes a command about one request; returns its id if it has ended with that.
+/// Applies a command, and returns the request's id if that finished it.
 fn apply<'a>(
     waiting: &mut Table<Pending>,
     at: At,
@@ -396,7 +392,7 @@ fn submit(waiting: &mut Table<Pending>, at: At, command: &Command<'_>, answer: &
     let Some(terms) = Terms::read(command.value) else { return answer.error("ERR these are no terms of a request") };
     let name = name_of(command.key, terms.id);
     if let Some(known) = waiting.get(at.slot, &name) {
-        // Whoever asks again because it has heard nothing is told how it stands.
+        // A retry with the same terms returns the current state.
         return match *known.terms == *command.value {
             true => known.answer_state(answer),
             false => answer.error_with(|| {
@@ -423,7 +419,7 @@ fn refuse_unknown(key: &[u8], id: &[u8], answer: &mut AnswerSink<'_>) {
     answer.error_with(|| format!("ERR no request {} waits under {}, or it ended long ago", shown(id), shown(key)));
 }
 
-/// Ends a request that waits, and answers what it has ended as; returns whether it was this.
+/// Cancels a pending request and answers its state. Returns whether it was still pending.
 fn cancel(waiting: &mut Table<Pending>, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) -> bool {
     waiting.change(at.slot, &name_of(command.key, command.value), |pending| {
         let Some(pending) = pending else {
@@ -472,7 +468,7 @@ fn confirm(waiting: &mut Table<Pending>, at: At, key: &[u8], said: &Said<'_>, an
         let pending = pending.as_mut().expect("it was found above");
         let was_open = pending.ended.is_none();
         if was_open && pending.until.is_some_and(|until| until <= at.time) {
-            // Many have ended at one time, and it was not its turn yet.
+            // The request is overdue, but its expiry entry is still queued behind others.
             pending.end(at, Outcome::Expired, Vec::new());
         }
         let is_open = pending.ended.is_none();
@@ -490,7 +486,7 @@ impl Pending {
         Terms::read(&self.terms).expect("read before they were kept")
     }
 
-    /// Iterates over what parties have said, in order.
+    /// Iterates over the responses in arrival order.
     fn said(&self) -> impl Iterator<Item = Said<'_>> {
         items(&self.said).filter_map(|item| Said::read(item.get(1..)?))
     }
@@ -500,7 +496,7 @@ impl Pending {
         self.said().filter(|said| said.refusal.is_none()).count()
     }
 
-    /// Returns why a party cannot say this.
+    /// Returns why a response is not acceptable, if it is not.
     fn refuse(&self, said: &Said<'_>) -> Option<String> {
         let terms = self.terms();
         let (by, id) = (shown(said.by), shown(said.id));
@@ -530,7 +526,7 @@ impl Pending {
         self.ended = Some(Box::new(Ended { by: at.id, outcome, differs }));
     }
 
-    /// Returns what a request that waits has ended as, by what was said.
+    /// Returns the outcome, if the responses so far decide one.
     fn verdict(&self) -> Option<(Outcome, Vec<u8>)> {
         let terms = self.terms();
         for name in items(terms.matching) {
@@ -558,7 +554,7 @@ impl Pending {
         self.ended.as_ref().map_or("PENDING", |ended| ended.outcome.word())
     }
 
-    /// Answers how it stands: a map of what whoever waits has to know.
+    /// Answers a map that summarizes the request's state.
     fn answer_state(&self, answer: &mut AnswerSink<'_>) {
         let differs = self.differs();
         answer.map(3 + usize::from(self.ended.is_some()) + 3 * usize::from(differs.is_some()));
@@ -678,7 +674,7 @@ fn read(waiting: &Table<Pending>, slot: Slot, time: LogTime, command: &Command<'
     }
 }
 
-/// Whether a request waits that is asked about.
+/// Whether the request that `command` names is still pending.
 fn is_open(waiting: &Table<Pending>, slot: Slot, command: &Command<'_>) -> bool {
     waiting.get(slot, &name_of(command.key, command.value)).is_some_and(|pending| pending.ended.is_none())
 }

@@ -1,19 +1,19 @@
-//! When the holders of leases were last heard of: that renews all their leases, and costs no entry.
+//! Unlogged lease renewals: one heartbeat from a holder renews all its leases without a log entry.
 //!
-//! A holder says that it is there, the leader notes when, tells the members, and confirms it once a write quorum knows. Whoever takes
-//! over hears it from those who promise: among them is one of that quorum, as for anything that was committed. So a renewal that was
-//! confirmed outlives the leader.
+//! The leader records the heartbeat's time, sends it to the members, and confirms it once a write quorum has it. A new
+//! leader collects renewals from the members that promise its epoch. These intersect that quorum, so a confirmed
+//! renewal survives failover.
 //!
-//! This is no part of the state that replicas agree on. Nothing that is applied depends on it: the leader alone decides by it
-//! whether to append the end of a lease.
+//! Renewals are not part of the replicated state, and applying an entry never depends on them. Only the leader uses
+//! them, to decide whether to append a lease's expiry.
 //!
 //! # Time and units
-//! Logged time. That of a leader which is gone may have gone on behind its last entry, by no more than the log may be silent about the
-//! time: so much later a lease may end.
+//! Log time. A failed leader's clock may have run past its last entry, by at most the longest interval between logged
+//! timestamps. A lease may expire that much later.
 //!
 //! # Bounds
-//! A leader notes [`RENEWALS_MAX`] holders that have leases; one more renews its own by an entry, as does one of whose leases another one is
-//! due. The others know the same, and for a moment what is forgotten already.
+//! A leader tracks up to [`RENEWALS_MAX`] holders. Further holders renew through the log, as does a holder with an
+//! overdue lease. Followers track the same holders, and briefly also some that the leader has dropped.
 //!
 //! # Source
 //! `docs/replication.md`, "Takeover".
@@ -26,10 +26,10 @@ use super::lease::{HOLDER_BYTES_MAX, LEASE_TTL_MAX};
 use crate::planted;
 use crate::time::{LogTime, nanos};
 
-/// Most holders whose renewals are known beside the log.
+/// The maximum number of holders with unlogged renewals.
 pub const RENEWALS_MAX: usize = 1024;
 
-/// See the module.
+/// The time of each lease holder's latest renewal.
 #[derive(Debug, Default, Hash)]
 pub(crate) struct Renewals {
     holders: BTreeMap<Key, Heard>,
@@ -40,14 +40,14 @@ pub(crate) struct Renewals {
 #[derive(Clone, Copy, Debug, Hash)]
 struct Heard {
     at: LogTime,
-    /// The how many-th renewal it was at the present leader; what others have told counts as the first.
+    /// The renewal's sequence number under the current leader. Renewals received from other replicas have number 1.
     number: u64,
     /// How many leases it has, if that was counted since they last changed.
     count: Option<usize>,
 }
 
 impl Renewals {
-    /// Returns when a holder was last heard of.
+    /// Returns the time of a holder's latest renewal.
     pub(super) fn heard_at(&self, holder: &[u8]) -> Option<LogTime> {
         self.holders.get(holder).map(|heard| heard.at)
     }
@@ -71,14 +71,14 @@ impl Renewals {
         self.holders.get(holder)?.count
     }
 
-    /// A holder has got a lease, or lost one.
+    /// Invalidates the cached count after a holder gains or loses a lease.
     pub(super) fn forget_count(&mut self, holder: &[u8]) {
         if let Some(heard) = self.holders.get_mut(holder) {
             heard.count = None;
         }
     }
 
-    /// Notes that a holder was heard of, who has so many leases; returns the number of that renewal, or `None` if there is no room for it.
+    /// Records a renewal by a holder of `count` leases. Returns its sequence number, or `None` if the table is full.
     pub(super) fn note(&mut self, holder: &[u8], at: LogTime, count: usize) -> Option<u64> {
         if self.is_full() && !self.holders.contains_key(holder) {
             return None;
@@ -88,14 +88,14 @@ impl Renewals {
         Some(self.last)
     }
 
-    /// Returns the number of a renewal by somebody who has no lease.
+    /// Assigns a sequence number to a renewal by a client without leases.
     pub(super) fn note_nobody(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// Forgets a holder whose last lease was ended by an entry of this time, unless it has been heard of since: it may have another one
-    /// that is not applied here yet. One that was granted behind that entry, or with it, lasts for as long without.
+    /// Drops a holder whose last lease ended at `time`, unless it has renewed since: it may have a lease that is not
+    /// yet applied here. An older renewal cannot extend a lease granted at or after `time`.
     pub(super) fn forget(&mut self, holder: &[u8], time: LogTime) {
         if self.heard_at(holder).is_some_and(|at| at <= time) {
             self.holders.remove(holder);
@@ -107,7 +107,7 @@ impl Renewals {
         self.holders.retain(|holder, _| is_known(holder.as_bytes()));
     }
 
-    /// Begins to lead: whatever is known may have been confirmed, and is the first renewal. Returns the number of the last one.
+    /// Starts a leadership. Any known renewal may have been confirmed, so all become number 1. Returns the last number.
     pub(crate) fn lead(&mut self) -> u64 {
         self.last = u64::from(!self.is_empty());
         for heard in self.holders.values_mut() {
@@ -129,7 +129,7 @@ impl Renewals {
         self.holders.insert(Key::new(holder), Heard { at, number: 1, count: None });
     }
 
-    /// Writes down all renewals behind `number`.
+    /// Encodes all renewals after `number`.
     pub(crate) fn tell(&self, number: u64, out: &mut Vec<u8>) {
         for (holder, heard) in self.holders.iter().filter(|(_, heard)| heard.number > number) {
             push_item(out, holder.as_bytes());
@@ -137,7 +137,7 @@ impl Renewals {
         }
     }
 
-    /// Takes what another replica knows: in place of what is known here if that one leads and tells all, or beside it.
+    /// Merges renewals from another replica. With `is_all` they are the leader's full set, and replace the local one.
     pub(crate) fn hear(&mut self, told: &[u8], is_all: bool) {
         if is_all {
             self.holders.clear();
@@ -146,7 +146,7 @@ impl Renewals {
     }
 }
 
-/// Whether bytes from elsewhere are holders and times, as replicas tell them to each other.
+/// Whether untrusted bytes are a valid encoding of renewals.
 #[must_use]
 pub fn is_valid(told: &[u8]) -> bool {
     let is_holder = |(holder, _): &(&[u8], LogTime)| (1..=HOLDER_BYTES_MAX).contains(&holder.len());
@@ -154,7 +154,7 @@ pub fn is_valid(told: &[u8]) -> bool {
     pairs.map(|(holder, _)| 4 + holder.len() + 4 + size_of::<LogTime>()).sum::<usize>() == told.len()
 }
 
-/// Returns the renewals that make `known` into `all` when they are heard beside it; `None` if a holder has been forgotten.
+/// Returns the renewals that turn `known` into `all` when merged, or `None` if merging cannot do that.
 pub(crate) fn added(known: &[u8], all: &[u8]) -> Option<Vec<u8>> {
     let (mut known, mut added) = (told_in(known).peekable(), Vec::new());
     for (holder, at) in told_in(all) {

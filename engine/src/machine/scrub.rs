@@ -1,16 +1,15 @@
-//! Goes through a state a few keys at a time, in (slot, key) order, and computes the digest of each key, and in the end that of
-//! the state, anew from its bytes.
+//! Detects memory corruption by incrementally recomputing digests from the stored bytes, in (slot, key) order.
 //!
-//! The digest that is kept changes with what is written. It says nothing about bytes that nobody writes, and that memory has
-//! changed by itself; the scrub sees those. What it finds is certain: whatever others hold, this replica is not what it was
-//! written to be.
+//! The running digest is updated only by writes, so it misses bytes that change on their own. The scrub recomputes each
+//! key's digest, and finally that of the whole state. A mismatch proves that this replica is damaged, without comparing
+//! it with others.
 //!
-//! Writes go on between two steps. One to a key that the scrub has passed changes the sum so far as it changes the kept digest;
-//! one to any other key is seen when the scrub comes there.
+//! Writes continue between steps. A write to a key that was already visited updates the partial sum as it does the
+//! running digest. Other writes are seen when the scrub reaches their keys.
 //!
 //! # Bounds
-//! A step takes as many keys as its budget says, counted in `cost_of`. A large hash is verified page by page. What a string
-//! or a page takes beyond the budget is owed by the steps that follow.
+//! Each step has a budget, in the units of `cost_of`. Large hashes are verified page by page. If a string or page
+//! overruns the budget, the excess is charged to later steps.
 
 use super::key::Key;
 use super::kv::{Fields, Item, Kv, Value, Verified, digest_of_name};
@@ -61,26 +60,26 @@ impl ScrubCursor {
         if digest.is_some() { Scrubbed::Whole } else { Scrubbed::Damaged }
     }
 
-    /// What a key adds to the digest has changed.
+    /// Accounts for a change in a key's digest.
     #[inline]
     pub(super) fn on_change(&mut self, position: usize, key: &[u8], change: u64) {
         let is_in_slot = position == self.position;
         if is_in_slot && self.after.as_ref().is_some_and(|after| key <= after.as_bytes()) {
             self.sum = self.sum.wrapping_add(change);
         }
-        // Whether a key's slot was passed is anybody's guess, so nothing branches on it.
+        // Branchless, because this comparison is unpredictable.
         self.sum = self.sum.wrapping_add(change & u64::from(position < self.position).wrapping_neg());
     }
 }
 
-/// How far a step of the scrub has come.
+/// The result of one scrub step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
-    /// The budget is spent, or owed; nothing was found so far.
+    /// The budget ran out, with no damage found so far.
     Partly,
-    /// All keys were gone through, and are what they were written to be. The next step begins anew.
+    /// The pass finished without finding damage. The next step starts a new pass.
     Whole,
-    /// Something is not what it was written to be.
+    /// The state is corrupt.
     Damaged,
 }
 

@@ -1,15 +1,15 @@
-//! Messages of a stream that somebody else numbers: each has its effect once, however often it comes.
+//! Deduplicates writes from an externally numbered stream, so that redelivered messages take effect once.
 //!
-//! Whoever brings them gives each write the id `SOURCE#NUMBER`. What a slot has been brought last by a source is remembered, and what is not
-//! above that was there before. So an answer need not be kept, and nothing is ever forgotten: a number is all there is. Numbers may have gaps;
-//! but for one slot they have to come in their order, as a stream that is delivered again has them.
+//! The producer gives each write the id `SOURCE#NUMBER`. Each slot stores the highest number per source, and treats any
+//! number up to that as a duplicate. No replies are stored and nothing expires. Numbers may have gaps, but must arrive
+//! in order within a slot.
 //!
-//! A message that waits for a database ([`proposed`](super::proposed)) takes effect behind later ones that do not. It is no repetition of
-//! those, so it is judged by a number that leaves them out.
+//! A write that waits for a database ([`proposed`](super::proposed)) can be overtaken by later writes that do not. It
+//! is therefore checked against a second number, which excludes those.
 //!
 //! # Bounds
-//! One record for each source and each slot it has written to, until all keys are deleted: a feed has one name, and not a new one each time it is
-//! read. They are limited as answers are.
+//! One record per source and slot, kept until all keys are flushed, so a feed should keep its name across restarts. The
+//! records are limited in the same way as stored replies.
 
 use super::carried::Carried;
 use super::command::{Command, Op};
@@ -18,15 +18,15 @@ use super::table::{Record, Table, numbers};
 use crate::ids::Slot;
 use crate::time::LogTime;
 
-/// What is answered to what was there before.
+/// The reply to a duplicate message.
 pub const DUPLICATE: &str = "DUPLICATE";
 
-/// Returns source and number that an id names; `None` if it is none of this kind.
+/// Parses an id of the form `SOURCE#NUMBER`.
 #[must_use]
 pub fn source_of(id: &[u8]) -> Option<(&[u8], u64)> {
     let at = id.iter().rposition(|byte| *byte == b'#')?;
     let (source, digits) = (&id[..at], &id[at + 1..]);
-    // Those of requests begin with a digit.
+    // Session request ids begin with a digit.
     let is_name = source.first().is_some_and(u8::is_ascii_alphabetic) && id.len() <= REQUEST_ID_BYTES_MAX;
     let is_number = digits.iter().all(u8::is_ascii_digit);
     Some((source, core::str::from_utf8(digits).ok()?.parse().ok()?)).filter(|_| is_name && is_number)
@@ -38,7 +38,7 @@ pub(crate) fn source_in<'a>(write: &Command<'a>) -> Option<&'a [u8]> {
     Some(source_of(carried.request?)?.0)
 }
 
-/// What a slot was brought last by a source.
+/// The highest sequence number that a slot has applied from one source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Brought {
     number: u64,
@@ -46,14 +46,14 @@ pub(super) struct Brought {
     in_order: Option<u64>,
 }
 
-/// When a message takes effect, beside others of its slot.
+/// When a message is applied, relative to others in its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// As it comes, and nothing waits.
+    /// On arrival, with no writes waiting.
     InOrder,
-    /// As it comes, while earlier writes wait for a database.
+    /// On arrival, overtaking writes that wait for a database.
     Ahead,
-    /// After it has waited for one.
+    /// After waiting for a database.
     Settled,
 }
 
@@ -75,7 +75,7 @@ impl Record for Brought {
     }
 }
 
-/// Whether a message was there before.
+/// Whether a message is a duplicate.
 pub(super) fn is_known(brought: &Table<Brought>, slot: Slot, (source, number): (&[u8], u64), turn: Turn) -> bool {
     brought.get(slot, source).is_some_and(|last| match turn {
         Turn::InOrder | Turn::Ahead => number <= last.number,
@@ -83,8 +83,9 @@ pub(super) fn is_known(brought: &Table<Brought>, slot: Slot, (source, number): (
     })
 }
 
-/// Whether an error says that a write can be done later: somebody has a lease, or a slot has too much to remember. Any other one is all the
-/// effect that it has. What keys hold must not decide this: a replica that is being filled does not have all of them.
+/// Whether an error is transient (a lease conflict or overload), so that the write may be retried. Any other error
+/// consumes the message. This must not depend on key contents, because a replica that is installing a snapshot lacks
+/// some keys.
 #[must_use]
 pub fn is_passing(why: &[u8]) -> bool {
     [&b"LEASEREQUIRED"[..], b"OPLEASEHELD", b"FENCED", b"OVERLOAD"].iter().any(|code| why.starts_with(code))
@@ -101,7 +102,8 @@ pub(super) fn note(brought: &mut Table<Brought>, slot: Slot, (source, number): (
     });
 }
 
-/// A write begins to wait, behind those of `waiting`. If none of them is of its source, all that this has brought came before it.
+/// Called when `write` is queued behind `waiting`. If none of those shares its source, everything applied from that
+/// source precedes it and now counts as in order.
 pub(super) fn catch_up<'a>(
     brought: &mut Table<Brought>,
     slot: Slot,

@@ -1,14 +1,14 @@
-//! Writes that wait for the end of a lease, to take effect together: whoever reads sees all of them or none.
+//! Writes that are buffered under a lease and applied atomically when it is released.
 //!
-//! They are kept as they came, in this order, and executed when the holder releases the lease, by that one entry. If the lease
-//! ends in any other way, they are forgotten. Each answers `QUEUED`, as what it will do is not known before.
+//! The release entry executes them in arrival order. If the lease ends in any other way, they are dropped. Each write
+//! answers `QUEUED`, because its result is not yet known.
 //!
 //! # Time and units
-//! Logged time. Times to live run from when each write came, so that a point in time that somebody has named stays the same.
+//! Log time. A time to live counts from the write's arrival, which preserves absolute deadlines.
 //!
 //! # Bounds
-//! [`STAGED_MAX`] writes under one lease, as all replicas execute them without doing anything else meanwhile. The memory that they
-//! will take counts as used from when they come.
+//! [`STAGED_MAX`] writes per lease, because replicas execute them without interruption. Their eventual memory is
+//! reserved on arrival.
 
 use core::ops::Bound;
 
@@ -24,7 +24,7 @@ use crate::time::LogTime;
 /// Most writes that are staged under one lease.
 pub const STAGED_MAX: u64 = 50_000;
 
-/// What a staged write is answered.
+/// The reply to a staged write.
 pub const QUEUED: &str = "QUEUED";
 
 /// A write as it is encoded, and when it came.
@@ -67,7 +67,7 @@ impl Record for Staged {
     }
 }
 
-/// Whether a command is one that can take effect later: a write to keys, and not what ends one when its time has come.
+/// Whether a command can be deferred: a client's write to named keys.
 pub(super) fn can_wait(command: &Command<'_>) -> bool {
     let is_wrapped = || command.is_extension() && command.op.is_write() && module_of(command).is_none();
     let writes_keys = command.op.writes_keys() || is_wrapped();

@@ -207,7 +207,7 @@ fn change_text(kv: &mut Kv, key: &[u8], answer: &mut AnswerSink<'_>, change: imp
 
 pub(super) fn append(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let len = text_len(kv, command.key) + command.value.len();
-    // The leader's limit comes with the entry: one that each replica took from its own configuration would divide them.
+    // The entry carries the leader's limit. Replicas would diverge if each used its own configuration.
     if let Ok(max @ 1..) = usize::try_from(command.number)
         && len > max
     {

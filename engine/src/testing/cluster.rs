@@ -1,11 +1,10 @@
-//! A cluster of engines in one thread, with links that deliver in order and can be cut: the stage for scenario tests.
+//! The harness for scenario tests: a single-threaded cluster of engines, with ordered links that can be cut.
 //!
-//! Nothing happens by itself: the test delivers messages, moves the clock and ends turns. Nodes are 1, 2, 3, …; every
-//! group of the placement lives on the one CPU that each node has.
+//! The test delivers every message, advances the clock and ends turns. Nodes are numbered from 1, and each has one CPU.
 //!
-//! A second process that was started with the number of another one has a place of its own on the stage, its *twin*. As
-//! in the daemon, a process has one connection to each node: when another run of a node connects, the one before is
-//! closed, which that run learns when it has read what was sent to it before.
+//! A second process started with the same node id is a *twin*, which the harness addresses separately. As in the
+//! daemon, a process has one connection per node. When another incarnation connects, the previous connection is closed,
+//! which its peer notices after reading the messages already sent.
 
 mod control;
 mod cutovers;
@@ -57,7 +56,7 @@ enum Parcel {
     Closed(ReplicaId),
 }
 
-/// See the module.
+/// A cluster of engines that a test drives step by step.
 #[derive(Debug)]
 pub struct Cluster {
     placement: Placement,

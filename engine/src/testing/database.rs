@@ -1,6 +1,6 @@
-//! What a database has to do for [`Sink`](crate::sink::Sink), in memory: the model that real ones are compared with.
+//! The reference model of a database behind a [`Sink`](crate::sink::Sink), against which real ones are compared.
 //!
-//! It checks what it is given: rows never get older, and nothing is written that is not under the latest claim.
+//! It checks that rows never go back to older versions, and that only the latest claim writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::machine::stored::{Stored, StoredValue};
 use crate::sink::{Answer, Ask, Batch, Guard, Kept, Overlap, Question, Refused, Row, claim_among};
 use crate::slots::SlotRange;
 
-/// See the module.
+/// An in-memory sink database that checks the writes it receives.
 #[derive(Clone, Debug, Default)]
 pub struct Database {
     rows: BTreeMap<Vec<u8>, Held>,

@@ -1,15 +1,14 @@
-//! Histories of clients, and whether they could have come from a single copy: the judge from outside.
+//! Checks client histories for linearizability.
 //!
-//! A history is what clients saw: operations with the moments at which they were called and at which they returned. It is
-//! *linearizable* if each operation can be given one moment between the two, so that a single copy which executes them in
-//! that order answers what the clients were answered. An operation whose outcome is not known stays open: it may have
-//! taken effect at any moment after its call, or never.
+//! A history lists operations with their call and return times. It is *linearizable* if each operation can be assigned
+//! a point between the two such that executing them sequentially in that order gives the observed replies. An operation
+//! with an unknown outcome stays open: it may take effect at any time after its call, or never.
 //!
-//! Linearizability is local: a history over many keys is linearizable iff its part for each key is. So histories are
-//! checked key by key, which is what makes long ones feasible.
+//! A history is linearizable if and only if each key's subhistory is. Checking key by key makes long histories
+//! feasible.
 //!
 //! # Time and units
-//! Moments are positions in one total order of all calls and returns; nothing else is known of time.
+//! Times are positions in a total order of all calls and returns.
 //!
 //! # Source
 //! M. Herlihy, J. Wing, "Linearizability: a correctness condition for concurrent objects", 1990, sections 2 and 3 (the

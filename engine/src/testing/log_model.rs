@@ -5,8 +5,8 @@
 //! full. The same code runs under proptest (`tests/scenarios/log.rs`) and under the fuzzer (`log_ops`), which hands in bytes: four of
 //! them are one [`Op`], and any four are a legal one.
 //!
-//! Checked: everything that a log answers against the oracle; that a refused append changes nothing; that all memory comes
-//! back in the end; that a reader which lags behind gets each published entry once, in order, or is told of the gap.
+//! It checks that every query agrees with the oracle, that a refused append changes nothing, and that all memory is
+//! returned. A lagging reader must get each published entry once and in order, or be notified of the gap.
 
 use std::ops::RangeInclusive;
 

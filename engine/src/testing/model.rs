@@ -1,41 +1,41 @@
-//! A model of one group for a model checker: the engines and the core are those that are shipped, and everything that can
-//! happen to them within [`Bounds`] does, in every order.
+//! A model of one group for exhaustive checking. It runs the production engine and core state through every
+//! interleaving within [`Bounds`].
 //!
-//! A state of the model ([`World`]) is: the state of each process, the state of the core, the mail that was sent, the clock, and what
-//! was shown to clients. It changes by one [`Action`] at a time. The checker is somebody else's; this only says what can happen
-//! next, what comes of it, and whether that must never be ([`Fault`]).
+//! A [`World`] holds each process's state, the core's state, the messages sent, the clock, and what clients have
+//! observed. It advances one [`Action`] at a time. An external checker does the search; this module supplies the
+//! enabled actions, their effects and the safety violations ([`Fault`]).
 //!
-//! With a [`Cutover`], "the group" is the one that holds the key: first a source, then its successor, whose epochs and indexes go on
-//! from the source's. Changes and faults are about that one.
+//! With a [`Cutover`], "the group" is whichever holds the key: first a source, then its successor, which continues the
+//! source's epochs and indexes. Changes and faults apply to that group.
 //!
-//! # What is left out, and why that is sound
-//! - *Mail* is never taken away by loss: what is lost is what never comes. Whether it can be overtaken, or come again, is one of
-//!   the bounds ([`Links`]). As nothing has to be repeated, the timers that repeat are set so that they do not run out.
-//! - *Mail that can do nothing any more is forgotten*: what its receiver would only refuse, because it has promised a later epoch; what
-//!   answers somebody who does not ask any more; acknowledgements and, where there is no clock, appends that say nothing
-//!   new to whoever they would reach now. All but the last have no effect whenever they come. An acknowledgement that
-//!   comes late could end a leader's search for where two logs meet; the answer to what it has asked does so too.
-//!   *Refusals* are not sent: all they do is have a leader ask the core for a change, and the core makes any change at any time.
-//! - *Connections* stand while both processes live. One that is lost and made again changes how a leader goes on sending, and
-//!   nothing else. When a process starts, the others meet it one after the other, each at its own time; until then they
-//!   read what the one before had sent.
-//! - *Turns* hold one input. A turn with several does what several turns do, but for messages in between, which may be lost
-//!   anyway.
-//! - *Time* is one clock for all, in ticks; who looks at it late has stood still. Clocks that differ are the simulator's. Where
-//!   it is not about leases there is no such clock, reads are not judged, and every wait may be over when it begins: so
-//!   whatever can happen at any speed does.
-//! - *The core* is one register: that its nodes agree is taken for granted. It decides on changes by itself, whoever asks; what
-//!   it says comes like any mail, each version for itself, in any order.
-//! - *Reads* that can be answered at once are asked in every state, as they change nothing. Other reads are counted.
-//! - *Memory* is plenty: nothing leaves the logs, so there are no snapshots. A write fills a message by itself.
-//! - *Commit notices*, which tell followers what is committed when nothing else does, are not waited for.
-//! - *Losses* are accepted once they are true, so that nobody has to be told that it is dead; but where an operator lies.
-//! - *The beginning* is past: the first leader has its first entry committed, everybody knows, and no mail is under way.
+//! # Abstractions, and why they are sound
+//! - *Message loss* is modelled as never delivering. [`Links`] controls reordering and duplication. Retransmission is
+//!   unnecessary, so its timers never fire.
+//! - *Obsolete messages* are dropped: those that the receiver would refuse after promising a later epoch, and replies
+//!   to abandoned requests. These have no effect whenever they arrive. Acknowledgements and, without a clock, appends
+//!   are also dropped if they carry nothing new for the receiver. A late acknowledgement could end a leader's search
+//!   for the point where two logs match, but so does the reply to its probe.
+//! - *Refusals* are not sent. They only make a leader request a change, and the core may make any change at any time.
+//! - *Connections* last while both processes live, since reconnecting affects only how a leader resumes sending. Peers
+//!   connect to a new process independently, and until then read its predecessor's messages.
+//! - *Turns* have one input. A turn with several equals several turns, except for intermediate messages, which may be
+//!   lost anyway.
+//! - *Time* is one global clock in ticks, and a process that reads it late was paused. Clock drift is left to the
+//!   simulator. Models that are not about leases have no clock, do not check reads, and let any wait end immediately,
+//!   which covers every relative speed.
+//! - *The core* is a single register, so consensus is assumed. It initiates changes without being asked. Each version
+//!   of its updates is a separate message, delivered in any order.
+//! - *Reads* that can be answered immediately have no effect, and run in every state. Other reads are bounded in
+//!   number.
+//! - *Memory* is ample, so logs are never trimmed and there are no snapshots. Each write fills one message.
+//! - *Commit notices*, which carry the commit index when no other message does, are not waited for.
+//! - *Losses* are accepted only once they are real, so no live process is declared dead, unless the operator lies.
+//! - *Bootstrap* is complete: all members know that the first entry is committed, and no messages are in flight.
 //!
-//! # States that are the same
-//! Two processes are in the same state if they feed the same to a hasher ([`Engine::fingerprint`]); every field of every type is
-//! in that, or named where it is left out. Whenever a process comes to a known state by a new way, it is made to do what was done
-//! there before, and must do the same.
+//! # State equivalence
+//! Two processes are in the same state if [`Engine::fingerprint`] hashes the same bytes. Every field is either hashed
+//! or explicitly excluded. When a process reaches a known state by a new path, the steps already taken from that state
+//! are replayed and must give the same results.
 //!
 //! [`Engine::fingerprint`]: crate::engine::Engine
 //!
@@ -63,7 +63,7 @@ use world::Tables;
 
 use crate::router::GroupNews;
 
-/// See the module.
+/// The transition system of one group, for a model checker to explore.
 #[derive(Debug)]
 pub struct Model {
     bounds: Bounds,

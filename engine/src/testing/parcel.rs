@@ -1,4 +1,4 @@
-//! Messages with bytes of their own, for stages on which they wait.
+//! Owned messages, which test harnesses can queue.
 
 use crate::entry::StoredEntries;
 use crate::message::{Append, Chunk, Fetched, Message, Renewals, Sealed, Touched};

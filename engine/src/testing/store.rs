@@ -1,6 +1,6 @@
-//! A store of a core node in memory, which outlives the core node.
+//! An in-memory core store that survives restarts of its node.
 //!
-//! What a real one writes without waiting for the disk, the decided index, is lost in a crash: see [`MemoryStore::crash`].
+//! A real store does not sync the decided index, so [`MemoryStore::crash`] loses it.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,7 +10,7 @@ use omnipaxos::storage::{StopSign, Storage, StorageOp, StorageResult};
 
 use crate::control::core::{Entry, Era, EraStore, Image, Pledge};
 
-/// See the module. Clones are the same store.
+/// An in-memory core store. Clones share their contents.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore(Rc<RefCell<Content>>);
 

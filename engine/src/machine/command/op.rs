@@ -1,4 +1,4 @@
-//! The operations that a command can ask for, and what each needs and touches.
+//! Command opcodes and their properties.
 
 use rkyv::bytecheck::CheckBytes;
 use rkyv::{Archive, Portable, Serialize};
@@ -86,46 +86,47 @@ pub enum Op {
     RandomKey,
     /// Returns how many followers hold the entry at index `time`, once `number` of them do.
     WaitAcks,
-    /// Returns the time to live in nanoseconds and when it ends in nanoseconds since the Unix epoch, as whoever set it said,
-    /// or 0; without an end as [`Op::TimeToLive`].
+    /// Returns the time to live and the Unix deadline that the writer stated (or 0), both in nanoseconds. For a key
+    /// without an expiry, answers like [`Op::TimeToLive`].
     ExpireTime,
-    /// Does what the command in `value` does, and brings a token or the id of a request with it: see
+    /// Executes the command in `value` with a fencing token or request id; see
     /// [`Carried`](crate::machine::carried::Carried).
     Carry,
-    /// Does something about the lease of `key`: the flags are a [`LeaseVerb`](crate::machine::lease::LeaseVerb).
+    /// Changes the lease of `key`. The flags are a [`LeaseVerb`](crate::machine::lease::LeaseVerb).
     Lease,
     /// Renews all leases of the group that the holder `value` has.
     LeaseRenew,
-    /// Sees to it that the request with the id `value` is never executed, if it was not. Its keys are in the slot of `key`.
+    /// Prevents the request with id `value` from executing, unless it already has. Its keys are in the slot of `key`.
     RequestClose,
     /// Forgets answers of requests, in the order in which they are due, through that of the request `value` at logged time `time`;
     /// appended by the leader only.
     RequestForget,
-    /// Does something about a business request that waits under `key`: the flags are a
-    /// [`PendingVerb`](crate::machine::pending::PendingVerb).
+    /// Changes a pending request under `key`. The flags are a [`PendingVerb`](crate::machine::pending::PendingVerb).
     Pending,
-    /// Returns who has the lease of `key`, and until when.
+    /// Returns the holder and remaining time of the lease of `key`.
     LeaseInfo,
-    /// Returns all leases of the group that run.
+    /// Returns the group's active leases.
     LeaseList,
     /// Returns what became of the request with the id `value`, whose keys are in the slot of `key`.
     RequestInfo,
-    /// Returns the time at which it is logged itself, in milliseconds, and its index: they name a session of requests in the slot of
-    /// `key`. The clock of a leader would not do, as that of the next one may be behind it.
+    /// Returns its own entry's log time in milliseconds and its index, which identify a request session in the slot of
+    /// `key`. An unlogged clock reading would not do, because the next leader's clock may be behind it.
     SessionTime,
-    /// Returns how the business request `value` under `key` stands: the flags are a [`PendingQuestion`](crate::machine::pending::PendingQuestion).
+    /// Returns the status of pending request `value` under `key`. The flags are a
+    /// [`PendingQuestion`](crate::machine::pending::PendingQuestion).
     PendingInfo,
     /// Returns the business requests of the group.
     PendingList,
-    /// Does something about the state machine `key`: the flags are a [`MachineVerb`](crate::machine::automaton::MachineVerb).
+    /// Changes the state machine `key`. The flags are a [`MachineVerb`](crate::machine::automaton::MachineVerb).
     Machine,
     /// Returns in which state the machine `key` is; with flags 1, what it did from the entry at index `number` on.
     MachineInfo,
-    /// Changes nothing: its entry says what time it is, so that a successor of the leader knows; appended by the leader only.
+    /// A no-op that logs the current time for the next leader; appended by the leader only.
     Tick,
-    /// Has the state machine of the host's own execute the input `value` under `key`: see [`hosted`](crate::machine::hosted).
+    /// Applies the input `value` under `key` to the application's state machine; see
+    /// [`hosted`](crate::machine::hosted).
     Hosted,
-    /// Asks it `value`, about the slot of `key`.
+    /// Runs the query `value` on the application's state machine, for the slot of `key`.
     HostedInfo,
     /// Keeps the write in `value`, whose keys are in the slot of `key`, until it is settled; appended by the leader only: see
     /// [`proposed`](crate::machine::proposed).
@@ -133,7 +134,7 @@ pub enum Op {
     /// Settles the write that was proposed by entry (`number`, `time`): see [`ACCEPTED`](crate::machine::proposed::ACCEPTED). Appended by the leader
     /// only.
     Settle,
-    /// Returns what is kept under `key`, a string or the fields of a hash, by the replica that is asked, which may be behind the leader.
+    /// Returns the string or hash under `key` from the receiving replica, which may lag behind the leader.
     Held,
     /// Returns what the entries behind the one at index `number` may have changed, as [`touched`](crate::cache::touched) writes it. If there is
     /// none yet, the host of the leader may have it wait for one, for `time` nanoseconds.
@@ -261,6 +262,6 @@ pub(super) enum ItemRule {
     Groups(usize),
     /// Exactly so many items.
     Exactly(usize),
-    /// What the module of the command says.
+    /// A format defined by the command's module.
     Own,
 }

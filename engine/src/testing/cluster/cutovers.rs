@@ -1,4 +1,4 @@
-//! Verbs for scenarios about splits and merges.
+//! Scenario helpers for splits and merges.
 
 use super::Cluster;
 use crate::control::balance::{Order, Reshape};

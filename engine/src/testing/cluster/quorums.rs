@@ -1,4 +1,4 @@
-//! Verbs for scenarios about per-request quorums.
+//! Scenario helpers for per-request quorums.
 
 use core::time::Duration;
 

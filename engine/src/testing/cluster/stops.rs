@@ -1,4 +1,4 @@
-//! Verbs for scenarios about clean stops.
+//! Scenario helpers for clean stops.
 
 use super::Cluster;
 use crate::config::GroupConfig;

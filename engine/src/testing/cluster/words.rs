@@ -1,4 +1,4 @@
-//! Answers as scenarios spell them.
+//! Formats answers as text for assertions in scenarios.
 
 use crate::machine::answer::Answer;
 

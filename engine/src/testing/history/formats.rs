@@ -1,18 +1,19 @@
-//! Recorded histories as text: Jepsen's log of a register, and one map a line for a key-value store.
+//! Parses recorded histories: Jepsen register logs, and key-value histories with one map per line.
 //!
 //! ```text
 //! INFO  jepsen.util - 2    :invoke    :cas    [1 0]
 //! {:process 0, :type :invoke, :f :append, :key "0", :value "x 0 0 y"}
 //! ```
 //!
-//! Which of the two a text is, its first line says. What a client does is one operation after another, so a completion
-//! belongs to the call of the same process before it. A read that failed or timed out saw nothing and is left out; a write
-//! without a completion, or with one that says that nobody knows, stays open.
+//! The first line determines the format. Each process runs one operation at a time, so a completion matches that
+//! process's previous call. Failed or timed-out reads are omitted. A write with a missing or indeterminate completion
+//! stays open.
 //!
 //! # Time and units
-//! The moment of an event is its line.
+//! An event's time is its line number.
+//!
 //! # Bounds
-//! The text is hostile: what is not understood is an error that names the line.
+//! The input is untrusted. Anything unrecognized is an error that names the line.
 
 use std::collections::BTreeMap;
 

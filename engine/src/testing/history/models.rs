@@ -1,4 +1,4 @@
-//! The two kinds of copies that recorded histories are about.
+//! Sequential models of a register and a key-value store.
 
 use super::Model;
 

@@ -1,21 +1,16 @@
-//! The search for an order: try each operation that may come next, and take back what leads nowhere.
+//! The backtracking search for a linearization.
 //!
-//! Calls and returns stand in one linked list, in the order of time. Whatever is called before the first return in the list
-//! may come next; it is executed and lifted out of the list. A return at the front means that its operation had to come
-//! before and did not: the last choice is taken back. A configuration (which operations are done, and the state) that was
-//! reached before leads nowhere either, however it was reached.
+//! Calls and returns form a linked list in time order. Any call before the first return may be linearized next: it is
+//! executed and unlinked. Reaching a return means that its operation should already have been linearized, so the search
+//! backtracks. It also skips any configuration (set of linearized operations, and state) that it has seen.
 //!
-//! A read that would be answered as it was is executed at once, and that is no choice: whatever order succeeds without it
-//! next succeeds with it next.
+//! A read that matches the current state is linearized at once without branching, since that rules out no valid order.
+//! Open operations have no return and are optional, so the search succeeds once no return is left.
 //!
-//! Open operations have no return, so they stay candidates to the end and need not happen at all: the search succeeds as
-//! soon as no return is left.
-//!
-//! Configurations are remembered by a digest of 128 bits: two that share one would be taken for the same, which over 10⁹ of
-//! them is as likely as 2⁻⁶⁸.
+//! Configurations are cached as 128-bit digests. The chance of a collision among 10⁹ of them is about 2⁻⁶⁸.
 //!
 //! # Bounds
-//! Exponential at worst; [`is_linearizable`] gives up after a number of steps that the caller names.
+//! Exponential in the worst case. [`is_linearizable`] gives up at the caller's step limit.
 //!
 //! # Source
 //! J. Wing, C. Gong, "Testing and verifying concurrent objects", 1993 (the search); G. Lowe, "Testing for

@@ -1,4 +1,4 @@
-//! How large a model is.
+//! Limits on the model's state space.
 
 /// What the world of a model consists of, and how much of everything can happen in it.
 #[derive(Clone, Debug)]

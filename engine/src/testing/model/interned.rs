@@ -1,9 +1,9 @@
-//! Things that are kept once and named by a number, so that states of the model are small and quick to compare.
+//! Interning, which keeps model states small and fast to compare.
 
 use core::hash::{Hash, Hasher};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// Stores each distinct value once and identifies it by a number.
 #[derive(Debug)]
 pub(super) struct Interned<T> {
     /// By everything that they feed to a hasher: equal bytes, equal things.

@@ -1,11 +1,12 @@
-//! What must never be, looked at after everything that happens.
+//! The safety properties that are checked after every action.
 //!
-//! Nothing that was committed is lost: every process commits the same entries, and whoever leads the active configuration holds
-//! them all. Logs that hold the same entry are equal through it. A write is acknowledged by its own entry. Whatever a leader
-//! can answer at once is asked in every state, and no answer misses what another one has shown before.
+//! - All processes commit the same entries, and the leader of the active configuration holds them all.
+//! - Logs that share an entry are identical up to it.
+//! - A write is acknowledged with its own entry.
+//! - No read misses what an earlier reply showed. Reads that a leader can answer immediately are tried in every state.
 //!
-//! Once a loss that was accepted is active, all that counts from then on alone. Those who have not heard of it may answer until
-//! somebody who has does, and hold what they like.
+//! Once an accepted loss is active, the properties apply only from that point. Processes that are unaware of it may
+//! hold any log, and may reply until a process that is aware of it does.
 
 use super::interned::{Interned, Recorder};
 use super::process::{Act, Done, GROUP, Line, Step, View};

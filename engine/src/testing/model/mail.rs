@@ -1,4 +1,4 @@
-//! What is on its way: between processes, from them to the core, and from the core to them.
+//! Messages in flight between processes, and to and from the core.
 
 use super::interned::{Interned, Recorder};
 use crate::control::record::Ask;

@@ -1,7 +1,7 @@
-//! What becomes of mail: in which order it comes, and when it can do nothing any more.
+//! Delivery order and pruning of messages.
 //!
-//! What can do nothing is forgotten, so that states which differ in nothing else are one. Where rules are taken away, nothing
-//! is but letters to whoever has ended: it is the rules that say so.
+//! Messages that can no longer have an effect are dropped, which merges otherwise equal states. That relies on the
+//! protocol's rules, so when a rule is disabled, only messages to dead processes are dropped.
 
 use super::bounds::Links;
 use super::mail::Mail;

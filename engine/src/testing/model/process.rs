@@ -1,8 +1,7 @@
 //! Processes of the model: real engines, run step by step.
 //!
-//! An engine does the same whenever it is in the same state and handles the same input at the same time. So a process in
-//! some state is known by the inputs that led there: whoever needs its engine runs these again. Two engines that feed the
-//! same bytes to [`Engine::fingerprint`] are in the same state, and each step from a state is made once.
+//! Engines are deterministic, so a process state is stored as the inputs that led to it, and its engine is rebuilt by
+//! replay. Engines with the same [`Engine::fingerprint`] are in the same state, and each transition is memoized.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

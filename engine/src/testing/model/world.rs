@@ -1,4 +1,4 @@
-//! One state of the whole, and what can happen next.
+//! The model's global state and its enabled actions.
 
 use super::bounds::{Bounds, Change, Cutover, Links, Order};
 use super::core::{Cores, Word};

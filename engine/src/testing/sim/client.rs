@@ -1,7 +1,7 @@
-//! Clients: one operation after another on a few keys, and the history of what they saw.
+//! Clients that run one operation at a time on a few keys and record their history.
 //!
-//! Keys are texts (`t0`, `t1`, …: set, appended to, deleted, read) or counters (`n0`, …: incremented, deleted, read). Every
-//! text written is another one, so that a read says which write it saw.
+//! Keys are strings (`t0`, `t1`, …: set, append, delete, read) or counters (`n0`, …: increment, delete, read). Every
+//! written string is unique, so a read identifies the write that it saw.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! The consistent core as one object that never fails: the state that core nodes would agree on, the detector and the planner
-//! are those that are shipped; that they agree is taken for granted.
+//! The consistent core as a single object that never fails. It runs the production state machine, failure detector and
+//! planner, and assumes consensus.
 //!
-//! What nodes ask and are told, and their heartbeats, take their time, are lost or overtaken. During the chaos leaders are
-//! deposed and groups placed elsewhere for no reason.
+//! Requests, updates and heartbeats can be delayed, lost or reordered. During the chaos phase, leaders are deposed and
+//! groups are moved at random.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ const LOSS_PERMILLE: u32 = 100;
 /// In the place of so many heartbeats of 1000 it hears during the chaos that the run is over, which is not so.
 const REFUSED_PERMILLE: u32 = 5;
 
-/// See the module.
+/// The simulated consistent core.
 #[derive(Debug)]
 pub(super) struct Core {
     pub(super) state: State,

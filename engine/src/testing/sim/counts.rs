@@ -1,4 +1,4 @@
-//! A state machine as a host would have one: it counts the inputs under each key.
+//! A sample application state machine that counts the inputs under each key.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::ids::Slot;
 use crate::machine::command::{items, push_item};
 use crate::machine::hosted::{Applied, StateMachine};
 
-/// See the module.
+/// Input counts by slot and key.
 #[derive(Debug, Default)]
 pub(super) struct Counts(BTreeMap<Slot, BTreeMap<Vec<u8>, u64>>);
 

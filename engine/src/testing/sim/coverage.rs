@@ -1,4 +1,4 @@
-//! Coverage points: what happens in some seeds, and must have happened in a good number of them.
+//! Coverage points: situations that a sufficient share of seeds must reach.
 
 use super::{Mode, Sim, cutovers, moves, node, pipelines, producer, quorums, stops, transactor, wal};
 

@@ -1,14 +1,18 @@
-//! Clients that hold leases, repeat what they have asked, and have business requests wait.
+//! Clients that hold leases, retry requests and submit pending requests.
 //!
-//! What they see is judged by what has to hold for all of them together. An accepted write brings the token of the last lease
-//! that was granted before it (I6). Nobody is granted a lease while another one may rightly believe to have it, by its own clock
-//! and counted from when it asked; nor does it lose one that it may believe to have. An increment that is asked again has its
-//! effect once: no number is answered to two of them, and none is greater than how many there were. What was staged under a lease is seen
-//! only after its holder has asked for the release, and then with all that was staged after it. What else is answered is compared by the
-//! digests of the replicas only.
+//! Their combined observations must satisfy these properties:
+//!
+//! - An accepted write carries the token of the latest lease granted before it (I6).
+//! - A lease is neither lost nor granted to another client while it is valid by its holder's clock, counted from the
+//!   request.
+//! - A retried increment takes effect once: no two increments return the same number, and none exceeds their count.
+//! - A staged write is visible only after its holder requests the release, and then together with all later staged
+//!   writes.
+//!
+//! Other replies are checked only through the replica digests.
 //!
 //! # Time and units
-//! True time in nanoseconds; a holder counts less than it was given, by more than any two clocks differ.
+//! True time, in nanoseconds. A holder shortens its lease by more than the drift between any two clocks.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,14 @@
-//! The invariants that are checked from outside, after every turn of a node and at the end.
+//! The invariants that the simulator checks after every turn of a node and at the end.
 //!
-//! I1: replicas that have applied the same index of a group, by entries of one loss generation, are in the same state; where a
-//! loss was accepted, by the same entry, as what goes on then may begin with entries of a leader before that were never
-//! committed, and others were in their place. I2: the
-//! commit index of one run of a node never falls, unless it says that it gives up what was lost or the core has removed it, and what one run has applied
-//! another never sees otherwise. Nobody answers in an earlier loss generation of a group than somebody has before. The engine
-//! asserts the others itself, and that what is kept of a state fits its bytes, unless one was flipped there.
+//! - I1. Replicas that have applied the same index of a group in the same loss generation have the same state. After an
+//!   accepted loss they must also be at the same entry, because the surviving log may start with uncommitted entries
+//!   that had been replaced elsewhere.
+//! - I2. An incarnation's commit index never falls, unless it reports discarding lost data or the core has removed it.
+//!   No two incarnations disagree on what was applied.
+//! - The loss generation of a group's replies never falls.
+//!
+//! The engine asserts the other invariants itself. It also checks its bookkeeping against the stored bytes, unless the
+//! simulator has corrupted them.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +25,7 @@ pub(super) struct History {
     pub(super) stamp: Option<Epoch>,
 }
 
-/// See the module.
+/// Checks invariants across replicas.
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     /// The digest of each group at each index that any replica has applied, by the history it belongs to.

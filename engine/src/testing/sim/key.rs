@@ -1,7 +1,7 @@
-//! One key: what was seen of it, and what a single copy of it would show.
+//! The observed history of one key, and its sequential model.
 //!
-//! After a loss that was accepted a key holds whatever was found. So each loss generation is judged for itself, and those
-//! behind the first begin with something unknown ([`Held::Found`]), which the first answers tell.
+//! After an accepted loss, a key holds whatever survived. Each loss generation is therefore checked separately. All but
+//! the first start from an unknown value ([`Held::Found`]), which the first replies reveal.
 
 use std::collections::BTreeMap;
 

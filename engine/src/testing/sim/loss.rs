@@ -1,8 +1,8 @@
-//! Losses: so many nodes lose their memory that groups cannot go on, until an operator accepts that.
+//! Data loss: so many nodes lose their memory that groups are unavailable until an operator accepts the loss.
 //!
-//! The operator looks at the cluster now and then, and says what is true: a group is given up only when the process that led it
-//! has ended, and too few of its members are left to seal. Members that only seem to be gone are declared dead all the same;
-//! they end when they hear of it, and others start in their place.
+//! The operator checks periodically and is truthful: it accepts a loss only if the leader's process has ended and too
+//! few members remain to seal the group. Members that only appear to be gone are declared dead too. They exit when
+//! notified, and are restarted.
 
 use super::plan::MS;
 use super::{Event, Sim};

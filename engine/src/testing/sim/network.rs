@@ -1,8 +1,7 @@
-//! Connections between the nodes: what is on its way, when it arrives, and what becomes of it when a connection ends.
+//! Simulated connections: messages in flight, their delays, and disconnects.
 //!
-//! A connection has a number. Each end learns that it stands, and later that it is lost, by an event of its own, which may
-//! come long after the other end's. A message counts only if its receiver still believes in the connection that it came
-//! over.
+//! Connections are numbered. Each end learns of a connect or disconnect through its own event, possibly long after the
+//! other end. A message is delivered only if its receiver still considers that connection open.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,18 +1,18 @@
-//! The order that the log gives: does it explain what the clients of one key saw?
+//! Checks that log order is a valid linearization of one key's history.
 //!
-//! Each answer names the entry it stands at, so nobody has to search for an order of what was answered: writes stand at
-//! their index, reads behind the last entry they saw. What is left to show is that this order agrees with the clients'
-//! time (nothing that was answered before another was asked stands behind it), and that one copy answers like this in it.
+//! Each reply names a log entry, so completed operations need no search: a write is placed at its index, and a read
+//! after the last entry that it saw. This order must respect real time, and executing it sequentially must give the
+//! observed replies.
 //!
-//! Only what has no answer may stand anywhere behind what had been answered when it was asked, or nowhere; it stands at its
-//! entry or nowhere if that was named, as it is for what is said to be unknown by the node that appended it. Equal ones are the
-//! same to the key, so it is enough to know how many of them were done, the first asked first. And of two ways to the same
-//! state the one that needs less of them is better: whatever can be done behind the other can be done behind it.
+//! An operation without a reply may take effect anywhere after those completed before its call, or never. If its entry
+//! is known, as when the appending node reports an unknown outcome, it takes effect there or never. Identical open
+//! operations are interchangeable, so the search only counts how many were used, oldest first. Of two paths to the same
+//! state, the one that used fewer dominates.
 //!
-//! An order that passes is one that the search for any order would find too; so this says more than that search.
+//! This check is stricter than the general linearizability search, which would accept any order that passes here.
 //!
 //! # Bounds
-//! Linear but for what has no answer; [`explain`] gives up after a number of steps that the caller names.
+//! Linear, except for open operations. [`explain`] gives up at the caller's step limit.
 
 use core::cmp::Ordering;
 

@@ -1,4 +1,4 @@
-//! The phase behind the chaos: everything is healed, and must come to rest with nothing lost.
+//! The phase after the chaos: all faults are healed, and the cluster must converge without losing data.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What a seed stands for: the size of the cluster, its limits, its clients, and which faults it suffers.
+//! Derives the cluster size, limits, clients and faults from a seed.
 //!
 //! Each class of faults is absent in about a third of the seeds, so that the others are seen alone.
 

@@ -1,7 +1,8 @@
-//! A database beside the cluster, that stalls, is cut off before or behind a transaction, and hears of some after they were given up.
+//! A simulated database that stalls, disconnects before or after a transaction, and receives some transactions after
+//! the sink has abandoned them.
 //!
-//! All of it draws numbers of its own and happens between the turns of the nodes, so that a cluster with a database does what it would do
-//! without one.
+//! It has its own random generator and runs between the nodes' turns, so adding it does not change the cluster's
+//! schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use crate::machine::answer::Answer as Shown;
 use crate::sink::{Answer, Ask, Right, Settings, Settled, Sink, State};
 use crate::testing::database::Database;
 
-/// See the module.
+/// The simulated database and its fault state.
 pub(super) struct Outlet {
     database: Database,
     /// Which run writes, and what it knows of the database.
