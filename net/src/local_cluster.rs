@@ -1,15 +1,15 @@
-//! A cluster on this machine: some nodes as child processes that end with us.
+//! Runs a cluster of child processes on this machine, for experiments, demos and tests.
 //!
-//! For trying things out, for demonstrations and for tests. Each node is this same binary, run as `quorate start` with a
-//! configuration file in a temporary folder of the cluster, where its log goes as well; nothing is written anywhere else.
-//! Every cluster has a name of its own, so nodes of two of them never take each other for members.
+//! Each node is this binary running `quorate start`. All its files, including its configuration and log, are in the
+//! cluster's temporary directory. Each cluster has a unique name, so nodes cannot join the wrong one.
 //!
-//! The nodes end with us in three ways: [`LocalCluster::stop`] asks them and waits, dropping the cluster kills them, and
-//! when this process is killed the kernel kills them too (on Linux; see [`follow_parent`]). For the last the thread that
-//! starts the cluster has to live as long as the cluster: the kernel counts the thread as the parent.
+//! [`LocalCluster::stop`] shuts the nodes down gracefully, and dropping the cluster kills them. On Linux the kernel
+//! also kills them if this process dies (see [`follow_parent`]). The kernel treats the spawning thread as the parent,
+//! so that thread must outlive the cluster.
 //!
 //! # Bounds
-//! 1 to [`NODES_MAX`] nodes, a cache among them, with 1 to [`CPUS_MAX`] CPUs; more would take each other's ports.
+//! 1 to [`NODES_MAX`] nodes, including any cache node, each with 1 to [`CPUS_MAX`] CPUs. More nodes would have
+//! overlapping ports.
 
 mod child;
 mod folder;
@@ -39,30 +39,30 @@ pub use child::{Ended, follow_parent};
 pub use folder::random_number;
 pub use ports::{BASE_DEFAULT, CPUS_MAX, NODES_MAX, PortBase};
 
-/// What kind of cluster is started.
+/// Options of a local cluster.
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
     /// How many nodes, 1 to [`NODES_MAX`].
     pub nodes: u16,
-    /// Threads of each that serve data, 1 to [`CPUS_MAX`].
+    /// Data threads per node, 1 to [`CPUS_MAX`].
     pub cpus: u16,
-    /// What moves data: `auto`, `uring` or `mio`.
+    /// The transport: `auto`, `uring` or `mio`.
     pub io: String,
     /// The RESP port of the first node; the others follow 20 apart.
     pub port_base: PortBase,
     /// Whether the nodes serve `DEBUG`, which can damage a replica on purpose.
     pub has_debug_commands: bool,
-    /// What clients must give first, if anything.
+    /// The client password, if any.
     pub password: Option<String>,
-    /// The address of a database that gets what is written, if there is one.
+    /// The address of the sink database, if any.
     pub database: Option<String>,
-    /// If there are any, one more node keeps copies of keys like these, and holds nothing.
+    /// Key patterns for an additional cache node. If empty, there is no cache node.
     pub cache: Vec<String>,
     /// Keys that every node answers for, as in `reads.any`.
     pub reads_any: Vec<String>,
     /// The binary to run; `None`: this one.
     pub binary: Option<PathBuf>,
-    /// Ends the start early when it becomes true.
+    /// Set to `true` to abort startup.
     pub is_interrupted: Arc<AtomicBool>,
 }
 
@@ -101,7 +101,7 @@ pub enum LocalError {
     /// The path of this binary is not known.
     #[error("cannot locate this executable: {error}; start each node with `quorate start`")]
     Binary {
-        /// What the system said.
+        /// The underlying error.
         error: io::Error,
     },
     /// The temporary folder cannot be written.
@@ -109,15 +109,15 @@ pub enum LocalError {
     Folder {
         /// The folder or a file in it.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         error: io::Error,
     },
     /// A process cannot be started.
     #[error("cannot run {}: {error}", binary.display())]
     Spawn {
-        /// What was to be run.
+        /// The executable.
         binary: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         error: io::Error,
     },
     /// The ports asked for do not lie between 1 and 65535.
@@ -135,7 +135,7 @@ pub enum LocalError {
         /// The key that sets it.
         key: &'static str,
     },
-    /// Somebody listens on a port that was asked for.
+    /// A requested port is in use.
     #[error(
         "port {port} ({key} of node {node}) is taken by another process; stop that one, or choose other ports with --port-base"
     )]
@@ -155,17 +155,17 @@ pub enum LocalError {
         /// How many times.
         attempts: u32,
     },
-    /// A node ended instead of starting.
+    /// A node exited during startup.
     #[error("node {node} exited during startup ({ended}); its log ends with:\n{log}")]
     Ended {
         /// Which node.
         node: u16,
-        /// How.
+        /// Its exit status.
         ended: Ended,
         /// The end of its log.
         log: String,
     },
-    /// The nodes run, and do not serve in time.
+    /// The nodes started but did not become ready in time.
     #[error("the nodes are not ready after {waited:?}: {missing}; their logs end with:\n{log}")]
     NotReady {
         /// How long we waited.
@@ -175,7 +175,7 @@ pub enum LocalError {
         /// The ends of their logs.
         log: String,
     },
-    /// A signal came first.
+    /// Startup was interrupted.
     #[error("interrupted before the nodes were ready")]
     Interrupted,
 }
@@ -189,14 +189,14 @@ pub struct LocalCluster {
     waiting: Vec<(u16, ports::NodePorts)>,
     /// How long it took until all groups were served.
     ready_after: Duration,
-    /// What moves data, and why.
+    /// The selected transport and the reason for it.
     io: String,
-    /// Behind the nodes, so that it goes after them.
+    /// Declared after `nodes`, so that it is dropped after them.
     folder: Folder,
     is_interrupted: Arc<AtomicBool>,
 }
 
-/// One of its nodes.
+/// A node of a local cluster.
 #[derive(Debug)]
 pub struct LocalNode {
     id: u16,
@@ -245,7 +245,7 @@ impl LocalCluster {
                 Some(_) => continue,
             }
             match Self::start_at(options, &plan, growth) {
-                // Somebody was faster than we: the ports were free when we looked.
+                // Another process took a port after the check.
                 Err(LocalError::PortTaken { .. }) if !is_fixed => {}
                 ended => return ended,
             }
@@ -253,7 +253,7 @@ impl LocalCluster {
         Err(LocalError::NoFreePorts { nodes, attempts: PORT_ATTEMPTS_MAX })
     }
 
-    /// Returns its name, which clients and nodes must know it by.
+    /// Returns the cluster's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -277,19 +277,19 @@ impl LocalCluster {
         self.ready_after
     }
 
-    /// Returns what moves data, and why.
+    /// Returns the selected transport and the reason for it.
     #[must_use]
     pub fn io(&self) -> &str {
         &self.io
     }
 
-    /// Returns the native doors of all nodes.
+    /// Returns the native listener addresses of all nodes.
     #[must_use]
     pub fn native_addresses(&self) -> Vec<String> {
         self.nodes.iter().map(LocalNode::native_address).collect()
     }
 
-    /// Returns the next node that has ended and was not returned before, and how it ended.
+    /// Returns the id and exit status of a node that has exited. Each exit is reported once.
     pub fn try_ended(&mut self) -> Option<(u16, Ended)> {
         self.nodes.iter_mut().find_map(|node| node.child.try_ended().map(|ended| (node.id, ended)))
     }
@@ -306,7 +306,7 @@ impl LocalCluster {
         self.nodes.iter().map(|node| format!("node {}:\n{}", node.id, node.child.log_tail())).collect()
     }
 
-    /// Kills a node: it has no time for anything.
+    /// Kills a node with `SIGKILL`.
     ///
     /// # Panics
     /// If there is no such node.
@@ -314,7 +314,8 @@ impl LocalCluster {
         self.node_mut(id).child.kill();
     }
 
-    /// Stops a node, with its memory and its connections, until [`Self::resume`]. Returns once all its threads have stopped.
+    /// Suspends a node until [`Self::resume`], keeping its memory and connections. Returns once all its threads have
+    /// stopped.
     ///
     /// # Panics
     /// If there is no such node.
@@ -322,7 +323,7 @@ impl LocalCluster {
         self.node(id).child.pause();
     }
 
-    /// Has a node go on that was paused.
+    /// Resumes a paused node.
     ///
     /// # Panics
     /// If there is no such node.
@@ -353,8 +354,8 @@ impl LocalCluster {
         self.nodes.iter_mut().find(|node| node.id == id).expect("it is one of ours")
     }
 
-    /// Asks all nodes to finish and end, waits for that for a while, and kills those that do not. Returns those that run
-    /// nevertheless: somebody has started them again by hand. Their files are kept.
+    /// Stops all nodes gracefully, killing those that time out. Returns the ids of nodes that are still running because
+    /// they were restarted manually; their files are kept.
     pub fn stop(mut self) -> Vec<u16> {
         for node in &mut self.nodes {
             node.child.ask_to_end();
@@ -455,7 +456,7 @@ impl LocalCluster {
         }
     }
 
-    /// Returns what the first node that is not ready misses.
+    /// Returns why the first unready node is not ready.
     fn find_missing(&mut self, askers: &mut [Option<Asker>], password: Option<&str>) -> Option<String> {
         for (node, asker) in self.nodes.iter().zip(askers) {
             let report = match ask_kept(asker, &node.resp_address(), password) {
@@ -477,50 +478,50 @@ impl LocalCluster {
 }
 
 impl LocalNode {
-    /// Returns its number.
+    /// Returns the node id.
     #[must_use]
     pub fn id(&self) -> u16 {
         self.id
     }
 
-    /// Whether it holds nothing, and keeps copies of keys.
+    /// Whether this is a cache node, which holds no groups.
     #[must_use]
     pub fn is_cache(&self) -> bool {
         self.is_cache
     }
 
-    /// Returns the number of its process.
+    /// Returns the process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.pid()
     }
 
-    /// Returns its RESP door.
+    /// Returns the address of the RESP listener.
     #[must_use]
     pub fn resp_address(&self) -> String {
         ports::local(self.ports.resp)
     }
 
-    /// Returns the RESP door of that of its CPUs that serves group `group`.
+    /// Returns the RESP address of the CPU that serves `group`.
     #[must_use]
     pub fn resp_address_of(&self, group: u32) -> String {
         let cpu = u16::try_from(group % u32::from(self.cpus.max(1))).expect("below a 16-bit number");
         ports::local(self.ports.resp + 1 + cpu)
     }
 
-    /// Returns its native door.
+    /// Returns the address of the native listener.
     #[must_use]
     pub fn native_address(&self) -> String {
         ports::local(self.ports.native)
     }
 
-    /// Returns its peer door.
+    /// Returns the address of the peer listener.
     #[must_use]
     pub fn peer_address(&self) -> String {
         ports::local(self.ports.peer)
     }
 
-    /// Returns its door for HTTP.
+    /// Returns the address of the admin HTTP listener.
     #[must_use]
     pub fn admin_address(&self) -> String {
         ports::local(self.ports.admin)
@@ -545,7 +546,7 @@ impl From<Taken> for LocalError {
     }
 }
 
-/// Asks a node over a connection that is kept as long as it works.
+/// Fetches a node's report, reusing the connection until it fails.
 fn ask_kept(asker: &mut Option<Asker>, address: &str, password: Option<&str>) -> Result<Report, AskError> {
     let mut kept = match asker.take() {
         Some(kept) => kept,
@@ -558,7 +559,7 @@ fn ask_kept(asker: &mut Option<Asker>, address: &str, password: Option<&str>) ->
 
 /// How long nodes may take until they serve. They need some tenths of a second; this is for machines that are busy.
 const READY_TIME_MAX: Duration = Duration::from_secs(20);
-/// How long nodes may take to finish: beyond the time of a request.
+/// Timeout of a graceful stop; longer than the request timeout.
 const STOP_TIME_MAX: Duration = Duration::from_secs(7);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

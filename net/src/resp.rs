@@ -1,10 +1,9 @@
-//! The RESP door: what Redis clients speak.
+//! The Redis protocol (RESP2 and RESP3).
 //!
-//! Bytes go through [`parse`] into the arguments of a request. The one [`table`] of commands says which command they are
-//! and whether they may be one; a [`Session`] answers what needs no data, [`plan`] makes engine commands of the rest,
-//! [`render`] makes a reply of the engine's answers, and [`encode`] writes it in the version the connection has chosen.
-//! Dispatch, access rules, `COMMAND`, `COMMAND DOCS` and the reference page all read that one table, so they cannot
-//! contradict each other.
+//! [`parse`] splits bytes into a request's arguments, and [`table`] identifies the command and checks its arity. A
+//! [`Session`] answers the commands that need no data. For the rest, [`plan`] builds engine commands and [`render`]
+//! turns their answers into a reply, which [`encode`] writes in the connection's protocol version. Dispatch, ACLs,
+//! `COMMAND` and the reference page all use the same table, so they stay consistent.
 //!
 //! ```text
 //! received ─▶ Parser ─▶ Args ─▶ Session::dispatch ─▶ plan ─▶ groups ─▶ render ─▶ Encoder ─▶ send buffer

@@ -23,7 +23,7 @@ pub(super) struct Child {
     has_ended: bool,
 }
 
-/// How a node ended.
+/// How a node's process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// By itself, with this exit code.
@@ -57,7 +57,7 @@ impl Child {
         let output = File::create(&log).map_err(folder_error)?;
         let errors = output.try_clone().map_err(folder_error)?;
         let mut command = Command::new(binary);
-        // Settings in our environment are meant for a node that somebody starts by hand.
+        // Inherited settings are meant for manually started nodes.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(is_setting) {
                 command.env_remove(&name);
@@ -72,7 +72,7 @@ impl Child {
             .stdin(Stdio::null())
             .stdout(output)
             .stderr(errors)
-            // Keys pressed at the terminal are for us: we ask the nodes to end.
+            // Keep terminal signals such as Ctrl-C from the nodes; the parent stops them.
             .process_group(0)
             .spawn();
         match spawned {
@@ -94,7 +94,7 @@ impl Child {
         if self.has_ended {
             return None;
         }
-        // An error means that nobody knows the process any more.
+        // An error means that the process no longer exists.
         let status = self.process.try_wait().unwrap_or_else(|_| Some(ExitStatus::default()))?;
         self.has_ended = true;
         Some(status.into())
@@ -118,7 +118,7 @@ impl Child {
     /// Sends a signal, if it has not ended.
     pub(super) fn signal(&self, signal: Signal) {
         if !self.has_ended {
-            // It may end at this very moment; it was not waited for, so the number is still its own.
+            // The child has not been reaped, so its pid cannot have been reused.
             let _ = kill(self.unix_pid(), signal);
         }
     }
@@ -168,24 +168,24 @@ fn is_setting(name: &str) -> bool {
     name.strip_prefix("QUORATE_").is_some_and(|rest| rest.contains("__") || matches!(rest, "PEERS" | "CONFIG"))
 }
 
-/// Makes this process end when the process that started it does, if that one asked for it, as a local cluster does.
+/// Makes this process die with its parent, if the parent requested that, as a local cluster does.
 ///
-/// Called before a node starts. The kernel's own notice is used where there is one (Linux); elsewhere the nodes outlive a
-/// parent that is killed, and end with one that ends by itself.
+/// Call it before starting a node. It relies on Linux's parent-death signal. On other systems, nodes outlive a parent
+/// that is killed.
 pub fn follow_parent() {
     let Some(parent) = std::env::var(END_WITH).ok().and_then(|text| text.parse::<i32>().ok()) else { return };
     #[cfg(target_os = "linux")]
     {
-        // Fails for signals that do not exist only.
+        // Fails only for an invalid signal.
         let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
     }
-    // It may have ended before the kernel knew that we care.
+    // The parent may have exited before the signal was set up.
     if nix::unistd::getppid().as_raw() != parent {
         process::exit(1);
     }
 }
 
-/// The variable with the number of the process that a node is to end with.
+/// The environment variable that holds the parent's pid.
 const END_WITH: &str = "QUORATE_END_WITH";
 
 /// How much of a log is shown.

@@ -1,4 +1,4 @@
-//! The temporary folder of a cluster: made for this user alone, gone when it is dropped.
+//! The temporary directory of a local cluster.
 
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher as _, RandomState};
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::LocalError;
 
-/// See the module.
+/// A directory that only this user can access. Removed on drop unless it is kept.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: PathBuf,
@@ -17,7 +17,7 @@ pub(super) struct Folder {
 impl Folder {
     pub(super) fn create(name: &str) -> Result<Self, LocalError> {
         let path = std::env::temp_dir().join(format!("quorate-{name}"));
-        // Not `recursive`: a folder that exists is somebody else's.
+        // Not `recursive`: an existing directory is not ours, so creation must fail.
         match DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => Ok(Self { path, is_kept: false }),
             Err(error) => Err(LocalError::Folder { path, error }),
@@ -28,7 +28,7 @@ impl Folder {
         &self.path
     }
 
-    /// Leaves it where it is at the end.
+    /// Keeps the directory on drop.
     pub(super) fn keep(&mut self) {
         self.is_kept = true;
     }
@@ -42,13 +42,13 @@ impl Folder {
 impl Drop for Folder {
     fn drop(&mut self) {
         if !self.is_kept {
-            // What is left in a temporary folder harms nobody, and there is nobody to tell.
+            // Best effort: leftover temporary files are harmless.
             let _ = fs::remove_dir_all(&self.path);
         }
     }
 }
 
-/// Returns a number that nobody foresees: for names, ports and seeds.
+/// Returns a random number for names, ports and seeds.
 #[must_use]
 pub fn random_number() -> u64 {
     RandomState::new().hash_one(std::process::id())

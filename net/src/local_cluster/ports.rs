@@ -1,7 +1,7 @@
-//! Which ports the nodes of a local cluster take.
+//! Assigns ports to the nodes of a local cluster.
 //!
-//! A node has one base port for each of its doors, and above each one more for each CPU. Doors lie 100 apart and nodes
-//! 20, as in the configuration file that a user would write.
+//! Each listener has a base port, followed by its per-CPU ports. Listeners are 100 ports apart and nodes 20, as in a
+//! typical configuration file.
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener};
 use std::ops::RangeInclusive;
@@ -13,7 +13,7 @@ use super::{Growth, LocalError, LocalOptions};
 
 /// The RESP port of the first node, if it is free.
 pub const BASE_DEFAULT: u16 = 7400;
-/// Most nodes: a sixth would meet the next door of the first.
+/// Maximum number of nodes. A sixth would collide with the first node's next listener.
 pub const NODES_MAX: u16 = 5;
 /// Most CPUs of a node: with more, the largest value would not fit a CPU's share of the log.
 pub const CPUS_MAX: u16 = 7;
@@ -23,7 +23,7 @@ const DOOR_DISTANCE: u16 = 100;
 const _: () = assert!(NODES_MAX * NODE_DISTANCE <= DOOR_DISTANCE, "nodes must not reach the next door");
 const _: () = assert!(CPUS_MAX < NODE_DISTANCE, "CPUs must not reach the next node");
 
-/// Below the ports that systems give to clients, so that no connection happens to have one of ours.
+/// Below the ephemeral range, so that outgoing connections cannot take these ports.
 const RANDOM_BASES: RangeInclusive<u16> = 10_000..=31_000;
 
 /// How the RESP port of the first node is chosen.
@@ -58,7 +58,7 @@ pub(super) struct NodePorts {
     pub(super) admin: u16,
 }
 
-/// A port that somebody has.
+/// A port that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Taken {
     pub(super) port: u16,
@@ -74,7 +74,7 @@ pub(super) struct PortPlan {
 }
 
 impl NodePorts {
-    /// Returns the ports of all doors of a node with `cpus` CPUs, with the keys that set them.
+    /// Returns all listening ports of a node with `cpus` CPUs, with their configuration keys.
     fn doors(self, cpus: u16) -> impl Iterator<Item = (&'static str, u16)> {
         let of_cpus = [("listen.resp", self.resp), ("listen.native", self.native), ("listen.peer", self.peer)];
         let of_cpus =
@@ -127,7 +127,7 @@ impl PortPlan {
         &self.nodes
     }
 
-    /// Returns the first port that somebody listens on.
+    /// Returns the first port that is in use.
     pub(super) fn find_taken(&self) -> Option<Taken> {
         for (node, ports) in &self.nodes {
             let mut doors = ports.doors(self.cpus);

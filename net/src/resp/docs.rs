@@ -1,11 +1,11 @@
 //! Answers `COMMAND` and its subcommands, and the `HELP` of every container, from the command table.
 //!
-//! Clients are strict about these replies: redis-cli ends itself on a wrong type, some libraries take an entry of `COMMAND` only with
-//! at most seven or exactly ten elements. So: entries have ten elements; names, summary, since, group and tips are bulk strings; flags
-//! are simple strings in a set; arguments are an array, subcommands of `DOCS` a map.
+//! Clients are strict about these replies: redis-cli exits on a wrong type, and some libraries accept a `COMMAND` entry
+//! only with at most seven or exactly ten elements. So entries have ten elements. Names, summary, since, group and tips
+//! are bulk strings; flags are a set of simple strings; arguments are an array; and subcommands in `DOCS` are a map.
 //!
-//! One deviation: key specifications and subcommands are arrays where Redis has sets, because a set of maps or of arrays is more
-//! than several decoders can hold (their sets are of hashable things), and every client reads arrays.
+//! Unlike in Redis, key specifications and subcommands are arrays rather than sets, because several clients require set
+//! members to be hashable.
 //!
 //! # Bounds
 //! The whole of `COMMAND DOCS` is some 60 KiB, written straight into the send buffer.
@@ -175,7 +175,7 @@ fn write_key_spec<B: ReplyBuffer + ?Sized>(keys: KeySpec, out: &mut Encoder<'_, 
     out.integer(0);
 }
 
-/// One pair of `COMMAND DOCS`: the name and what is said about it.
+/// Writes one pair of `COMMAND DOCS`: the name and its documentation.
 fn write_documented<B: ReplyBuffer + ?Sized>(spec: &CommandSpec, out: &mut Encoder<'_, B>) {
     out.text(spec.name);
     let optional = [!spec.arguments.is_empty(), !spec.subcommands.is_empty()].iter().filter(|&&given| given).count();

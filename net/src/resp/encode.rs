@@ -1,13 +1,11 @@
-//! Writes replies, in the protocol version the connection has chosen.
+//! Encodes replies as RESP2 or RESP3.
 //!
-//! One [`Encoder`] is made for a turn's replies to one connection; it knows the version and the place to write to, so
-//! no command has to ask which of the two it answers in. What only RESP3 has (maps, sets, booleans, doubles, pushes) becomes
-//! what RESP2 clients have always been given for it.
-//!
-//! An error or a simple string cannot hold a line break: whatever text they are given, the reply stays one line.
+//! An [`Encoder`] knows the connection's protocol version, so commands need not check it. On a RESP2 connection, maps,
+//! sets, booleans, doubles and pushes are written as their usual RESP2 equivalents. Line breaks in errors and simple
+//! strings become spaces, so that no text can break the framing.
 //!
 //! # Bounds
-//! Nothing is buffered here and nothing is allocated; a reply takes as much of the [`ReplyBuffer`] as it is long.
+//! Writes directly to the [`ReplyBuffer`], with no buffering or allocation of its own.
 //!
 //! # Source
 //! The RESP3 specification; for RESP2 equivalents, what Redis 7.2 answers.
@@ -108,7 +106,7 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// An error from its parts, without a `String` between: `encoder.error_args(format_args!("ERR value of {n} bytes"))`.
+    /// A formatted error, without allocating: `encoder.error_args(format_args!("ERR value of {n} bytes"))`.
     pub fn error_args(&mut self, text: fmt::Arguments<'_>) {
         self.out.extend_from_slice(b"-");
         // `Line` itself never fails, and neither does any `Display` of ours: nothing to report.
@@ -130,7 +128,7 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
         self.header(b':', value);
     }
 
-    /// A tally or length as an integer; what does not fit is given as the largest.
+    /// An unsigned count as an integer, saturating at `i64::MAX`.
     pub fn count(&mut self, value: u64) {
         self.integer(i64::try_from(value).unwrap_or(i64::MAX));
     }
@@ -270,7 +268,7 @@ impl<'a, B: ReplyBuffer + ?Sized> Encoder<'a, B> {
         self.out.extend_from_slice(&line[start..]);
     }
 
-    /// Writes text into a line: the bytes that would end it become spaces.
+    /// Writes `text`, replacing CR and LF with spaces.
     fn line(&mut self, text: &[u8]) {
         let mut rest = text;
         while let Some(at) = rest.iter().position(|byte| matches!(byte, b'\r' | b'\n')) {

@@ -2,12 +2,12 @@
 //!
 //! `*` any bytes, `?` one byte, `[abc]` `[a-z]` `[^a]` one byte of a class, `\x` the byte x itself. Everything works on bytes.
 //!
-//! A mismatch goes back only to the last `*`: what an earlier one could have taken, the later one can take too. So matching
-//! costs O(pattern × text) at worst and a hostile pattern cannot make it exponential, as trying every `*` in turn would.
+//! A mismatch backtracks only to the last `*`, which can absorb anything that an earlier one could. Matching is
+//! therefore O(pattern × text) at worst, and no pattern makes it exponential.
 //!
 //! # Source
-//! The behaviour of Redis' `stringmatchlen`, its corners included: a class that is not closed ends with the pattern,
-//! a range takes the byte after the dash whatever it is, a backslash at the end stands for itself.
+//! Follows Redis's `stringmatchlen`, including its edge cases: an unclosed class ends with the pattern, any byte after
+//! a dash ends a range, and a trailing backslash is literal.
 
 /// Whether all of `text` matches `pattern`.
 ///
@@ -24,19 +24,19 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     walk(pattern, text, |byte| byte)
 }
 
-/// Whether all of `text` matches one of these patterns, as settings have them.
+/// Whether all of `text` matches at least one of `patterns`.
 #[must_use]
 pub fn matches_any(patterns: &[String], text: &[u8]) -> bool {
     patterns.iter().any(|pattern| matches(pattern.as_bytes(), text))
 }
 
-/// Whether all of `text` matches `pattern` when the case of ASCII letters does not count.
+/// Whether all of `text` matches `pattern`, ignoring ASCII case.
 #[must_use]
 pub fn matches_in_any_case(pattern: &[u8], text: &[u8]) -> bool {
     walk(pattern, text, |byte| byte.to_ascii_lowercase())
 }
 
-/// Whether the pattern has a byte with a meaning of its own; without one it matches only itself.
+/// Whether `pattern` has no metacharacters, and so matches only itself.
 #[must_use]
 pub fn is_literal(pattern: &[u8]) -> bool {
     !pattern.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
@@ -45,7 +45,7 @@ pub fn is_literal(pattern: &[u8]) -> bool {
 fn walk(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
     let mut at = 0;
     let mut read = 0;
-    // Where to go on after a mismatch: behind the last `*`, which then takes one byte more.
+    // The backtrack point: just after the last `*`, which then absorbs one more byte.
     let mut retry: Option<(usize, usize)> = None;
     while read < text.len() {
         if pattern.get(at) == Some(&b'*') {
@@ -68,7 +68,7 @@ fn walk(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool {
     pattern[at..].iter().all(|&byte| byte == b'*')
 }
 
-/// Matches one byte against what stands at `at`, which is not a star; returns where the pattern goes on.
+/// Matches one byte against the pattern element at `at`, which is not `*`. Returns the offset of the next element.
 fn step(pattern: &[u8], at: usize, byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> Option<usize> {
     let (is_match, next) = match *pattern.get(at)? {
         b'?' => (true, at + 1),

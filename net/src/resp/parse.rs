@@ -1,10 +1,9 @@
-//! Turns received bytes into the arguments of one request, where they lie.
+//! An incremental, zero-copy parser for RESP requests.
 //!
-//! The caller keeps the unconsumed bytes of a connection in one slice that starts at the current request. [`Parser::parse`]
-//! is called whenever more bytes have arrived; it remembers how far it came, so a large value that arrives in a thousand
-//! pieces is looked at once. Arguments are pairs of offsets into the caller's bytes, kept in a list that is used again
-//! for every request: nothing is copied and, once the list has grown to its working size, nothing is allocated. Only an inline
-//! request with quotes is copied, since unquoting changes its bytes.
+//! The caller keeps a connection's unconsumed bytes in one slice that starts at the current request, and calls
+//! [`Parser::parse`] when more arrive. Parsing resumes where it stopped, so a fragmented request is scanned once.
+//! Arguments are stored as offsets in a reused list, so there is no allocation in steady state. Only inline requests
+//! with quotes are copied, since unquoting changes their bytes.
 //!
 //! ```text
 //!          '*'              n > 0          '$'  length ok             last one
@@ -15,21 +14,22 @@
 //!                                       Discard: bytes are dropped as they arrive; one refusal at the end
 //! ```
 //!
-//! A request larger than the limits is thrown away while it arrives and then refused, so one oversized value costs its
-//! sender one error and no memory here; a request that breaks the framing ends the connection, because
-//! where the next one would start is not known.
+//! An oversized request is discarded as it arrives and then refused, so it takes no memory and the connection survives.
+//! A framing error closes the connection, because the start of the next request is unknown.
 //!
 //! # Invariants
-//! I1. While not discarding, every recorded range ends at or before `position`, and `position` is within the bytes of the last call.
-//! I2. `position` never exceeds `request_bytes_max` plus one header, so offsets fit 32 bits.
+//! - I1. Unless discarding, every recorded range ends at or before `position`, and `position` is within the bytes of
+//!   the last call.
+//! - I2. `position` never exceeds `request_bytes_max` plus one header, so offsets fit in 32 bits.
 //!
 //! # Bounds
-//! [`Limits`]: arguments, bytes of one argument, bytes of one request, bytes of an inline line. Before authentication the
-//! first two are 10 and 16 KiB. A list grown past 4,096 arguments is given back when the next request starts.
+//! [`Limits`] bounds the number of arguments and the sizes of an argument, a request and an inline line. Before
+//! authentication the first two are 10 and 16 KiB. The offset list shrinks to 4,096 entries when the next request
+//! starts.
 //!
 //! # Source
-//! The RESP specification, and Redis 7's `networking.c` for the texts and for what is tolerated. Stricter here: the two bytes after a
-//! length or a payload must be CR LF, and a length has at most 18 digits, so a stream out of step is noticed at once.
+//! The RESP specification, and Redis 7's `networking.c` for error messages and leniency. To detect lost framing early,
+//! this parser also requires CR LF after each length and payload, and limits lengths to 18 digits.
 
 mod args;
 mod error;
@@ -217,8 +217,8 @@ impl Parser {
         }
     }
 
-    /// Reads arguments that are whole, well formed and below 1,000 bytes, which almost all are; stops before the first that is not, for
-    /// the careful path to judge.
+    /// Fast path for arguments that are complete, well formed and below 1,000 bytes. Stops at the first other argument,
+    /// leaving it to the general path.
     fn read_short_arguments(&mut self, bytes: &[u8]) {
         let length_max = self.limits.bulk_bytes_max as usize;
         let end_max = self.limits.request_bytes_max as usize;
@@ -323,27 +323,27 @@ impl Parser {
 /// What [`Parser::parse`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
-    /// One request is complete and stands in [`Parser::args`]; it ends at `consumed`. It may have no arguments (an empty
-    /// line, `*0`): such a request is ignored without a reply.
+    /// A request is complete and available from [`Parser::args`]. If it has no arguments (an empty line or `*0`),
+    /// ignore it without a reply.
     Complete {
         /// Bytes of this request, from the start of the slice.
         consumed: usize,
     },
-    /// The request goes on. The first `consumed` bytes are not needed again.
+    /// More input is needed. The caller drops the first `consumed` bytes.
     Incomplete {
         /// Zero, except while an oversized request is thrown away.
         consumed: usize,
         /// At least this many further bytes are needed before anything can be decided: a hint for sizing a buffer.
         wanted: usize,
     },
-    /// One request was larger than the limits; it has been thrown away and the connection goes on. Its reply is `refusal`.
+    /// An oversized request was discarded. Reply with `refusal` and keep the connection open.
     Refused {
         /// Bytes to drop.
         consumed: usize,
         /// What to answer.
         refusal: Refusal,
     },
-    /// The stream is out of step: the caller answers with the error and closes. The parser must not be used again.
+    /// Framing is lost. Reply with the error and close the connection; the parser must not be used again.
     Error(ProtocolError),
 }
 
@@ -356,7 +356,7 @@ pub enum Trust {
     Unauthenticated,
 }
 
-/// Largest sizes of what one client may send.
+/// Size limits of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Arguments of one request, its name included.
@@ -380,7 +380,7 @@ impl Default for Limits {
     }
 }
 
-/// Where the parser stands inside the current request.
+/// The parser's state within the current request.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     /// Between requests.

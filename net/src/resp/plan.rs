@@ -1,8 +1,8 @@
-//! Translates requests of the data commands into commands of the engine.
+//! Translates RESP data commands into engine commands.
 //!
-//! A request becomes one or more [`Part`]s, each an encoded engine command for the keys of one slot, and a [`Plan`] that
-//! tells which groups get them and which [`Shape`] makes one reply of their answers. Everything that can be wrong
-//! with the words of a request is found here, before any group hears of it; what depends on the data is for the engine to say.
+//! A request becomes one or more [`Part`]s, each an encoded engine command for one slot. Its [`Plan`] says which groups
+//! receive them and which [`Shape`] combines their answers into a reply. Argument errors are caught here, before any
+//! group is involved. Errors that depend on the data come from the engine.
 //!
 //! ```text
 //! Args ─▶ plan ─┬▶ Parts ──▶ group of each slot ──▶ answers ─┐
@@ -14,11 +14,10 @@
 //! into a time to live. 64 bits of nanoseconds end in the year 2262; `expiry` encodes later deadlines.
 //!
 //! # Bounds
-//! A request makes at most as many parts as it has keys. [`Parts`] is used again from request to request and gives back what a
-//! large one took.
+//! A request has at most one part per key. [`Parts`] is reused across requests and shrinks after a large one.
 //!
 //! # Source
-//! Redis 7.2: which words are accepted in which combination, and the texts of errors.
+//! Option combinations and error messages follow Redis 7.2.
 
 mod cursor;
 mod error;
@@ -57,12 +56,12 @@ use super::Args;
 use super::render::Shape;
 use super::table::{CommandId, CommandSpec};
 
-/// What to do with a request.
+/// How to route a request's parts and combine their answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     /// Send each part to the group of its slot; `shape` makes the reply of the answers, in the order of the parts.
     Parts {
-        /// What each part waits for.
+        /// The acknowledgement level of each part.
         level: Level,
         /// How the answers become the reply.
         shape: Shape,
@@ -70,7 +69,7 @@ pub enum Plan {
     /// Send the one part to every group of the cluster, with the first slot of each group in place of its slot; `shape` makes
     /// the reply of the answers.
     EveryGroup {
-        /// What each part waits for.
+        /// The acknowledgement level of each part.
         level: Level,
         /// How the answers become the reply.
         shape: Shape,
@@ -84,7 +83,7 @@ pub enum Plan {
     Elsewhere,
 }
 
-/// What a plan depends on beside the request.
+/// The inputs to planning other than the request.
 #[derive(Clone, Copy, Debug)]
 pub struct Context {
     /// Which group owns which slots.
@@ -135,7 +134,7 @@ pub fn plan(
 /// Translates the requests of one command, whose number of arguments is legal.
 pub(crate) type Planner = fn(&Request<'_>, &mut Parts) -> Result<Plan, PlanError>;
 
-/// Returns who translates a command; `None` if it is not a data command.
+/// Returns the planner of a command, or `None` if it is not a data command.
 fn planner_of(id: CommandId) -> Option<Planner> {
     let planner: Planner = match id {
         CommandId::Get => strings::get,
@@ -195,7 +194,7 @@ fn planner_of(id: CommandId) -> Option<Planner> {
     Some(planner)
 }
 
-/// Returns who translates a command about what is not a key's value: leases, requests, state machines.
+/// Returns the planner of a command on records such as leases, request ids and state machines.
 fn planner_of_records(id: CommandId) -> Option<Planner> {
     let planner: Planner = match id {
         CommandId::LeaseGrant => leases::grant,
@@ -226,7 +225,7 @@ fn planner_of_records(id: CommandId) -> Option<Planner> {
     Some(planner)
 }
 
-/// One request, on its way into parts.
+/// A request being planned.
 pub(crate) struct Request<'a> {
     pub(crate) spec: &'static CommandSpec,
     pub(crate) args: Args<'a>,

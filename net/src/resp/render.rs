@@ -1,15 +1,15 @@
-//! Makes RESP replies of the answers of the engine.
+//! Converts the engine's answers into RESP replies.
 //!
-//! An answer is a tree of bytes that says what it is; most replies are that tree in RESP. Where a reply is more (a sum over several
-//! groups, a time in another unit, names that match a pattern), the [`Shape`] that was planned with the request says how
-//! it is made. A shape is small and remembers nothing, so it waits with the request.
+//! An answer is a self-describing tree, and most replies are that tree in RESP. For the others, the [`Shape`] chosen
+//! during planning says how to sum across groups, convert a time or filter names. A shape is small and stateless, so it
+//! is stored with the pending request.
 //!
 //! # Invariants
-//! I1. Exactly one whole reply is written, whatever the answers hold: they are checked to the end before the first byte is written.
+//! I1. Exactly one complete reply is written, even for malformed answers: they are fully validated before any output.
 //!
 //! # Time and units
-//! Times to live arrive in nanoseconds, -1 without one and -2 without the key. Milliseconds are cut, seconds are rounded from
-//! milliseconds, as Redis does.
+//! TTLs arrive in nanoseconds, with -1 for no expiry and -2 for a missing key. As in Redis, they are truncated to
+//! milliseconds, and seconds are rounded from those.
 //!
 //! # Bounds
 //! Nothing is allocated; nesting is limited to [`DEPTH_MAX`].
@@ -48,7 +48,7 @@ pub enum Shape {
     Keys(Filter),
     /// One step of a scan over keys, or over fields without their values: a cursor and names.
     Scan {
-        /// The first slot of the next group; 0 behind the last one.
+        /// The first slot of the next group, or 0 after the last group.
         next_group: Slot,
         /// Which names are returned.
         filter: Filter,
@@ -138,7 +138,7 @@ impl Shape {
     }
 }
 
-/// Answers that are not what their command answers. Nothing was written.
+/// The answers do not have the form that their command produces. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Malformed;
 
@@ -245,7 +245,7 @@ fn write_good<B: ReplyBuffer + ?Sized>(
     out: &mut Encoder<'_, B>,
 ) -> Result<(), Malformed> {
     match shape {
-        // What is staged under a lease has no other answer yet.
+        // A write staged under a lease has no result yet.
         Shape::Done | Shape::SetIfAbsent | Shape::Sum if answers.iter().any(|answer| answer == STAGED) => {
             out.simple(QUEUED);
         }
@@ -304,9 +304,9 @@ fn time_to_live(answer: Answer<'_>, unit: TimeUnit) -> Result<i64, Malformed> {
     Ok(in_unit(left_ns / MILLISECOND_NS + beyond_ms, unit))
 }
 
-/// Returns when a time to live ends, or the number that stands for none: as it was named when it was set. If it was not, as
-/// by a native client that said nothing of it, it is what is left from now on; the leader's clock and ours were read at
-/// different moments, so the nearest millisecond is more often the right one than the one below.
+/// Returns a key's deadline as it was set, or -1 or -2. If none was stored, as a native client may omit it, it is
+/// computed from the TTL. That is rounded to the nearest millisecond, because the leader's clock and ours were read at
+/// different moments.
 fn deadline(answer: Answer<'_>, wall_now_ns: u64, unit: TimeUnit) -> Result<i64, Malformed> {
     let Some((left_ns, name)) = expiry(answer) else { return remaining(answer)?.err().ok_or(Malformed) };
     let milliseconds = match name {

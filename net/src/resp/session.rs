@@ -1,8 +1,8 @@
-//! One client's connection: who it is, what it speaks, and every answer that needs no data.
+//! Per-connection RESP state, and the commands that need no data.
 //!
-//! [`Session::dispatch`] is called once for each request. It finds the command, refuses what may not run, and either answers at once
-//! (greeting, authentication, `CLIENT`, `CONFIG`, `ACL`, `COMMAND`) or hands the command back for the one who owns the data.
-//! What it must know about the rest of the server it asks through [`ServerView`], so it runs in a test without a socket.
+//! [`Session::dispatch`] resolves each request and checks that it may run. It answers `HELLO`, `AUTH`, `CLIENT`,
+//! `CONFIG`, `ACL` and `COMMAND` itself, and returns data commands to the caller. It reaches the server only through
+//! [`ServerView`], so it can be tested without sockets.
 //!
 //! ```text
 //! parsed request ─▶ found? ─▶ authenticated? ─▶ allowed while subscribed? ─▶ ours? ─▶ answered
@@ -12,14 +12,14 @@
 //! ```
 //!
 //! # Invariants
-//! I1. Before authentication only commands with the flag `no_auth` do anything.
-//! I2. A request gets exactly one reply, or none when the client asked for none (`CLIENT REPLY`).
+//! - I1. Before authentication, only commands with the `no_auth` flag have any effect.
+//! - I2. A request gets exactly one reply, unless `CLIENT REPLY` suppresses it.
 //!
 //! # Bounds
-//! Names a client gives to itself are at most 512 bytes each.
+//! Client and library names are at most 512 bytes each.
 //!
 //! # Source
-//! Texts and order of checks as Redis 7.2 answers them, tried against Redis 7.0.15.
+//! Error messages and the order of checks follow Redis 7.2, and were tested against Redis 7.0.15.
 
 mod acl;
 mod client;
@@ -55,28 +55,28 @@ pub struct Session {
     replies: Replies,
 }
 
-/// What is to be done after a request.
+/// What the caller must do after dispatching a request.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub enum Outcome {
     /// It has been answered.
     Answered,
-    /// It has been answered, and the connection is as new: its subscriptions end.
+    /// `RESET` has been answered. The caller must end the connection's subscriptions.
     Reset,
     /// The connection is closed once what was written has been sent.
     Close,
-    /// It has to be executed by whoever owns the data.
+    /// The caller must execute the command.
     Forward {
         /// The command; its number of arguments is legal.
         spec: &'static CommandSpec,
         /// Whether the client wants the reply.
         is_reply_wanted: bool,
-        /// Whether it keeps copies of what it reads with it, and is to be told when that changes.
+        /// Whether the keys that it reads must be tracked for invalidation.
         is_tracked: bool,
     },
 }
 
-/// What a client has said for the next request only, as it was before that: for one that has to be handled once more.
+/// A snapshot of the flags that apply to one request (`CLIENT REPLY SKIP`, `CLIENT CACHING`), for dispatching it again.
 #[derive(Clone, Copy, Debug)]
 pub struct Said {
     replies: Replies,
@@ -84,7 +84,7 @@ pub struct Said {
 }
 
 impl Session {
-    /// Returns what was said for the next request only.
+    /// Saves the flags that apply only to the next request.
     #[must_use]
     pub fn said(&self) -> Said {
         let choice = self.record.tracking.as_ref().and_then(|tracking| match tracking.tracked {
@@ -94,7 +94,7 @@ impl Session {
         Said { replies: self.replies, choice }
     }
 
-    /// Has it count for the next request again: the one before was not handled.
+    /// Restores saved flags, because the request that consumed them was not executed.
     pub fn say_again(&mut self, said: Said) {
         self.replies = said.replies;
         if let (Some(tracking), Some(choice)) = (&mut self.record.tracking, said.choice) {
@@ -120,9 +120,9 @@ impl Session {
         }
     }
 
-    /// Handles one request: answers it into `out`, or says who has to. `args` may be empty: such a request is ignored.
+    /// Answers one request into `out`, or returns it for the caller to execute. An empty request is ignored.
     ///
-    /// Cost: for a command that is handed on, one lookup in the table; no allocation.
+    /// Cost: one table lookup and no allocation for a forwarded command.
     pub fn dispatch(&mut self, args: Args<'_>, view: &mut dyn ServerView, out: &mut dyn ReplyBuffer) -> Outcome {
         if args.is_empty() {
             return Outcome::Answered;
@@ -167,7 +167,7 @@ impl Session {
         self.user.as_deref()
     }
 
-    /// Uses up what was said for the next request, which is refused without being dispatched. Returns whether to reply.
+    /// Consumes the one-request flags for a request that is refused without dispatch. Returns whether to reply.
     pub(crate) fn skip_request(&mut self) -> bool {
         self.record.tracking.iter_mut().for_each(Tracking::forget_caching);
         self.take_reply_wish()
@@ -177,7 +177,7 @@ impl Session {
         self.is_queueing = is_queueing;
     }
 
-    /// What is known about the connection.
+    /// Returns the connection's metadata.
     #[must_use]
     pub fn record(&self) -> &ClientRecord {
         &self.record
@@ -189,7 +189,7 @@ impl Session {
         self.record.protocol
     }
 
-    /// How far the parser may trust the client.
+    /// Returns the authentication state, which selects the parser's limits.
     #[must_use]
     pub fn trust(&self) -> Trust {
         if self.is_authenticated { Trust::Authenticated } else { Trust::Unauthenticated }
@@ -211,7 +211,7 @@ impl Session {
         self.record.protocol == Protocol::V2 && self.record.subscriptions.any()
     }
 
-    /// Answers what needs no data. `None`: it is not ours.
+    /// Answers a command that needs no data, or returns `None`.
     fn answer(&mut self, spec: &'static CommandSpec, request: Request<'_>, out: &mut Reply<'_>) -> Option<Outcome> {
         let Request { args, view } = request;
         match spec.id {
@@ -360,7 +360,7 @@ fn parse_integer(text: &[u8]) -> Option<i64> {
     if is_canonical { std::str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
-/// A request on its way to the one who answers it.
+/// The arguments and server view passed to a command handler.
 struct Request<'a> {
     args: Args<'a>,
     view: &'a mut dyn ServerView,
@@ -377,7 +377,7 @@ enum Replies {
     Off,
 }
 
-/// Takes replies that nobody wants.
+/// A buffer that discards suppressed replies.
 struct Muted;
 
 impl ReplyBuffer for Muted {

@@ -1,11 +1,11 @@
-//! The one table of commands: what they are called, what they take, what they do.
+//! The command table: names, arguments, flags and documentation.
 //!
-//! Each family is a file of rows ([`CommandSpec`]). Dispatch, access rules, `COMMAND`, `COMMAND DOCS`, the help texts and
-//! the reference page read them, so what is announced is what is done; what is not built is not in the table. A name
-//! that is not found is looked up among those that are refused with advice, and only then called unknown.
+//! Each command family has a file of [`CommandSpec`] rows. Dispatch, ACLs, `COMMAND`, help texts and the reference page
+//! all read them, and only implemented commands are listed. A name that is missing is checked against the known
+//! unsupported commands before it is reported as unknown.
 //!
-//! Finding a command costs one hash over four letters of its name and, almost always, one comparison.
-//! The index is computed while compiling, and compiling fails if an identifier has no row or two.
+//! A lookup hashes the name's length and four of its letters, and usually takes one comparison. The index is built at
+//! compile time, and the build fails unless each id has exactly one row.
 //!
 //! # Source
 //! Names, arities and key positions of the public commands are facts of the Redis protocol; a test compares them with the
@@ -71,7 +71,7 @@ pub(super) fn resolve_in(command: &'static CommandSpec, args: Args<'_>) -> Resul
     if spec.accepts(args.len()) { Ok(spec) } else { Err(Reject::Arity(spec)) }
 }
 
-/// Finds a command by its name, in any case of letters.
+/// Finds a command by name, ignoring case.
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     let mut at = slot_of(name)?;
@@ -132,7 +132,8 @@ pub enum Reject {
     NotSupported(&'static RefusedFamily),
     /// A command of ours that is not built yet.
     NotBuilt,
-    /// The first words of an HTTP request: a browser was made to send it. Answered by closing, so that its body is not executed.
+    /// The start of an HTTP request, possibly a cross-protocol attack through a browser. The connection is closed so
+    /// that the body is not executed.
     CrossProtocol,
 }
 
@@ -163,7 +164,7 @@ impl Reject {
                 if spec.group.is_public() {
                     out.error_args(format_args!("ERR wrong number of arguments for '{name}' command"));
                 } else {
-                    // Nobody has read of these elsewhere.
+                    // Redis does not document these commands, so show the syntax.
                     let syntax = spec.syntax();
                     out.error_args(format_args!("ERR wrong number of arguments for '{name}' command: {syntax}"));
                 }

@@ -23,7 +23,7 @@ impl<'a> Args<'a> {
         (self.iter().collect::<Vec<_>>().concat(), ranges.collect())
     }
 
-    /// How many there are, the name included.
+    /// Returns the number of arguments, including the command name.
     #[must_use]
     pub fn len(self) -> usize {
         self.ranges.len()

@@ -1,6 +1,6 @@
-//! What is wrong with what a client sent, as the text of the reply.
+//! RESP parsing errors.
 //!
-//! A [`ProtocolError`] ends the connection, because where the next request starts is not known; a [`Refusal`] costs one request.
+//! A [`ProtocolError`] closes the connection, because framing is lost. A [`Refusal`] fails only one request.
 
 use thiserror::Error;
 
@@ -8,18 +8,18 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProtocolError {
-    /// The number after `*` is not one.
+    /// The count after `*` is malformed.
     #[error("ERR Protocol error: invalid multibulk length")]
     MultibulkLength,
     /// The number after `*` is beyond the limit.
     #[error("ERR Protocol error: invalid multibulk length: {count} arguments, at most {max}")]
     TooManyArguments {
-        /// As announced.
+        /// The declared count.
         count: i64,
         /// [`Limits::args_max`](crate::resp::Limits::args_max).
         max: u32,
     },
-    /// The number after `$` is not one, or is beyond 512 MiB.
+    /// The length after `$` is malformed or exceeds 512 MiB.
     #[error("ERR Protocol error: invalid bulk length")]
     BulkLength,
     /// More than 10 arguments before authentication.
@@ -37,7 +37,7 @@ pub enum ProtocolError {
     /// An argument is not followed by CR LF.
     #[error("ERR Protocol error: expected CRLF after {length} bytes of bulk string")]
     UnterminatedBulk {
-        /// As announced.
+        /// The declared length.
         length: u32,
     },
     /// An inline request beyond the limit.
@@ -48,14 +48,14 @@ pub enum ProtocolError {
     UnbalancedQuotes,
 }
 
-/// Why one request was thrown away; the connection goes on. The text is the reply, without the leading `-`.
+/// Why a request was discarded. The connection stays open. The message is the reply, without the leading `-`.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
     /// One argument is larger than any value may be.
     #[error("ERR argument of {length} bytes is larger than the limit of {max} bytes")]
     ArgumentTooLarge {
-        /// As announced.
+        /// The declared length.
         length: u32,
         /// [`Limits::bulk_bytes_max`](crate::resp::Limits::bulk_bytes_max).
         max: u32,

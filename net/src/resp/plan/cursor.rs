@@ -5,10 +5,10 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::slots::SLOT_COUNT;
 
-/// Where a scan over all keys goes on: a slot, and a position in the order of hashes within it.
+/// The resume point of a `SCAN`: a slot, and a position in hash order within it.
 ///
-/// A client sees one number, the position shifted left by the 14 bits of the slot. 0 begins a scan and ends it. Clients in JavaScript know numbers up to
-/// 2^53 - 1 only, so none is larger.
+/// Clients see `position << 14 | slot`, and 0 starts and ends a scan. The value stays below 2^53, so JavaScript can
+/// represent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScanCursor {
     pub(crate) slot: Slot,
@@ -16,7 +16,7 @@ pub(crate) struct ScanCursor {
 }
 
 impl ScanCursor {
-    /// Reads what a client sent; any number is some place.
+    /// Parses a cursor. Every 64-bit number is valid.
     pub(super) fn read(text: &[u8]) -> Option<Self> {
         let number = read_number(text)?;
         let slot = u16::try_from(number & SLOT_MASK).expect("masked to 14 bits");

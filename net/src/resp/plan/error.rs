@@ -1,4 +1,4 @@
-//! What is wrong with the words of a data command, as the text of the reply.
+//! Errors in the arguments of data commands.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use thiserror::Error;
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PlanError {
-    /// A word that is not known, stands in the wrong place or contradicts another.
+    /// An unknown, misplaced or conflicting option.
     #[error("ERR syntax error")]
     Syntax,
     /// Too few or too many arguments, or one of a pair is missing.
@@ -30,7 +30,7 @@ pub enum PlanError {
     /// An infinite increment of a hash field.
     #[error("ERR value is NaN or Infinity")]
     FieldNotFinite,
-    /// The smallest number has no negative.
+    /// The decrement is `i64::MIN`, which cannot be negated.
     #[error("ERR decrement would overflow")]
     DecrementOverflow,
     /// An offset below zero.
@@ -42,19 +42,19 @@ pub enum PlanError {
         /// The name of the command.
         command: &'static str,
     },
-    /// Conditions of an expiry that exclude each other.
+    /// `NX` is combined with `XX`, `GT` or `LT`.
     #[error("ERR NX and XX, GT or LT options at the same time are not compatible")]
     ExpireConditions,
-    /// Both directions at once.
+    /// `GT` is combined with `LT`.
     #[error("ERR GT and LT options at the same time are not compatible")]
     ExpireDirections,
-    /// A condition of an expiry that there is not.
+    /// An unknown expiry condition.
     #[error("ERR Unsupported option {word}")]
     UnsupportedOption {
         /// As it was written.
         word: RejectedWord,
     },
-    /// Not a cursor that a scan has returned.
+    /// A malformed scan cursor.
     #[error("ERR invalid cursor")]
     Cursor,
     /// The keys of a command that is atomic lie in different slots.
@@ -63,45 +63,45 @@ pub enum PlanError {
     /// A write whose effect or reply depends on the data cannot be acknowledged before it is executed.
     #[error("ERR ACK accepted is for unconditional SET and DEL only; use ACK commit")]
     AckAccepted,
-    /// Not the token of any lease.
+    /// A malformed fencing token.
     #[error("ERR invalid fencing token; use the EPOCH-INDEX value that LEASE.GRANT returned")]
     Token,
-    /// A lease for no time, or for ever.
+    /// The lease duration is out of range.
     #[error("ERR lease duration must be 10 ms to 24 hours; renew the lease to hold it longer")]
     LeaseTime,
-    /// A holder without a name, or with an endless one.
+    /// The holder's name is empty or too long.
     #[error("ERR holder name must be 1 to 128 bytes")]
     LeaseHolder,
-    /// A lease on one key of a tag.
+    /// The lease names a key within a hash tag instead of the tag.
     #[error("ERR a lease covers a whole hash tag; use {tag} as the resource")]
     LeaseTag {
         /// The tag.
         tag: String,
     },
-    /// A wait for ever.
+    /// The timeout is negative or longer than an hour.
     #[error("ERR invalid timeout; give milliseconds, at most one hour")]
     WaitTime,
-    /// An id without a session.
+    /// A malformed request id.
     #[error("ERR request id must be SESSION-NAME, at most 64 bytes; open a session with REQUEST.SESSION key")]
     RequestId,
-    /// A table that makes no state machine.
+    /// An invalid state machine definition.
     #[error("ERR invalid state machine: {fault}")]
     Table {
         /// What is wrong with it.
         fault: String,
     },
-    /// A word that a command does not know, or that lacks what belongs behind it.
+    /// An unknown option, or one without its value.
     #[error("ERR option '{word}' is unknown or lacks its value; the options are {known}")]
     Word {
         /// As it was written.
         word: RejectedWord,
-        /// What the command takes.
+        /// The valid options.
         known: &'static str,
     },
-    /// Arguments that no node would take from another one.
+    /// The engine command fails validation: a name is empty or too long, or there are too many.
     #[error("ERR a name among the arguments is empty or too long, or there are too many of them")]
     Limits,
-    /// Terms that cannot be met.
+    /// Options are missing, inconsistent or impossible to satisfy.
     #[error("ERR {fault}")]
     Terms {
         /// What is wrong with them.
@@ -158,7 +158,7 @@ pub enum PlanError {
     },
 }
 
-/// The beginning of a word of a client, for an error text.
+/// A rejected argument, truncated for use in an error message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct RejectedWord {
     bytes: [u8; REJECTED_BYTES_MAX],

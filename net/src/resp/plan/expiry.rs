@@ -1,11 +1,11 @@
-//! When keys expire, as clients write it.
+//! Parses expiry times.
 
 use quorate_engine::machine::command::Flags;
 
 use super::number::integer;
 use super::{PlanError, Request};
 
-/// How a point in time is written: in which unit, and from when on it counts.
+/// The unit of an expiry argument, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TimeForm {
     unit_ns: i64,
@@ -23,7 +23,7 @@ impl TimeForm {
     /// Milliseconds since the Unix epoch.
     pub(super) const UNIX_MILLISECONDS: Self = Self { unit_ns: MILLISECOND_NS, flag: Flags::ABSOLUTE };
 
-    /// Finds the form that a word of SET and GETEX announces.
+    /// Returns the form that an option of `SET` or `GETEX` selects.
     pub(super) fn named(word: &[u8]) -> Option<Self> {
         match word {
             b"EX" => Some(Self::SECONDS),

@@ -104,7 +104,7 @@ fn plan(
     request.one(command, Shape::Reply, parts)
 }
 
-/// The words behind the fixed arguments; times in nanoseconds, 0 if nothing was said.
+/// The options after the fixed arguments. Times are in nanoseconds, and 0 if not given.
 #[derive(Default)]
 struct Options<'a> {
     ttl: i64,
@@ -151,5 +151,5 @@ pub(super) fn wait(text: &[u8]) -> Result<i64, PlanError> {
     if (0..=WAIT_MS_MAX).contains(&milliseconds) { Ok(milliseconds * 1_000_000) } else { Err(PlanError::WaitTime) }
 }
 
-/// One hour: a client that is gone is noticed by nobody while it waits.
+/// One hour. Waits are bounded because the client may be gone without being noticed.
 pub(super) const WAIT_MS_MAX: i64 = 3_600_000;

@@ -1,4 +1,4 @@
-//! Numbers as clients write them.
+//! Parses numeric arguments and fencing tokens.
 
 use quorate_engine::ids::{EntryId, Epoch, LogIndex};
 
@@ -10,7 +10,7 @@ pub(crate) fn token(text: &[u8]) -> Result<EntryId, PlanError> {
     let number = |text: &str| if text.starts_with('+') { None } else { text.parse::<u64>().ok() };
     let parts = std::str::from_utf8(text).ok().and_then(|text| text.split_once('-'));
     let token = parts.and_then(|(epoch, index)| Some((number(epoch)?, number(index)?)));
-    // Other nodes take no larger ones.
+    // The wire format rejects larger numbers.
     let token = token.filter(|(epoch, index)| *epoch.max(index) <= NUMBER_MAX);
     let (epoch, index) = token.ok_or(PlanError::Token)?;
     Ok(EntryId { epoch: Epoch(epoch), index: LogIndex(index) })

@@ -11,10 +11,10 @@ use quorate_engine::slots::slot_of;
 use super::PlanError;
 use crate::resp::render::QueuedReply;
 
-/// Encoded engine commands of one request, used again from request to request.
+/// A reusable buffer for the encoded engine commands of one request.
 ///
 /// # Bounds
-/// What a large request took beyond 1 MiB or 4,096 parts is given back by the next one.
+/// Capacity beyond 1 MiB or 4,096 parts is released when the buffer is cleared.
 #[derive(Debug, Default)]
 pub struct Parts {
     /// All commands, one behind the other.
@@ -53,7 +53,7 @@ impl Parts {
         (self.version, self.is_starting) = (version, is_starting);
     }
 
-    /// Forgets the request.
+    /// Resets the buffer for the next request.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
@@ -68,13 +68,13 @@ impl Parts {
         self.queued = None;
     }
 
-    /// How many parts there are.
+    /// Returns the number of parts.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no parts.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
@@ -83,7 +83,7 @@ impl Parts {
     /// Returns part `n`, from 0.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If `n` is out of range.
     #[must_use]
     pub fn get(&self, n: usize) -> Part<'_> {
         let start = n.checked_sub(1).map_or(0, |before| self.ends[before].1);
@@ -108,13 +108,13 @@ impl Parts {
         &self.pattern
     }
 
-    /// Returns the token that the request brings, if it says one.
+    /// Returns the request's fencing token, if it has one.
     #[must_use]
     pub fn fence(&self) -> Option<EntryId> {
         self.fence
     }
 
-    /// Returns the id that the request has, if it says one.
+    /// Returns the request's idempotency id, if it has one.
     #[must_use]
     pub fn request(&self) -> Option<&[u8]> {
         (!self.request.is_empty()).then_some(&self.request[..])
@@ -171,7 +171,7 @@ impl Parts {
         self.fence = Some(token);
     }
 
-    /// Whether any command is one that other nodes would refuse, behind the back of the client.
+    /// Whether any command fails validation, so that another node would reject it if it were forwarded.
     pub(super) fn has_illegal(&self) -> bool {
         self.has_illegal
     }
@@ -183,7 +183,7 @@ impl Parts {
         self.ends.push((slot, self.bytes.len()));
     }
 
-    /// Appends a command whose value is `items`, packed where they will lie. The value of `command` does not count.
+    /// Appends `command` with its value replaced by `items`, which are packed in place.
     pub(super) fn push_list<'a>(&mut self, slot: Slot, command: Command<'_>, items: impl Iterator<Item = &'a [u8]>) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; HEAD_BYTES]);

@@ -1,4 +1,4 @@
-//! Commands about requests that have their effect once.
+//! Plans the `REQUEST.*` commands for idempotent requests.
 
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::request::session_of;

@@ -41,7 +41,7 @@ enum Scanned {
     Fields,
 }
 
-/// The words behind a cursor.
+/// The options after the cursor.
 struct Options<'a> {
     pattern: Option<&'a [u8]>,
     count: i64,
@@ -84,13 +84,13 @@ fn filter(pattern: &[u8], parts: &mut Parts) -> Filter {
     Filter::Pattern
 }
 
-/// Returns the name of a type as the engine spells it. A type that there is not has no keys, which is no error in Redis.
+/// Returns the engine's name of a type. As in Redis, an unknown type matches no keys and is not an error.
 fn known_type(name: &[u8]) -> &'static [u8] {
     let known = TYPES.iter().find(|known| known.eq_ignore_ascii_case(name));
     known.copied().unwrap_or(b"none")
 }
 
-/// Returns the first slot of the group behind that of `slot`; 0 behind the last one.
+/// Returns the first slot of the group after that of `slot`, or 0 after the last group.
 fn next_group(map: SlotMap, slot: Slot) -> Slot {
     let next = map.group_of(slot).0 + 1;
     if next == map.group_count() { Slot(0) } else { map.slots_of(GroupId(next)).first }

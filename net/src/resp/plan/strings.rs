@@ -155,7 +155,7 @@ pub(super) fn condition<'a>(word: &[u8], value: Option<&'a [u8]>) -> Result<Cond
     }
 }
 
-/// Finds the level behind `ACK`.
+/// Parses the argument of `ACK`.
 pub(super) fn acknowledgement(level: &[u8]) -> Result<Level, PlanError> {
     match Word::new(level).as_bytes() {
         b"ACCEPTED" => Ok(Level::Accepted),
@@ -166,10 +166,10 @@ pub(super) fn acknowledgement(level: &[u8]) -> Result<Level, PlanError> {
     }
 }
 
-/// What SET and GETEX may say of the expiry. The last of equal words wins, different ones exclude each other.
+/// The expiry option of `SET` or `GETEX`. If an option is repeated, the last wins; different options conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expiry<'a> {
-    /// Nothing was said.
+    /// No expiry option.
     None,
     Keep,
     Persist,
@@ -186,7 +186,7 @@ impl<'a> Expiry<'a> {
         if is_compatible { Ok(next) } else { Err(PlanError::Syntax) }
     }
 
-    /// Returns a command without options with this expiry.
+    /// Applies this expiry to a command that has no flags yet.
     fn put_into<'c>(self, command: Command<'c>, request: &Request<'_>) -> Result<Command<'c>, PlanError> {
         match self {
             Self::None | Self::Persist => Ok(command),
@@ -199,7 +199,7 @@ impl<'a> Expiry<'a> {
     }
 }
 
-/// The words behind the value of SET.
+/// The options of `SET`.
 struct SetOptions<'a> {
     flags: Flags,
     expiry: Expiry<'a>,

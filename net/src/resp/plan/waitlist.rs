@@ -1,4 +1,4 @@
-//! Commands about business requests that wait.
+//! Plans the waitlist commands, for requests that await confirmations.
 
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::NAME_BYTES_MAX;
@@ -113,7 +113,7 @@ enum Need {
     Majority,
 }
 
-/// The words behind the payload of a request that is submitted.
+/// The options of a submitted request.
 struct Submitted {
     need: Need,
     party_count: usize,
@@ -175,8 +175,8 @@ fn read_field<'a>(args: &mut impl Iterator<Item = &'a [u8]>, fields: &mut Vec<u8
     Some(())
 }
 
-/// For how long a request that has ended is kept if nothing else is said.
+/// Default retention of a finished request.
 const KEEP_NS: u64 = 60_000_000_000;
 
-/// For how long its end is waited for if nothing else is said: shorter than most clients wait for a reply.
+/// Default time to wait for a request to finish. Shorter than most clients' reply timeout.
 const AWAIT_NS: i64 = 4_000_000_000;

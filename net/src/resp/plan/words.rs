@@ -1,6 +1,6 @@
-//! The words between the values of a request, in any case of letters.
+//! Case-insensitive option keywords.
 
-/// A word in upper case, to match on. What is longer than any word there is becomes empty, which is no word.
+/// An upper-cased keyword to match on. Input longer than any keyword becomes empty, which matches none.
 pub(crate) struct Word {
     bytes: [u8; WORD_BYTES_MAX],
     len: usize,

@@ -42,7 +42,7 @@ fn categories(session: &Session, args: Args<'_>, out: &mut Reply<'_>) {
     members().for_each(|spec| out.text(spec.name));
 }
 
-/// The user in the words that would make it.
+/// Returns the `ACL LIST` line of the default user.
 pub(crate) fn described(password: Option<Password>) -> String {
     match password {
         None => "user default on nopass sanitize-payload ~* &* +@all".to_owned(),
@@ -89,8 +89,8 @@ pub(crate) fn shown_rule(rule: &[u8]) -> &[u8] {
     &rule[..if is_secret { 1 } else { rule.len().min(RULE_BYTES_SHOWN) }]
 }
 
-/// `ACL SETUSER username [rule ...]`: the password of the default user can change; rules that say what is the case anyway are
-/// accepted, all others refused. Nothing changes unless all rules are right.
+/// `ACL SETUSER username [rule ...]` for the default user. Only its password can change; other rules are accepted only
+/// if they have no effect. Nothing changes unless all rules are valid.
 fn set_user(args: Args<'_>, view: &mut dyn ServerView, out: &mut Reply<'_>) {
     if &args[2] != DEFAULT_USER {
         return out.error("ERR only the user 'default' exists so far");

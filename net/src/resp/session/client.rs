@@ -39,7 +39,7 @@ pub(super) fn answer(
     Some(Outcome::Answered)
 }
 
-/// Checks a name that a client gives to itself; an empty one takes the name away.
+/// Validates a client or library name. An empty one clears the name.
 pub(super) fn checked_name(name: &[u8]) -> Result<String, NameError> {
     if name.len() > NAME_BYTES_MAX {
         return Err(NameError::TooLong);
@@ -149,7 +149,7 @@ fn kill(session: &Session, args: Args<'_>, view: &mut dyn ServerView, out: &mut 
     if is_me_meant { Outcome::Close } else { Outcome::Answered }
 }
 
-/// Which connections are meant.
+/// The filters of `CLIENT KILL`.
 struct KillFilter<'a> {
     id: Option<u64>,
     kind: Option<ClientKind>,
@@ -250,7 +250,7 @@ fn positive(text: &[u8]) -> Option<u64> {
     parse_integer(text).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0)
 }
 
-/// `CLIENT META ON|OFF`: whether replies tell where they stand in the log.
+/// `CLIENT META ON|OFF`: whether replies include their log position.
 fn meta(session: &mut Session, args: Args<'_>, view: &mut dyn ServerView, out: &mut Reply<'_>) {
     let is_wanted = match args[2].to_ascii_lowercase().as_slice() {
         b"on" if session.protocol() == Protocol::V2 => {
@@ -265,7 +265,7 @@ fn meta(session: &mut Session, args: Args<'_>, view: &mut dyn ServerView, out: &
     out.ok();
 }
 
-/// `ON` or `OFF`, for what changes nothing here.
+/// Accepts `ON` or `OFF` for an option that has no effect here.
 fn switch(args: Args<'_>, out: &mut Reply<'_>) {
     if args[2].eq_ignore_ascii_case(b"on") || args[2].eq_ignore_ascii_case(b"off") {
         out.ok();

@@ -1,4 +1,4 @@
-//! Greeting and authentication: `HELLO`, `AUTH`, `RESET`.
+//! Handshake and authentication: `HELLO`, `AUTH`, `RESET`.
 
 use super::client::{self, NameError};
 use super::view::AclLogEntry;
@@ -127,14 +127,14 @@ fn write_greeting(session: &Session, view: &dyn ServerView, out: &mut Reply<'_>)
     out.array(0);
 }
 
-/// What a greeting asks for.
+/// The parsed arguments of `HELLO`.
 struct Greeting<'a> {
     protocol: Option<Protocol>,
     credentials: Option<(&'a [u8], &'a [u8])>,
     name: Option<String>,
 }
 
-/// What is wrong with a greeting.
+/// An error in the arguments of `HELLO`.
 enum GreetingError {
     Version,
     Unsupported,
@@ -177,7 +177,7 @@ impl<'a> Greeting<'a> {
 /// The user of a connection that has named none.
 pub(crate) const DEFAULT_USER: &[u8] = b"default";
 
-/// The release of Redis whose commands clients may expect. From 7.4 on redis-py keeps copies.
+/// The Redis version reported to clients. redis-py requires 7.4 for client-side caching.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";

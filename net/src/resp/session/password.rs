@@ -1,7 +1,7 @@
-//! The password of the default user, never kept as it was typed.
+//! Password hashing and verification.
 //!
-//! What is kept is its SHA-256, as Redis does; comparing digests takes the same time wherever they differ and however long the guess
-//! is, so nothing is learned from how long a refusal took.
+//! As in Redis, only the SHA-256 digest is stored. Digests are compared in constant time, so timing reveals nothing
+//! about the password.
 
 use std::fmt;
 use std::hint::black_box;
@@ -15,13 +15,13 @@ pub struct Password {
 }
 
 impl Password {
-    /// Takes a password as a person types it.
+    /// Hashes a plaintext password.
     #[must_use]
     pub fn new(text: &[u8]) -> Self {
         Self { digest: Sha256::digest(text).into() }
     }
 
-    /// Takes a digest in 64 lower-case hexadecimal digits, as `ACL LIST` shows it. `None`: it is not one.
+    /// Parses a digest of 64 lower-case hex digits, as `ACL LIST` shows it. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_hex(hex: &[u8]) -> Option<Self> {
         let mut digest = [0; DIGEST_BYTES];
@@ -34,7 +34,7 @@ impl Password {
         Some(Self { digest })
     }
 
-    /// Whether `guess` is the password, in a time that does not depend on either.
+    /// Whether `guess` is the password. The digests are compared in constant time.
     #[must_use]
     pub fn is(&self, guess: &[u8]) -> bool {
         let guess = Self::new(guess);

@@ -1,18 +1,18 @@
-//! `CLIENT TRACKING` and `CLIENT CACHING`: of which keys a client keeps copies, so that it is told when they change.
+//! `CLIENT TRACKING` and `CLIENT CACHING`, which select the keys for which a client receives invalidations.
 
 use super::{Reply, SYNTAX_ERROR, Session};
 use crate::resp::{Args, Protocol};
 
-/// Which keys a connection is told of.
+/// The `CLIENT TRACKING` settings of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tracking {
-    /// Which ones.
+    /// The tracked keys.
     pub tracked: Tracked,
-    /// Whether it is spared what it has changed itself: `NOLOOP`.
+    /// `NOLOOP`: whether to skip invalidations for the connection's own writes.
     pub spares_own: bool,
 }
 
-/// Which keys a connection keeps copies of.
+/// Which keys are tracked for a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tracked {
     /// Those that it reads.
@@ -21,25 +21,25 @@ pub enum Tracked {
     Prefixes(Vec<Vec<u8>>),
 }
 
-/// Which of the keys that are read are kept.
+/// Which reads are tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     /// All.
     All,
-    /// Those that are read behind `CLIENT CACHING YES`.
+    /// Only a read directly after `CLIENT CACHING YES`.
     OptIn {
-        /// Whether that was just said.
+        /// Whether the previous command was `CLIENT CACHING YES`.
         is_said: bool,
     },
-    /// All but those that are read behind `CLIENT CACHING NO`.
+    /// All except a read directly after `CLIENT CACHING NO`.
     OptOut {
-        /// Whether that was just said.
+        /// Whether the previous command was `CLIENT CACHING NO`.
         is_said: bool,
     },
 }
 
 impl Tracking {
-    /// Whether keys that are read now are kept.
+    /// Whether the current command's reads are tracked.
     pub(super) fn keeps_reads(&self) -> bool {
         match self.tracked {
             Tracked::Reads(Choice::All) => true,
@@ -49,7 +49,7 @@ impl Tracking {
         }
     }
 
-    /// What was said holds for one command.
+    /// Clears the `CLIENT CACHING` flag, which applies to one command.
     pub(super) fn forget_caching(&mut self) {
         if let Tracked::Reads(Choice::OptIn { is_said } | Choice::OptOut { is_said }) = &mut self.tracked {
             *is_said = false;
@@ -57,7 +57,7 @@ impl Tracking {
     }
 }
 
-/// What stands behind `CLIENT TRACKING ON`.
+/// The options of `CLIENT TRACKING ON`.
 #[derive(Default)]
 struct Words {
     prefixes: Vec<Vec<u8>>,
@@ -110,7 +110,7 @@ fn read(args: Args<'_>) -> Result<Words, String> {
     Ok(found)
 }
 
-/// Returns what holds from now on, in the words of Redis where it does not.
+/// Returns the new tracking settings, or Redis's error message if the options conflict.
 fn begin(before: Option<&Tracking>, words: Words) -> Result<Tracking, String> {
     let Words { prefixes, is_broadcast, is_opt_in, is_opt_out, spares_own } = words;
     let error = |text: &str| Err(format!("ERR {text}"));
@@ -138,7 +138,7 @@ fn begin(before: Option<&Tracking>, words: Words) -> Result<Tracking, String> {
     Ok(Tracking { tracked, spares_own })
 }
 
-/// Returns all prefixes, of which none may begin like another one: what has changed would be told twice.
+/// Merges old and new prefixes. Overlapping ones are rejected, since they would cause duplicate invalidations.
 fn join(before: Option<&Tracking>, new: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
     let mut all = match before.map(|before| &before.tracked) {
         Some(Tracked::Prefixes(known)) => known.clone(),

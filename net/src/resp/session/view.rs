@@ -1,4 +1,4 @@
-//! What a session asks about the server around it, and what it tells it.
+//! The interface between a session and its server.
 
 use std::fmt;
 
@@ -8,12 +8,12 @@ use super::{Password, Tracked, Tracking};
 use crate::resp::Protocol;
 use crate::resp::table::CommandId;
 
-/// The server as one session sees it. Nothing here waits: whoever implements it keeps the figures at hand.
+/// The server state that a session reads and changes. Methods must not block.
 pub trait ServerView {
     /// Microseconds since the Unix epoch.
     fn now_us(&self) -> u64;
 
-    /// What this door says it is: `standalone`, or `cluster` at the door of one CPU.
+    /// The mode that this listener reports: `cluster` on a per-CPU port, otherwise `standalone`.
     fn mode(&self) -> &'static str;
 
     /// The role of this node and what replicates from it.
@@ -51,7 +51,7 @@ pub trait ServerView {
     /// Notes that the name, the library or the protocol of a connection has changed.
     fn record_client(&mut self, record: &ClientRecord);
 
-    /// Closes every connection that `is_meant`, the asking one excepted; returns how many.
+    /// Closes the connections that match `is_meant`, except `asking`. Returns how many were closed.
     fn close_clients(&mut self, asking: u64, is_meant: &dyn Fn(&ClientRecord) -> bool) -> usize;
 
     /// Holds commands back until a time; a pause that is longer or stricter stays.
@@ -69,13 +69,13 @@ pub trait ServerView {
     /// [`ConfigError`], with the first setting that cannot be changed.
     fn change_settings(&mut self, settings: Settings<'_>) -> Result<(), ConfigError>;
 
-    /// Sets the figures of `INFO` back to zero.
+    /// Resets the statistics of `INFO`.
     fn reset_statistics(&mut self);
 
-    /// Notes that somebody was refused.
+    /// Records a denial in the ACL log.
     fn record_denial(&mut self, entry: AclLogEntry);
 
-    /// The latest refusals, newest first, at most `count`.
+    /// Returns up to `count` denials, newest first.
     fn denials(&self, count: usize) -> Vec<AclLogEntry>;
 
     /// As [`ServerView::denials`], with all that `ACL LOG` shows.
@@ -86,41 +86,41 @@ pub trait ServerView {
         ids.zip(denials).take(count).map(|(id, entry)| AclLogRecord { id, ..AclLogRecord::new(entry) }).collect()
     }
 
-    /// Forgets all refusals.
+    /// Clears the ACL log.
     fn forget_denials(&mut self);
 }
 
 /// Names and values to be set, in the order given.
 pub type Settings<'a> = &'a [(&'a str, &'a [u8])];
 
-/// What is known about one connection: a line of `CLIENT LIST`.
+/// The metadata of one connection, as shown by `CLIENT LIST`.
 #[derive(Clone, Debug)]
 pub struct ClientRecord {
-    /// Its number, never used again by this node.
+    /// The client id, which this node never reuses.
     pub id: u64,
-    /// Where it comes from, `address:port` or a path.
+    /// The remote address: `address:port` or a path.
     pub address: String,
-    /// Where it came to.
+    /// The local address.
     pub local_address: String,
     /// Its file descriptor.
     pub descriptor: i64,
-    /// What it calls itself; empty at first.
+    /// The name set by the client; initially empty.
     pub name: String,
-    /// The library it uses, if it said so.
+    /// The client library, if reported.
     pub library_name: String,
     /// The version of that library.
     pub library_version: String,
-    /// What it speaks.
+    /// The protocol version.
     pub protocol: Protocol,
-    /// Whether its replies tell where they stand in the log: `CLIENT META`, in RESP3 only.
+    /// Whether replies include their log position: `CLIENT META`, in RESP3 only.
     pub has_meta: bool,
     /// Whether it reads from the node that it is connected to: `READONLY`.
     pub reads_here: bool,
-    /// Of which keys it keeps copies.
+    /// The `CLIENT TRACKING` settings, if tracking is on.
     pub tracking: Option<Tracking>,
     /// How many subscriptions it has.
     pub subscriptions: Subscriptions,
-    /// What it asked for last.
+    /// The most recent command.
     pub last_command: Option<CommandId>,
     /// When it connected, in microseconds since the Unix epoch.
     pub connected_at_us: u64,
@@ -157,7 +157,7 @@ impl ClientRecord {
         if self.subscriptions.any() { ClientKind::Pubsub } else { ClientKind::Normal }
     }
 
-    /// The line of `CLIENT LIST`, as of `now_us`, without its end.
+    /// Formats the `CLIENT LIST` line as of `now_us`, without a newline.
     #[must_use]
     pub fn line(&self, now_us: u64) -> impl fmt::Display + '_ {
         self.line_as(None, now_us)
@@ -187,21 +187,22 @@ impl Subscriptions {
     }
 }
 
-/// What kind of client a connection is. Nodes do not talk to each other through this door, so there is never a master or a replica.
+/// A client type, as in `CLIENT LIST TYPE`. Nodes do not replicate over RESP, so no connection is a master or a
+/// replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientKind {
-    /// It asks and is answered.
+    /// A client without subscriptions.
     Normal,
     /// It has subscriptions.
     Pubsub,
-    /// There is none.
+    /// Accepted as a filter, but matches no connection.
     Master,
-    /// There is none.
+    /// Accepted as a filter, but matches no connection.
     Replica,
 }
 
 impl ClientKind {
-    /// Finds a kind by its word, in any case of letters.
+    /// Parses a type name, ignoring case.
     #[must_use]
     pub fn named(word: &[u8]) -> Option<Self> {
         match word.to_ascii_lowercase().as_slice() {
@@ -247,7 +248,7 @@ impl fmt::Display for Line<'_> {
     }
 }
 
-/// How long commands are held back, and which.
+/// The deadline and scope of a `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause {
     /// Until when, in microseconds since the Unix epoch, exclusive.
@@ -256,14 +257,14 @@ pub struct Pause {
     pub is_writes_only: bool,
 }
 
-/// What `ROLE` says.
+/// The reply to `ROLE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleReport {
     /// This node leads groups: the largest commit index, and (address, port, index) of each follower.
     Leader {
         /// The position clients compare; the largest commit index of a group led here.
         offset: u64,
-        /// Who replicates from here.
+        /// The address, port and log index of each follower.
         followers: Vec<(String, u16, u64)>,
     },
     /// This node leads nothing: address and port of one that does, whether it is reached, and the index applied here.
@@ -312,12 +313,12 @@ pub enum ConfigError {
         /// As it was given.
         name: String,
     },
-    /// The value is not one.
+    /// The value is invalid.
     #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {expected}")]
     Value {
         /// As it was given.
         name: String,
-        /// What would be a value, with its range.
+        /// A description of the valid values.
         expected: String,
     },
 }
@@ -333,7 +334,7 @@ pub struct AclLogEntry {
     pub username: String,
     /// When, in microseconds since the Unix epoch.
     pub at_us: u64,
-    /// The connection's line at that time.
+    /// The connection's `CLIENT LIST` line at that time.
     pub client: String,
 }
 

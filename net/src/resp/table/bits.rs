@@ -15,7 +15,7 @@ macro_rules! named_bits {
 
             named_bits!(@bits 0_u32; $($(#[$bit_meta])* $bit,)*);
 
-            /// Returns the members of either.
+            /// Returns the union of both sets.
             #[must_use]
             pub const fn with(self, other: Self) -> Self {
                 Self(self.0 | other.0)
@@ -33,7 +33,7 @@ macro_rules! named_bits {
                 self.0.count_ones() as usize
             }
 
-            /// Whether there is none.
+            /// Whether the set is empty.
             #[must_use]
             pub const fn is_empty(self) -> bool {
                 self.0 == 0
@@ -44,7 +44,7 @@ macro_rules! named_bits {
                 Self::NAMED.iter().filter(move |(bit, _)| self.contains(*bit)).map(|&(_, name)| name)
             }
 
-            /// Finds a member by its published name, in any case of letters.
+            /// Finds a member by its published name, ignoring case.
             #[must_use]
             pub fn named(name: &[u8]) -> Option<Self> {
                 Self::NAMED.iter().find(|(_, known)| known.as_bytes().eq_ignore_ascii_case(name)).map(|&(bit, _)| bit)
@@ -117,7 +117,7 @@ named_bits! {
         STRING = "string",
         /// Hashes.
         HASH = "hash",
-        /// What has changed, in its order.
+        /// Change streams.
         STREAM = "stream",
         /// Publish and subscribe.
         PUBSUB = "pubsub",
@@ -129,11 +129,11 @@ named_bits! {
         SLOW = "slow",
         /// May wait before it answers.
         BLOCKING = "blocking",
-        /// Worth a second thought.
+        /// Potentially destructive, expensive or revealing.
         DANGEROUS = "dangerous",
         /// The connection itself.
         CONNECTION = "connection",
-        /// What other servers do not have.
+        /// Commands specific to Quorate.
         QUORATE = "quorate",
         /// `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
         TRANSACTION = "transaction",

@@ -1,4 +1,4 @@
-//! The connection itself.
+//! Connection commands.
 
 use super::argument::Argument;
 use super::bits::{Categories, Flags};

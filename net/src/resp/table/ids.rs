@@ -1,4 +1,4 @@
-//! A name for each command that code can match on.
+//! Command identifiers for dispatch.
 
 /// Declares the identifiers, each with the command it stands for.
 macro_rules! command_ids {
@@ -142,7 +142,7 @@ command_ids! {
     Hincrbyfloat = "HINCRBYFLOAT",
     Hlen = "HLEN",
     Hexists = "HEXISTS",
-    // What has changed.
+    // Change streams.
     Xrange = "XRANGE",
     Xread = "XREAD",
     // Publish and subscribe.

@@ -1,4 +1,4 @@
-//! Leases: who alone may write, and until when.
+//! Lease commands: exclusive write access for a limited time.
 
 use super::argument::{Argument, KEY};
 use super::bits::{Categories, Flags, KeyFlags};

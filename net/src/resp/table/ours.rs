@@ -1,4 +1,4 @@
-//! What other servers do not have.
+//! Quorate-specific commands that belong to no other family.
 
 use super::argument::{Argument, KEY};
 use super::bits::{Categories, Flags, KeyFlags};

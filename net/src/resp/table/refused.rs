@@ -1,7 +1,6 @@
-//! Commands that clients know and we do not have: what to do instead.
+//! Unsupported commands, with the alternative that each error suggests.
 //!
-//! A bare "unknown command" sends its reader to a search engine; one sentence here tells what takes its place. Commands
-//! of ours that are designed but not built are refused by name too, so nobody takes a plan for a feature.
+//! Planned Quorate commands are also refused by name, so that they are not mistaken for available features.
 
 use super::Reject;
 
@@ -14,7 +13,7 @@ pub struct RefusedFamily {
     pub instead: &'static str,
 }
 
-/// Tells why a name that is not in the table is not executed.
+/// Returns the rejection for a name that is not in the command table.
 pub(super) fn explain(name: &[u8]) -> Reject {
     let is_name = |known: &&str| known.as_bytes().eq_ignore_ascii_case(name);
     if let Some(family) = REFUSED.iter().find(|family| family.names.iter().any(is_name)) {

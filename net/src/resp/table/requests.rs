@@ -1,4 +1,4 @@
-//! Requests that have their effect once, however often they are sent.
+//! Commands for idempotent requests.
 
 use super::argument::{Argument, KEY};
 use super::bits::{Categories, Flags, KeyFlags};

@@ -1,4 +1,4 @@
-//! The server: its commands, settings, users, and what cluster clients ask.
+//! Server commands: introspection, configuration, ACLs and cluster topology.
 
 use super::argument::Argument;
 use super::bits::{Categories, Flags};

@@ -1,4 +1,4 @@
-//! The database that gets what is written here.
+//! Database sink commands.
 
 use super::bits::{Categories, Flags};
 use super::ids::CommandId;

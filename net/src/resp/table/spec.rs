@@ -7,7 +7,7 @@ use super::bits::{Categories, Flags, KeyFlags};
 use super::ids::CommandId;
 use crate::resp::Args;
 
-/// Describes one command or subcommand. Everything that is said or decided about it comes from here.
+/// The definition of a command or subcommand, used for dispatch, access control and documentation.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSpec {
     /// What dispatch matches on.
@@ -42,12 +42,12 @@ pub struct CommandSpec {
     pub has_trailing_ack: bool,
 }
 
-/// Advises against a command.
+/// A deprecation notice.
 #[derive(Clone, Copy, Debug)]
 pub struct Deprecated {
-    /// The version from which on it is not recommended.
+    /// The version that deprecated the command.
     pub since: &'static str,
-    /// What to use.
+    /// The replacement.
     pub replaced_by: &'static str,
 }
 
@@ -56,7 +56,7 @@ pub struct Deprecated {
 pub struct KeySpec {
     /// Index of the first key; the name has 0.
     pub first: u8,
-    /// How far behind `first` the last key is, or, if negative, its index from the end (-1: the last argument).
+    /// The offset of the last key from `first` or, if negative, from the end (-1 is the last argument).
     pub last: i8,
     /// Distance between keys.
     pub step: u8,
@@ -81,7 +81,7 @@ pub enum Group {
     String,
     /// Hashes.
     Hash,
-    /// What has changed, in its order.
+    /// Change streams.
     Stream,
     /// Publish and subscribe.
     Pubsub,
@@ -89,17 +89,17 @@ pub enum Group {
     Connection,
     /// The server.
     Server,
-    /// What cluster clients ask.
+    /// Cluster topology and routing.
     Cluster,
-    /// Who alone may write, and until when.
+    /// Leases.
     Lease,
-    /// Requests that have their effect once.
+    /// Idempotent requests.
     Request,
     /// State machines that users define.
     Sm,
     /// Business requests that wait for others to confirm them.
     Waitlist,
-    /// What else other servers do not have.
+    /// Other commands specific to Quorate.
     Quorate,
 }
 
@@ -212,7 +212,7 @@ impl CommandSpec {
         self
     }
 
-    /// Gives what the documentation says.
+    /// Sets the documentation fields.
     pub(crate) const fn docs(mut self, since: &'static str, complexity: &'static str, summary: &'static str) -> Self {
         self.since = since;
         self.complexity = complexity;
@@ -245,7 +245,7 @@ impl CommandSpec {
         self
     }
 
-    /// The part of the name behind the container, or the whole name.
+    /// Returns the subcommand's name without its container, or the whole name of a top-level command.
     #[must_use]
     pub fn verb(&self) -> &'static str {
         self.name.split_once('|').map_or(self.name, |(_, verb)| verb)
@@ -258,7 +258,7 @@ impl CommandSpec {
         if self.arity < 0 { count >= arity } else { count == arity }
     }
 
-    /// Iterates over the keys of a request to this command, with their indexes, what is only routed like a key included.
+    /// Iterates over a request's keys with their argument indexes, including arguments that are only routed like keys.
     ///
     /// `args` must have a legal count ([`CommandSpec::accepts`]).
     pub fn keys<'a>(&self, args: Args<'a>) -> impl Iterator<Item = (usize, &'a [u8])> + use<'a> {
@@ -313,5 +313,5 @@ impl fmt::Display for Syntax {
     }
 }
 
-/// The words after `ACK`; those that are not built yet are known, so that they are refused by name.
+/// The valid arguments of `ACK`.
 const ACK_LEVELS: [&[u8]; 4] = [b"accepted", b"commit", b"coherent", b"sink"];

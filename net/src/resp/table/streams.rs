@@ -1,4 +1,4 @@
-//! What has changed, as streams: the log of each group, told in the words that clients know.
+//! Change streams: each group's log, read with the Redis stream commands.
 
 use super::argument::Argument;
 use super::bits::{Categories, Flags};

@@ -1,4 +1,4 @@
-//! Business requests that wait for others to confirm them.
+//! Waitlist commands, for requests that await confirmations.
 
 use super::argument::{Argument, KEY};
 use super::bits::{Categories, Flags, KeyFlags};
