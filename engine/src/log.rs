@@ -1,9 +1,8 @@
 //! The replicated log of one group: a chain of pages of entries, written by one thread, readable by others without locks.
 //!
-//! Memory comes from the CPU's [`Pool`] in runs of segments; each run is one slotted page, so an entry is found by its
-//! index without searching inside the page. New entries go behind the last one; old pages are given back whole; a suffix
-//! that was never committed can be cut. What a log no longer holds it knows only as its *base*: the entry directly before
-//! the first one.
+//! Each page is a run of segments from the CPU's [`Pool`], with an offset table for direct lookup by index. Entries are
+//! appended at the end, old pages are freed whole, and an uncommitted suffix can be truncated. Of the trimmed prefix
+//! the log remembers only its *base*: the entry just before the first one.
 //!
 //! ```text
 //!  base |  first ...          | ...                 | ...  commit ... last
@@ -14,13 +13,14 @@
 //! [`LogReader`], which sees entries up to what [`Log::publish`] allowed; see there for the races.
 //!
 //! # Invariants
-//! L1. Pages are not empty and follow each other without a gap: `base.index` plus all their entries is `last.index`.
-//! L2. What lies in a page is whole entries with consecutive indexes and epochs that never fall.
-//! L3. `base.index <= published <= last.index`; what was published is never cut, and only that is released.
+//! - L1. Pages are non-empty and contiguous: `base.index` plus their entry count is `last.index`.
+//! - L2. A page holds whole entries with consecutive indexes and non-decreasing epochs.
+//! - L3. `base.index <= published <= last.index`. Published entries are never truncated, and only they are trimmed.
+//!
 //! # Time and units
-//! `first`, `last`, `through` and ranges are inclusive; `from` of a cut is the first entry that goes.
+//! `first`, `last`, `through` and ranges are inclusive. `from` is the first entry that a truncation removes.
 //! # Bounds
-//! The pool. An append that finds no segments changes nothing and says [`LogFull`].
+//! The pool. If it has no room, an append returns [`LogFull`] and changes nothing.
 //! # Threads
 //! One owner. What readers on other threads see is described in [`reader`].
 
@@ -83,10 +83,10 @@ pub struct Log {
     has_reader: AtomicBool,
 }
 
-/// What the leader gives an entry besides its body and its place.
+/// The header fields that the leader assigns to a new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryStamp {
-    /// The epoch it is born in.
+    /// The epoch in which it is appended.
     pub epoch: Epoch,
     /// The group's clock.
     pub time: LogTime,
@@ -122,7 +122,7 @@ impl Log {
         }
     }
 
-    /// Appends an entry whose body is the concatenation of `body`, and returns its name.
+    /// Appends an entry whose body is the concatenation of `body`, and returns its id.
     ///
     /// Cost: O(body), no allocation unless the chain of pages is longer than ever before.
     ///
@@ -166,7 +166,7 @@ impl Log {
         Ok(id)
     }
 
-    /// Appends an entry that was born elsewhere, byte for byte. The caller has verified it.
+    /// Appends an entry from another replica, byte for byte. The caller has verified it.
     ///
     /// Cost: as [`Log::append`], without the checksum.
     ///
@@ -179,7 +179,7 @@ impl Log {
         self.append_parsed(pool, entry.raw())
     }
 
-    /// Appends whole entries that were born elsewhere, byte for byte: `bytes` were parsed and verified.
+    /// Appends whole entries from another replica, byte for byte. The caller has parsed and verified them.
     ///
     /// Cost: as moving the bytes, and a little for each entry.
     ///
@@ -334,7 +334,7 @@ impl Log {
         LogReader::new(pool.reader(), Arc::clone(&self.published), next)
     }
 
-    /// Returns the name under which the pool knows the log.
+    /// Returns the log's owner id in the pool.
     #[must_use]
     pub const fn owner(&self) -> u32 {
         self.owner
@@ -364,7 +364,7 @@ impl Log {
         self.last.index
     }
 
-    /// Returns the name of the last entry; the base if the log is empty.
+    /// Returns the id of the last entry; the base if the log is empty.
     #[must_use]
     pub const fn last_id(&self) -> EntryId {
         self.last
@@ -388,7 +388,7 @@ impl Log {
         self.bytes
     }
 
-    /// Returns the bytes of all entries behind `index`.
+    /// Returns the bytes of all entries after `index`.
     ///
     /// Cost: O(pages behind it).
     #[must_use]
@@ -592,11 +592,9 @@ impl Log {
     }
 }
 
-/// Which entries there are, and which of them lie together. What is in them stands in the pool; readers on other threads
-/// decide nothing.
+/// Hashes the index range and page layout. The contents are in the pool, and readers do not affect behaviour.
 impl Hash for Log {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // Whose log it was once says nothing of what it is.
         let Self {
             owner,
             base,

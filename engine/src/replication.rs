@@ -1,8 +1,7 @@
-//! Replication of one group in steady state: what a replica does with an append, what a leader does with an answer.
+//! Building blocks of the replication protocol, which `docs/replication.md` describes.
 //!
-//! The rules are described in `docs/replication.md`. [`quorum`] decides what is committed and how
-//! long a lease lasts, `progress` what a peer is sent next, `pace` how fast it is sent what others have
-//! long held, `founding` whether a leader may begin at all, and [`comparison`] whose state is wrong if two of them differ.
+//! [`quorum`] computes commit indexes and lease ends, `progress` tracks what to send each peer, `pace` limits the
+//! snapshot rate, `founding` bootstraps a static configuration, and [`comparison`] detects diverged replicas.
 
 pub(crate) mod batching;
 pub(crate) mod bundle;

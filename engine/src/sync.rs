@@ -1,17 +1,18 @@
-//! Memory that several threads may touch: the pool of log segments, mailboxes between threads, doorbells, sleepers.
+//! Memory shared between threads: the log segment pool, mailboxes, published values and wake-up flags.
 //!
-//! Everything here rests on one block of memory made of 64-bit atomic words (`words`). Whoever may be read by another
-//! thread at the same moment stores and loads words with relaxed atomics, which costs the same as plain moves; whoever
-//! is alone with a region may look at it as bytes. Which of the two holds is decided by the types: an owner's `&mut`
-//! keeps readers of bytes out, a mailbox record belongs to one side at a time.
+//! Shared memory consists of 64-bit atomic words (`words`). Regions that another thread may read concurrently use
+//! relaxed atomics, which cost the same as plain moves. Regions with exclusive access may be viewed as bytes. The types
+//! enforce the distinction: an owner's `&mut` excludes byte views, and a mailbox record belongs to one side at a time.
 //!
-//! This is the only module of the crate with `unsafe`: views of words as bytes, whose contract is in `words` and is kept by
-//! `pool` and `mailbox`, and the length of what `lines` have been copied to. It is checked by `tests/loom*.rs`, where the atomics are loom's.
-//! So `thin` and `hardware` are here too, although they share nothing between threads.
+//! All of the crate's `unsafe` code is here: the byte views, whose contract is stated in `words` and upheld by `pool`
+//! and `mailbox`, and one `set_len` in `lines`. `tests/loom*.rs` checks these with loom's atomics. `thin` and
+//! `hardware` share nothing between threads, but are here because they also need `unsafe`.
 //!
 //! # Threads
-//! [`pool::Pool`]: one owner, any number of `PoolReader`s. [`mailbox`]: one producer, one consumer.
-//! [`lines::LineWriter`]: one writer, any number of readers. [`doorbell::Doorbell`]: one owner, any number of ringers. [`sleeper::Sleeper`]: one owner, any number of wakers.
+//! - [`pool::Pool`]: one owner, any number of `PoolReader`s.
+//! - [`mailbox`]: one producer, one consumer.
+//! - [`lines::LineWriter`]: one writer, any number of readers.
+//! - [`doorbell::Doorbell`] and [`sleeper::Sleeper`]: one owner, any number of wakers.
 #![expect(unsafe_code, reason = "views of shared memory as bytes; see the contract in `words`")]
 
 mod atomic;

@@ -1,4 +1,4 @@
-//! What the groups of one CPU have to do, for the [balancer](crate::control::balance).
+//! Measures the load of one CPU's groups for the [balancer](crate::control::balance).
 //!
 //! An operation is a request that a leader takes, a read that a follower answers, or an entry that a replica applies. So a write
 //! counts twice at its leader, which is about what it costs.

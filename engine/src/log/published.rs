@@ -1,9 +1,9 @@
-//! What a log shares with its readers: how far they may read, and where the log begins.
+//! The state that a log shares with its readers: the commit index and the start of the log.
 //!
 //! # Threads
-//! One owner stores, readers load. `commit` is stored with release and loaded with acquire: whoever sees an index sees
-//! the entries through it, their pages and the links between these. The beginning is a small seqlock: `sequence` is
-//! odd while it changes.
+//! The owner stores and readers load. `commit` uses release and acquire, so a reader that sees an index also sees the
+//! entries through it, their pages and the links. The start is guarded by a seqlock: `sequence` is odd while it
+//! changes.
 
 use crossbeam_utils::CachePadded;
 

@@ -1,8 +1,8 @@
-//! Reads a log from another thread, without locks, entry by entry, while its owner appends, cuts and gives memory back.
+//! Reads a log from another thread without locks, while its owner appends, truncates and frees pages.
 //!
-//! The reader remembers a position: a page (its first segment and that segment's generation) and how far into it it has
-//! come. It copies an entry word by word and asks afterwards whether the page is still the one it was. If not, it looks up
-//! where the log begins now and either goes on there or reports what it has missed.
+//! The reader's position is a page (its first segment and that segment's generation) and an offset. It copies an entry
+//! word by word, then validates the generation. If the page was freed, it looks up the start of the log again, and
+//! either continues or reports the gap.
 //!
 //! The races, and what decides each:
 //! 1. The page is given back and filled anew during the copy: the generation differs afterwards, the copy is thrown away.
@@ -59,7 +59,7 @@ pub enum Read<'a> {
         /// The oldest entry that the log still holds, or the one that will come next if it is empty.
         first: LogIndex,
     },
-    /// The owner is just giving memory back; nothing is known, try again later.
+    /// The owner is freeing pages; try again later.
     Busy,
 }
 

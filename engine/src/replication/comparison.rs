@@ -1,19 +1,17 @@
-//! Comparing the states of replicas: what each notes while it applies, and who is wrong if two notes differ.
+//! Detects diverged replicas by comparing state digests.
 //!
-//! Every replica notes the digest of its state behind each of the last entries, and behind every 64th of those before. An
-//! acknowledgement carries one such note, and the leader looks up its own at that index: no message and no round trip more, and
-//! nothing is computed that was not known. A replica that has applied all it holds tells its last index, so that what was
-//! written last is compared too when the writes end; one in the middle of a stream tells the last 64th.
+//! Each replica records its digest after every recent entry, and after every 64th older one. An acknowledgement carries
+//! one such note, which the leader compares with its own, at no extra message or computation. A replica that has
+//! applied its whole log reports the last index, so that the final writes are checked too. Otherwise it reports the
+//! last multiple of 64.
 //!
-//! Who is wrong. The digest is a wrapping sum over keys. Two replicas that differ in some keys therefore differ *by the same
-//! number* at whichever index they are compared, until one of those keys is written again. So the leader keeps for each peer by
-//! how much it differs: 0 for one that is the same, and the same number for two that agree with each other against the leader,
-//! although they were never compared with each other, nor at the same index. Whatever more than half of the members have is
-//! taken for right. A vote counts only if it was given at or behind the index at which the first one differed: one that was
-//! given before says nothing about what has happened since.
+//! The digest is a wrapping sum over keys, so two replicas differ *by the same amount* at every index until an affected
+//! key is written again. The leader keeps this difference for each peer. Peers with equal differences agree with each
+//! other, even if they were compared at different indexes. The state of a majority is taken as correct. A vote counts
+//! only if it is at or after the earliest index with a difference.
 //!
 //! # Bounds
-//! 133 notes a replica. What is not noted any more, or not yet, is not compared.
+//! 133 notes per replica. An index for which the leader has no note is not compared.
 
 use core::hash::{Hash, Hasher};
 
@@ -23,10 +21,10 @@ use crate::ids::{Incarnation, LogIndex};
 const NOTES: usize = 64;
 /// The notes of one cache line.
 const LINE: usize = 4;
-/// Of the indexes before the last [`NOTES`], every how many is noted.
+/// Interval between the notes that are older than the last [`NOTES`].
 const STRIDE: u64 = 64;
 
-/// The digest of a state right behind an index; index 0 says nothing.
+/// The state digest at an applied index. Index 0 means no digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub struct Note {
     /// The entry applied last.
@@ -55,7 +53,7 @@ impl Default for Notes {
     }
 }
 
-/// Equal logs leave equal notes, and the log stands beside them.
+/// Hashes nothing: the notes follow from the log, which is hashed.
 impl Hash for Notes {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
@@ -106,7 +104,7 @@ pub(crate) struct Compared {
     pub(crate) change: u64,
     /// Whether the peer is known to be wrong: nothing it says counts.
     pub(crate) is_wrong: bool,
-    /// Which run of its node this is about.
+    /// The incarnation that was compared.
     run: Option<Incarnation>,
 }
 
@@ -129,7 +127,7 @@ impl Compared {
         }
     }
 
-    /// Has it be about this run of the node: nothing is known of another one.
+    /// Resets the comparison if the peer's incarnation has changed.
     pub(crate) fn begin(&mut self, run: Incarnation) {
         if self.run != Some(run) {
             *self = Self { run: Some(run), ..Self::default() };
@@ -156,12 +154,12 @@ impl Compared {
     }
 }
 
-/// Between which indexes a state became wrong.
+/// The indexes between which a state diverged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Window {
-    /// Behind this entry it was still right, as far as anybody has looked.
+    /// The last index at which the state passed a check.
     pub first: LogIndex,
-    /// Behind this one it was wrong.
+    /// The index at which it failed one.
     pub last: LogIndex,
 }
 

@@ -1,24 +1,22 @@
-//! Whether a leader of a static configuration may begin.
+//! Bootstraps the leader of a static configuration.
 //!
-//! Until a consistent core assigns epochs, the leader of epoch 1 is fixed by arithmetic, and a process that restarted
-//! without its memory is not told so by anybody. It must find out by itself, or it would serve an empty store while
-//! others hold what its earlier run acknowledged. So a leader is *founded* before it does anything: it probes the other
-//! members with empty appends, and each accepts one incarnation of the leader only.
+//! Without a consistent core, the leader of epoch 1 is computed from the node list, and a process must detect by itself
+//! that it has restarted empty. Otherwise it would serve an empty store while others hold acknowledged writes. So a
+//! leader must first be *founded*: it probes the members with empty appends, and each accepts only one incarnation.
 //!
-//! 1. A member that has no entry of epoch 1 accepts whichever incarnation probed last.
-//! 2. A member that has taken an entry is bound to the incarnation it came from, for good.
-//! 3. The leader begins when S = N − W + 1 other members have accepted it (all others, where there are fewer).
-//! 4. It serves when its first entry is held by so many: by S others, and by W members like any entry.
+//! 1. A member with no entry of epoch 1 accepts the incarnation that probed last.
+//! 2. A member that has taken an entry is permanently bound to the incarnation that sent it.
+//! 3. The leader begins when S = N − W + 1 other members have accepted it, or all others if there are fewer.
+//! 4. It serves when that many others hold its first entry, and W members in total.
 //!
-//! Any W − 1 followers that acknowledged a write of an earlier run meet those S, and the one they share is bound by 2. So
-//! a run that follows an acknowledged write is never founded.
+//! The W − 1 followers that acknowledged an earlier incarnation's write intersect those S, and the shared member is
+//! bound by rule 2. So no new incarnation is founded after an acknowledged write.
 //!
-//! That a member accepts is no promise, by 1: two processes that were started as the same node can both be accepted by all,
-//! one after the other, and each then find some members first with its entry. Rule 4 decides between them. Each would need
-//! S others that are bound to it and W − 1 that hold its entry, and any S others meet any W − 1 in a member, which is bound
-//! to one of the two. It may be that neither serves; then both say so.
+//! By rule 1, acceptance is not a promise: two processes started as the same node can both be accepted, and each bind
+//! some members. Rule 4 lets at most one serve, since the S members bound to one would intersect the W − 1 bound to the
+//! other. If neither can serve, both report it.
 //!
-//! With W = 1 nothing but the leader's own memory holds a write; there is no one to ask, and a restart loses it.
+//! With W = 1, only the leader is sure to hold a write, and a restart loses it.
 //!
 //! # Source
 //! The takeover rule of `docs/replication.md`, applied to the step from no epoch to epoch 1.
@@ -31,11 +29,11 @@ use super::quorum::seal_quorum;
 #[derive(Debug, Hash, Default)]
 pub(crate) struct Founding {
     accepted: Vec<ReplicaId>,
-    /// Members that are bound to another run of the leader, and which one.
+    /// Members bound to another incarnation of the leader, with that incarnation.
     refused: Vec<(NodeId, Incarnation)>,
 }
 
-/// How far it is.
+/// The state of the bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// More members must answer.
@@ -49,7 +47,7 @@ pub(crate) enum Verdict {
     Founded,
     /// So many members refuse that it never will, unless they restart too.
     Refused {
-        /// The run they are bound to.
+        /// The incarnation that they are bound to.
         earlier: Incarnation,
         /// How many said so.
         witnesses: usize,
@@ -63,7 +61,7 @@ impl Founding {
         self.accepted.push(member);
     }
 
-    /// Notes that `member` is bound to an earlier run.
+    /// Records that `member` is bound to an earlier incarnation.
     pub(crate) fn record_refused(&mut self, member: NodeId, earlier: Incarnation) {
         self.forget(member);
         self.refused.push((member, earlier));

@@ -1,10 +1,9 @@
-//! How fast the state of groups is copied to replicas that lack it: so many bytes in a second, of all groups that one CPU leads.
+//! Limits the rate of snapshot transfers, over all groups that one CPU leads.
 //!
-//! While a leader makes chunks it does nothing else, and whoever installs them wants a processor that others may need. Sent as fast as
-//! they are answered, they would have whoever reads and writes meanwhile wait.
+//! Building and installing chunks takes CPU time on both sides, so unthrottled transfers would delay clients.
 //!
-//! Each copy that is under way holds one place in a row: the moment at which its next chunk may leave. Places are a chunk's share of a
-//! second apart. What was not used can be made up for, but not more than a [`BURST`] of it.
+//! Each transfer reserves a send time for its next chunk. Reservations are spaced by chunk size divided by rate. Unused
+//! time accumulates up to [`BURST`].
 //!
 //! # Time and units
 //! The leader's monotonic clock.
@@ -17,18 +16,18 @@ use core::time::Duration;
 use crate::config::Settings;
 use crate::time::{Instant, nanos};
 
-/// How far the row may be behind the clock.
+/// How far the schedule may lag behind the clock.
 const BURST: Duration = Duration::from_millis(4);
 
-/// See the module.
+/// The rate limiter for snapshot chunks.
 #[derive(Debug, Default, Hash)]
 pub(crate) struct Pace {
-    /// The first place that nobody has.
+    /// The earliest unreserved send time.
     next: Instant,
 }
 
 impl Pace {
-    /// Returns when somebody may send `bytes`. They are paid for then, sent or not.
+    /// Reserves a send time for `bytes`. They count against the rate even if they are never sent.
     pub(crate) fn reserve(&mut self, settings: &Settings, bytes: usize, now: Instant) -> Instant {
         let at = self.next.max(Instant(now.0.saturating_sub(nanos(BURST))));
         let share_ns = (bytes as u64).saturating_mul(1_000_000_000) / settings.copy_rate as u64;

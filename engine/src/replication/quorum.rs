@@ -1,4 +1,4 @@
-//! What a write quorum holds: pure functions over one number for each voter.
+//! Quorum arithmetic: pure functions over one value per voter.
 //!
 //! # Source
 //! `nth(k, set)` is the k-th largest value over exactly the given set. In steady state the
@@ -16,7 +16,7 @@ use crate::config::MEMBERS_MAX;
 /// If there are too many values, or fewer than `nth`, or `nth` is 0.
 #[must_use]
 pub fn nth_largest(values: impl IntoIterator<Item = u64>, nth: usize) -> u64 {
-    // Descending. Each value goes where it belongs at once: for the few there are, that is less than sorting costs.
+    // Insertion sort, descending: cheaper than a general sort for so few values.
     let mut sorted = [0; MEMBERS_MAX];
     let mut len = 0;
     for value in values {
@@ -33,7 +33,7 @@ pub fn nth_largest(values: impl IntoIterator<Item = u64>, nth: usize) -> u64 {
     sorted[nth - 1]
 }
 
-/// Returns how many members must be heard before a takeover, so that any write quorum meets them.
+/// Returns how many members a takeover must seal to intersect every write quorum.
 #[must_use]
 pub fn seal_quorum(member_count: usize, write_quorum: usize) -> usize {
     member_count - write_quorum + 1

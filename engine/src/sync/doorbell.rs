@@ -1,8 +1,7 @@
-//! One word per thread that says which of its mailboxes have something, and whether it sleeps.
+//! A per-thread atomic word with a ready bit for each mailbox and a parked flag.
 //!
-//! A thread that serves many mailboxes looks at one word instead of at each of them. The same word holds the mark
-//! "asleep", so that setting a bit and learning that a wake-up is needed is one atomic step. The park protocol of the
-//! owner:
+//! A thread with many mailboxes polls this word instead of each of them. A sender sets its bit and learns whether to
+//! wake the owner in one atomic step. The owner parks as follows:
 //!
 //! ```text
 //! loop { bits = take(); if bits != 0 { serve; continue }      // awake
@@ -11,16 +10,15 @@
 //!        cancel_park() }
 //! ```
 //!
-//! The host owns the means of waking (an eventfd, a condition variable). Whoever gets `true` from [`Doorbell::ring`] uses
-//! it, and only the first ringer after `prepare_park` gets `true`.
+//! The host supplies the wake-up mechanism, such as an eventfd or a condition variable. A sender uses it when
+//! [`Doorbell::ring`] returns `true`, as only the first call after `prepare_park` does.
 //!
 //! No wake-up is lost, by cases:
 //! 1. The ring comes before `prepare_park`: the bit is set, `prepare_park` returns `false`.
-//! 2. The ring comes after it: it finds the mark, clears it and returns `true`; the host's means must remember a wake-up
-//!    that comes before the wait for it has begun (an eventfd does).
-//! 3. Several rings come after it: one of them clears the mark, the others need not wake.
-//! 4. The owner wakes by timeout while a ringer is between clearing the mark and waking: the wake-up comes late and is
-//!    spurious, so the owner must tolerate one.
+//! 2. The ring comes after it: it clears the flag and returns `true`. The host's mechanism must remember a wake-up that
+//!    precedes the wait, as an eventfd does.
+//! 3. Several rings come after it: only the one that clears the flag wakes the owner.
+//! 4. The owner times out after a sender has cleared the flag: the wake-up is spurious, which the owner must tolerate.
 //!
 //! There is no fifth case, because all of them are read-modify-writes of one word, which are totally ordered.
 //!
@@ -40,7 +38,7 @@ pub const BELLS: u32 = 63;
 /// The owner sleeps, or is about to.
 const PARKED: u64 = 1 << BELLS;
 
-/// Tells one thread which of up to [`BELLS`] others want something. Shared as `Arc<Doorbell>`.
+/// Tells a thread which of up to [`BELLS`] senders have work for it. Shared as `Arc<Doorbell>`.
 ///
 /// ```
 /// use quorate_engine::sync::doorbell::Doorbell;
@@ -60,7 +58,7 @@ pub struct Doorbell {
 }
 
 impl Doorbell {
-    /// Returns a doorbell that nobody has rung, of an owner that is awake.
+    /// Creates a doorbell with no bits set and its owner awake.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -111,7 +109,7 @@ impl Doorbell {
         self.word.compare_exchange(0, PARKED, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
-    /// Says that the owner is awake again, for whatever reason. What was rung stays for `take`. Owner only.
+    /// Clears the parked flag, and leaves the ready bits for `take`. Owner only.
     pub fn cancel_park(&self) {
         // Relaxed: see `prepare_park`. Keeps the ringers' releases in the word, since a read-modify-write continues
         // their release sequences.

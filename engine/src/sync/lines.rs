@@ -1,10 +1,11 @@
-//! What is kept under keys, for other threads to read while it changes: without locks, system calls, or help from the thread that writes.
+//! Published values: a hash table of seqlocks that other threads read without locks, system calls or the writer's help.
 //!
-//! Each key has a *line* of two cache lines: a sequence lock, the entry that has changed the key last, and key and value if they are short
-//! together. The lines of one group are a table in which a key is found by its hash. A line belongs to its key for as long as there is
-//! the table, and every key has one; so a key without a line is not there. A table that is half full makes room for another one, twice as
-//! large, and says that it is retired: whoever reads then goes over, and the last one to leave frees it. These tables have all keys of a replica
-//! that nobody succeeds; where a lease decides who may answer, there is [`leased`].
+//! Each key has a *line*, two cache lines long, with a sequence number, the id of the entry that last changed it, the
+//! key, and the value if it fits. A line keeps its key for the life of the table. Every key has a line, so a miss means
+//! that the key does not exist. A half-full table is replaced by one twice as large and marked as retired; readers
+//! switch over, and the last one frees it.
+//!
+//! These tables mirror all keys of a replica that never fails over. For reads under a lease, see [`leased`].
 //!
 //! ```text
 //!  writer: sequence odd · fence · words · sequence even (release)
@@ -12,18 +13,19 @@
 //! ```
 //!
 //! # Invariants
-//! L1. Between an odd sequence and the next even one nobody but the writer knows what the words are. L2. A hash is written once, after the
-//! words and the sequence of its line. L3. Behind `retired`, nothing changes in a table.
+//! - L1. While the sequence is odd, only the writer may rely on the words.
+//! - L2. A hash is written once, after the words and sequence of its line.
+//! - L3. A retired table never changes.
 //!
 //! # Bounds
-//! `lines_max` lines, each of 128 bytes; a key beyond that is [`Read::Elsewhere`], as is one that is too long. A reader may have to read as often as
-//! the writer changes the same key meanwhile.
+//! `lines_max` lines of 128 bytes. Further keys and oversized ones read as [`Read::Elsewhere`]. A reader may retry once
+//! for each concurrent write of its key.
 //!
 //! # Threads
-//! One writer, any number of readers. Why nobody reads what was there before a write that it has heard of:
-//! 1. Whoever hears of a write is told after the line was written, by something that orders the two; so it finds that sequence or a later
-//!    one.
-//! 2. If the write went to the next table, this one was retired before; so it finds that it is.
+//! One writer, any number of readers. A reader that knows of a write never sees an older value:
+//!
+//! 1. The line's store happens before the write is announced, so the reader sees that sequence or a later one.
+//! 2. If the write went to the next table, this one was retired earlier, and the reader sees that.
 //!
 //! # Source
 //! Seqlocks as in Boehm, Can Seqlocks Get Along With Programming Language Memory Models?, 2012, figure 6: the data are relaxed atomics.
@@ -65,16 +67,16 @@ struct Line {
 
 struct Table {
     lines: Box<[Line]>,
-    /// 1: there is another one. 2: the writer is gone.
+    /// 0: current. 1: replaced. 2: the writer was dropped.
     retired: AtomicU64,
     /// Whether keys are missing, as there are too many.
     is_partial: AtomicU64,
 }
 
-/// Where readers find the table that counts.
+/// Points to the current table.
 type Shared = ArcSwap<Table>;
 
-/// Writes the lines of one group. Dropping it has readers look elsewhere.
+/// Publishes the values of one group. After it is dropped, reads return `Read::Elsewhere`.
 pub struct LineWriter {
     shared: Arc<Shared>,
     table: Arc<Table>,
@@ -84,21 +86,21 @@ pub struct LineWriter {
     lines_max: usize,
 }
 
-/// Reads the lines of one group. Clones are independent.
+/// Reads the published values of one group. Clones are independent.
 #[derive(Clone)]
 pub struct LineReader {
     shared: Arc<Shared>,
     table: Arc<Table>,
 }
 
-/// What a reader finds.
+/// The result of reading a published value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Read {
     /// The value, which this entry or an earlier one of its turn has written.
     Value(EntryId),
     /// There is no such key.
     Absent,
-    /// Whoever owns the data has to be asked: it is no short string, or there are too many keys, or nobody writes here any more.
+    /// Ask the owning thread: the value is not a short string, the table is full, or the writer is gone.
     Elsewhere,
 }
 
@@ -139,7 +141,7 @@ impl Table {
         &self.lines[(first + step) & (self.lines.len() - 1)]
     }
 
-    /// Returns the lines in which it may be, in their order.
+    /// Returns the probe sequence of a hash.
     fn places(&self, hash: u64) -> impl Iterator<Item = &Line> {
         (0..self.lines.len()).map(move |step| self.line(hash, step))
     }
@@ -159,7 +161,7 @@ impl Line {
         }
     }
 
-    /// The same, if nobody changes the line meanwhile.
+    /// Makes one attempt at `read`. The outer `None` means that a write interfered.
     ///
     /// Words go straight to where they are wanted: a copy in between would be read in other sizes than it is written, which stalls.
     /// Always inlined, as is what compares the key: the two calls took 6 % of a read.
@@ -219,19 +221,20 @@ impl Line {
         // Relaxed: only this thread writes it.
         let before = self.sequence.load(Ordering::Relaxed);
         self.sequence.store(before.wrapping_add(1), Ordering::Relaxed);
-        // Release fence: whoever sees one of the words finds the odd sequence, or a later one. Pairs with the fence in `try_read`.
+        // Release fence: a reader that sees any new word also sees the odd sequence or a later one. Pairs with the
+        // fence in `try_read`.
         if !planted::is(ordering::WRITER_FENCE) {
             fence(Ordering::Release);
         }
         for (place, word) in self.words.iter().zip(words) {
             place.store(*word, Ordering::Relaxed);
         }
-        // Release: whoever sees this sequence sees the words. Pairs with the acquire load in `try_read`.
+        // Release: publishes the words. Pairs with the acquire load in `try_read`.
         self.sequence.store(before.wrapping_add(2), ordered(Ordering::Release, ordering::SEQUENCE_RELEASED));
     }
 }
 
-/// Returns an ordering, unless that is the one which is weakened to show that it is needed.
+/// Returns `needed`, unless a planted bug weakens it.
 #[inline(always)]
 fn ordered(needed: Ordering, rule: u32) -> Ordering {
     if planted::is(rule) { Ordering::Relaxed } else { needed }
@@ -266,7 +269,7 @@ fn words_for(bytes: &[u8]) -> usize {
     bytes.len().div_ceil(8)
 }
 
-/// Returns the words that say what a key holds: a value, `Ok(None)` if the key is not there, `Err` if whoever asks has to look elsewhere.
+/// Encodes a line. `value` is `Ok(None)` for a missing key, and `Err` if readers must ask the owner.
 fn words_of(id: EntryId, key: &[u8], value: Result<Option<&[u8]>, ()>) -> [u64; WORDS] {
     let (state, value) = match value {
         Ok(None) => (ABSENT, &b""[..]),
@@ -296,7 +299,7 @@ impl LineWriter {
         LineReader { shared: Arc::clone(&self.shared), table: Arc::clone(&self.table) }
     }
 
-    /// Says what a key holds since the entry `id`: a string, `Ok(None)` for nothing, `Err` for something else.
+    /// Publishes a key's value as of entry `id`: a string, `Ok(None)` if it is missing, or `Err` for another type.
     ///
     /// Cost: a hash, and some 20 stores; now and then a pass over all lines.
     pub fn put(&mut self, id: EntryId, key: &[u8], value: Result<Option<&[u8]>, ()>) {
@@ -319,12 +322,12 @@ impl LineWriter {
             // A key without a line is not there.
             return;
         }
-        // Where keys come and go, the lines of those that are gone are given to others, many at a time: that takes a pass over all.
+        // Reclaim the lines of deleted keys in bulk, because it takes a full pass.
         if self.used >= self.lines_max && self.absent * 8 > self.lines_max {
             self.grow();
         }
         if self.used >= self.lines_max {
-            // Relaxed: whoever hears of the write is told by something that orders the two.
+            // Relaxed: announcing the write to a reader synchronizes with it.
             return self.table.is_partial.store(1, Ordering::Relaxed);
         }
         if 2 * (self.used + 1) > self.table.lines.len() {
@@ -334,12 +337,12 @@ impl LineWriter {
         self.used += 1;
     }
 
-    /// Has readers find what `fill` writes, and nothing else; until it has returned they find what was there before.
+    /// Atomically replaces all published values with those that `fill` writes.
     pub fn renew(&mut self, fill: impl FnOnce(&mut Self)) {
         let mut next = Self::new(self.lines_max);
         fill(&mut next);
         (self.used, self.absent) = (next.used, next.absent);
-        // Nobody reads there; and that it has no writer any more is not to be said of this table.
+        // Swap in a dummy, so that dropping `next` does not retire the new table.
         let table = core::mem::replace(&mut next.table, Table::new(1));
         self.replace(table);
     }
@@ -360,7 +363,7 @@ impl LineWriter {
     fn replace(&mut self, next: Arc<Table>) {
         self.shared.store(Arc::clone(&next));
         let before = core::mem::replace(&mut self.table, next);
-        // Relaxed: as in `put`. Whoever sees it and does not find the next table yet sees it again, and looks once more.
+        // Relaxed: as in `put`. A reader that sees the flag before the new table retries.
         before.retired.store(1, Ordering::Relaxed);
     }
 }
@@ -370,8 +373,8 @@ fn add(table: &Table, hash: u64, words: &[u64; WORDS]) {
     let free = table.places(hash).find(|line| line.hash.load(Ordering::Relaxed) == 0);
     let line = free.expect("half of a table is free");
     line.store(words);
-    // Relaxed: whoever sees the hash sees a store behind the fence in `Line::store`, so the fence in `Line::try_read` has it find that the
-    // sequence is not 0 any more, and read again.
+    // Relaxed: this store follows the fence in `Line::store`, which pairs with the one in `Line::try_read`. A reader
+    // that sees the hash thus sees a non-zero sequence on its second load, and retries if the first was stale.
     line.hash.store(hash, Ordering::Relaxed);
 }
 
@@ -383,15 +386,15 @@ impl Drop for LineWriter {
 }
 
 impl LineReader {
-    /// Reads a key. Only with [`Read::Value`] does `value` mean something afterwards: it is replaced by what the key holds.
+    /// Reads a key into `value`, whose contents are meaningful only if the result is [`Read::Value`].
     ///
-    /// Cost: a hash and a copy of two cache lines, if nobody changes the key meanwhile.
+    /// Cost: a hash and a copy of two cache lines, without a concurrent write.
     pub fn read(&mut self, key: &[u8], value: &mut Vec<u8>) -> Read {
         if words_for(key) > LINE_WORDS {
             return Read::Elsewhere;
         }
         let hash = hash_of(key);
-        // Most keys are where they are looked for first, and nobody is just changing them. Relaxed, here and below: as where it is stored.
+        // Fast path: the first probe hits and no write interferes. Relaxed, here and below: see the matching stores.
         let first = self.table.line(hash, 0);
         if first.hash.load(Ordering::Relaxed) == hash
             && let Some(Some(found)) = first.try_read(key, value)

@@ -1,7 +1,7 @@
-//! A bounded ring of byte records from one thread to another.
+//! A bounded single-producer, single-consumer ring of byte records.
 //!
-//! Each record begins with a word that says how long it is. The producer stores that word last, with release, so the
-//! consumer looks at exactly the line where the next record will appear: no separate tail index travels between the two.
+//! Each record starts with a length word, which the producer stores last, with release ordering. The consumer polls the
+//! cache line of the next record, so no tail index is shared.
 //!
 //! ```text
 //!            head (consumer)                tail (producer)
@@ -10,14 +10,13 @@
 //!                                                                     or PADDING: go on at the beginning
 //! ```
 //!
-//! A length word lies wherever a record ends, so bytes of an older lap could be taken for one. The producer therefore
-//! zeroes the word behind a record before it publishes the record (M2); the consumer reaches that word only through the
-//! record, and writes nothing into the ring. A record that does not fit before the end of the ring goes to the beginning;
-//! the word it leaves behind says PADDING, is stored last, and so publishes both.
+//! Stale bytes from an earlier lap could be mistaken for a length. The producer therefore zeroes the word after a
+//! record before publishing the record (M2); the consumer never writes to the ring. A record that does not fit before
+//! the end wraps to the start. The PADDING word in its place is stored last, and publishes both.
 //!
-//! Whoever polls a line takes it from whoever fills it. So in rings of [`LINES_FROM`] bytes and more each record begins
-//! at a cache line, and the rest of the line with its length is stored last, directly before the length: a short record
-//! changes hands with a single line, which nobody else looks at, and once.
+//! Polling steals the cache line from the producer. So in rings of at least [`LINES_FROM`] bytes, records are aligned
+//! to cache lines and their first line is filled last, just before the length. A short record then costs a single cache
+//! line transfer.
 //!
 //! Why the two never touch the same bytes, by cases:
 //! 1. The consumer reads a record while the producer fills the ring: the producer stores only into bytes that the
@@ -212,7 +211,7 @@ impl Producer {
         self.head_seen == self.tail
     }
 
-    /// Returns whether the consumer is gone: nobody will read what is pushed.
+    /// Returns whether the consumer was dropped.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         is_alone(&self.ring)

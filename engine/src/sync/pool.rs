@@ -1,23 +1,20 @@
-//! The memory of all logs of one CPU: equal segments in one prefaulted block, handed out in runs.
+//! The log memory of one CPU: a prefaulted block of equal segments.
 //!
-//! A log takes a segment when it needs one and gives it back when its entries are no longer wanted, so thousands of
-//! groups share what one would need at its peak. An entry that is larger than a segment takes a *run* of neighbouring
-//! ones. Free segments are bits; the search begins where the last one ended. As the oldest runs are given back first,
-//! what is free tends to lie in one piece, ahead of the search.
+//! Logs allocate and free segments on demand, so thousands of groups share one budget. An allocation is a *run* of
+//! contiguous segments: more than one only for a large entry. Free segments are found by next-fit search in a bitmap.
+//! The oldest runs are freed first, so free space tends to be contiguous and just ahead of the search.
 //!
-//! The pool remembers in which order its runs were handed out, and to whom, so that under pressure the engine can ask who
-//! holds the oldest memory. It knows nothing of what is inside the segments, with one exception: what a reader on another
-//! thread needs to follow a log from one run to the next lies beside the segments, in atomics.
+//! The pool records each run's owner and allocation order, so that the engine can reclaim the oldest memory. It ignores
+//! the contents, but keeps an atomic link and generation per run, with which other threads follow a log.
 //!
-//! Why such a reader never takes new bytes for old ones, by cases:
-//! 1. The run is given back and filled anew while the reader copies: `Pool::free` first raises the generation of the
-//!    run's first segment, then fences, then others may store there. A copy that holds any new word has, after its own
-//!    fence, a new generation before it.
-//! 2. The reader follows a link to a run that has been given back: runs of one log are given back oldest first, so the run
-//!    with the link was given back before; the reader takes the generation of the next run first and checks that of the
-//!    run with the link afterwards (`log::reader` does it in this order).
-//! 3. A segment is the first of a run, then inside another run, then first again: each end of a life as a first segment
-//!    raises the generation, so no two such lives share one.
+//! Such a reader never mistakes reused memory for the old contents:
+//!
+//! 1. The run is freed and refilled during the copy. `Pool::free` increments the generation of its first segment and
+//!    fences before any reuse. A reader that copied any new word sees the new generation after its own fence.
+//! 2. The reader follows a link to a freed run. A log frees its runs oldest first, so the run with the link was freed
+//!    earlier. `log::reader` loads the next run's generation first, then checks that of the run with the link.
+//! 3. A segment starts a run, lies inside another, then starts one again. Freeing a run always increments the
+//!    generation of its first segment, so no generation repeats.
 //!
 //! # Invariants
 //! P1. A segment is free or in exactly one run. P2. Only the owner of the pool stores to it, and needs `&mut Pool` to.
@@ -44,7 +41,7 @@ pub const SEGMENT_BYTES: u32 = 64 * 1024;
 /// Smallest segment, in bytes; only tests want one.
 pub const SEGMENT_BYTES_MIN: u32 = 64;
 
-/// How much memory a pool has and how it is cut.
+/// The number and size of a pool's segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolSize {
     /// Number of segments, at least 1.
@@ -104,7 +101,7 @@ pub(crate) struct Link {
     pub(crate) count: u32,
 }
 
-/// Counts the lives of a segment as the first of a run. Never the same for two of them.
+/// Counts how often a run starting at a given segment was freed, so that readers detect reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Generation(pub(crate) u64);
 
@@ -136,7 +133,7 @@ impl Pool {
         }
     }
 
-    /// Returns how the pool is cut.
+    /// Returns the number and size of the segments.
     #[must_use]
     pub const fn size(&self) -> PoolSize {
         self.size
@@ -148,8 +145,7 @@ impl Pool {
         self.free.count()
     }
 
-    /// Returns who holds memory, oldest memory first: the owner of each run, in the order of handing out. An owner
-    /// comes once for each of its runs.
+    /// Returns the owner of each allocated run, oldest first. An owner appears once per run.
     ///
     /// ```
     /// # use quorate_engine::{log::Log, ids::LogIndex, sync::pool::{Pool, PoolSize}};
@@ -175,7 +171,7 @@ impl Pool {
     /// Cost: O(1) for one segment in practice, O(segments / 64) at worst; no allocation.
     pub(crate) fn allocate(&mut self, owner: u32, segments: u32) -> Option<Run> {
         let head = self.free.take(segments)?;
-        // Relaxed: nobody follows the link of a run before its log publishes an entry in it.
+        // Relaxed: readers follow a run's link only after its log publishes an entry in it.
         self.memory.shared[head as usize].link.store(0, Ordering::Relaxed);
         self.runs[head as usize] = RunState { owner, older: self.newest, newer: NONE };
         match self.newest {
@@ -194,7 +190,7 @@ impl Pool {
         // Release: a reader that finds the run gone also finds what its log published about that before.
         // Pairs with: Acquire in `PoolReader::is_still`.
         generation.store(next, Ordering::Release);
-        // Release fence: whoever sees a word stored from here on sees the new generation too (case 1).
+        // Release fence: a reader that sees a later store also sees the new generation (case 1).
         // Pairs with: Acquire fence in `PoolReader::is_still`.
         fence(Ordering::Release);
         self.free.give_back(run);
@@ -209,7 +205,7 @@ impl Pool {
         }
     }
 
-    /// Says where the log goes on behind `run`, or that `run` is its last one.
+    /// Links `run` to the next run of its log, or marks it as the last.
     pub(crate) fn set_link(&mut self, run: Run, link: Option<Link>) {
         // Relaxed: a reader follows it only for an entry that was published afterwards (`Log::publish`).
         self.memory.shared[run.head as usize].link.store(Link::encode(link), Ordering::Relaxed);
@@ -296,7 +292,7 @@ pub(crate) struct PoolReader {
 impl PoolReader {
     /// Returns the generation of a segment.
     pub(crate) fn generation(&self, segment: u32) -> Generation {
-        // Acquire: whoever learns of a new life of the segment also learns what ended the old one.
+        // Acquire: a reader that sees a new generation also sees all that preceded the free.
         // Pairs with: Release in `Pool::free`.
         Generation(self.memory.shared[segment as usize].generation.load(Ordering::Acquire))
     }
@@ -310,7 +306,7 @@ impl PoolReader {
         self.generation(segment) == generation
     }
 
-    /// Returns where the log goes on behind the run that begins at `segment`.
+    /// Returns the link of the run that starts at `segment`.
     pub(crate) fn link(&self, segment: u32) -> Option<Link> {
         // Relaxed: the caller has acquired a commit index that was published after the link (`Log::publish`).
         Link::decode(self.memory.shared[segment as usize].link.load(Ordering::Relaxed))

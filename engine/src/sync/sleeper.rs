@@ -1,7 +1,7 @@
-//! Whether a thread sleeps, so that others pay for waking it only then.
+//! A flag that lets other threads skip the cost of a wake-up unless its owner is asleep.
 //!
-//! A thread that polls its mailboxes needs no bell while it is awake: it sees the records themselves. Only before it
-//! sleeps must it tell, and look once more:
+//! A thread that polls its mailboxes needs no notification while awake. Before sleeping, it sets the flag and polls
+//! once more:
 //!
 //! ```text
 //!  owner:  announce(); look at everything once more;           waker:  publish something;
@@ -9,8 +9,8 @@
 //!          retract()
 //! ```
 //!
-//! Unlike a [`Doorbell`](super::doorbell::Doorbell), which says *what* is there, this word changes only when the owner
-//! falls asleep or is woken, so wakers share its line and do not take it from each other.
+//! Unlike a [`Doorbell`](super::doorbell::Doorbell), which also says *which* mailbox is ready, the flag changes only on
+//! sleep and wake-up, so wakers do not contend for its cache line.
 //!
 //! No wake-up is lost, by cases. Both sides have a full fence between their store and their look; one fence is first.
 //! 1. The owner's fence is first: the waker's load sees the announcement, or what followed it, and wakes.
@@ -29,7 +29,7 @@ use super::{AtomicU64, Ordering, fence};
 const AWAKE: u64 = 0;
 const ASLEEP: u64 = 1;
 
-/// See the module.
+/// A flag that tells other threads whether its owner must be woken.
 ///
 /// ```
 /// use quorate_engine::sync::sleeper::Sleeper;
@@ -47,13 +47,13 @@ pub struct Sleeper {
 }
 
 impl Sleeper {
-    /// Returns the word of an owner that is awake.
+    /// Creates the flag with its owner awake.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Says that the owner is about to sleep. It must look at everything it waits for between this and sleeping.
+    /// Marks the owner as about to sleep. It must poll all its sources once more before sleeping.
     pub fn announce(&self) {
         // Relaxed: ordered by the fence.
         self.word.store(ASLEEP, Ordering::Relaxed);
@@ -62,7 +62,7 @@ impl Sleeper {
         fence(Ordering::SeqCst);
     }
 
-    /// Says that the owner is awake again, for whatever reason.
+    /// Marks the owner as awake.
     pub fn retract(&self) {
         // Relaxed: publishes nothing. A waker that still sees the announcement wakes for nothing (case 3).
         self.word.store(AWAKE, Ordering::Relaxed);

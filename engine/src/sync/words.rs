@@ -1,13 +1,10 @@
-//! A block of prefaulted memory made of 64-bit atomic words, and its two views: words for everyone, bytes for whoever is
-//! alone with them.
+//! A prefaulted block of 64-bit atomic words, which can be viewed as bytes while no other thread writes them.
 //!
-//! Bytes lie in the words in memory order, so a byte view is the memory itself and nothing is converted. Stores that
-//! others may see go through [`WordWriter`], which joins the parts of a message into whole words; who is alone with some
-//! words fills them as bytes.
+//! Bytes are stored in memory order, so a byte view needs no conversion. Stores that may race with readers go through
+//! [`WordWriter`], which packs a message's parts into whole words. With exclusive access, words are filled as bytes.
 //!
-//! Under loom there is no memory behind the words, so the byte view is a copy that is never freed; a model run makes
-//! few of them. As loom never lets a load see a later store, it cannot show that bytes change under a byte view; so who
-//! looks at a word as bytes and who fills it is tracked beside it, and the two must be ordered by something.
+//! Under loom the words have no backing memory, so a byte view is a leaked copy; a model makes few. Loom cannot see
+//! bytes change under such a view, so a cell per word checks that views and stores are ordered.
 //!
 //! # Threads
 //! Words may be loaded and stored by any thread. All accesses here are relaxed: the modules above decide which store
@@ -33,7 +30,7 @@ const PAGES_PER_YIELD: usize = 64;
 /// A block of words that never moves and never changes its size.
 pub(super) struct Words {
     lines: Box<[Line]>,
-    /// One per word: who looks at it as bytes, who fills it.
+    /// One per word, to detect races between byte views and stores.
     #[cfg(loom)]
     tracks: Box<[loom::cell::UnsafeCell<()>]>,
 }
@@ -65,8 +62,8 @@ impl Words {
         words
     }
 
-    /// Stores to each page, because an allocator may hand out zeros that the kernel has not provided yet. That takes a while, which
-    /// whoever else wants this processor does not have to wait for.
+    /// Touches each page, because the kernel maps zeroed memory lazily. Yields regularly, so that other threads on this
+    /// processor do not stall.
     #[cfg(not(loom))]
     fn prefault(&self) {
         for (page, line) in self.lines.iter().step_by(PAGE_BYTES / size_of::<Line>()).enumerate() {
@@ -124,7 +121,7 @@ impl Words {
         debug_assert_eq!(bytes.len() % WORD_BYTES, 0);
         let words = self.range(start, bytes.len() / WORD_BYTES);
         for (place, word) in bytes.chunks_exact_mut(WORD_BYTES).zip(words.iter()) {
-            // Relaxed: whoever copies concurrently fences and checks afterwards.
+            // Relaxed: a concurrent reader fences and validates afterwards.
             place.copy_from_slice(&word.load(Ordering::Relaxed).to_ne_bytes());
         }
     }
@@ -135,7 +132,7 @@ impl Words {
     #[inline]
     fn as_slice(&self) -> &[AtomicU64] {
         let lines: &[Line] = &self.lines;
-        // SAFETY: `from_raw_parts` asks for `len` initialised, consecutive, aligned words that nobody mutates except
+        // SAFETY: `from_raw_parts` asks for `len` initialised, consecutive, aligned words that never change except
         // through their own interior. `Line` is `repr(C)` with exactly `LINE_WORDS` words and no padding (asserted
         // below), so `n` lines are `n * LINE_WORDS` consecutive words of one allocation, borrowed for as long as `self`.
         unsafe { std::slice::from_raw_parts(lines.as_ptr().cast::<AtomicU64>(), lines.len() * LINE_WORDS) }
@@ -157,7 +154,7 @@ impl Words {
     #[inline(always)]
     pub(super) unsafe fn bytes(&self, start: usize, len: usize) -> &[u8] {
         let words = self.range(start, len.div_ceil(WORD_BYTES));
-        // SAFETY: `from_raw_parts` asks for `len` initialised bytes inside one allocation that nobody mutates while the
+        // SAFETY: `from_raw_parts` asks for `len` initialised bytes inside one allocation, unchanged while the
         // slice lives. `words` covers them; the contract above keeps stores out; loads by others, which are atomic, do
         // not conflict with reading.
         unsafe { std::slice::from_raw_parts(words.as_ptr().cast::<u8>(), len) }
@@ -193,7 +190,7 @@ impl Words {
                 // SAFETY: `copy_nonoverlapping` asks for `piece.len()` bytes to read at one side and to write at the other
                 // that do not overlap, and for no race. From `from` on there is room for the piece, since it ends at or
                 // before `bytes`, in words that are cells and so may be written through a shared reference. No view of
-                // them is alive (2), so `piece` is not one; nobody else touches them (1).
+                // them is alive (2), so `piece` is not one; no other thread touches them (1).
                 unsafe { std::ptr::copy_nonoverlapping(piece.as_ptr(), place, piece.len()) };
             }
         }
@@ -420,7 +417,7 @@ mod tests {
             let words = Words::new(8);
             // SAFETY: 1, 2: this thread alone has the words, and no view of them.
             unsafe { words.fill(2, 2, &parts, last_bytes) };
-            // SAFETY: 1, 2: nobody stores to the words any more.
+            // SAFETY: 1, 2: there are no further stores to the words.
             assert_eq!(unsafe { words.bytes(2, 11) }, b"one and two");
         }
     }
@@ -428,7 +425,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "17 bytes for 2 words")]
     fn more_parts_than_words_are_refused() {
-        // SAFETY: 1, 2: nobody else has the words.
+        // SAFETY: 1, 2: only this thread has the words.
         unsafe { Words::new(8).fill(0, 2, &[&[1; 9], &[2; 8]], 0) };
     }
 

@@ -1,7 +1,8 @@
-//! Lines that count only while a lease runs: answers that the owner of a group has given, for other threads to give again.
+//! Published answers that other threads may serve while a lease holds.
 //!
-//! Unlike the tables of [`super`], this one says nothing of a key that it lacks. So it never grows, and each key has one place, which it takes
-//! from whoever was there. A line that is withdrawn stands for both *Pending* and *Invalid*: either way the owner has to be asked.
+//! Unlike the tables of [`super`], this is a fixed-size, direct-mapped cache: a miss says nothing about a key, and a
+//! new key evicts the one in its line. A withdrawn line stands for both *Pending* and *Invalid*; either way the reader
+//! must ask the owner.
 //!
 //! ```text
 //!  owner:  withdraw what may change · end of the lease · acknowledge
@@ -34,17 +35,17 @@ use crate::time::Instant;
 /// Most bytes of key and value together, each rounded up to a multiple of 8.
 pub const LINE_BYTES: usize = LINE_WORDS * 8;
 
-/// Writes the lines of one group, and the end of their lease.
+/// Publishes one group's answers and the end of their lease.
 #[derive(Debug)]
 pub struct LeasedWriter {
     table: Arc<Table>,
-    /// One bit for each line: whether it says something.
+    /// One bit per line, set if it holds a value.
     valid: Box<[u64]>,
     valid_count: usize,
     until: Instant,
 }
 
-/// Reads the lines of one group.
+/// Reads one group's published answers.
 #[derive(Clone, Debug)]
 pub struct LeasedReader(Arc<Table>);
 
@@ -54,7 +55,7 @@ struct Table {
 }
 
 impl LeasedWriter {
-    /// Creates `len` lines, rounded up to a power of two, that say nothing and have no lease.
+    /// Creates an empty table without a lease. `len` is rounded up to a power of two.
     #[must_use]
     pub fn new(len: usize) -> Self {
         let len = len.next_power_of_two();
@@ -69,7 +70,7 @@ impl LeasedWriter {
         LeasedReader(Arc::clone(&self.table))
     }
 
-    /// Says what a key holds as of the entry `id`; nothing is said of it if the two are too long.
+    /// Publishes a key's value as of entry `id`, or withdraws the key if they do not fit in a line.
     pub fn put(&mut self, id: EntryId, key: &[u8], value: &[u8]) {
         if words_for(key) + words_for(value) > LINE_WORDS {
             return self.withdraw(key);
@@ -80,7 +81,7 @@ impl LeasedWriter {
         self.valid[place / 64] |= 1 << (place % 64);
     }
 
-    /// Says nothing of a key any more.
+    /// Invalidates a key.
     pub fn withdraw(&mut self, key: &[u8]) {
         if words_for(key) > LINE_WORDS {
             return;
@@ -92,9 +93,9 @@ impl LeasedWriter {
         }
     }
 
-    /// Says nothing of any key any more.
+    /// Invalidates all keys.
     ///
-    /// Cost: O(lines / 64), and a store of each line that said something.
+    /// Cost: O(lines / 64), plus a store for each valid line.
     pub fn withdraw_all(&mut self) {
         for word in 0..self.valid.len() {
             while self.valid[word] != 0 {
@@ -103,12 +104,13 @@ impl LeasedWriter {
         }
     }
 
-    /// Has the lines count until then, be that earlier or later than before.
+    /// Sets the end of the lease, which may move in either direction.
     pub fn lease(&mut self, until: Instant) {
         // Each store takes the word out of the caches of all readers.
         if core::mem::replace(&mut self.until, until) != until {
-            // Relaxed: it stands behind the fence of each withdrawal before it (`Line::store`), and is loaded before that of the reader
-            // (`Line::try_read`). So whoever reads under this lease finds that the sequence of such a line has changed.
+            // Relaxed: this store follows the fence of every earlier withdrawal (`Line::store`), and its load precedes
+            // the reader's fence (`Line::try_read`). A reader under this lease thus sees the new sequence of a
+            // withdrawn line.
             self.table.until.store(until.0, Ordering::Relaxed);
         }
     }
@@ -119,7 +121,7 @@ impl LeasedWriter {
         self.until
     }
 
-    /// Whether no line says anything.
+    /// Whether no value is published.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.valid_count == 0
@@ -137,8 +139,8 @@ impl LeasedWriter {
 }
 
 impl LeasedReader {
-    /// Puts what is said of a key in the place of `value`, and returns as of which entry. `None`: the owner has to be asked, and `value` means
-    /// nothing. `clock` reads the owner's clock.
+    /// Reads a key into `value`, and returns the entry as of which it was published. On `None`, ignore `value` and ask
+    /// the owner. `clock` reads the owner's clock.
     ///
     /// Cost: a hash, a copy of two cache lines and one reading of the clock.
     #[inline]
@@ -148,7 +150,7 @@ impl LeasedReader {
         }
         // Relaxed: see `lease`.
         let end = || Instant(self.0.until.load(Ordering::Relaxed));
-        // Before the copy: a lease that is granted later is not for what has been withdrawn meanwhile.
+        // Load before the copy: a later lease does not cover values withdrawn in between.
         let until = end();
         let Read::Value(id) = self.0.lines[self.0.place(key)].try_read(key, value)?? else { return None };
         let now = clock();

@@ -1,6 +1,6 @@
-//! Which segments of a pool are free, as bits, and the search for neighbouring ones.
+//! A bitmap of a pool's free segments, with next-fit search for contiguous runs.
 //!
-//! The search begins behind what was handed out last and goes once around. Runs do not go around the end.
+//! The search wraps around once. Runs do not wrap.
 
 use super::Run;
 
