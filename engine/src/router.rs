@@ -79,7 +79,7 @@ pub struct Router<O> {
     held: Parked<O>,
     /// Retired groups that requests may still be in flight or parked for.
     draining: Vec<GroupId>,
-    /// Until when a partition, by its first group, waits for the news of successors.
+    /// Until when a partition, keyed by its first group, waits for its successors' configurations.
     news_due: BTreeMap<GroupId, Instant>,
     read_indexes: ReadIndexes,
 }

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`Versions::submit`] | A client sends a [`Request`] |
 //! | [`Versions::receive`] | Another node's [`Output::Send`] arrives |
-//! | [`Versions::review`] | The engine was given news or a new connection |
+//! | [`Versions::review`] | The engine was given a configuration update or a new connection |
 //! | [`Versions::end_turn`] | After each [`Engine::end_turn`], and at [`Versions::wake_at`] |
 //! | [`Versions::next_output`] | After each of these, until it returns `None` |
 //!

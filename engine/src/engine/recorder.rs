@@ -48,7 +48,7 @@ impl Default for Limits {
     }
 }
 
-/// See the module. Groups are named by their position.
+/// Collects an engine's changes into write-ahead log batches. Groups are identified by position.
 #[derive(Debug)]
 pub struct Recorder {
     mode: Mode,

@@ -2,7 +2,7 @@
 //! that have caught up.
 //!
 //! ```text
-//!           VIEW(f) appended            W' of f hold it           the core's news
+//!           VIEW(f) appended            W' of f hold it           the core's decision
 //!  serving ────────────────▶ Proposed ─────────────────▶ Asked ─┬─▶ serving f
 //!     e                          ▲                              └─▶ Superseded: reads go on at e, nothing commits
 //!                                └───────────────────────────────────────┘ another change

@@ -1,9 +1,9 @@
 //! Frees a replica that was moved to another node.
 //!
-//! A replica is freed when the core's news no longer name it, unless it has promised a later epoch than the active one: then the
-//! news are late, and it may be a voter again. The promise and the granted leases stay. Until it is named again it ignores
-//! leaders, which could only be deposed ones. If it returns as a learner, a leader that has missed the removal believes it when it
-//! reports an empty log.
+//! A replica is freed when a configuration update no longer lists it, unless it has promised a later epoch than the
+//! active one: then the update is stale, and it may be a voter again. Its promise and granted leases remain. Until it
+//! is listed again it ignores leaders, which can only be deposed ones. If it returns as a learner, a leader that missed
+//! the removal accepts its report of an empty log.
 
 use super::{Group, Role, Shared};
 use crate::ids::LogIndex;
@@ -12,8 +12,8 @@ use crate::replica::Replica;
 use crate::time::Instant;
 
 impl Group {
-    /// Has the news looked at again later, if a leader sends a copy to a node that they do not name. They may be late; but if the
-    /// move was cancelled, no others will come.
+    /// Schedules a recheck when a leader replicates to a node that the configuration does not list. The update may be
+    /// late, but if the move was cancelled, none will come.
     #[inline]
     pub(super) fn recheck_unnamed_copy(&mut self, shared: &Shared, now: Instant) {
         let is_unnamed = || self.news.get().is_some_and(|news| !news.names_node(shared.me.node));
@@ -34,7 +34,7 @@ impl Group {
             return;
         }
         let Role::Follower(follower) = &mut self.role else { return };
-        // The news that named it may have been lost, and then only its log tells.
+        // The update that listed it may have been lost, so check its log too.
         let has_held =
             self.tenure == Tenure::Holds || self.replica.log.last() > LogIndex(0) || follower.installing().is_some();
         if !has_held || self.promise > news.active.epoch || planted::is(moves::NEVER_RELEASED) {
@@ -54,11 +54,11 @@ impl Group {
     }
 }
 
-/// Whether this incarnation is meant to hold the group, by the news that it has heard.
+/// Whether this incarnation should hold the group, according to the updates received so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Tenure {
     Never,
-    /// It has resumed from a log. News from before its registration may still name an earlier incarnation.
+    /// It has resumed from a log. Updates from before its registration may still list an earlier incarnation.
     Inherited,
     Holds,
     Released,

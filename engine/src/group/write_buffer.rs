@@ -69,7 +69,7 @@ impl Group {
         confirmed
     }
 
-    /// Applies the drained writes that were acknowledged. That answers nobody.
+    /// Applies the drained writes that were acknowledged. This sends no replies.
     pub(crate) fn commit_drained(&mut self, shared: &mut Shared, confirmed: LogIndex, now: Instant) {
         self.leading().into_iter().for_each(|mut leading| leading.advance_commit(shared, now));
         assert!(self.replica.applied.index >= confirmed, "B1: the leader and its witness are a quorum");

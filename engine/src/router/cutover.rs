@@ -1,15 +1,16 @@
 //! Keeps requests in order while their group is replaced by successors.
 //!
-//! A request is addressed by the map of whoever sent it. The CPU that owns its partition addresses it again, by its slot. While
-//! requests for a retired group are in flight or parked, new ones for the same partition are *held*; then all go on, oldest first.
+//! A request is addressed by its sender's map, and readdressed by slot on the CPU that owns its partition. While
+//! requests for a retired group are in flight or parked, new ones for the same partition are *held*; then all proceed,
+//! oldest first.
 //!
-//! A request that another node has forwarded is never addressed again, because its order is kept there. If its group is retired it
-//! goes back. If that node has heard of a successor before this one, it is held until the news arrive: refusing it would let the
-//! next one overtake it.
+//! A request forwarded by another node is never readdressed, because that node keeps its order. If its group is
+//! retired, it is sent back. If it names a successor that is not known here yet, it is held until the configuration
+//! update arrives: refusing it would let the next request overtake it.
 //!
 //! # Bounds
-//! Held requests have the limits of parked ones. A partition waits [`NEWS_WITHIN`] for the news of all its successors; then only
-//! the requests for those that have none fail.
+//! Held requests have the limits of parked ones. A partition waits [`NEWS_WITHIN`] for its successors' configurations;
+//! then only the requests for those still missing fail.
 
 use core::time::Duration;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::partition::PartitionMap;
 use crate::time::Instant;
 use crate::versions::Versions;
 
-/// The core sends the news of all successors together, unless it was restored and some are still uncertain.
+/// The core announces all successors together, unless it was restored and some are still uncertain.
 const NEWS_WITHIN: Duration = Duration::from_secs(1);
 
 /// What becomes of a request for a partition that has been split.

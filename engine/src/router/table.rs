@@ -50,9 +50,9 @@ impl GroupNews {
 /// Who executes requests for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<'a> {
-    /// Nobody: the core has not formed it yet.
+    /// No leader: the core has not formed the group yet.
     Unformed,
-    /// Nobody: the group cannot be led again without these members, which are gone.
+    /// No leader: the group cannot recover without these lost members.
     Lost(&'a [ReplicaId]),
     /// This node, or its successor.
     Led(NodeId),
@@ -225,7 +225,7 @@ impl RoutingTable {
         self.map(group).is_some_and(|map| group < map.newest() && map.get(group).is_none())
     }
 
-    /// Whether `group` may be a successor whose news are on their way.
+    /// Whether `group` may be a successor whose configuration has not arrived yet.
     pub(super) fn is_awaited(&self, group: GroupId) -> bool {
         self.is_split(group) && !self.is_retired(group) && self.get(group).is_none()
     }

@@ -11,7 +11,7 @@ use crate::sync::hardware::touch_bucket;
 /// The tables of many connections do not fit the processor's cache, so this many writes are entered together.
 const RECENT_MAX: usize = 16;
 
-/// See the module.
+/// The log positions of one connection's writes, by group.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// The place among the connection's requests of the write that was sent last, its group, and how far that is written.

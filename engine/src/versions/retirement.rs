@@ -20,7 +20,7 @@ use crate::time::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Retirement {
-    /// The version of the news and the current actor of each node, as of the last review.
+    /// The configuration version and the current actor of each node, as of the last review.
     reviewed: (u64, Vec<Actor>),
     /// The next slot to search for replaced actors.
     cursor: Option<Slot>,
