@@ -1,21 +1,20 @@
-//! The table of keys: name, type, default, range and reason of everything a node can be told.
+//! The table of configuration keys, with the name, type, default, range and help text of each.
 //!
-//! There is one table and everything reads it: the file, the environment and the flags are checked against it, the
-//! nearest-key suggestion searches it, `config print` and `config schema` write it out. [`KeyId`] is closed, so further
-//! keys are registered by name in the private `registry` module.
+//! Validation of every layer, spelling suggestions, `config print` and `config schema` all use this table. [`KeyId`] is
+//! closed, so further keys are registered by name in the private `registry` module.
 //!
 //! # Time and units
 //! Sizes are bytes, durations are [`Duration`]; both are written with their unit. All ranges are inclusive.
 //!
 //! # Bounds
-//! Every key has a range, so nothing that is sized from a setting can be asked to grow without end.
+//! Every key has a range, so anything sized from a setting is bounded.
 
 use std::time::Duration;
 
 use super::value::Raw;
 use super::value::{Value, ValueProblem};
 
-/// Names one key of the table.
+/// Identifies a configuration key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(missing_docs, reason = "each variant is described by its row of the table, `Key::help`")]
 pub enum KeyId {
@@ -71,18 +70,18 @@ pub enum KeyId {
     PeerUnix,
 }
 
-/// One row of the table.
+/// The definition of a configuration key.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Key {
-    /// Which row.
+    /// The key's identifier.
     pub id: KeyId,
-    /// The table of the file it stands in; [`PEERS`] is an array of tables.
+    /// Its TOML section; [`PEERS`] is an array of tables.
     pub section: &'static str,
     /// Its name there.
     pub name: &'static str,
-    /// What may stand behind the equals sign.
+    /// Its type and range.
     pub kind: Kind,
-    /// What holds when it is not given.
+    /// Its default.
     pub default: Fallback,
     /// What it does, and why its default and range are what they are.
     pub help: &'static str,
@@ -91,16 +90,16 @@ pub struct Key {
 /// Section and name of a key.
 pub(super) type KeyPath = (&'static str, &'static str);
 
-/// What holds when a key is not given.
+/// The default of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fallback {
     /// This value, written as in the environment.
     Text(&'static str),
-    /// A value that follows from other keys, in words.
+    /// Derived from other keys, as the text describes.
     Derived(&'static str),
-    /// Nothing; the words say what that means.
+    /// Unset; the text describes the effect.
     Absent(&'static str),
-    /// The node does not start without it; the words say what to write.
+    /// The key is required; the text says what to set.
     Required(&'static str),
 }
 
@@ -109,26 +108,26 @@ pub enum Fallback {
 pub enum Kind {
     /// Letters, digits, `.`, `_` and `-`; at most this many.
     Name {
-        /// The most characters.
+        /// Maximum length in characters.
         len_max: usize,
     },
     /// A password; never shown.
     Secret {
-        /// The most bytes.
+        /// Maximum length in bytes.
         bytes_max: usize,
     },
     /// A whole number.
     Count {
-        /// The least.
+        /// The minimum.
         min: u64,
-        /// The most.
+        /// The maximum.
         max: u64,
     },
     /// A number of bytes with its unit.
     Size {
-        /// The least, in bytes.
+        /// The minimum in bytes.
         min: u64,
-        /// The most, in bytes.
+        /// The maximum in bytes.
         max: u64,
     },
     /// A duration with its unit.
@@ -144,7 +143,7 @@ pub enum Kind {
     Choice {
         /// The words that are accepted.
         words: &'static [&'static str],
-        /// Words that will be accepted later, each with the one to use today.
+        /// Reserved choices, each with the one to use instead.
         later: &'static [(&'static str, &'static str)],
     },
     /// `IP:PORT` to listen on.
@@ -155,24 +154,24 @@ pub enum Kind {
     Endpoint,
     /// A path of the file system, at most this many bytes.
     Path {
-        /// The most bytes.
+        /// Maximum length in bytes.
         bytes_max: usize,
     },
-    /// Where a database is, and how to be let in.
+    /// A database's location and credentials.
     Database,
     /// Patterns of keys, as in `KEYS`.
     Patterns {
-        /// The most patterns.
+        /// Maximum number of patterns.
         len_max: usize,
     },
     /// Keys that become rows of tables: see [`TableMap`](super::table_map::TableMap).
     Tables {
-        /// The most of them.
+        /// Maximum number of mappings.
         len_max: usize,
     },
     /// How many CPUs, or a list of CPU numbers.
     Cpus {
-        /// The most CPUs of one node.
+        /// Maximum number of CPUs.
         count_max: usize,
     },
 }
@@ -212,12 +211,12 @@ impl Key {
     /// Reads a value that was written for this key.
     ///
     /// # Errors
-    /// Whatever keeps `raw` from being a value of this key; see [`ValueProblem`].
+    /// A [`ValueProblem`] if `raw` is invalid for this key.
     pub fn read(&self, raw: &Raw) -> Result<Value, ValueProblem> {
         Value::read(self.kind, raw)
     }
 
-    /// Returns the default as a value, if it is one that can be written down.
+    /// Returns the default value, if it is a constant.
     #[must_use]
     pub fn default_value(&self) -> Option<Value> {
         match self.default {
@@ -250,7 +249,8 @@ pub const PEERS: &str = "peers";
 /// The most CPUs of one node: with a base port of its own each node stays 20 ports from the next on its machine.
 pub const CPUS_MAX: usize = 16;
 
-/// The recommended distance between the base ports of two nodes on one machine: a base port and [`CPUS_MAX`] doors.
+/// The recommended gap between the base ports of nodes on one machine. It fits a base port and [`CPUS_MAX`] per-CPU
+/// ports.
 pub const PORT_DISTANCE: u16 = 20;
 
 /// The most entries under `[[peers]]`. The connections of a node grow with its peers and its CPUs.
