@@ -1,14 +1,15 @@
-//! State machines of users: a table of states and events, and where each leads.
+//! User-defined finite-state machines, each given as a transition table.
 //!
-//! A machine is in one state. An event that its table knows there takes it to another one, at the same entry of the log on every
-//! replica; one that it does not know changes nothing, and the answer says so. A step can depend on the value of the event, and on
-//! how often it has come since the state was entered. What was done is kept for those who ask, the last steps of it.
+//! An event with a matching rule moves the machine to another state, at the same log entry on every replica. Any other
+//! event has no effect, which the reply reports. A rule can depend on the event's value, and on how often the event has
+//! occurred since the state was entered. The latest transitions are kept as history.
 //!
 //! # Invariants
-//! I1. The state is one of the table. I2. There is a count for each rule.
+//! - I1. The current state is in the table.
+//! - I2. There is one count per rule.
 //!
 //! # Bounds
-//! `RULES_MAX` rules, `STEPS_MAX` steps that are kept.
+//! `RULES_MAX` rules, and `STEPS_MAX` transitions of history.
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, Op, items, push_item};
@@ -19,22 +20,22 @@ use crate::time::LogTime;
 
 /// Most rules of one machine.
 pub const RULES_MAX: usize = 256;
-/// Steps that are kept of what a machine did.
+/// The number of transitions kept in a machine's history.
 pub const STEPS_MAX: usize = 64;
 /// Longest name of a state or event, and longest action, in bytes: each step keeps four of them.
 pub const TEXT_BYTES_MAX: usize = 256;
 /// The most bytes by which a step makes a machine longer.
 pub(super) const STEP_BYTES_MAX: usize = 5 * (4 + TEXT_BYTES_MAX) + 32;
 
-/// What a command does about a machine: its flags.
+/// A state machine subcommand, stored in the command's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum MachineVerb {
-    /// Gives it the table `value`; see [`Chart`].
+    /// Defines the machine with the [`Chart`] in `value`.
     Define,
-    /// Has an [`Occurrence`] come.
+    /// Applies an [`Occurrence`].
     Apply,
-    /// Forgets it, with all that it did.
+    /// Deletes the machine and its history.
     Delete,
 }
 
@@ -52,26 +53,26 @@ pub(super) fn is_stamped(command: &Command<'_>) -> bool {
     command.op == Op::Machine && command.flags == APPLY_STAMPED
 }
 
-/// One step that a machine can take.
+/// A transition rule.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Rule<'a> {
-    /// In which state.
+    /// The source state.
     pub from: &'a [u8],
-    /// At which event.
+    /// The triggering event.
     pub event: &'a [u8],
-    /// Where it leads.
+    /// The target state.
     pub to: &'a [u8],
-    /// What is said to those who listen.
+    /// The action that is published to subscribers.
     pub action: &'a [u8],
     /// Only if the event has a value greater than this.
     pub above: Option<f64>,
     /// Only if the event has a value less than this.
     pub below: Option<f64>,
-    /// Only at the so-manieth such event since the state was entered.
+    /// The number of matching events, since the state was entered, at which the rule fires.
     pub count: u32,
 }
 
-/// A table: where a machine begins, and its rules as packed items.
+/// A transition table: the initial state, and the rules as packed items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chart<'a> {
     initial: &'a [u8],
@@ -191,14 +192,14 @@ impl<'a> Chart<'a> {
     }
 }
 
-/// An event that comes to a machine.
+/// An input event for a machine.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Occurrence<'a> {
-    /// What has happened.
+    /// The event's name.
     pub event: &'a [u8],
-    /// With which value.
+    /// The value that rules compare with their bounds.
     pub value: Option<f64>,
-    /// When, in nanoseconds since the Unix epoch, as whoever tells it says; 0 if he does not.
+    /// The event time given by the sender, in nanoseconds since the Unix epoch, or 0.
     pub at_ns: i64,
 }
 
@@ -268,7 +269,7 @@ pub(super) fn is_valid(command: &Command<'_>) -> bool {
     }
 }
 
-/// Executes a command about a machine; returns what it says to those who listen, if it has taken a step.
+/// Applies a command. Returns the message to publish if there was a transition.
 pub(super) fn apply(
     machines: &mut Table<Automaton>,
     at: At,
@@ -360,7 +361,7 @@ impl Automaton {
     }
 }
 
-/// Answers where a machine is, and what it has said if it was moved there just now.
+/// Answers the current state, and the action if there was a transition.
 fn answer_state(state: &[u8], action: Option<&[u8]>, answer: &mut AnswerSink<'_>) {
     answer.map(2 + usize::from(action.is_some()));
     answer.word("state");

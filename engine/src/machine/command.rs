@@ -1,10 +1,9 @@
-//! One command as bytes: encoded once by whoever creates it, checked once where it enters a node, then the same bytes
-//! lie in the log, go to the followers and are read in place by the state machine.
+//! The encoding of commands. A command is encoded once and validated once on entering a node. The same bytes are then
+//! logged, replicated and read in place by the state machine.
 //!
-//! A command is a fixed archived head ([`Op`], flags, two numbers, two lengths) and two byte strings behind it, `key`
-//! and `value`. There are no pointers in it: whatever the head says is checked against the length of the whole.
-//! Commands with several arguments pack them into `value` as *items*: a 32-bit little-endian length and the bytes,
-//! again and again (see [`items`]).
+//! It consists of a fixed archived header ([`Op`], flags, two numbers, two lengths), followed by `key` and `value`. It
+//! contains no pointers, and the header's lengths are checked against the total. Multiple arguments are packed into
+//! `value` as [`items`], each a 32-bit little-endian length followed by the bytes.
 //!
 //! ```text
 //!  0      1      2        4         8           12         16         24        32
@@ -17,8 +16,8 @@
 //! `time` of a write is a time to live in nanoseconds from the logged time of its entry, if [`Flags::TTL`] is set.
 //! With [`Flags::ABSOLUTE`] it is nanoseconds since the Unix epoch instead; the leader's host turns it into a time to
 //! live with [`resolve_absolute`] before the command is appended, so that no wall clock ever decides what a replica does.
-//! `number` of a write with a time to live is when that ends in nanoseconds since the Unix epoch, as whoever asked for it
-//! says; 0 if he does not. It is kept and told again, and decides nothing.
+//! For a write with a time to live, `number` is the deadline that the client stated, in nanoseconds since the Unix
+//! epoch, or 0. It is only stored and reported back.
 //!
 //! # Bounds
 //! Key and value together fit 32 bits; tighter limits are the business of [`crate::config::Config`].
@@ -299,7 +298,7 @@ impl<'a> Command<'a> {
         Extension::of(&self.executed()).map_or(FeatureVersion::V1, |extension| extension.min_version())
     }
 
-    /// Whether only a leader appends it: it ends what is due.
+    /// Whether only a leader may append the command, such as an expiry.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others are for clients")]
     #[must_use]
     #[inline]
@@ -335,7 +334,7 @@ impl<'a> Command<'a> {
         Self { flags, number: self.time, time: self.time.saturating_sub(wall_now).max(0), ..self }
     }
 
-    /// Returns for how long it may wait by itself for something else than the log, in nanoseconds.
+    /// Returns the timeout of a blocking command in nanoseconds, or 0 for any other.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others wait for the log only")]
     #[must_use]
     pub fn patience_ns(&self) -> u64 {
@@ -347,7 +346,7 @@ impl<'a> Command<'a> {
         if waits { u64::try_from(self.time).unwrap_or(0) } else { 0 }
     }
 
-    /// Returns the command that this one carries, or has take effect.
+    /// Returns the command that this one wraps or settles.
     pub(super) fn inner(&self) -> Option<Command<'a>> {
         let is_settled = self.op == Op::Settle && self.flags.has(proposed::ACCEPTED);
         let write = if is_settled { Self::decode(self.value).ok()? } else { *self };
@@ -385,7 +384,7 @@ impl<'a> Command<'a> {
         bytes.first() == Some(&(Op::Held as u8))
     }
 
-    /// Returns a question for what has changed behind an entry: see [`Op::Touched`].
+    /// Builds a query for the changes after an entry; see [`Op::Touched`].
     #[must_use]
     pub fn touched_behind(after: LogIndex, patience: core::time::Duration) -> Self {
         let (number, time) = (i64::try_from(after.0), i64::try_from(patience.as_nanos()));
@@ -399,7 +398,7 @@ impl<'a> Command<'a> {
         bytes.first() == Some(&(Op::Touched as u8))
     }
 
-    /// Returns the command that is executed: this one, without what is around it.
+    /// Returns the command to execute, without its envelope.
     #[must_use]
     pub fn executed(&self) -> Self {
         self.inner().unwrap_or(*self)
@@ -424,7 +423,7 @@ impl<'a> Command<'a> {
         keys.next().filter(|_| self.op.reads_keys() && keys.next().is_none())
     }
 
-    /// Calls `visit` for everything that the command may change of the keys, whatever comes of it.
+    /// Calls `visit` for each key, slot or group that the command may change.
     pub fn changes(&self, mut visit: impl FnMut(Change<'a>)) {
         if let Some(inner) = self.inner() {
             return inner.changes(visit);

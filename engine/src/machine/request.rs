@@ -1,9 +1,8 @@
-//! Requests that were answered: what a client asks again under the same id has its effect once, and gets the same answer.
+//! Idempotent requests: a retry with the same id takes effect once and gets the stored reply.
 //!
-//! An id begins with the *session* it belongs to: the logged time of the group when the session was opened, in milliseconds, and the
-//! index of the entry that has opened it, which no other session has. The time says how long the answer is kept, and, which matters
-//! more, that no request of the session is executed after that: so a repeat that comes too late is told so, and never has its effect a
-//! second time, though nothing is remembered of it.
+//! An id starts with its *session*: the log time in milliseconds and the index of the entry that opened the session.
+//! That time determines when the session expires. Its replies are then dropped and its requests refused, so a late
+//! retry cannot execute twice even though no record of it remains.
 //!
 //! ```text
 //!  id "18234-70-pay.7"   18,234 ms ──── answers kept, repeats recognised ────▶ + SESSION_NS: forgotten, and refused for ever
@@ -13,8 +12,9 @@
 //! Logged time: all replicas forget an answer at the same entry.
 //!
 //! # Bounds
-//! An answer longer than [`ANSWER_BYTES_MAX`] is not kept; a repeat is told that it was executed. What is kept counts against
-//! the limit on memory, and there is a limit for each slot: over ten minutes, some two thousand requests a second.
+//! Replies longer than [`ANSWER_BYTES_MAX`] are not stored; a retry learns only that the request was executed. Stored
+//! replies count toward the memory limit and a per-slot limit, which allows about 2,000 requests a second over ten
+//! minutes.
 //!
 //! # Source
 //! Liskov and Cowling, "Viewstamped Replication Revisited", section 4.1 (the client table); Ongaro's dissertation on Raft,
@@ -139,7 +139,7 @@ pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTi
     answered.get(slot, name).filter(|_| !planted::is(31)).map_or(Verdict::New, Verdict::Known)
 }
 
-/// Keeps the answer of a request that was executed; but not that it is to be tried again.
+/// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.
 pub(super) fn keep(
     answered: &mut Table<Answered>,
     at: (Slot, EntryId),
@@ -170,7 +170,7 @@ fn refusal(answer: &[u8]) -> Option<&[u8]> {
     if let Some((Answer::Error(text), _)) = Answer::read(answer) { Some(text) } else { None }
 }
 
-/// Tells commands apart, but not what nodes have written into them, each time anew: when a key ends, the longest value.
+/// Digests a command without the fields that nodes fill in on each attempt: the deadline and the value size limit.
 pub(super) fn digest_of(command: &Command<'_>) -> u64 {
     if let Some(extension) = Extension::of(command) {
         return extension.request_digest();
@@ -216,7 +216,7 @@ pub(super) fn refuse_full(answer: &mut AnswerSink<'_>) {
     });
 }
 
-/// Refuses a request that cannot be told from others.
+/// Refuses a request whose session has expired.
 pub(super) fn refuse_over(answer: &mut AnswerSink<'_>) {
     answer.error(
         "FORGOTTEN the session of this request is over: it may have been executed, and is not any more; open another one \
@@ -224,7 +224,7 @@ pub(super) fn refuse_over(answer: &mut AnswerSink<'_>) {
     );
 }
 
-/// Refuses a request whose id is none.
+/// Refuses a request whose id has no valid session.
 pub(super) fn refuse_unknown(answer: &mut AnswerSink<'_>) {
     answer.error(
         "NOSESSION nothing was done: the id of a request is SESSION-NAME, with a session that REQUEST.SESSION has opened for the \
@@ -232,7 +232,7 @@ pub(super) fn refuse_unknown(answer: &mut AnswerSink<'_>) {
     );
 }
 
-/// Sees to it that a request is never executed, if it was not; answers what became of it.
+/// Prevents a request from executing, unless it already has, and answers its status.
 pub(super) fn close(
     answered: &mut Table<Answered>,
     slot: Slot,
@@ -255,7 +255,7 @@ pub(super) fn forget_due(answered: &Table<Answered>, time: LogTime) -> Option<(S
 
 /// Forgets all answers up to the one that a command of the leader names, in the order of time, slot and name.
 ///
-/// Not so and so many: a replica that is being filled from a snapshot does not have all of them.
+/// A count would not be deterministic, because a replica that is installing a snapshot lacks some of them.
 pub(super) fn forget(answered: &mut Table<Answered>, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let last = (LogTime(u64::try_from(command.time).unwrap_or(0)), slot, command.value);
     let due = answered.due(last.0).filter(|due| *due <= last);

@@ -1,30 +1,29 @@
-//! Which stores the core consists of, and how one of them is replaced.
+//! Core configurations (*eras*): which stores vote, and how one is replaced.
 //!
-//! A core node that has lost its store has forgotten what it promised: if it voted again under its name, a majority could be
-//! made of nodes that know nothing of what another majority has agreed on. So the core consists of *stores*, each known by the
-//! number that was drawn when it was created, and a lost one can only be replaced. That is agreed on like everything else, and
-//! it ends an *era* of the core:
+//! A core node that lost its store has forgotten its promises. If it voted again under the same identity, a majority
+//! could form that is unaware of an earlier decision. The core's members are therefore *stores*, each identified by a
+//! random number chosen at creation, and a lost store can only be replaced. The replacement is an ordinary decision
+//! that ends the era:
 //!
 //! ```text
 //! era 1: stores 11 22 33   birth, ..., ..., replace 33 by 34 | what comes behind is void
 //! era 2: stores 11 22 34   the state that era 1 led to, ..., ...
 //! ```
 //!
-//! Each era has a log of its own, that begins with the state to which the one before has led, and in which nobody has promised
-//! anything. A core node goes over to an era when it applies the end of the one before, or when another one shows it the era;
-//! from then on it takes no part in the earlier one. Messages name their era, and count in that one only.
+//! Each era has its own log, which starts from the previous era's final state and has no promises. A node enters an era
+//! when it applies the end of the previous one, or when a peer announces it, and never participates in the old era
+//! again. Messages carry their era and count only in it.
 //!
-//! # Why it holds
-//! What ends an era is decided in it, by majorities of its own stores, so all core nodes agree on how the next one begins:
-//! stores, state and number. In that, each store takes part from an empty log and without promises, the new one like the
-//! others: there is nothing that it could have forgotten. That the replaced store is gone is not needed for it. Should it come
-//! back, its votes count in the era that is over, where what they could decide is void, since all of it comes behind the end.
-//! A store is never twice new in the same era: it writes down the era with which it begins, in one piece, and a node
-//! that loses that too comes with a number that the era does not name.
+//! # Why this is safe
+//! An era's end is decided by a majority of its own stores, so all nodes agree on the next era's stores, state and
+//! number. Every store enters that era with an empty log and no promises, so the new one has nothing to have forgotten.
+//! The replaced store need not be gone: its votes count only in the old era, where decisions after the end are void. No
+//! store enters an era twice, because it records the era atomically, and a node that loses that record returns with a
+//! store number that the era does not include.
 //!
-//! Counting the new store in the same log instead, as soon as the replacement is decided, is not enough with five core nodes: a
-//! candidate may hold a promise of the lost store for a later round, complete it with one of a node that knows of
-//! the replacement and of nothing behind it, and overwrite what the new store has helped to decide in an earlier round.
+//! With five core nodes it would be unsafe to add the new store to the same log. A candidate could hold the lost
+//! store's promise for a later round, complete its quorum with a node that knows nothing after the replacement, and
+//! overwrite what the new store helped to decide in an earlier round.
 //!
 //! # Source
 //! Reconfiguration by a log that ends: Lamport, Malkhi and Zhou, Reconfiguring a State Machine, 2010, section 4; here the
@@ -41,7 +40,7 @@ use crate::control::state::State;
 use crate::feature::FeatureVersion;
 use crate::ids::NodeId;
 
-/// See the module.
+/// A configuration of the core: its voting stores and the state from which its log starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "EraParts")]
 pub struct Era {
@@ -49,13 +48,13 @@ pub struct Era {
     pub number: u32,
     /// The number of the store of each core node.
     pub stores: BTreeMap<NodeId, u64>,
-    /// What it begins with: nothing, if it is the first.
+    /// The initial state, or `None` for the first era.
     pub start: Option<State>,
     /// The numbers of the stores from which the core was restored, in this order; see [`Restoration`](super::Restoration).
     pub restored_from: Vec<u64>,
 }
 
-/// By which an era is known.
+/// Identifies an era.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EraId {
     /// Its number.
@@ -64,7 +63,7 @@ pub struct EraId {
     pub restored_from: u64,
 }
 
-/// The word of a blank store, kept for as long as it is blank.
+/// A blank store's promise to join only one restore. It holds for as long as the store is blank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pledge {
     /// The store from which it is to be restored, and from no other.
@@ -75,8 +74,8 @@ pub struct Pledge {
 
 /// A store of a core node. Clones are the same store.
 pub trait EraStore: Storage<Entry> + Clone {
-    /// Begins an era: in one write, the promises and the log of an earlier one are gone, and the log begins with an image of
-    /// [`Era::start`] as its only entry, decided; or is empty, if there is no such state. On disk when this returns.
+    /// Atomically and durably begins an era, discarding earlier promises and entries. The new log holds a decided
+    /// snapshot of [`Era::start`], or is empty if there is none.
     fn begin_era(&mut self, era: &Era);
 
     /// Durably marks the store so that builds below `version` refuse to open it. The default, for stores that do not
@@ -84,28 +83,28 @@ pub trait EraStore: Storage<Entry> + Clone {
     fn require(&mut self, _version: FeatureVersion) {}
 }
 
-/// Why no store takes the place of another one. The text begins with the code that users see.
+/// Why a store was not replaced. The text begins with the code that users see.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ReplaceError {
-    /// It is a node of another kind, or none.
+    /// The node is not a core node.
     #[error(
         "ERR node {node} is not a core node; the core nodes are {}",
         .nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
     )]
     NoCoreNode {
-        /// Which one was said to be.
+        /// The requested node.
         node: NodeId,
-        /// Those that are.
+        /// The core nodes.
         nodes: Vec<NodeId>,
     },
-    /// It has its store, or has shown no other one.
+    /// The node has not announced a new store.
     #[error(
         "ERR node {node} has no new core store, so there is nothing to replace; if it lost its disk, start it with \
          an empty node.data_dir and without --create, then retry"
     )]
     NothingToReplace {
-        /// Which one.
+        /// The node.
         node: NodeId,
     },
 }
@@ -127,20 +126,20 @@ impl Era {
         Some(Self { number: self.number.checked_add(1)?, stores, start: Some(end.carried_over()), restored_from })
     }
 
-    /// Returns by what it is known.
+    /// Returns the era's id.
     #[must_use]
     pub fn id(&self) -> EraId {
         EraId { number: self.number, restored_from: self.restored_from.last().copied().unwrap_or_default() }
     }
 
-    /// Whether it goes on from an earlier one, over others or not. What was restored from another store does not.
+    /// Whether this era descends from `earlier`. One that was restored from a different store does not.
     #[must_use]
     pub fn follows(&self, earlier: &Self) -> bool {
         self.number > earlier.number && self.restored_from.starts_with(&earlier.restored_from)
     }
 
-    /// Whether a blank store is to take part in it: one that has pledged itself takes part in what is restored by whom it has
-    /// pledged itself to, or in what goes on without having been restored.
+    /// Whether a blank store may join this era. A pledged store may join only if the era descends from the restore that
+    /// it pledged to, or if there has been no restore since the pledge.
     #[must_use]
     pub fn admits(&self, node: NodeId, store: u64, pledge: Option<Pledge>) -> bool {
         let is_kept = |Pledge { to, since }| self.id().restored_from == since || self.restored_from.contains(&to);
@@ -174,7 +173,7 @@ impl TryFrom<EraParts> for Era {
 
     fn try_from(parts: EraParts) -> Result<Self, Self::Error> {
         let EraParts { number, stores, start, restored_from } = parts;
-        // From nothing, a second cluster would be born.
+        // A later era without an initial state would bootstrap a second cluster.
         let is_begun = match &start {
             None => number == 1 && restored_from.is_empty(),
             Some(state) => number > 1 && state.replaced().is_none(),

@@ -16,7 +16,7 @@ use crate::machine::answer::Answer as Shown;
 use crate::sink::{Answer, Ask, Right, Settings, Settled, Sink, State};
 use crate::testing::database::Database;
 
-/// The simulated database and its fault state.
+/// The simulated database and the sinks that write to it.
 pub(super) struct Outlet {
     database: Database,
     /// Which run writes, and what it knows of the database.
