@@ -203,6 +203,7 @@ impl Engine {
             me,
             feature_version: FeatureVersion::V1,
             outputs: OutputQueue::default(),
+            wall_clock: None,
             waiter_count: 0,
             parked_count: 0,
             used_bytes: 0,

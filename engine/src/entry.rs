@@ -49,7 +49,7 @@ pub const fn padded_len(body_len: usize) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// The first entry of an epoch; commits what came before it.
+    /// The first entry of an epoch; commits what came before it. From feature version 3 its body may advance the clock of keys.
     View = 1,
     /// A command for the state machine.
     Command = 2,

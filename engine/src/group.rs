@@ -15,6 +15,7 @@ mod change;
 mod content;
 mod cutover;
 mod divergence;
+mod downtime;
 mod expiry;
 mod follower;
 mod handover;
@@ -72,6 +73,7 @@ use release::Tenure;
 
 pub(crate) use admission::broken_limit;
 pub(crate) use cutover::Source;
+pub(crate) use downtime::WallClock;
 pub(crate) use offers::Offers;
 pub(crate) use quorums::SharedQuorums;
 pub(crate) use read_index::ReadIndex;
@@ -87,6 +89,7 @@ pub(crate) struct Shared {
     pub(crate) me: ReplicaId,
     /// Decides which entries, messages and records this CPU may produce.
     pub(crate) feature_version: FeatureVersion,
+    pub(crate) wall_clock: Option<WallClock>,
     pub(crate) pool: Pool,
     pub(crate) outputs: OutputQueue,
     /// Waiters of all groups, but for those in lines.
@@ -585,6 +588,7 @@ impl Group {
             self.apply_committed(shared);
             self.flush_acks(shared, true);
         }
+        self.replica.sample_key_clock(now);
         self.review_steady(shared, now);
     }
 

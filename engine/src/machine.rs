@@ -10,6 +10,7 @@ pub mod command;
 pub mod events;
 pub mod extension;
 pub mod hosted;
+pub(crate) mod key_clock;
 pub mod kv;
 pub mod lease;
 pub mod pending;

@@ -12,25 +12,29 @@
 //! at the same index.
 
 mod effects;
+mod stopwatch;
 mod watches;
 
 use core::ops::ControlFlow;
 
 use crate::entry::{Entries, Entry, EntryKind, StoredEntries};
 use crate::ids::{EntryId, LogIndex, Slot};
+use crate::lazy_box::LazyBox;
 use crate::log::{Log, LogFull};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::hosted::Maker;
+use crate::machine::key_clock::KeyClock;
 use crate::machine::state::State;
 use crate::message::Append;
 use crate::planted;
 use crate::replication::comparison::{Note, Notes};
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
-use crate::time::{LogTime, nanos};
+use crate::time::{Instant, LogTime, nanos};
 
 use effects::Effects;
+use stopwatch::Stopwatch;
 
 /// Entries that a read looks at for one that changes what it asks for.
 const LOOKED_AT_MAX: u64 = 256;
@@ -56,6 +60,7 @@ pub(crate) struct Replica {
     /// How far the write-ahead log has the same entries; `None` if it does not have this replica.
     pub(crate) recorded: Option<LogIndex>,
     pub(crate) state: State,
+    pub(crate) stopwatch: LazyBox<Stopwatch>,
 }
 
 /// What became of an append.
@@ -81,6 +86,7 @@ impl Replica {
             notes: Notes::default(),
             effects: Effects::default(),
             recorded: None,
+            stopwatch: LazyBox::default(),
         }
     }
 
@@ -96,6 +102,7 @@ impl Replica {
             notes: Notes::default(),
             effects: Effects::behind(base.index),
             recorded: None,
+            stopwatch: LazyBox::default(),
         }
     }
 
@@ -114,6 +121,7 @@ impl Replica {
             notes,
             effects,
             recorded: None,
+            stopwatch: LazyBox::default(),
         }
     }
 
@@ -245,6 +253,15 @@ impl Replica {
         }
     }
 
+    /// Compares the key clock with the monotonic clock, after entries may have been applied.
+    #[inline]
+    pub(crate) fn sample_key_clock(&mut self, now: Instant) {
+        let clock = self.state.key_clock();
+        if clock.is_set() {
+            self.stopwatch.record(now, clock.key_time(self.time));
+        }
+    }
+
     /// Whether expired keys are piling up. Caches and other threads cannot check deadlines, so they get no read lease
     /// meanwhile.
     pub(crate) fn is_sweep_behind(&self, read_lease: core::time::Duration) -> bool {
@@ -305,7 +322,11 @@ impl Replica {
         let mut entries = self.log.slices(pool, first..=last, usize::MAX).flat_map(StoredEntries::new);
         entries.any(|entry| {
             let changes_all = || Command::decode(entry.body()).is_ok_and(|command| command.changes_all());
-            entry.kind() == EntryKind::Command && (entry.slot() == slot || changes_all())
+            match entry.kind() {
+                EntryKind::Command => entry.slot() == slot || changes_all(),
+                // It advances the key clock.
+                EntryKind::View => !entry.body().is_empty(),
+            }
         })
     }
 
@@ -357,7 +378,11 @@ impl Replica {
 /// Applies one entry.
 pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSink<'_>) {
     match entry.kind() {
-        EntryKind::View => {}
+        EntryKind::View => {
+            if let Some(clock) = Command::decode(entry.body()).ok().as_ref().and_then(KeyClock::of_tick) {
+                state.set_key_clock(clock);
+            }
+        }
         EntryKind::Command => {
             // Checked where it entered the cluster, covered by checksums since: if it does not decode, we are wrong.
             let command = Command::decode(entry.body()).expect("entries hold checked commands");

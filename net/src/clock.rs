@@ -6,7 +6,7 @@
 //! [`now`] is `CLOCK_BOOTTIME` in nanoseconds: it never jumps, and it goes on while the machine is suspended, so a lease
 //! cannot outlive a suspension. Systems without it get `CLOCK_MONOTONIC`, which stands still then. [`wall_clock_ns`]
 //! counts nanoseconds since the Unix epoch, may jump either way, and decides nothing but what users ask of it (`TIME`,
-//! `EXAT`).
+//! `EXAT`) and how far keys have aged during an outage.
 //!
 //! # Threads
 //! Any thread may call; both are one vDSO call, some 26 ns.
@@ -31,6 +31,14 @@ pub fn now() -> Instant {
 #[must_use]
 pub fn wall_clock_ns() -> u64 {
     read_ns(ClockId::CLOCK_REALTIME)
+}
+
+/// Reads both clocks at the same moment. Retries a few times if the thread was preempted in between.
+pub(crate) fn now_and_wall_clock_ns() -> (Instant, u64) {
+    let read = || (now(), wall_clock_ns(), now());
+    let is_close = |(before, _, after): &(Instant, u64, Instant)| after.since(*before).as_millis() == 0;
+    let (_, wall_ns, now) = std::iter::repeat_with(read).take(3).find(is_close).unwrap_or_else(read);
+    (now, wall_ns)
 }
 
 /// Returns the processor time that the calling thread has used.

@@ -323,6 +323,7 @@ impl Cpu {
 
     #[inline(never)]
     fn do_chores(&mut self, now: Instant) {
+        self.read_wall_clock();
         if self.front.run.is_some() {
             for (node, cpu) in self.front.peers.to_dial(&self.front.facts, self.front.id, now) {
                 self.front.dial(node, cpu, now);
@@ -357,6 +358,11 @@ impl Cpu {
         self.front.shared.huge_pages.allow_again(now);
     }
 
+    fn read_wall_clock(&mut self) {
+        let (now, unix_ns) = clock::now_and_wall_clock_ns();
+        self.engine.set_wall_clock(now, unix_ns);
+    }
+
     /// Tells the engine which peers have more queued than they take.
     #[cold]
     fn note_busy(&mut self, now: Instant) {
@@ -377,6 +383,7 @@ impl Cpu {
         let mail = self.front.shared.exchange.take_mail(self.front.id);
         // A read lease must be checked against a time after the request arrived.
         self.front.now = clock::now();
+        self.read_wall_clock();
         let is_news = !mail.groups.is_empty() || mail.members.is_some() || mail.run.is_some();
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, news) in mail.groups {

@@ -91,6 +91,7 @@ impl Engine {
             is_sync: _,
             drained: _,
             is_disk_stalled: _,
+            wall_clock: _,
         } = shared;
         assert!(outputs.is_empty(), "outputs are taken before the next input");
         (me, waiter_count, parked_count, used_bytes, reserved_bytes, connected, busy, links, pace, dirty, alarms)

@@ -1,7 +1,7 @@
 //! Resumes the groups of a CPU from a [write-ahead log](crate::wal), and gives out and restores [backups](crate::wal::backup).
 
 use super::Engine;
-use crate::group::{Group, SavedGroup};
+use crate::group::{Group, SavedGroup, WallClock};
 use crate::ids::{GroupId, ReplicaId};
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
@@ -10,6 +10,12 @@ use crate::wal::backup::{GroupBackup, PageError};
 use crate::wal::{Batch, Heir, WalError};
 
 impl Engine {
+    /// Records what the wall clock shows at `now`, in nanoseconds since the Unix epoch. Call it regularly, and before the first
+    /// configuration update. Without it, keys do not age while their group has no leader.
+    pub fn set_wall_clock(&mut self, now: Instant, unix_ns: u64) {
+        self.shared.wall_clock = Some(WallClock::new(now, unix_ns));
+    }
+
     /// Adds the next page of a group's backup to `page`. Returns the cursor of the one after it, if there is one.
     ///
     /// # Errors

@@ -76,6 +76,7 @@ impl Group {
             Source::of_backup(id, state, end, time)
         };
         let mut sources: Vec<Source> = parts.into_iter().map(source).collect();
+        Source::align_key_clocks(&mut sources);
         self.seed(shared, &mut sources.iter_mut().collect::<Vec<_>>(), 0);
     }
 

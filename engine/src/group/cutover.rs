@@ -22,6 +22,7 @@ use super::readers::Readers;
 use super::{Group, Leading, Role, Shared, Tenure};
 use crate::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::machine::command::{Command, Op};
+use crate::machine::key_clock::KeyClock;
 use crate::machine::kv::Garbage;
 use crate::machine::state::State;
 use crate::message::{Mismatch, StreamId};
@@ -47,6 +48,17 @@ impl Source {
     pub(super) fn of_backup(group: GroupId, state: State, end: EntryId, time: LogTime) -> Self {
         let (granted_until, readers) = Default::default();
         Self { group, end: Some(end), state, is_sound: true, time, granted_until, readers }
+    }
+
+    /// Ages the keys of backups, which were taken one after another, to the moment of the last one.
+    pub(super) fn align_key_clocks(sources: &mut [Self]) {
+        sources.iter_mut().for_each(|source| source.state.infer_key_clock());
+        let taken_at = |Self { state, time, .. }: &Self| state.key_clock().unix_ns(state.key_clock().key_time(*time));
+        let last = sources.iter().filter_map(taken_at).max();
+        for source in sources {
+            let age_ns = last.zip(taken_at(source)).map_or(0, |(last, own)| last.abs_diff(own));
+            source.state.set_key_clock(source.state.key_clock().advanced_by(age_ns));
+        }
     }
 
     /// Whether it is all of this group.
@@ -154,6 +166,8 @@ impl Group {
         });
         let time = sources.iter().map(|source| source.time).max().unwrap_or(LogTime(0));
         let (mut state, mut is_sound) = (State::new(self.config.slots).hosting(shared.settings.machine.as_ref()), true);
+        let clocks = sources.iter().map(|source| (source.state.key_clock(), time.0 - source.time.0));
+        state.set_key_clock(KeyClock::merged(clocks));
         for source in sources {
             let delay_ns = if planted::is(moves::DEADLINES_NOT_DELAYED) { 0 } else { time.0 - source.time.0 };
             is_sound &= state.inherit(&mut source.state, delay_ns).is_ok() && source.is_sound;

@@ -6,7 +6,7 @@
 //! caches are invalidated by entries only. These are the entries that the sweep appends, so every build applies them.
 //!
 //! # Time and units
-//! Logged time. A deadline is inclusive.
+//! Logged time, but [key time](crate::machine::key_clock) for the deadlines of keys. A deadline is inclusive.
 //!
 //! # Bounds
 //! One item per unapplied deadline and per unapplied end; both are limited by the uncommitted bytes of the group.
@@ -21,6 +21,7 @@ use crate::lazy_box::Empty;
 use crate::log::LogFull;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::extension::{Extension, set_value_limit};
+use crate::machine::key_clock::KeyClock;
 use crate::machine::kv::digest_of_key;
 use crate::machine::state::{State, key_end};
 use crate::output::{Bottleneck, Refusal};
@@ -43,6 +44,8 @@ pub(super) struct Expiry {
     indexed: usize,
     ends: BTreeMap<End, LogIndex>,
     ends_in_order: VecDeque<(LogIndex, End)>,
+    /// The last one that this leader has appended, or adopted unapplied.
+    key_clock: Option<KeyClock>,
 }
 
 impl Empty for Expiry {
@@ -53,6 +56,7 @@ impl Empty for Expiry {
         indexed: 0,
         ends: BTreeMap::new(),
         ends_in_order: VecDeque::new(),
+        key_clock: None,
     };
 }
 
@@ -65,12 +69,23 @@ impl Expiry {
 
     /// Records the deadlines that the write at `index` may set.
     pub(super) fn record_write(&mut self, state: &State, index: LogIndex, at: (Slot, LogTime), write: &Command<'_>) {
+        self.key_clock = KeyClock::of_tick(write).or(self.key_clock);
+        let clock = self.key_clock(state);
         state.visit_deadlines(at, &write.executed(), |key, deadline| {
-            let deadline = (digest_of_key(key), deadline, index);
+            let deadline = (digest_of_key(key), clock.key_time(deadline), index);
             while self.minima.pop_back_if(|last| last.1 >= deadline.1).is_some() {}
             self.minima.push_back(deadline);
             self.deadlines_in_order.push_back(deadline);
         });
+    }
+
+    pub(super) fn record_key_clock(&mut self, clock: KeyClock) {
+        self.key_clock = Some(clock);
+    }
+
+    #[inline]
+    pub(super) fn key_clock(&self, state: &State) -> KeyClock {
+        self.key_clock.unwrap_or(state.key_clock())
     }
 
     /// Forgets the entries through `applied`.
@@ -86,7 +101,7 @@ impl Expiry {
         }
     }
 
-    fn earliest(&self) -> Option<LogTime> {
+    pub(super) fn earliest(&self) -> Option<LogTime> {
         self.minima.front().map(|(_, deadline, _)| *deadline)
     }
 
@@ -110,9 +125,10 @@ impl Leading<'_> {
     /// Whether anything in the group may be overdue.
     #[inline(always)]
     pub(super) fn may_have_overdue(&self, now: Instant) -> bool {
-        let is_overdue = |due: LogTime| due <= self.leader.log_time(now);
+        let state = &self.replica.state;
+        let is_overdue = |key_time: LogTime| key_time <= self.key_clock().key_time(self.leader.log_time(now));
         self.leader.expiry.earliest().is_some_and(is_overdue)
-            || self.replica.state.next_deadline().is_some_and(is_overdue)
+            || state.next_deadline().is_some_and(|due| is_overdue(state.key_clock().key_time(due)))
     }
 
     /// Appends the end of everything overdue that `command` names. Returns the index that a read must wait for, or
@@ -164,17 +180,20 @@ impl Leading<'_> {
     /// Returns the ends of everything overdue that `command` names.
     fn overdue_ends(&mut self, now: Instant, slot: Slot, command: &Command<'_>) -> Vec<End> {
         let (state, time, command) = (&self.replica.state, self.leader.log_time(now), command.executed());
-        self.leader.expiry.index_overdue(time);
+        let key_time = self.key_clock().key_time(time);
+        // The state does not know of the downtime until the VIEW is applied.
+        let aged = state.key_clock().log_time(key_time);
+        self.leader.expiry.index_overdue(key_time);
         let mut ends = Vec::new();
         let mut end = |slot, command: &Command<'_>| {
             let mut bytes = Vec::new();
             command.encode_into(&mut bytes);
             ends.push((slot, bytes));
         };
-        let has_overdue = state.has_overdue_keys(time);
+        let has_overdue = state.has_overdue_keys(aged);
         state.visit_keys(slot, &command, |key| {
-            let applied = if has_overdue { state.overdue_key(key, time) } else { None };
-            if let Some(due) = applied.max(self.leader.expiry.overdue_key(key, time)) {
+            let applied = if has_overdue { state.overdue_key(key, aged) } else { None };
+            if let Some(due) = applied.max(self.leader.expiry.overdue_key(key, key_time)) {
                 end(slot, &key_end(key, due));
             }
         });

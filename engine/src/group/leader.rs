@@ -730,6 +730,7 @@ impl Leading<'_> {
         if let Status::Founding(_) = self.leader.status {
             let _ = self.try_found(shared, now);
         }
+        self.anchor_key_clock(shared, now);
         // Acknowledgements have advanced it as they came; without any, the leader's own copy may be enough.
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);

@@ -14,7 +14,8 @@ use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::answer::AnswerSink;
 use super::command::Command;
-use super::kv::{Kv, Moment};
+use super::key_clock::KeyClock;
+use super::kv::Kv;
 use super::lease::{self, At, Lease};
 use super::table::{AnyTable, Table, Totals};
 use crate::feature::FeatureVersion;
@@ -111,6 +112,7 @@ pub(super) struct Context<'a> {
 pub(super) struct Keys<'a> {
     pub(super) kv: &'a mut Kv,
     pub(super) leases: &'a Table<Lease>,
+    pub(super) clock: KeyClock,
 }
 
 impl Context<'_> {
@@ -120,7 +122,7 @@ impl Context<'_> {
     /// then the answer must not decide which other writes run.
     pub(super) fn write(&mut self, write: &Command<'_>, answer: &mut AnswerSink<'_>) {
         match lease::check(self.keys.leases, self.at, None, write) {
-            Ok(()) => self.keys.kv.apply_in(self.at.slot, Moment { time: self.at.time }, write, answer),
+            Ok(()) => self.keys.kv.apply_in(self.at.slot, self.keys.clock.moment(self.at.time), write, answer),
             Err(fenced) => answer.error_with(|| fenced.to_string()),
         }
     }

@@ -18,6 +18,7 @@
 
 use super::command::{items, push_item};
 use super::key::Key;
+use super::key_clock::KeyClock;
 use super::kv::{Item, Kv, OwnedFields, OwnedValue, Value};
 use super::state::State;
 use super::table::Changed;
@@ -80,6 +81,8 @@ pub enum InstallError {
 #[error("a key does not have its digest any more")]
 pub struct Damaged;
 
+/// The key clock begins every chunk, once it is set.
+const KEY_CLOCK: u8 = 16;
 /// What follows in a chunk.
 const TEXT: u8 = 1;
 const HASH: u8 = 2;
@@ -116,6 +119,10 @@ impl SnapshotCursor {
     /// # Errors
     /// A key is not what was written: see [`Damaged`].
     pub fn take(&mut self, state: &State, wanted_bytes: usize, out: &mut Vec<u8>) -> Result<bool, Damaged> {
+        if state.key_clock().is_set() {
+            out.push(KEY_CLOCK);
+            state.key_clock().encode(out);
+        }
         let start = out.len();
         let range = state.slots();
         let first = match &self.after {
@@ -214,6 +221,11 @@ impl State {
         let mut records_of = None;
         while let Some((&tag, behind)) = rest.split_first() {
             rest = match tag {
+                KEY_CLOCK => {
+                    let (clock, behind) = KeyClock::decode(behind).ok_or(InstallError::Malformed)?;
+                    self.set_key_clock(clock);
+                    behind
+                }
                 END => {
                     let (slot, behind) = self.split_slot(behind)?;
                     if !self.keys_mut().cover_slot(slot) {

@@ -8,9 +8,10 @@
 //!
 //! # Time and units
 //! Logged time. Nothing ends by itself: [`State::ends_due`] gives the leader the commands that end what is due. It stands still while
-//! nobody leads, and goes on from the last entry: [`State::tick`].
+//! nobody leads, and goes on from the last entry: [`State::tick`]. The deadlines of keys are in key time, which does not.
 
 mod access;
+mod clock;
 
 use core::any::Any;
 use core::hash::{Hash, Hasher};
@@ -23,7 +24,8 @@ use super::command::{Change, Command, Op};
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::key::Key;
-use super::kv::{Damage, Garbage, Kv, Moment};
+use super::key_clock::KeyClock;
+use super::kv::{Damage, Garbage, Kv};
 use super::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
 use super::module::{Context, Keys, Notice};
 use super::proposed::{self, ACCEPTED, Effect, Proposed};
@@ -58,6 +60,7 @@ const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PRE
 #[derive(Debug)]
 pub struct State {
     kv: Kv,
+    key_clock: KeyClock,
     leases: LazyBox<Table<Lease>>,
     renewals: Renewals,
     staged: LazyBox<Table<Staged>>,
@@ -116,6 +119,7 @@ impl State {
     fn with_keys(kv: Kv) -> Self {
         Self {
             kv,
+            key_clock: KeyClock::default(),
             leases: LazyBox::default(),
             renewals: Renewals::default(),
             staged: LazyBox::default(),
@@ -147,7 +151,7 @@ impl State {
         let Self { kv, leases, staged, proposed, brought, answered, modules, machines, hosted, .. } = self;
         let records = [leases.digest(), staged.digest(), proposed.digest(), brought.digest(), answered.digest()];
         let others = [kv.digest(), modules.totals().digest, machines.digest(), hosted.digest()];
-        records.into_iter().chain(others).fold(0, u64::wrapping_add)
+        records.into_iter().chain(others).fold(self.key_clock.digest(), u64::wrapping_add)
     }
 
     /// Returns a number that is another one once an entry has changed a key.
@@ -163,7 +167,7 @@ impl State {
     }
 
     pub(crate) fn key_stats(&self, time: LogTime) -> super::stats::KeyStats {
-        self.kv.stats(time)
+        self.kv.stats(self.key_clock.key_time(time))
     }
 
     /// Returns the bytes counted against the limit on memory.
@@ -192,7 +196,8 @@ impl State {
     #[inline]
     pub fn next_deadline(&self) -> Option<LogTime> {
         let of_records = earlier(self.leases.next_due(), self.answered.next_due());
-        earlier(earlier(self.kv.next_deadline(), self.modules.totals().next_due), of_records)
+        let of_keys = self.kv.next_deadline().map(|deadline| self.key_clock.log_time(deadline));
+        earlier(earlier(of_keys, self.modules.totals().next_due), of_records)
     }
 
     /// Returns for how long the log may be silent about the time. What a successor does not know of that, everything that runs is
@@ -219,7 +224,7 @@ impl State {
         if let Some((slot, forget)) = request::forget_due(&self.answered, time) {
             end(slot, &forget);
         }
-        self.kv.due(time, max, |key, due| end(slot_of(key), &key_end(key, due)));
+        self.kv.due(self.key_clock.key_time(time), max, |key, due| end(slot_of(key), &key_end(key, due)));
     }
 
     /// Takes what modules want the leader to do about the entries applied last.
@@ -318,9 +323,9 @@ impl State {
         }
         // By far the most writes. Of keys that a snapshot has not reached yet, `kv` knows itself.
         if command.op.writes_keys() && self.leases.is_empty() {
-            self.kv.apply_in(slot, Moment { time }, command, answer);
-        } else if self.kv.coverage().reaches(slot) || command.op == Op::RequestForget {
-            // What is forgotten lies in lower slots too.
+            self.kv.apply_in(slot, self.key_clock.moment(time), command, answer);
+        } else if self.kv.coverage().reaches(slot) || matches!(command.op, Op::RequestForget | Op::Tick) {
+            // These two concern other slots too.
             let turn = if self.proposed.has(slot) { Turn::Ahead } else { Turn::InOrder };
             self.apply_covered(At { id, slot, time }, turn, command, answer);
         }
@@ -472,7 +477,10 @@ impl State {
                 }
             }
             Op::Hosted => self.hosted.apply(at, command, answer),
-            Op::Tick => answer.ok(),
+            Op::Tick => {
+                self.key_clock = KeyClock::of_tick(command).unwrap_or(self.key_clock);
+                answer.ok();
+            }
             Op::Propose => self.propose(at, command, answer),
             Op::Settle => self.settle(at, command, answer),
             // The time says when it ends, and the index tells it from others of the same millisecond.
@@ -481,7 +489,7 @@ impl State {
                 let group = if command.number == 0 { String::new() } else { format!(".{}", command.number) };
                 answer.bulk(format!("{}-{}{group}", time.0 / 1_000_000, id.index).as_bytes());
             }
-            _ => self.kv.apply_in(slot, Moment { time }, command, answer),
+            _ => self.kv.apply_in(slot, self.key_clock.moment(time), command, answer),
         }
     }
 
@@ -498,7 +506,7 @@ impl State {
         {
             return answer.error_with(|| fenced.to_string());
         }
-        let keys = Keys { kv: &mut self.kv, leases: &self.leases };
+        let keys = Keys { kv: &mut self.kv, leases: &self.leases, clock: self.key_clock };
         self.modules.apply(&mut Context { at, keys, notices: &mut self.notices }, command, answer);
     }
 
@@ -561,7 +569,7 @@ impl State {
         let (mut refused, mut given) = (None, core::mem::take(&mut *self.scratch));
         for write in writes {
             given.clear();
-            let moment = Moment { time: write.time };
+            let moment = self.key_clock.moment(write.time);
             self.kv.apply_in(slot, moment, &write.command(), &mut AnswerSink::into(&mut given));
             if let Some((Answer::Error(text), _)) = Answer::read(&given) {
                 refused.get_or_insert_with(|| (0, text.to_vec())).0 += 1;
@@ -594,7 +602,7 @@ impl State {
             Op::RequestInfo => request::read(&self.answered, slot(), time, command.value, answer),
             Op::MachineInfo if !command.is_extension() => automaton::read(&self.machines, slot(), command, answer),
             Op::HostedInfo => self.hosted.ask(slot(), command.value, answer),
-            _ => self.kv.read(Moment { time }, command, answer),
+            _ => self.kv.read(self.key_clock.moment(time), command, answer),
         }
     }
 
@@ -610,7 +618,9 @@ impl State {
     /// # Errors
     /// It is not what was written.
     pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Stored>, Damaged> {
-        self.kv.stored(key)
+        let with_deadline =
+            |stored: Stored| Stored { ends_at_ns: stored.ends_at_ns.or_else(|| self.unix_deadline(key)), ..stored };
+        Ok(self.kv.stored(key)?.map(with_deadline))
     }
 
     /// Returns up to `max` keys of a slot, in their order, from the first one behind `after` on.
@@ -639,7 +649,7 @@ impl State {
         let is_executed = carried.request.is_none_or(is_new)
             && lease::check(&self.leases, at, carried.fence, &inner).is_ok()
             && (carried.fence.is_none() || lease::staging(&self.leases, at, &inner).is_none());
-        let effects = if is_executed { self.kv.effects(slot, Moment { time }, &inner) } else { Vec::new() };
+        let effects = if is_executed { self.kv.effects(slot, self.key_clock.moment(time), &inner) } else { Vec::new() };
         Some((encoded, effects))
     }
 
@@ -709,7 +719,7 @@ impl State {
     /// # Errors
     /// A record of `source` is not what was written.
     pub(crate) fn inherit(&mut self, source: &mut Self, delay_ns: u64) -> Result<(), Damaged> {
-        self.kv.inherit(&mut source.kv, delay_ns);
+        self.kv.inherit(&mut source.kv, delay_ns.saturating_add(self.key_clock.since(source.key_clock)));
         self.renewals.inherit(&source.renewals, delay_ns);
         let slots: Vec<Slot> = self.slots().slots().filter(|slot| source.slots().contains(*slot)).collect();
         if delay_ns > 0 {
@@ -773,6 +783,7 @@ impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self { kv, leases, renewals, staged, proposed, brought, answered, modules, machines, hosted, .. } = self;
         (kv, leases, renewals, staged, proposed, brought, answered, modules, machines, hosted.digest()).hash(state);
+        self.key_clock.hash(state);
     }
 }
 

@@ -8,6 +8,7 @@ mod coherent_reads;
 mod core;
 mod cutovers;
 mod divergence;
+mod downtime;
 #[cfg(feature = "embed")]
 mod embed;
 mod events;

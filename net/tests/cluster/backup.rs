@@ -18,7 +18,7 @@ fn run(arguments: &[&str]) -> (i32, String) {
     (ended.status.code().expect("it was not killed"), text)
 }
 
-fn text(path: &Path) -> &str {
+pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("a name of our own")
 }
 
@@ -28,7 +28,7 @@ fn restore(cluster: &Cluster, node: u16, backup: &Path, flags: &[&str]) -> (i32,
 }
 
 /// Replaces the cluster by one with this id that is restored from a backup.
-fn recreate(cluster: &mut Cluster, nodes: &[u16], backup: &Path, id: &str) {
+pub(crate) fn recreate(cluster: &mut Cluster, nodes: &[u16], backup: &Path, id: &str) {
     for node in nodes {
         cluster.node_mut(*node).kill();
         cluster.node(*node).lose_disk();
@@ -151,5 +151,6 @@ fn a_backup_of_format_1_is_restored_whole() {
     cluster.node_mut(1).kill();
     cluster.node_mut(1).start_with(&["--cluster-id", "restored"]);
     assert!(ask(&cluster, 1, &format!("SET line 1 FENCE {token}")).is_error("FENCED"));
+    assert_eq!(ask(&cluster, 1, "SET short Köln EX 600 NX"), Reply::ok(), "it has expired since the backup");
     assert_all_but_the_lease(&cluster, &id);
 }

@@ -5,6 +5,7 @@ use crate::group::{Leading, Shared};
 use crate::ids::{EntryId, Slot};
 use crate::inline_queue::InlineQueue;
 use crate::log::{EntryStamp, LogFull};
+use crate::machine::key_clock::KeyClock;
 use crate::time::Instant;
 
 /// What was appended and is not committed.
@@ -80,9 +81,15 @@ impl Leading<'_> {
         Ok(id)
     }
 
-    /// Appends the first entry of an epoch.
+    /// Appends the first entry of an epoch. That of a new leader counts the [downtime](crate::group::downtime).
     pub(in crate::group) fn append_view(&mut self, shared: &mut Shared, now: Instant) -> Result<EntryId, LogFull> {
-        let view = NewEntry { kind: EntryKind::View, slot: self.config.slots.first, body: &[], growth: 0 };
-        self.append(shared, now, &view)
+        let clock = self.resumed_key_clock(shared, now).filter(|_| self.leader.change.is_none());
+        let body = clock.map(KeyClock::tick).unwrap_or_default();
+        let view = NewEntry { kind: EntryKind::View, slot: self.config.slots.first, body: &[&body], growth: 0 };
+        let id = self.append(shared, now, &view)?;
+        if let Some(clock) = clock {
+            self.leader.expiry.record_key_clock(clock);
+        }
+        Ok(id)
     }
 }

@@ -41,12 +41,12 @@ impl State {
     /// Whether any key has a deadline at or before `time`.
     #[inline]
     pub(crate) fn has_overdue_keys(&self, time: LogTime) -> bool {
-        self.kv.next_deadline().is_some_and(|deadline| deadline <= time)
+        self.kv.next_deadline().is_some_and(|deadline| deadline <= self.key_clock.key_time(time))
     }
 
-    /// Returns the deadline of `key` if it is at or before `time`.
+    /// Returns the deadline of `key`, in key time, if it is at or before logged time `time`.
     pub(crate) fn overdue_key(&self, key: &[u8], time: LogTime) -> Option<LogTime> {
-        self.kv.item(key)?.deadline().filter(|deadline| *deadline <= time)
+        self.kv.item(key)?.deadline().filter(|deadline| *deadline <= self.key_clock.key_time(time))
     }
 
     /// Returns the staged writes that take effect if `command` succeeds.
@@ -74,7 +74,7 @@ impl State {
         self.released_by(slot, command).for_each(|write| for_each_plain(&write.command(), &mut visit_plain));
     }
 
-    /// Calls `visit` for each deadline that an executed command, logged at `time`, may give to a key.
+    /// Calls `visit` for each deadline that an executed command, logged at `time`, may give to a key, in logged time.
     pub(crate) fn visit_deadlines(
         &self,
         (slot, time): (Slot, LogTime),

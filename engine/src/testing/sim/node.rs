@@ -269,6 +269,8 @@ impl Sim {
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
         let mut engine = Engine::new(settings, me, groups.collect());
         engine.advance_feature_version(FeatureVersion::LATEST);
+        // Wall clocks differ by up to 60 ms, also between two starts of a node.
+        engine.set_wall_clock(self.clock(id), (1 << 60) + self.now + number % 4 * 20_000_000);
         if self.plan.pipelines > 0 {
             // As the daemon does.
             engine.defer_applying();

@@ -159,9 +159,11 @@ impl Cpu {
             while let Some(load) = self.front.loading.groups.get_mut(&group)
                 && load.halt.is_none()
                 && load.under_way < UNDER_WAY_MAX
-                && let Some(write) = load.writes.pop_front()
+                && let Some(mut write) = load.writes.pop_front()
             {
                 load.under_way += 1;
+                // Not earlier: the time that it has waited counts, and a late piece must not revive a hash.
+                resolve_absolute(&mut write, i64::try_from(clock::wall_clock_ns()).unwrap_or(i64::MAX));
                 self.write_loaded(group, &write);
             }
             let Some(load) = self.front.loading.groups.get_mut(&group) else { continue };
@@ -238,14 +240,12 @@ fn is_over(stored: &Stored) -> bool {
 /// Returns the commands that write what is stored under a key, as far as that is not there.
 fn writes(key: &[u8], stored: &Stored) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
-    let wall_now = i64::try_from(clock::wall_clock_ns()).unwrap_or(i64::MAX);
     // What somebody has written since does not get the end of what was there before.
     let flags = if stored.ends_at_ns.is_some() { Flags::IF_ABSENT.with(Flags::ABSOLUTE) } else { Flags::IF_ABSENT };
     let time = stored.ends_at_ns.unwrap_or_default();
     let mut push = |op: Op, value: &[u8]| {
         let mut bytes = Vec::new();
         Command { flags, time, value, ..Command::new(op, key) }.encode_into(&mut bytes);
-        resolve_absolute(&mut bytes, wall_now);
         all.push(bytes);
     };
     match &stored.value {

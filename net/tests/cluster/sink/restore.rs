@@ -132,3 +132,16 @@ fn the_file_adds_little_to_resident_memory() {
     });
     assert!(with < without + (100 << 20), "{with} bytes with the file, {without} without");
 }
+
+#[test]
+fn a_key_of_a_native_client_is_loaded_with_its_deadline() {
+    let mut cluster = Cluster::start(&without_saving().set_text("sink", "database", "redb"));
+    let mut client = quorate::client::blocking::Client::connect(cluster.client(1)).unwrap();
+    client.set_for(b"native", b"1", std::time::Duration::from_secs(600)).unwrap();
+    stop_all(&mut cluster);
+    start_all(&mut cluster);
+    accept_loss(&cluster);
+    assert_loads(&cluster, 1);
+    let ttl = cluster.connect(1).ask(&["TTL", "native"]);
+    assert!(matches!(ttl, Reply::Int(500..=600)), "{ttl:?}");
+}
