@@ -30,6 +30,7 @@
 //! # Threads
 //! One, named `control`. It meets the CPUs in the exchange only.
 
+mod backup_keys;
 mod balance;
 mod known;
 mod links;
@@ -100,8 +101,7 @@ pub(crate) struct Control {
     is_formed: bool,
     /// What this process leaves, once it is admitted.
     manifest: Option<Manifest>,
-    /// Whether the current operation sets the last of the manifest's core keys.
-    is_restoring_key: bool,
+    backup_keys: backup_keys::BackupKeys,
     run: Option<ReplicaId>,
     known: Known,
     links: Vec<Link>,
@@ -169,7 +169,7 @@ impl Control {
             log_standing: None,
             is_formed: false,
             manifest: None,
-            is_restoring_key: false,
+            backup_keys: backup_keys::BackupKeys::default(),
             run: None,
             visitors: Vec::new(),
             probes: Vec::new(),

@@ -22,6 +22,7 @@
 
 mod birth;
 mod cutover;
+mod founding;
 mod groups;
 mod nodes;
 mod placement;
@@ -51,6 +52,9 @@ use crate::quorum::QuorumConfig;
 use crate::replication::quorum::seal_quorum;
 
 pub use self::birth::Birth;
+pub(super) use self::founding::RESTORE_KEY;
+#[doc(hidden)]
+pub use self::founding::restore_operations;
 pub use self::restored::JUMP;
 #[doc(hidden)]
 pub use self::resuming::{Resumption, Saved};
@@ -92,7 +96,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ids_from: Option<GroupId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    founding: Option<resuming::Founding>,
+    founding: Option<founding::Founding>,
 }
 
 /// The outcome of an incarnation's last operation.
@@ -537,6 +541,9 @@ impl State {
         decision: &Decision,
         happened: &mut Vec<Event>,
     ) -> Option<Outcome> {
+        if self.try_restore_keys(decision, happened) {
+            return Some(Outcome::Reported);
+        }
         if !self.is_current(caller)
             || self.answered.get(&caller.node).is_some_and(|known| known.is_after(caller, number))
         {

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use quorate_engine::control::core::Core;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::state::Saved;
 use quorate_engine::feature::FeatureVersion;
@@ -20,7 +21,7 @@ impl Control {
     /// only then is it known whether the cluster can resume from a new log.
     pub(super) fn try_admit(&mut self) {
         let Some(run) = self.run.filter(|_| self.manifest.is_none()) else { return };
-        let is_backup = self.resuming.as_ref().is_some_and(|(_, found)| found.is_backup());
+        let is_backup = self.is_restoring_backup();
         let begins_log = self.log_standing.is_none() && !is_backup && self.facts.settings.wal_mode().is_some();
         if !self.is_formed && (begins_log || (is_backup && self.log_standing.is_some())) {
             return;
@@ -70,19 +71,29 @@ impl Control {
         }
     }
 
-    /// Returns the operation that gives the core the next key of a backup, unless it has one of that name.
-    pub(super) fn take_restored_key(&mut self) -> Option<Operation> {
-        let keys = &mut self.manifest.as_mut()?.core_keys;
-        if core::mem::take(&mut self.is_restoring_key) {
-            keys.pop();
-            if keys.is_empty() {
-                self.update_manifest();
-                return None;
-            }
+    /// Whether this node has restored a backup, and the cluster is not formed yet.
+    pub(super) fn is_restoring_backup(&self) -> bool {
+        self.resuming.as_ref().is_some_and(|(_, found)| found.is_backup())
+    }
+
+    /// Returns the next operation that gives the core keys of a backup.
+    pub(super) fn take_restored_keys(&mut self) -> Option<Operation> {
+        let takes_pages = self.shared.feature_version() >= FeatureVersion::V3;
+        // Every core node is a founder and has the keys, and one sender is enough.
+        let sends_pages = takes_pages && self.core().is_some_and(Core::is_leader);
+        let Some(Manifest { core_keys, .. }) = &mut self.manifest else {
+            let (_, found) = self.resuming.as_ref().filter(|(_, found)| sends_pages && found.is_backup())?;
+            return self.backup_keys.take_page(&found.manifest().core_keys);
+        };
+        if core_keys.is_empty() {
+            return None;
         }
-        let (key, value) = keys.last()?.clone();
-        self.is_restoring_key = true;
-        Some(Operation::Set { key, value, version: Some(0) })
+        let next = if takes_pages { None } else { self.backup_keys.take_key(core_keys) };
+        if next.is_none() {
+            core_keys.clear();
+            self.update_manifest();
+        }
+        next
     }
 
     fn inherit(&mut self, found: &Found, run: ReplicaId, standing: LogStanding) -> Heir {

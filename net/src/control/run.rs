@@ -31,6 +31,10 @@ impl Control {
 
     /// Passes the registration of a process to the core, if this node is part of it.
     pub(super) fn register(&mut self, node: NodeId, (nonce, is_cache): (u64, bool), resumption: Option<Resumption>) {
+        // A node that joins would serve the core's keys before they are restored. It asks again.
+        if self.is_restoring_backup() && !self.facts.birth().nodes.contains(&node) {
+            return;
+        }
         match (resumption.filter(|resumption| (resumption.run.node, resumption.new) == (node, nonce)), &mut self.part) {
             (Some(resumption), Part::Core(core, _)) => {
                 core.handle_resumption(self.now, resumption);

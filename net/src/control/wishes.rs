@@ -27,21 +27,12 @@ fn own(operation: Operation) -> Wanted {
 }
 
 impl Control {
-    /// Sends the queued operations to the core, one at a time, once this node is registered and admitted.
+    /// Sends the queued operations to the core, one at a time, once this node is registered.
     pub(super) fn pass_on_wishes(&mut self) {
-        let Some(from) = self.run.filter(|_| self.manifest.is_some()) else { return };
+        let Some(from) = self.run else { return };
         self.wish.take_if(|wish| wish.wanted.until <= self.now);
         if self.wish.is_none() {
-            let wanted = self
-                .announcement()
-                .or_else(|| self.take_restored_key().map(own))
-                .or_else(|| self.upgrade.take_step().map(own))
-                .or_else(|| self.take_zone_step().map(own))
-                .or_else(|| self.known.take_offer().map(own))
-                .or_else(|| self.shared.exchange.take_wanted(self.now))
-                .or_else(|| self.reports())
-                .or_else(|| self.take_balance_step());
-            let Some(wanted) = wanted else { return };
+            let Some(wanted) = self.next_wanted() else { return };
             self.wish_count += 1;
             self.wish = Some(Wish { wanted, number: self.wish_count, say_at: self.now });
         }
@@ -50,6 +41,21 @@ impl Control {
         let (number, operation) = (wish.number, wish.wanted.operation.clone());
         self.say_to_core(&ToCore::Operate { from, number, operation: operation.clone() });
         self.input(CoreInput::Operate { from, number, operation });
+    }
+
+    /// Until this node is admitted, it sends only the keys of a backup.
+    fn next_wanted(&mut self) -> Option<Wanted> {
+        if self.manifest.is_none() {
+            return self.take_restored_keys().map(own);
+        }
+        self.announcement()
+            .or_else(|| self.take_restored_keys().map(own))
+            .or_else(|| self.upgrade.take_step().map(own))
+            .or_else(|| self.take_zone_step().map(own))
+            .or_else(|| self.known.take_offer().map(own))
+            .or_else(|| self.shared.exchange.take_wanted(self.now))
+            .or_else(|| self.reports())
+            .or_else(|| self.take_balance_step())
     }
 
     /// Has the core record an operation of this process, which proves that its log has been used.

@@ -13,7 +13,7 @@ use crate::control::operation::{Decision, Operation, Outcome, Refusal, Scope};
 use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
 use crate::control::roster::RosterError;
-use crate::control::state::{Activation, Command, Planned, Resumption, Saved, State};
+use crate::control::state::{Activation, Command, Planned, RESTORE_KEY, Resumption, Saved, State};
 use crate::feature::FeatureVersion;
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
@@ -118,6 +118,7 @@ impl<S: EraStore> Core<S> {
             Operation::Report(events) => Ok(Decision::Report(events)),
             // A repetition that is in the log already must not be refused for what has changed since.
             Operation::Set { .. } if leadership.proposed.contains(&Proposal::Operation(from, number)) => return,
+            Operation::Set { key, value, version } if key == RESTORE_KEY => Ok(Decision::Set { key, value, version }),
             Operation::Set { key, value, version } => keyspace::check(&key, &value)
                 .map_err(Refusal::from)
                 .and_then(|()| match Order::of(&key, &value) {

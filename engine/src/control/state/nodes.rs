@@ -37,11 +37,7 @@ impl State {
         self.note_lost(&before, happened);
         self.end_drain(node, happened);
         self.roster.set_cache(node, is_cache);
-        let has_data = |run| self.founding.as_ref().is_none_or(|founding| founding.has_restored(run));
-        if self.groups.is_empty() && self.birth.nodes.iter().all(|node| self.latest(*node).is_some_and(has_data)) {
-            self.form_groups();
-            self.feature_version = self.common_version();
-        }
+        self.form_if_ready();
         self.place();
         Ok(ReplicaId { node, incarnation })
     }

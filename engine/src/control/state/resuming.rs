@@ -8,8 +8,6 @@
 //! # Source
 //! `docs/replication.md`, "Resuming".
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Holder, Hope, Planned, Registered, State};
@@ -18,7 +16,7 @@ use crate::control::journal::Event;
 use crate::control::operation::Decision;
 use crate::control::record::{ChangeKind, Record};
 use crate::feature::FeatureVersion;
-use crate::ids::{Incarnation, NodeId, ReplicaId};
+use crate::ids::{Incarnation, ReplicaId};
 use crate::wal::backup::Floors;
 
 const RESUME_KEY: &str = "quorate:resume";
@@ -39,25 +37,6 @@ pub enum Saved {
         /// Where the new cluster begins to count.
         floors: Floors,
     },
-}
-
-/// A cluster that is created from a backup, until its groups are formed.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Founding {
-    backup: u64,
-    floors: Floors,
-    /// Those that have restored it.
-    founders: BTreeSet<ReplicaId>,
-}
-
-impl Founding {
-    pub(super) fn floors(&self) -> Floors {
-        self.floors
-    }
-
-    pub(super) fn has_restored(&self, run: ReplicaId) -> bool {
-        self.founders.contains(&run)
-    }
 }
 
 /// The registration of a process that has a log.
@@ -154,23 +133,6 @@ impl State {
         node.and_then(|node| node.replaced.take_if(|replaced| *replaced == (run.incarnation, nonce))).is_some()
     }
 
-    /// Counts the next incarnation of a founder among those that have restored a backup, if the cluster is to be created from it.
-    fn try_found(&mut self, node: NodeId, backup: u64, floors: Floors) -> bool {
-        if self.is_formed() || !self.birth.nodes.contains(&node) {
-            return false;
-        }
-        let founding = self.founding.get_or_insert_with(|| Founding { backup, floors, founders: BTreeSet::new() });
-        if founding.backup != backup {
-            return false;
-        }
-        founding.floors = founding.floors.max(floors);
-        self.last_incarnation = self.last_incarnation.max(Incarnation(floors.incarnation));
-        self.keyspace.raise_version(floors.key_version);
-        founding.founders.retain(|founder| founder.node != node);
-        founding.founders.insert(ReplicaId { node, incarnation: Incarnation(self.last_incarnation.0 + 1) });
-        true
-    }
-
     fn keep_incarnation(&mut self, run: ReplicaId, new: u64, happened: &mut Vec<Event>) -> ReplicaId {
         let takeovers: Vec<Planned> = self.groups().filter_map(|record| takeover(record, run)).collect();
         takeovers.iter().for_each(|planned| self.change(planned, happened));
@@ -201,7 +163,7 @@ fn takeover(record: &Record, run: ReplicaId) -> Option<Planned> {
 mod tests {
     use super::*;
     use crate::control::state::Birth;
-    use crate::ids::GroupId;
+    use crate::ids::{GroupId, NodeId};
     use crate::slots::SlotMap;
 
     const NODE: NodeId = NodeId(1);
@@ -254,7 +216,7 @@ mod tests {
     fn a_cluster_is_formed_above_a_backup_once_every_founder_has_restored_that_one() {
         let nodes = vec![NODE, NodeId(2)];
         let mut state = State::new(Birth { slots: SlotMap::new(1).unwrap(), nodes, replicas: 2, write_quorum: 2 });
-        let mut nonces = (1..).map(|random| FeatureVersion::LATEST.nonce(random));
+        let mut nonces = (1..).map(|random| FeatureVersion::V2.nonce(random));
         let mut show = |state: &mut State, node, id, age| {
             let (run, floors) = (ReplicaId { node, incarnation: Incarnation(0) }, Floors::default().advanced_by(age));
             let resumption =

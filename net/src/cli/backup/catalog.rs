@@ -107,7 +107,8 @@ impl Catalog {
     /// Returns what a founder tells the core. The cluster may have counted on since the backup, and so may an earlier restore of it.
     pub(in crate::cli) fn saved(&self) -> Saved {
         let jump = JUMP.saturating_add(now_ms().saturating_sub(self.began_ms));
-        Saved::Backup { id: self.id, floors: self.floors.advanced_by(jump) }
+        // Version 2 restores a state without a key clock and sends the plain id, so founders cannot mix the two.
+        Saved::Backup { id: !self.id, floors: self.floors.advanced_by(jump) }
     }
 
     fn disk(&self, first: Slot) -> FileDisk {

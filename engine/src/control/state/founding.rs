@@ -1,0 +1,147 @@
+//! When the groups of a new cluster are formed.
+//!
+//! A cluster that is restored from a backup first needs the backup's core keys, users among them. Any founder may send them, all
+//! in order, and the first to finish forms the groups. Nothing is served before that and later pages are ignored, so no client
+//! misses a key or sees a deleted one return. Below feature version 3 the groups are formed without waiting for the keys.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::control::journal::Event;
+use crate::control::operation::{Decision, Operation};
+use crate::feature::FeatureVersion;
+use crate::ids::{Incarnation, NodeId, ReplicaId};
+use crate::wal::backup::Floors;
+
+pub(in crate::control) const RESTORE_KEY: &str = "quorate:restore";
+/// A page ends with the key that takes it over this size.
+const PAGE_BYTES: usize = 16 << 10;
+
+/// A cluster that is created from a backup, until its groups are formed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Founding {
+    backup: u64,
+    floors: Floors,
+    /// Those that have restored it.
+    founders: BTreeSet<ReplicaId>,
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    has_keys: bool,
+}
+
+impl Founding {
+    pub(super) fn floors(&self) -> Floors {
+        self.floors
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Page {
+    keys: Vec<(String, Vec<u8>)>,
+    is_last: bool,
+}
+
+/// Returns the operations by which a founder gives the keys of its backup to the core, at least one. They need feature version 3.
+#[must_use]
+pub fn restore_operations(mut keys: &[(String, Vec<u8>)]) -> Vec<Operation> {
+    let mut operations = Vec::new();
+    while operations.is_empty() || !keys.is_empty() {
+        let mut bytes = 0;
+        let last = keys.iter().position(|(key, value)| {
+            bytes += key.len() + value.len();
+            bytes > PAGE_BYTES
+        });
+        let (page, rest) = keys.split_at(last.map_or(keys.len(), |last| last + 1));
+        let value = postcard::to_allocvec(&Page { keys: page.to_vec(), is_last: rest.is_empty() }).expect("plain data");
+        operations.push(Operation::Set { key: RESTORE_KEY.to_owned(), value, version: None });
+        keys = rest;
+    }
+    operations
+}
+
+impl State {
+    /// Counts the next incarnation of a founder among those that have restored a backup, if the cluster is to be created from it.
+    pub(super) fn try_found(&mut self, node: NodeId, backup: u64, floors: Floors) -> bool {
+        if self.is_formed() || !self.birth.nodes.contains(&node) {
+            return false;
+        }
+        let founding = self.founding.get_or_insert_with(|| Founding {
+            backup,
+            floors,
+            founders: BTreeSet::new(),
+            has_keys: false,
+        });
+        if founding.backup != backup {
+            return false;
+        }
+        founding.floors = founding.floors.max(floors);
+        self.last_incarnation = self.last_incarnation.max(Incarnation(floors.incarnation));
+        self.keyspace.raise_version(floors.key_version);
+        founding.founders.retain(|founder| founder.node != node);
+        founding.founders.insert(ReplicaId { node, incarnation: Incarnation(self.last_incarnation.0 + 1) });
+        true
+    }
+
+    /// Forms the groups once every founder has registered, with the backup if there is one.
+    pub(super) fn form_if_ready(&mut self) {
+        let has_data = |run| self.founding.as_ref().is_none_or(|founding| founding.founders.contains(&run));
+        if self.is_formed() || !self.birth.nodes.iter().all(|node| self.latest(*node).is_some_and(has_data)) {
+            return;
+        }
+        self.feature_version = self.common_version();
+        if self.feature_version < FeatureVersion::V3 || self.founding.as_ref().is_none_or(|founding| founding.has_keys)
+        {
+            self.form_groups();
+        }
+    }
+
+    /// Applies one of the [`restore_operations`], and returns whether the decision is one. It is idempotent and so needs no
+    /// operation number: a founder that restarts begins again.
+    pub(super) fn try_restore_keys(&mut self, decision: &Decision, happened: &mut Vec<Event>) -> bool {
+        let Decision::Set { key, value, .. } = decision else { return false };
+        if key != RESTORE_KEY || self.feature_version < FeatureVersion::V3 {
+            return false;
+        }
+        if let (Some(founding), Ok(Page { keys, is_last })) = (&mut self.founding, postcard::from_bytes(value)) {
+            founding.has_keys |= is_last;
+            for (key, value) in keys {
+                happened.extend(self.keyspace.set(&key, &value, Some(0)).map(|version| Event::Stored { key, version }));
+            }
+            self.form_if_ready();
+            self.place();
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::state::{Birth, Command, Resumption, Saved};
+    use crate::slots::SlotMap;
+
+    #[test]
+    fn the_groups_wait_for_all_keys_and_a_late_page_revives_none() {
+        let nodes = [1, 2].map(NodeId);
+        let birth = Birth { slots: SlotMap::new(1).unwrap(), nodes: nodes.to_vec(), replicas: 2, write_quorum: 2 };
+        let (mut state, saved) = (State::new(birth), Saved::Backup { id: 7, floors: Floors::default() });
+        let [first, late] = nodes.map(|node| {
+            let (run, new) = (ReplicaId { node, incarnation: Incarnation(0) }, FeatureVersion::V3.nonce(1));
+            state.apply(&Resumption { run, old: 0, new, saved }.command()).registered.unwrap()
+        });
+        let pages = restore_operations(&(0..20).map(|key| (key.to_string(), vec![key; 4000])).collect::<Vec<_>>());
+        let send = |state: &mut State, caller, pages: &[Operation]| {
+            for (number, page) in (1..).zip(pages.to_vec()) {
+                let Operation::Set { key, value, version } = page else { panic!("{page:?}") };
+                let decision = Decision::Set { key, value, version };
+                assert!(state.apply(&Command::Operate { caller, number, decision }).outcome.is_some());
+            }
+            (state.is_formed(), state.keyspace.with_prefix("").count())
+        };
+        assert_eq!(send(&mut state, first, &pages[..3]), (false, 15));
+        assert_eq!(send(&mut state, first, &pages), (true, 20), "it has restarted");
+        state.keyspace.delete("0", None).unwrap();
+        assert_eq!(send(&mut state, late, &pages), (true, 19));
+    }
+}
