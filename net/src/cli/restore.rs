@@ -14,7 +14,7 @@ use super::backup::catalog::Catalog;
 use super::backup::{failed, progress};
 use super::replay::tally::grouped;
 use super::start_flags::StartFlags;
-use super::terminal::{escaped, write_output};
+use super::terminal::{Paint, Stream, Tone, escaped, write_output};
 use super::{Exit, Failure};
 use crate::clock;
 use crate::context::facts::Facts;
@@ -98,10 +98,12 @@ fn write_logs(catalog: &Catalog, facts: &Facts, (dir, stamp): (&Path, u64)) -> a
             }
         }
         let (used, max) = (engine.used_bytes(), facts.engine.memory_bytes_max);
-        ensure!(
-            used <= max,
-            "CPU {cpu} would hold {used} bytes, and its share of node.memory_max is {max}; raise that"
-        );
+        // A full cluster is slightly over its limit, and a restart loads such data too.
+        if used > max {
+            let label = Paint::of(Stream::Error).text(Tone::Note, "warning:");
+            let cause = format!("CPU {cpu} holds {used} bytes, and its share of node.memory_max is {max}");
+            bar.suspend(|| eprintln!("{label} {cause}; writes get OOM until you raise that or delete keys"));
+        }
         keys += engine.key_count() as u64;
         let mut disk = FileDisk::new(dir, stamp, cpu.0.into());
         let saved = Recorder::save(&mut engine, &mut Versions::new(""), clock::now(), &mut disk);

@@ -29,6 +29,8 @@ pub(super) struct Source<'a> {
     door: &'a Door,
     /// The last slot of each range with the address of its leader's thread, as last heard.
     leaders: Vec<(Slot, String)>,
+    /// Every address heard of, never none. The first one is asked for the topology and the core's keys.
+    addresses: Vec<String>,
     open: Vec<Asker>,
 }
 
@@ -50,7 +52,10 @@ impl<'a> Source<'a> {
         let report = ask_node(&mut asker).map_err(failure)?;
         // Whatever is wrong with this node, such as its feature version, is said at once.
         asker.ask(&[b"BACKUP.KEYS", b""]).map_err(failure)?;
-        Ok((Self { door, leaders: Vec::new(), open: vec![asker] }, report))
+        let mut source =
+            Self { door, leaders: Vec::new(), addresses: vec![door.address().to_owned()], open: vec![asker] };
+        source.retry(|source| Ok(source.read_topology()?))?;
+        Ok((source, report))
     }
 
     pub(super) fn partitions(&mut self) -> Result<u16, Failure> {
@@ -124,14 +129,11 @@ impl<'a> Source<'a> {
     /// Returns the slots of the group, the next cursor, which is empty at the end, and the records.
     fn read_page(&mut self, slot: Slot, cursor: &[u8]) -> Result<(SlotRange, Vec<u8>, Vec<u8>), AskError> {
         if self.leaders.is_empty() {
-            let Reply::Array(ranges) = self.ask(self.door.address(), &[b"CLUSTER", b"SLOTS"])? else {
-                return Err(unexpected(self.door.address()));
-            };
-            self.leaders = ranges.iter().filter_map(leader_of).collect();
+            self.read_topology()?;
         }
         let leader = self.leaders.iter().filter(|(last, _)| *last >= slot).min();
         let (address, slot) =
-            (leader.map_or(self.door.address(), |(_, address)| address).to_owned(), slot.0.to_string());
+            (leader.map_or(&self.addresses[0], |(_, address)| address).to_owned(), slot.0.to_string());
         let question: &[&[u8]] = &[b"BACKUP.READ", slot.as_bytes(), cursor];
         let page = |reply| {
             let Reply::Array(parts) = reply else { return None };
@@ -143,29 +145,52 @@ impl<'a> Source<'a> {
         page(self.ask(&address, &question[..2 + usize::from(!cursor.is_empty())])?).ok_or_else(|| unexpected(&address))
     }
 
+    fn read_topology(&mut self) -> Result<(), AskError> {
+        let asked = self.addresses[0].clone();
+        let Reply::Array(ranges) = self.ask(&asked, &[b"CLUSTER", b"SLOTS"])? else { return Err(unexpected(&asked)) };
+        for (last, mut replicas) in ranges.iter().filter_map(range_in) {
+            self.leaders.extend(replicas.first().map(|leader| (last, leader.clone())));
+            replicas.retain(|address| !self.addresses.contains(address));
+            self.addresses.append(&mut replicas);
+        }
+        Ok(())
+    }
+
     fn ask_json<T: serde::de::DeserializeOwned>(&mut self, question: &[&[u8]]) -> Result<T, Stop> {
-        let address = self.door.address();
+        let address = &self.addresses[0].clone();
         let json = if let Reply::Bulk(json) = self.ask(address, question)? { json } else { Vec::new() };
         Ok(serde_json::from_slice(&json).map_err(|_| unexpected(address))?)
     }
 
+    /// An address that fails becomes the last choice.
     fn ask(&mut self, address: &str, question: &[&[u8]]) -> Result<Reply, AskError> {
+        self.connection_to(address)
+            .and_then(|asker| asker.ask(question))
+            .inspect_err(|_| self.addresses.sort_by_key(|known| known == address))
+    }
+
+    fn connection_to(&mut self, address: &str) -> Result<&mut Asker, AskError> {
         let known = self.open.iter().position(|asker| asker.address() == address);
         if known.is_none() {
             self.open.push(self.door.open_at(address, ANSWER_WITHIN)?);
         }
         let at = known.unwrap_or(self.open.len() - 1);
-        self.open[at].ask(question)
+        Ok(&mut self.open[at])
     }
 }
 
-/// Reads one range of `CLUSTER SLOTS`.
-fn leader_of(range: &Reply) -> Option<(Slot, String)> {
+/// Reads one range of `CLUSTER SLOTS`: its last slot and the addresses of its replicas, the leader's first.
+fn range_in(range: &Reply) -> Option<(Slot, Vec<String>)> {
     let Reply::Array(range) = range else { return None };
-    let [_, last, Reply::Array(leader), ..] = &range[..] else { return None };
-    let [Reply::Bulk(host), Reply::Int(port), ..] = &leader[..] else { return None };
+    let [_, last, replicas @ ..] = &range[..] else { return None };
+    Some((slot_in(last)?, replicas.iter().map_while(address_in).collect()))
+}
+
+fn address_in(replica: &Reply) -> Option<String> {
+    let Reply::Array(replica) = replica else { return None };
+    let [Reply::Bulk(host), Reply::Int(port), ..] = &replica[..] else { return None };
     let host = String::from_utf8_lossy(host);
-    Some((slot_in(last)?, if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }))
+    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
 fn slot_in(reply: &Reply) -> Option<Slot> {
