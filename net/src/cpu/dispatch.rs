@@ -192,6 +192,9 @@ impl Cpu {
 
     /// Reads from what this node has applied; the group must have a replica here.
     pub(super) fn peek(&mut self, origin: Origin, task: &Task<'_>) {
+        if let Err(failed) = self.front.check_informed(task.group) {
+            return self.front.finish(origin, &Ending::Failed(failed));
+        }
         let mut answer = Vec::new();
         let is_held = self.front.holds(task.group);
         self.engine.apply_acknowledged(task.group);

@@ -7,6 +7,7 @@ use super::ending::{Ending, Failed};
 use super::front::Front;
 use super::origin::{InFlight, Origin};
 use crate::context::census::run_names;
+use crate::resp::plan::PlanError;
 use crate::wire::RefusalCode;
 
 pub(super) fn overload(what: &str) -> Failed {
@@ -45,6 +46,20 @@ impl Front {
             Failure::Unanswered(executor) => self.unanswered(executor, effect, group),
         };
         self.finish(origin, &Ending::Failed(failed));
+    }
+
+    /// Checks that this node has registered, and so has resumed its groups and knows the current users.
+    pub(super) fn check_started(&self) -> Result<(), String> {
+        self.run.map(drop).ok_or_else(|| PlanError::Starting.to_string())
+    }
+
+    /// Checks that this node can tell whether a group exists, and which nodes hold it.
+    pub(super) fn check_informed(&self, group: GroupId) -> Result<(), Failed> {
+        self.check_started().map_err(|text| Failed::never(RefusalCode::Unavailable, [0; 2], text))?;
+        let table = self.router.table();
+        let mut relevant =
+            table.groups_of(group).map(|(live, _)| live).filter(|live| *live == group || table.is_unknown(group));
+        relevant.find(|live| table.news(*live).is_none()).map_or(Ok(()), |live| Err(self.unreachable(live)))
     }
 
     /// Returns the error for a request for a group whose leader cannot be reached, or that has none.

@@ -112,7 +112,12 @@ impl Front {
             self.pass_to_cpu(origin, home, kind, task);
             return None;
         }
-        self.begin_task(origin, Executor::Here, task)
+        let key = self.begin_task(origin, Executor::Here, task)?;
+        if let Err(failed) = self.check_informed(task.group) {
+            self.complete(key, &Ending::Failed(failed));
+            return None;
+        }
+        Some(key)
     }
 }
 

@@ -30,7 +30,8 @@ impl Cpu {
             id,
             args,
             self.front.facts.placement.slots().group_count(),
-            self.front.shared.feature_version(),
+            // A node that is starting leaves the check to the core.
+            self.front.run.map_or(FeatureVersion::LATEST, |_| self.front.shared.feature_version()),
         ) {
             Ok(operation) => operation,
             Err(text) => return self.front.reply_now(conn, |out| out.error(&text)),

@@ -113,7 +113,7 @@ impl Front {
             return greeting::authenticate(&Hello { password, ..*hello }, *self.shared.password.read())
                 .map_or(Ok(None), Err);
         }
-        match self.users.authenticate(name, password) {
+        match self.run.and_then(|_| self.users.authenticate(name, password)) {
             Some(user) => Ok(Some(Arc::clone(user))),
             None if self.run.is_none() => {
                 Err((RejectCode::NotRegistered, [0; 2], "this node has not loaded the users yet; retry".to_owned()))

@@ -86,8 +86,11 @@ impl Front {
     /// Returns the group that a client means, or the error to answer with.
     pub(super) fn group_named(&self, text: &[u8]) -> Result<GroupId, String> {
         let group = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).map(GroupId);
+        let last = self.facts.placement.slots().group_count() - 1;
+        if let Some(successor) = group.filter(|group| group.0 > last) {
+            self.check_informed(successor).map_err(|failed| failed.text)?;
+        }
         group.filter(|group| !self.router.table().is_unknown(*group)).ok_or_else(|| {
-            let last = self.facts.placement.slots().group_count() - 1;
             if self.router.table().groups().all(|group| group.0 <= last) {
                 format!("ERR there is no such group: they are numbered 0 to {last}")
             } else {

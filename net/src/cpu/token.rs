@@ -20,8 +20,14 @@ use super::resp::Step;
 const GROUPS_MAX: usize = 32_768;
 
 /// Adds the words of a token to a session's.
-fn read(session: &mut Session, words: Args<'_>, table: &RoutingTable) -> Result<(), String> {
+fn read(
+    session: &mut Session,
+    words: Args<'_>,
+    table: &RoutingTable,
+    started: &Result<(), String>,
+) -> Result<(), String> {
     let wrong = || String::from("ERR invalid token; pass the GROUP-EPOCH-INDEX values returned by CLIENT TOKEN");
+    let unknown = || started.clone().err().unwrap_or_else(wrong);
     for word in
         words.iter().skip(2).flat_map(|text| text.split(u8::is_ascii_whitespace)).filter(|word| !word.is_empty())
     {
@@ -32,7 +38,7 @@ fn read(session: &mut Session, words: Args<'_>, table: &RoutingTable) -> Result<
         let has_room = session.token().len() < GROUPS_MAX;
         let is_plausible = |group: &GroupId| has_room && table.may_exist(*group);
         session.record_seen(
-            group.map(GroupId).filter(is_plausible).ok_or_else(wrong)?,
+            Some(GroupId(group.ok_or_else(wrong)?)).filter(is_plausible).ok_or_else(unknown)?,
             token(&id[1..]).map_err(|_| wrong())?,
         );
     }
@@ -42,6 +48,7 @@ fn read(session: &mut Session, words: Args<'_>, table: &RoutingTable) -> Result<
 impl Cpu {
     /// `CLIENT TOKEN [GROUP-EPOCH-INDEX ...]`.
     pub(super) fn serve_token(&mut self, conn: ConnId, args: Args<'_>) -> Step {
+        let started = self.front.check_started();
         let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
         if !resp.replies.is_empty() {
             // What they have seen belongs to it.
@@ -50,7 +57,7 @@ impl Cpu {
         let session = resp.replies.session_mut();
         let words: Vec<String> = session.token().iter().map(|(group, id)| format!("{group}-{id}")).collect();
         let read = if args.len() > 2 {
-            read(session, args, self.front.router.table()).map(|()| None)
+            read(session, args, self.front.router.table(), &started).map(|()| None)
         } else {
             Ok(Some(words.join(" ")))
         };

@@ -54,7 +54,8 @@ impl ServerView for View<'_> {
     }
 
     fn authenticate(&self, user: &[u8], password: &[u8]) -> bool {
-        self.front.users.authenticate(user, password).is_some()
+        // The core store of a node that is starting may hold users that have been deleted since.
+        !self.is_loading_users() && self.front.users.authenticate(user, password).is_some()
     }
 
     fn is_loading_users(&self) -> bool {

@@ -12,6 +12,7 @@ use crate::cpu::front::Front;
 use crate::cpu::resp::Step;
 use crate::node::saving::obstacle;
 use crate::resp::Args;
+use crate::resp::plan::PlanError;
 use crate::resp::table::{Argument, CommandSpec, Flags};
 use crate::transport::ConnId;
 
@@ -28,6 +29,13 @@ impl Family for Stopping {
 
     fn serve(&self, cpu: &mut Cpu, conn: ConnId, _name: &str, args: Args<'_>) -> Step {
         let front = &mut cpu.front;
+        // Whether it saves depends on the feature version.
+        if let Err(starting @ PlanError::Starting) = front.check_extensions()
+            && check(front).is_err()
+        {
+            front.reply_now(conn, |out| out.error(&starting.to_string()));
+            return Step::Handled;
+        }
         let done = match args.len() {
             1 => check(front).and_then(|()| {
                 front.shared.is_stop_requested.store(true, Ordering::Relaxed);

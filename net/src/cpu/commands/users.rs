@@ -61,6 +61,7 @@ pub(in crate::cpu) fn serve(cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<
     let served = match name {
         "acl|setuser" => set_user(cpu, conn, args),
         "acl|deluser" => delete_users(cpu, conn, args.skip(2)),
+        "acl|dryrun" | "acl|getuser" | "acl|list" | "acl|users" if cpu.front.run.is_none() => cpu.front.check_started(),
         "acl|dryrun" => dry_run(cpu, conn, args),
         "acl|genpass" => generate_password(args).map(|password| cpu.front.reply_now(conn, |out| out.text(&password))),
         "acl|getuser" => return get_user(cpu, conn, &args[2]),
