@@ -48,6 +48,7 @@ mod redis_tools;
 mod relays;
 mod resp;
 mod restored_core;
+mod returning;
 mod rolling_restart;
 mod security;
 mod sink;
