@@ -138,6 +138,8 @@ impl Group {
         let time = end.and_then(|end| self.replica.log.entry(&shared.pool, end.index)).map(|entry| entry.time());
         let time = time.unwrap_or(self.replica.time);
         let state = core::mem::replace(&mut self.replica.state, State::new(self.config.slots));
+        // Its log can still be read.
+        self.replica.state.set_key_clock(state.key_clock());
         shared.used_bytes = shared.used_bytes.saturating_sub(state.used_bytes());
         let is_complete = end.is_some() && is_sound;
         if !is_complete {

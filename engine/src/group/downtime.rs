@@ -10,9 +10,12 @@
 use core::time::Duration;
 
 use super::leader::{NewEntry, Status};
-use super::{Leading, Shared};
+use super::{Group, Leading, Shared};
 use crate::feature::FeatureVersion;
+use crate::ids::LogIndex;
+use crate::machine::command::Command;
 use crate::machine::key_clock::KeyClock;
+use crate::sync::pool::Pool;
 use crate::time::{Instant, nanos};
 
 /// A smaller jump of the wall clock is not logged.
@@ -63,8 +66,31 @@ impl Leading<'_> {
             return;
         }
         let clock = clock.anchored(time, unix_ns);
-        if self.append(shared, now, &NewEntry::command(self.config.slots.first, &[&clock.tick()], 0)).is_ok() {
+        let tick = clock.tick(self.key_clock());
+        if self.append(shared, now, &NewEntry::command(self.config.slots.first, &[&tick], 0)).is_ok() {
             self.leader.expiry.record_key_clock(clock);
         }
+    }
+}
+
+impl Group {
+    /// Returns the downtime as of an applied entry in the log: that before the next VIEW which changes it, or else the current one.
+    ///
+    /// Cost: a binary search for each epoch up to that VIEW.
+    pub(crate) fn downtime_ns_at(&self, pool: &Pool, index: LogIndex) -> u64 {
+        let log = &self.replica.log;
+        let next_view = |index: &LogIndex| {
+            let (epoch, mut same, mut later) = (log.epoch_at(pool, *index)?, index.0, log.last().0 + 1);
+            while later - same > 1 {
+                let middle = same.midpoint(later);
+                (same, later) =
+                    if log.epoch_at(pool, LogIndex(middle)) == Some(epoch) { (middle, later) } else { (same, middle) };
+            }
+            Some(LogIndex(later)).filter(|view| *view <= log.last())
+        };
+        let before = |view| Some(KeyClock::decode(Command::decode(log.entry(pool, view)?.body()).ok()?.value)?.0);
+        let is_set = self.replica.state.key_clock().is_set();
+        let clock = core::iter::successors(is_set.then_some(index), next_view).skip(1).find_map(before);
+        clock.unwrap_or(self.replica.state.key_clock()).since(KeyClock::default())
     }
 }

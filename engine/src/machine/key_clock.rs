@@ -6,7 +6,8 @@
 //!
 //! # Format
 //! In the log, an [`Op::Tick`] whose `number` is the origin and whose `time` is the downtime; in a snapshot, those two numbers.
-//! Both need feature version 3. A clock that was never set is in neither, and adds nothing to the digest.
+//! The tick's value is the clock before it, for readers of older entries. Both need feature version 3, and a clock that was never
+//! set is in neither. It enters the digest only through deadlines, so that a replay of the commands still gives that digest.
 
 use super::command::{Command, Op};
 use super::kv::Moment;
@@ -37,8 +38,8 @@ impl KeyClock {
         Self { downtime_ns, origin_ns: origins.max().unwrap_or(0) }
     }
 
-    /// Returns the clock at the front of a chunk, and the rest.
-    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+    /// Returns the clock at the front of `bytes`, and the rest.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (downtime, rest) = bytes.split_first_chunk()?;
         let (origin, rest) = rest.split_first_chunk()?;
         Some((Self { downtime_ns: u64::from_le_bytes(*downtime), origin_ns: i64::from_le_bytes(*origin) }, rest))
@@ -49,10 +50,12 @@ impl KeyClock {
         out.extend_from_slice(&self.origin_ns.to_le_bytes());
     }
 
-    /// Returns the encoded command that sets this clock.
-    pub(crate) fn tick(self) -> Vec<u8> {
+    /// Returns the encoded command that replaces `earlier` by this clock.
+    pub(crate) fn tick(self, earlier: Self) -> Vec<u8> {
+        let mut value = Vec::new();
+        earlier.encode(&mut value);
         let (number, time, mut bytes) = (self.origin_ns, self.downtime_ns.cast_signed(), Vec::new());
-        Command { number, time, ..Command::new(Op::Tick, b"") }.encode_into(&mut bytes);
+        Command { number, time, value: &value, ..Command::new(Op::Tick, b"") }.encode_into(&mut bytes);
         bytes
     }
 
@@ -99,10 +102,5 @@ impl KeyClock {
     #[inline]
     pub(crate) fn since(self, earlier: Self) -> u64 {
         self.downtime_ns.saturating_sub(earlier.downtime_ns)
-    }
-
-    #[inline]
-    pub(super) fn digest(self) -> u64 {
-        self.downtime_ns.rotate_left(32) ^ self.origin_ns.cast_unsigned()
     }
 }

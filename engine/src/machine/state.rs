@@ -151,7 +151,7 @@ impl State {
         let Self { kv, leases, staged, proposed, brought, answered, modules, machines, hosted, .. } = self;
         let records = [leases.digest(), staged.digest(), proposed.digest(), brought.digest(), answered.digest()];
         let others = [kv.digest(), modules.totals().digest, machines.digest(), hosted.digest()];
-        records.into_iter().chain(others).fold(self.key_clock.digest(), u64::wrapping_add)
+        records.into_iter().chain(others).fold(0, u64::wrapping_add)
     }
 
     /// Returns a number that is another one once an entry has changed a key.

@@ -5,7 +5,7 @@
 //! to live are told exactly beside the words, which count in milliseconds.
 //!
 //! # Time and units
-//! `time_ns` and `ends_at_ns` are on the group's own clock, which stands still while nobody leads; `ttl_ns` counts from `time_ns`. In the
+//! `time_ns` and `ends_at_ns` are on the group's own clock, including the downtime that keys count; `ttl_ns` counts from `time_ns`. In the
 //! words, and in `until_ns`, time is counted since the Unix epoch.
 //!
 //! # Bounds
@@ -17,7 +17,7 @@ mod records;
 use core::ops::ControlFlow;
 use std::borrow::Cow;
 
-use quorate_engine::entry::{Entry, EntryKind};
+use quorate_engine::entry::{Entry, EntryHeader, EntryKind};
 use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::carried::Carried;
@@ -80,12 +80,16 @@ impl Cpu {
             return AnswerSink::into(answer).error(&text);
         }
         let (mut count, mut bytes, mut written) = (0, 0, Vec::new());
+        let (mut epoch, mut downtime_ns) = (None, 0);
         let read = self.engine.read_log(group, page.from, |entry| {
             if count == page.count || (count > 0 && bytes + entry.body().len() > PAGE_BYTES_MAX) {
                 return ControlFlow::Break(());
             }
             (count, bytes) = (count + 1, bytes + entry.body().len());
-            write_entry(entry, &mut AnswerSink::into(&mut written));
+            if epoch.replace(entry.id().epoch) != Some(entry.id().epoch) {
+                downtime_ns = self.engine.downtime_ns_at(group, entry.id().index);
+            }
+            write_entry(entry, downtime_ns, &mut AnswerSink::into(&mut written));
             ControlFlow::Continue(())
         });
         match read {
@@ -157,11 +161,12 @@ impl Page {
     }
 }
 
-fn write_entry(entry: &Entry<'_>, sink: &mut AnswerSink<'_>) {
+fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
     let command = match entry.kind() {
         EntryKind::View => None,
         EntryKind::Command => Some(Command::decode(entry.body()).expect("entries hold checked commands")),
     };
+    let entry = &EntryHeader { time: entry.time().after(downtime_ns), ..entry.header() };
     let Some(command) = command else {
         return write_fields(entry, "view", 0, sink);
     };
@@ -208,7 +213,8 @@ fn write_entry(entry: &Entry<'_>, sink: &mut AnswerSink<'_>) {
             sink.bulk(b"key");
             sink.bulk(command.key);
             sink.bulk(b"ends_at_ns");
-            sink.int(command.time);
+            // The deadline of a key includes it already.
+            sink.int(command.time.saturating_add_unsigned(if command.op == Op::Expired { 0 } else { downtime_ns }));
         }
         // Every key of this group; a client can only say it of all groups.
         None => write_fields(entry, "flush", 0, sink),
@@ -227,11 +233,11 @@ fn write_carried(carried: &Carried<'_>, sink: &mut AnswerSink<'_>) {
 }
 
 /// Writes the head of an entry's map, and what all entries have; `more` fields follow.
-fn write_fields(entry: &Entry<'_>, kind: &str, more: usize, sink: &mut AnswerSink<'_>) {
+fn write_fields(entry: &EntryHeader, kind: &str, more: usize, sink: &mut AnswerSink<'_>) {
     sink.map(4 + more);
-    field(sink, "index", entry.id().index.0);
-    field(sink, "epoch", entry.id().epoch.0);
-    field(sink, "time_ns", entry.time().0);
+    field(sink, "index", entry.id.index.0);
+    field(sink, "epoch", entry.id.epoch.0);
+    field(sink, "time_ns", entry.time.0);
     sink.bulk(b"kind");
     sink.bulk(kind.as_bytes());
 }

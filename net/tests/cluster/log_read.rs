@@ -19,6 +19,7 @@ use quorate_engine::time::LogTime;
 
 use super::daemons::{Cluster, Shape, until};
 use super::resp::{Reply, Resp, push_request};
+use super::stopping::{ask, terminate};
 use draw::Draw;
 use oracle::{Oracle, Value};
 
@@ -256,6 +257,19 @@ fn smr_1_whoever_replays_the_log_comes_to_the_state_of_every_replica() {
     let kinds = replay.kinds.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
     assert_eq!(kinds, ALL_KINDS, "every kind of entry was read");
     assert!(usize::try_from(index).is_ok_and(|index| index >= COMMANDS), "{index} entries");
+}
+
+#[test]
+fn a_replay_gives_the_same_deadlines_across_downtime() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(1));
+    for key in ["a", "b", "c"] {
+        terminate(&mut cluster, &[1]);
+        cluster.node_mut(1).start();
+        assert_eq!(ask(&cluster, 1, &format!("SET {key} 1 EX 600")), Reply::ok());
+    }
+    let (mut resp, mut replay) = (third_version(&cluster.resp(1)), Replay::new());
+    replay.read_through(&mut resp, None);
+    assert_eq!(digest(&mut resp).1, format!("{:016x}", replay.machine.kv.digest()));
 }
 
 #[test]

@@ -5,7 +5,6 @@ use crate::group::{Leading, Shared};
 use crate::ids::{EntryId, Slot};
 use crate::inline_queue::InlineQueue;
 use crate::log::{EntryStamp, LogFull};
-use crate::machine::key_clock::KeyClock;
 use crate::time::Instant;
 
 /// What was appended and is not committed.
@@ -84,7 +83,7 @@ impl Leading<'_> {
     /// Appends the first entry of an epoch. That of a new leader counts the [downtime](crate::group::downtime).
     pub(in crate::group) fn append_view(&mut self, shared: &mut Shared, now: Instant) -> Result<EntryId, LogFull> {
         let clock = self.resumed_key_clock(shared, now).filter(|_| self.leader.change.is_none());
-        let body = clock.map(KeyClock::tick).unwrap_or_default();
+        let body = clock.map(|clock| clock.tick(self.key_clock())).unwrap_or_default();
         let view = NewEntry { kind: EntryKind::View, slot: self.config.slots.first, body: &[&body], growth: 0 };
         let id = self.append(shared, now, &view)?;
         if let Some(clock) = clock {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use quorate_engine::entry::Entry;
+use quorate_engine::entry::EntryHeader;
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::command::Op;
 use quorate_engine::machine::extension::Extension;
@@ -26,7 +26,7 @@ pub(super) fn words<'a>(extension: &Extension<'a>) -> Option<Vec<Cow<'a, [u8]>>>
 }
 
 /// Writes an entry that the leader appended for a module, with the write that it executes, if any.
-pub(super) fn write_internal(entry: &Entry<'_>, key: &[u8], extension: &Extension<'_>, sink: &mut AnswerSink<'_>) {
+pub(super) fn write_internal(entry: &EntryHeader, key: &[u8], extension: &Extension<'_>, sink: &mut AnswerSink<'_>) {
     let write = words(extension).unwrap_or_default();
     write_fields(entry, "internal", 2, sink);
     sink.bulk(b"key");
@@ -39,7 +39,7 @@ pub(super) fn write_internal(entry: &Entry<'_>, key: &[u8], extension: &Extensio
 /// Writes the entry of a transaction; `more` fields follow. Answers cannot nest deeper, so the arguments of all writes
 /// form one list, and `lengths` says where to split it.
 pub(super) fn write_transaction(
-    entry: &Entry<'_>,
+    entry: &EntryHeader,
     transaction: &Extension<'_>,
     more: usize,
     sink: &mut AnswerSink<'_>,
