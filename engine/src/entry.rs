@@ -1,4 +1,4 @@
-//! One entry of a replicated log: how it is laid out as bytes, and how those bytes are read back.
+//! The binary format of a log entry, and its parser.
 //!
 //! The same bytes lie in the log, travel to the followers and are read in place by the state machine, so the layout is
 //! fixed here once. A header of plain little-endian integers comes first, then the body, then zeros up to a multiple
@@ -168,7 +168,7 @@ impl<'a> Entry<'a> {
     ///
     /// # Errors
     /// `Truncated`: `bytes` ends before the entry does. `TooLong`, `UnknownKind`, `NoIndex`, `NoSuchSlot`, `NotZero`: no
-    /// entry of this version looks like this. Nobody retries; the peer that sent it is broken.
+    /// entry of this version looks like this. Do not retry: the sender is faulty.
     pub fn parse(bytes: &'a [u8]) -> Result<(Self, usize), EntryError> {
         let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(EntryError::Truncated { needed: HEADER_BYTES, have: bytes.len() });
@@ -226,7 +226,7 @@ impl<'a> Entry<'a> {
         self.header
     }
 
-    /// Returns the entry's name.
+    /// Returns the entry's id.
     #[must_use]
     pub const fn id(&self) -> EntryId {
         self.header.id
@@ -392,7 +392,7 @@ pub enum EntryError {
     /// Header or body is not what was written.
     #[error("entry {id}: checksum {stored:#010x} stored, {computed:#010x} computed")]
     Checksum {
-        /// The name that the header states.
+        /// The id that the header states.
         id: EntryId,
         /// What the header states.
         stored: u32,
