@@ -251,6 +251,8 @@ pub(crate) struct Group {
     repaired: LogIndex,
     /// What was applied when the last scrub began that found nothing, and when the present one did.
     scrubbed: [LogIndex; 2],
+    /// The newest epoch in the first update that this process received. Later ones have begun while it ran.
+    epoch_at_start: Option<Epoch>,
 }
 
 #[derive(Debug, Hash)]
@@ -286,6 +288,7 @@ impl Group {
             begun: Epoch(0),
             loss_gen: 0,
             snapshot_count: 0,
+            epoch_at_start: None,
             role,
             tenure: Tenure::Never,
             diverged: None,
@@ -455,6 +458,7 @@ impl Group {
         news: &News,
         is_closing: bool,
     ) -> Result<(), LogFull> {
+        self.record_epoch_at_start(shared, news);
         if self.news.get().is_none_or(|known| known.version < news.version) {
             (self.news, self.is_closing, self.has_news) = (Some(news.clone()).into(), is_closing, true);
         }
@@ -588,7 +592,7 @@ impl Group {
             self.apply_committed(shared);
             self.flush_acks(shared, true);
         }
-        self.replica.sample_key_clock(now);
+        self.sample_key_clock(shared, now);
         self.review_steady(shared, now);
     }
 

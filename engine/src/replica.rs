@@ -31,7 +31,7 @@ use crate::planted;
 use crate::replication::comparison::{Note, Notes};
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
-use crate::time::{Instant, LogTime, nanos};
+use crate::time::{LogTime, nanos};
 
 use effects::Effects;
 use stopwatch::Stopwatch;
@@ -250,15 +250,6 @@ impl Replica {
         if !self.state.is_whole() {
             // Of keys that the snapshot has not reached yet, they changed none here.
             self.effects.forget_through(self.applied.index);
-        }
-    }
-
-    /// Compares the key clock with the monotonic clock, after entries may have been applied.
-    #[inline]
-    pub(crate) fn sample_key_clock(&mut self, now: Instant) {
-        let clock = self.state.key_clock();
-        if clock.is_set() {
-            self.stopwatch.record(now, clock.key_time(self.time));
         }
     }
 

@@ -458,7 +458,6 @@ impl Group {
         Ok(())
     }
 
-
     /// Promises an epoch to its candidate.
     pub(super) fn handle_seal(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, epoch: Epoch) {
         if planted::is(5) && epoch < self.promise {

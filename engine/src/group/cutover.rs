@@ -42,12 +42,13 @@ pub(crate) struct Source {
     time: LogTime,
     granted_until: Instant,
     readers: Readers,
+    epoch_at_start: Option<Epoch>,
 }
 
 impl Source {
     pub(super) fn of_backup(group: GroupId, state: State, end: EntryId, time: LogTime) -> Self {
         let (granted_until, readers) = Default::default();
-        Self { group, end: Some(end), state, is_sound: true, time, granted_until, readers }
+        Self { group, end: Some(end), state, is_sound: true, time, granted_until, readers, epoch_at_start: None }
     }
 
     /// Ages the keys of backups, which were taken one after another, to the moment of the last one.
@@ -149,7 +150,16 @@ impl Group {
             (Tenure::Retired { is_complete }, None.into(), false, false);
         (self.news_retry_at, self.replica.recorded) = (None, None);
         let (granted_until, readers) = (self.granted_until, core::mem::take(&mut self.readers));
-        Source { group: self.id(), end, state, is_sound, time, granted_until, readers }
+        Source {
+            group: self.id(),
+            end,
+            state,
+            is_sound,
+            time,
+            granted_until,
+            readers,
+            epoch_at_start: self.epoch_at_start,
+        }
     }
 
     /// Frees the log of a retired group.
@@ -168,6 +178,7 @@ impl Group {
         });
         let time = sources.iter().map(|source| source.time).max().unwrap_or(LogTime(0));
         let (mut state, mut is_sound) = (State::new(self.config.slots).hosting(shared.settings.machine.as_ref()), true);
+        self.epoch_at_start = sources.iter().filter_map(|source| source.epoch_at_start).max();
         let clocks = sources.iter().map(|source| (source.state.key_clock(), time.0 - source.time.0));
         state.set_key_clock(KeyClock::merged(clocks));
         for source in sources {

@@ -11,6 +11,7 @@ use core::time::Duration;
 
 use super::leader::{NewEntry, Status};
 use super::{Group, Leading, Shared};
+use crate::control::record::News;
 use crate::feature::FeatureVersion;
 use crate::ids::LogIndex;
 use crate::machine::command::Command;
@@ -74,6 +75,26 @@ impl Leading<'_> {
 }
 
 impl Group {
+    pub(super) fn record_epoch_at_start(&mut self, shared: &Shared, news: &News) {
+        let newest = news.pending.as_ref().map_or(news.active.epoch, |change| change.config.epoch);
+        self.epoch_at_start = self.epoch_at_start.or(shared.wall_clock.map(|_| newest));
+    }
+
+    /// Compares the key clock with the monotonic clock, after entries may have been applied.
+    #[inline]
+    pub(super) fn sample_key_clock(&mut self, shared: &Shared, now: Instant) {
+        let (clock, epoch) = (self.replica.state.key_clock(), self.replica.applied.epoch);
+        if !clock.is_set() {
+            return;
+        }
+        self.replica.stopwatch.record(now, clock.key_time(self.replica.time));
+        // A learner may be copying a group that has been down for long.
+        let is_member = |news: &News| news.active.epoch == epoch && news.active.counts(shared.me);
+        if self.epoch_at_start.is_some_and(|at_start| epoch > at_start) && self.news.get().is_some_and(is_member) {
+            self.replica.stopwatch.trust(now);
+        }
+    }
+
     /// Returns the downtime as of an applied entry in the log: that before the next VIEW which changes it, or else the current one.
     ///
     /// Cost: a binary search for each epoch up to that VIEW.

@@ -70,9 +70,9 @@ impl Expiry {
     /// Records the deadlines that the write at `index` may set.
     pub(super) fn record_write(&mut self, state: &State, index: LogIndex, at: (Slot, LogTime), write: &Command<'_>) {
         self.key_clock = KeyClock::of_tick(write).or(self.key_clock);
-        let clock = self.key_clock(state);
+        let at = (at.0, self.key_clock(state).key_time(at.1));
         state.visit_deadlines(at, &write.executed(), |key, deadline| {
-            let deadline = (digest_of_key(key), clock.key_time(deadline), index);
+            let deadline = (digest_of_key(key), deadline, index);
             while self.minima.pop_back_if(|last| last.1 >= deadline.1).is_some() {}
             self.minima.push_back(deadline);
             self.deadlines_in_order.push_back(deadline);

@@ -4,7 +4,7 @@
 //! answers `QUEUED`, because its result is not yet known.
 //!
 //! # Time and units
-//! Log time. A time to live counts from the write's arrival, which preserves absolute deadlines.
+//! Key time. A time to live counts from the write's arrival, which preserves absolute deadlines.
 //!
 //! # Bounds
 //! [`STAGED_MAX`] writes per lease, because replicas execute them without interruption. Their eventual memory is

@@ -25,7 +25,7 @@ use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::key::Key;
 use super::key_clock::KeyClock;
-use super::kv::{Damage, Garbage, Kv};
+use super::kv::{Damage, Garbage, Kv, Moment};
 use super::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
 use super::module::{Context, Keys, Notice};
 use super::proposed::{self, ACCEPTED, Effect, Proposed};
@@ -449,6 +449,8 @@ impl State {
             if transaction::within(command).is_some() {
                 return answer.error(STAGED_TRANSACTION);
             }
+            // Its time to live runs from now, through any downtime.
+            let at = At { time: self.key_clock.key_time(time), ..at };
             return staged::stage(&mut self.staged, at, resource, command, answer);
         }
         match command.op {
@@ -569,7 +571,7 @@ impl State {
         let (mut refused, mut given) = (None, core::mem::take(&mut *self.scratch));
         for write in writes {
             given.clear();
-            let moment = self.key_clock.moment(write.time);
+            let moment = Moment { time: write.time };
             self.kv.apply_in(slot, moment, &write.command(), &mut AnswerSink::into(&mut given));
             if let Some((Answer::Error(text), _)) = Answer::read(&given) {
                 refused.get_or_insert_with(|| (0, text.to_vec())).0 += 1;
@@ -719,13 +721,15 @@ impl State {
     /// # Errors
     /// A record of `source` is not what was written.
     pub(crate) fn inherit(&mut self, source: &mut Self, delay_ns: u64) -> Result<(), Damaged> {
-        self.kv.inherit(&mut source.kv, delay_ns.saturating_add(self.key_clock.since(source.key_clock)));
+        let downtime_ns = self.key_clock.since(source.key_clock);
+        self.kv.inherit(&mut source.kv, delay_ns.saturating_add(downtime_ns));
         self.renewals.inherit(&source.renewals, delay_ns);
         let slots: Vec<Slot> = self.slots().slots().filter(|slot| source.slots().contains(*slot)).collect();
-        if delay_ns > 0 {
+        if delay_ns > 0 || downtime_ns > 0 {
             // Delaying digests each record anew, which would hide damage.
             slots.iter().try_for_each(|slot| source.take_records(*slot, |_, _, _| {})).map_err(|Changed| Damaged)?;
             source.tables_mut().into_iter().for_each(|table| table.delay(delay_ns));
+            AnyTable::delay(&mut source.staged, downtime_ns);
         }
         let mut is_whole = true;
         for slot in slots {

@@ -1,7 +1,8 @@
 //! Measures a group's downtime on the monotonic clock of one replica.
 //!
 //! A replica cannot tell whether an entry is fresh or was written before an outage. But only fresh entries keep advancing
-//! [key time](crate::machine::key_clock) at the rate of its own clock, so it trusts a sample only after several have agreed.
+//! [key time](crate::machine::key_clock) at the rate of its own clock, so it trusts a sample only after several have agreed, or
+//! if its epoch has begun while this process ran.
 
 use core::time::Duration;
 
@@ -31,7 +32,7 @@ impl Empty for Stopwatch {
 
 impl Stopwatch {
     /// Records the key time of the last entry applied.
-    pub(super) fn record(&mut self, now: Instant, applied: LogTime) {
+    pub(crate) fn record(&mut self, now: Instant, applied: LogTime) {
         let is_new = core::mem::replace(&mut self.applied, applied) != applied;
         if !is_new || self.sample.is_some_and(|(at, _)| now.since(at) < SAMPLE_EVERY) {
             return;
@@ -43,6 +44,12 @@ impl Stopwatch {
         if self.agreement_count >= AGREEMENTS_MIN {
             self.trusted_offset_ns = agreeing.min(Some(offset));
         }
+    }
+
+    /// Trusts the last entry applied without waiting for agreement. The least delayed sample counts.
+    pub(crate) fn trust(&mut self, now: Instant) {
+        let offset = offset_ns(now, self.applied);
+        self.trusted_offset_ns = Some(self.trusted_offset_ns.map_or(offset, |trusted| trusted.min(offset)));
     }
 
     /// Returns how long ago the key clock showed `key_time`; `None` if this replica has not seen it run.

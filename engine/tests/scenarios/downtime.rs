@@ -125,3 +125,23 @@ fn keys_keep_their_age_through_a_split_and_a_merge_of_groups_with_different_down
     assert_eq!([b"a", b"b"].map(|key| seconds_left(&mut cluster, key)), [58, 58]);
     cluster.check();
 }
+
+#[test]
+fn a_wrong_wall_clock_expires_nothing_right_after_a_copy_or_a_split() {
+    for group in [G, GroupId(2)] {
+        let mut cluster = three();
+        cluster.crash(NODES[1]);
+        cluster.keep_news_from(NODES[1]);
+        cluster.restart(NODES[1]);
+        set_wall_clock(&mut cluster, NODES[1], 3600);
+        cluster.tell_news(NODES[1]);
+        cluster.run_for(100);
+        if group != G {
+            cluster.split(G, Slot(8192));
+            cluster.run_for(100);
+        }
+        cluster.take_over(group, NODES[1]);
+        cluster.run_for(200);
+        assert_eq!(seconds_left(&mut cluster, b"a"), 99);
+    }
+}

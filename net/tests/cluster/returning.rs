@@ -52,6 +52,19 @@ fn keys_expire_during_a_clean_stop() {
 }
 
 #[test]
+fn a_staged_write_ages_during_a_stop() {
+    let mut cluster = Cluster::start(&Shape::one().partitions(1));
+    let token = granted(&ask(&cluster, 1, "LEASE.GRANT job worker EX 600 PREFIX"));
+    assert!(!matches!(ask(&cluster, 1, &format!("SET {{job}}key 1 EX 2 FENCE {token}")), Reply::Error(_)));
+    let written = Instant::now();
+    terminate(&mut cluster, &[1]);
+    until("it has expired", || (written.elapsed() > Duration::from_millis(2100)).then_some(()));
+    start(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, &format!("LEASE.RELEASE job FENCE {token}")), Reply::Int(1));
+    assert_eq!(ask(&cluster, 1, "EXISTS {job}key"), Reply::Int(0));
+}
+
+#[test]
 fn keys_expire_after_a_crash() {
     assert_keys_age("sync", kill_all, |cluster| start(cluster, &ALL));
 }

@@ -74,7 +74,7 @@ impl State {
         self.released_by(slot, command).for_each(|write| for_each_plain(&write.command(), &mut visit_plain));
     }
 
-    /// Calls `visit` for each deadline that an executed command, logged at `time`, may give to a key, in logged time.
+    /// Calls `visit` for each deadline that an executed command, logged at key time `time`, may give to a key.
     pub(crate) fn visit_deadlines(
         &self,
         (slot, time): (Slot, LogTime),
