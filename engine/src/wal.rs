@@ -13,10 +13,11 @@
 
 pub mod backup;
 mod batch;
-mod files;
+pub(crate) mod files;
 pub(crate) mod record;
 mod recovery;
 pub(crate) mod replay;
+pub(crate) mod tail;
 
 use std::io;
 
@@ -24,6 +25,7 @@ pub use crate::engine::recorder::{Limits, Recorder};
 pub use batch::{BLOCK_BYTES, Batch};
 pub use files::{Disk, End, Writer};
 pub use recovery::{Heir, Log, Recovery};
+pub use tail::Tail;
 
 /// The format that this release writes.
 pub const FORMAT: u16 = 1;

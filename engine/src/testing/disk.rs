@@ -5,9 +5,8 @@ use std::io;
 
 use fastrand::Rng;
 
+use crate::wal::tail::SECTOR_BYTES;
 use crate::wal::{BLOCK_BYTES, Disk};
-
-const SECTOR_BYTES: usize = 512;
 
 /// See the module.
 #[derive(Clone, Debug, Default)]

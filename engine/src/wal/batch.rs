@@ -6,7 +6,8 @@
 //! | 4 | CRC-32C of the place of the batch, and then of all its other bytes |
 //! | 4 | `QWAL` |
 //! | 2 | format |
-//! | 2 | 1 if the log continues in the next file, else 0 |
+//! | 1 | 1 if the log continues in the next file, else 0 |
+//! | 1 | 1 if no sector before the padding is blank; a hint that readers may ignore and writers may omit |
 //! | 8 | length of the records |
 //! | 8 | length of the file, as far as it was synced |
 //!
@@ -16,6 +17,7 @@
 use crc32c::{crc32c, crc32c_append};
 
 use super::record::Head;
+use super::tail::{SECTOR_BYTES, Tail, has_blank_sector};
 use super::{FORMAT, WalError};
 
 /// Batches begin at multiples of it.
@@ -23,6 +25,8 @@ pub const BLOCK_BYTES: usize = 4096;
 
 const MAGIC: [u8; 4] = *b"QWAL";
 const HEADER_BYTES: usize = 28;
+/// The bits of the header from the magic through the length of the records.
+pub(super) const LAYOUT_BITS: core::ops::Range<usize> = 32..160;
 
 /// See the module.
 #[derive(Debug)]
@@ -86,9 +90,9 @@ impl Batch {
 
     /// Returns the bytes to write. It takes no record afterwards.
     pub(super) fn seal(&mut self, place: Place, is_last: bool, file_bytes: u64) -> &[u8] {
-        let (flags, len) = (u16::from(is_last), self.records().len() as u64);
-        let fields: [&[u8]; 5] =
-            [&MAGIC, &FORMAT.to_le_bytes(), &flags.to_le_bytes(), &len.to_le_bytes(), &file_bytes.to_le_bytes()];
+        let is_dense = !self.bytes.get(SECTOR_BYTES..).is_some_and(has_blank_sector);
+        let (flags, len) = ([is_last, is_dense].map(u8::from), self.records().len() as u64);
+        let fields: [&[u8]; 5] = [&MAGIC, &FORMAT.to_le_bytes(), &flags, &len.to_le_bytes(), &file_bytes.to_le_bytes()];
         self.bytes[4..HEADER_BYTES].iter_mut().zip(fields.into_iter().flatten()).for_each(|(to, from)| *to = *from);
         self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK_BYTES), 0);
         let checksum = place.checksum(&self.bytes);
@@ -123,6 +127,19 @@ impl Header {
             FORMAT => Ok(true),
             format => Err(WalError::Newer(format)),
         }
+    }
+
+    /// Classifies its batch, which has failed [`Header::verify`] and is the last of the log.
+    pub(super) fn classify(self, batch: &[u8], place: Place) -> Tail {
+        if !self.has_records() {
+            return Tail::Torn;
+        }
+        let syndrome = u32::from_le_bytes([batch[0], batch[1], batch[2], batch[3]]) ^ place.checksum(batch);
+        Tail::of_batch(&batch[..HEADER_BYTES + self.records_bytes], batch[11] == 1, (syndrome, batch.len()))
+    }
+
+    pub(super) fn has_records(self) -> bool {
+        self.records_bytes > 0
     }
 
     pub(super) fn records(self, batch: &[u8]) -> &[u8] {

@@ -5,6 +5,7 @@
 //! W2. A file is allocated before it is written, and each batch states its length. So a file that was cut off is noticed.
 //! W3. A file begins with an empty batch, which is synced before the previous file refers to it. So a missing file is noticed.
 //! W4. After a failed write or sync nothing is written: the kernel may have dropped the pages, and would report a retry as a success.
+//! W5. Only zeros follow a log that is open, and perhaps one empty batch. So a torn write leaves zeros: see [`Tail`].
 //!
 //! # Source
 //! Rebello et al., "Can applications recover from fsync failures?", USENIX ATC 2020.
@@ -14,10 +15,12 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::WalError;
-use super::batch::{BLOCK_BYTES, Batch, Header, Place};
+use super::batch::{BLOCK_BYTES, Batch, Header, LAYOUT_BITS, Place};
+use super::tail::{SECTOR_BYTES, Tail, is_blank};
 use crate::planted::{self, durability};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+pub(super) const WRONG_CHECKSUM: WalError = WalError::Damaged("a checksum is wrong");
 
 /// The numbered files of one log. All changes but [`Disk::write`] are durable when they return.
 pub trait Disk {
@@ -46,9 +49,9 @@ pub trait Disk {
 /// Where a log ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
-    file: u64,
+    pub(crate) file: u64,
     /// Where the last batch begins and ends.
-    batch: [u64; 2],
+    pub(crate) batch: [u64; 2],
 }
 
 impl End {
@@ -69,25 +72,29 @@ pub struct Writer {
     /// The length of the last file.
     file_bytes: u64,
     has_failed: bool,
+    /// Reused by [`Writer::confirm`].
+    empty: Batch,
 }
 
 impl Writer {
     /// Begins a log.
     pub fn create(disk: &mut impl Disk) -> io::Result<Self> {
         let (end, file_bytes) = Self::create_file(disk, 0)?;
-        Ok(Self { end, file_bytes, has_failed: false })
+        Ok(Self { end, file_bytes, has_failed: false, empty: Batch::default() })
     }
 
     /// Continues a log where it was read to. Its last batch is written again, as it may have come from the page cache only.
+    /// Its [`Tail`] is erased.
     pub fn open(disk: &mut impl Disk, end: End) -> io::Result<Self> {
         let End { file, batch: [start, offset] } = end;
+        Self::erase_tail(disk, end)?;
         if !planted::is(durability::PAGE_CACHE_TRUSTED) {
             let mut batch = vec![0; usize::try_from(offset - start).map_err(io::Error::other)?];
             disk.read(file, start, &mut batch)?;
             disk.write(file, start, &batch)?;
             disk.sync(file)?;
         }
-        Ok(Self { file_bytes: disk.len(file)?, end, has_failed: false })
+        Ok(Self { file_bytes: disk.len(file)?, end, has_failed: false, empty: Batch::default() })
     }
 
     /// Writes and syncs a batch. Once that has failed, it always does.
@@ -111,9 +118,30 @@ impl Writer {
         Ok(())
     }
 
+    /// Marks the last batch as synced, before it is acknowledged, with an empty batch behind it (W1). That one is not synced, and the
+    /// next batch overwrites it, so it costs no I/O; it survives a crash of the process, but perhaps no power cut.
+    pub fn confirm(&mut self, disk: &mut impl Disk) -> io::Result<()> {
+        assert!(!self.has_failed, "W4: the last batch is not synced");
+        let place = Place { stamp: disk.stamp(), file: self.end.file, offset: self.end.offset() };
+        self.empty.clear(BLOCK_BYTES);
+        let header = &self.empty.seal(place, false, self.file_bytes)[..SECTOR_BYTES];
+        disk.write(place.file, place.offset, header).inspect_err(|_| self.has_failed = true)
+    }
+
     /// Returns where the log ends.
     pub fn end(&self) -> End {
         self.end
+    }
+
+    fn erase_tail(disk: &mut impl Disk, end: End) -> io::Result<()> {
+        let mut block = [0; BLOCK_BYTES];
+        for offset in (end.offset()..disk.len(end.file)? / BLOCK * BLOCK).step_by(BLOCK_BYTES) {
+            disk.read(end.file, offset, &mut block)?;
+            if !is_blank(&block) {
+                disk.write(end.file, offset, &[0; BLOCK_BYTES])?;
+            }
+        }
+        Ok(())
     }
 
     fn create_file(disk: &mut impl Disk, file: u64) -> io::Result<(End, u64)> {
@@ -143,20 +171,22 @@ impl Writer {
     }
 }
 
-/// Calls `visit` with the records of each batch. Returns where the log ends, and whether it has more than one file.
+/// Calls `visit` with the records of each batch. Returns where the log ends, whether it has more than one file, and
+/// what follows it.
 pub(crate) fn read_batches(
     disk: &mut impl Disk,
     mut visit: impl FnMut(&[u8]) -> Result<(), WalError>,
-) -> Result<(End, bool), WalError> {
+) -> Result<(End, bool, Tail), WalError> {
     let files = disk.files()?;
     let first = files.iter().copied().min().unwrap_or(0);
     let mut reader = FileReader::open(disk, first)?;
     let mut previous = None;
-    let end = loop {
+    let (end, tail) = loop {
         let (end, is_continued) = reader.read_all(&mut visit)?;
         if !is_continued {
+            let tail = reader.read_tail(end.offset())?;
             // The reference to a file without records may have come from the page cache only, so it is overwritten.
-            break previous.filter(|_| end.batch == End::EMPTY.batch).unwrap_or(end);
+            break (previous.filter(|_| end.batch == End::EMPTY.batch && tail != Tail::Damaged).unwrap_or(end), tail);
         }
         (reader, previous) = (FileReader::open(reader.disk, end.file + 1)?, Some(end));
     };
@@ -169,7 +199,7 @@ pub(crate) fn read_batches(
     }
     // The disk names the file that was used last.
     disk.len(end.file)?;
-    Ok((end, end.file > first))
+    Ok((end, end.file > first, tail))
 }
 
 struct FileReader<'a, D> {
@@ -197,10 +227,41 @@ impl<'a, D: Disk> FileReader<'a, D> {
             visit(header.records(&self.batch))?;
             end.batch = [end.offset(), end.offset() + header.padded_len() as u64];
         }
-        if end.offset() == 0 || (self.has_batch_from(end.offset())? && !planted::is(durability::DAMAGE_IS_A_TAIL)) {
-            return Err(WalError::Damaged(if self.len < BLOCK { "it ends early" } else { "a checksum is wrong" }));
+        if end.offset() == 0 {
+            return Err(if self.len < BLOCK { WalError::Damaged("it ends early") } else { WRONG_CHECKSUM });
         }
         Ok((end, false))
+    }
+
+    /// Classifies the rest of the file, which begins with no valid batch.
+    fn read_tail(&mut self, start: u64) -> Result<Tail, WalError> {
+        if planted::is(durability::DAMAGE_IS_A_TAIL) {
+            return Ok(Tail::Torn);
+        }
+        let (mut is_confirmed, mut is_clean) = (false, true);
+        for offset in (start..self.len / BLOCK * BLOCK).step_by(BLOCK_BYTES) {
+            match self.read(offset)? {
+                Some(header) if header.has_records() || header.is_last => return Err(WRONG_CHECKSUM),
+                Some(_) => is_confirmed = true,
+                None => is_clean &= is_blank(&self.batch),
+            }
+        }
+        if is_confirmed || is_clean {
+            return Ok(if is_confirmed { Tail::Damaged } else { Tail::Clean });
+        }
+        // A wrong bit in the header would mislead the classification.
+        for bit in LAYOUT_BITS {
+            if let Some(header) = self.read_patched(start, |block| block[bit / 8] ^= 1 << (bit % 8))? {
+                return Ok(if header.has_records() { Tail::Damaged } else { Tail::Torn });
+            }
+        }
+        self.read(start)?;
+        let header = Header::parse(&self.batch, self.len - start);
+        Ok(header.map_or(Tail::Torn, |header| header.classify(&self.batch, self.place(start))))
+    }
+
+    fn place(&self, offset: u64) -> Place {
+        Place { stamp: self.disk.stamp(), file: self.file, offset }
     }
 
     fn has_batch_from(&mut self, offset: u64) -> Result<bool, WalError> {
@@ -214,16 +275,21 @@ impl<'a, D: Disk> FileReader<'a, D> {
 
     /// Reads the batch at an offset, if a valid one begins there.
     fn read(&mut self, offset: u64) -> Result<Option<Header>, WalError> {
+        self.read_patched(offset, |_| ())
+    }
+
+    /// As [`FileReader::read`], with `patch` applied to the first block.
+    fn read_patched(&mut self, offset: u64, patch: impl FnOnce(&mut [u8])) -> Result<Option<Header>, WalError> {
         if offset + BLOCK > self.len {
             return Ok(None);
         }
         self.batch.resize(BLOCK_BYTES, 0);
         self.disk.read(self.file, offset, &mut self.batch)?;
+        patch(&mut self.batch);
         let Some(header) = Header::parse(&self.batch, self.len - offset) else { return Ok(None) };
         self.batch.resize(header.padded_len(), 0);
         self.disk.read(self.file, offset + BLOCK, &mut self.batch[BLOCK_BYTES..])?;
-        let place = Place { stamp: self.disk.stamp(), file: self.file, offset };
-        Ok(Header::verify(&self.batch, place)?.then_some(header))
+        Ok(Header::verify(&self.batch, self.place(offset))?.then_some(header))
     }
 }
 

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::WalError;
-use super::files::{Disk, End, read_batches};
+use super::files::{Disk, End, WRONG_CHECKSUM, read_batches};
 use super::record::{Head, visit_records};
 use super::replay::Replayed;
+use super::{Tail, WalError};
 use crate::config::Settings;
 use crate::engine::Engine;
 use crate::group::{Description, SavedGroup};
@@ -85,9 +85,23 @@ impl Recovery {
         settings: &Settings,
         is_wanted: impl Fn(GroupId) -> bool,
     ) -> Result<End, WalError> {
+        let (end, tail) = self.read_after_crash(disk, settings, is_wanted)?;
+        if tail == Tail::Damaged { Err(WRONG_CHECKSUM) } else { Ok(end) }
+    }
+
+    /// As [`Recovery::read`], but drops a damaged last batch. The incarnation that wrote it must not continue then.
+    ///
+    /// # Errors
+    /// See [`WalError`].
+    pub fn read_after_crash(
+        &mut self,
+        disk: &mut impl Disk,
+        settings: &Settings,
+        is_wanted: impl Fn(GroupId) -> bool,
+    ) -> Result<(End, Tail), WalError> {
         let (listed, groups, checkpoints, versions) = Default::default();
         let mut log = Reading { settings, is_wanted, listed, groups, checkpoints, new_bytes: 0, versions };
-        let (end, has_two_files) =
+        let (end, has_two_files, tail) =
             read_batches(disk, |records| visit_records(records, |head, body| log.handle(head, body)))?;
         for id in log.listed.iter().filter(|id| (log.is_wanted)(**id)) {
             let group = log.groups.remove(id).ok_or(WalError::Damaged("the file before it is missing"))?;
@@ -95,7 +109,7 @@ impl Recovery {
         }
         self.versions.push(log.versions);
         self.log = Log { end, has_groups: !self.groups.is_empty(), is_checkpointing: has_two_files };
-        Ok(end)
+        Ok((end, tail))
     }
 
     /// Checks that it has every slot of a new engine once, or none, and fits its log. Applied entries are dropped if that helps.

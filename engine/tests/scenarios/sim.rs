@@ -148,6 +148,7 @@ fn seeds_with_write_ahead_logs_and_power_cuts_pass() {
         "a new incarnation took over a log",
         "the power was cut during a batch",
         "a sync failed",
+        "a bit flipped in the last batch",
         "a file of a log was replaced",
         "a node started during a checkpoint",
     ] {

@@ -104,6 +104,12 @@ impl Control {
             tracing::error!(%path, "the saved data is a copy of data that has been used since; exiting; delete it to start empty");
             std::process::exit(1);
         }
+        // The core had already let an interrupted start keep the incarnation, and has taken this one for a repeat.
+        if *saved == Saved::Part && *before == run {
+            let error = found.finish_claim(self.nonce).err().map(tracing::field::display);
+            tracing::error!(%path, error, "the log was damaged after an interrupted start; exiting; start the node again");
+            std::process::exit(1);
+        }
         if *saved == Saved::Part {
             tracing::warn!(%path, "the log may lack the last writes before the crash, so this node rejoins its groups as a learner");
         } else if *before != run && !found.is_backup() {

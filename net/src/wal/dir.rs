@@ -7,13 +7,16 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_engine::config::Settings;
 use quorate_engine::control::state::{Resumption, Saved};
 use quorate_engine::engine::Engine;
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::CpuId;
+use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::versions::Versions;
-use quorate_engine::wal::{Heir, Recorder, Recovery, WalError};
+use quorate_engine::wal::{Heir, Recorder, Recovery, Tail, WalError};
 
 use super::disk::{EXTENSION, FileDisk, prefix_of, sync_dir};
 use super::manifest::{self, Manifest};
@@ -44,6 +47,8 @@ pub(crate) struct WalDir {
 pub(crate) struct Found {
     path: PathBuf,
     manifest: Manifest,
+    /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported through a channel.
+    is_damaged: Arc<AtomicBool>,
 }
 
 pub(crate) fn path_of(facts: &Facts) -> PathBuf {
@@ -91,7 +96,7 @@ impl WalDir {
             let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
             return Err(LoadError { path, problem, remedy });
         }
-        Ok(Some(Found { path: self.path.clone(), manifest }))
+        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default() }))
     }
 
     /// Creates the directory, and keeps other processes out of it until this one ends.
@@ -141,7 +146,8 @@ impl WalDir {
             let saved = Recorder::save(&mut engine, &mut versions, clock::now(), &mut disk);
             ends.push(saved.map_err(|error| found.error(&disk.path(), &error.into()))?);
         }
-        found.manifest = Manifest { cpus: facts.cpu_count, stamp, ends, ..found.manifest.clone() };
+        found.manifest =
+            Manifest { cpus: facts.cpu_count, stamp, ends, saved: found.saved(), ..found.manifest.clone() };
         self.commit(&found.manifest).map_err(|error| found.error(&self.path, &error.into()))
     }
 }
@@ -157,18 +163,56 @@ impl Found {
 
     /// Reads and verifies the groups of a CPU for its new engine.
     pub(crate) fn read(&self, facts: &Facts, cpu: CpuId, engine: &Engine) -> Result<Recovery, LoadError> {
-        let Manifest { cpus, stamp, ends, .. } = &self.manifest;
-        let mut recovery = Recovery::default();
-        for log in (0..*cpus).filter(|log| *log == cpu.0 || *cpus != facts.cpu_count) {
-            let mut disk = FileDisk::new(&self.path, *stamp, log.into());
-            let read = recovery.read(&mut disk, &facts.engine, |group| facts.home_of(group) == cpu);
-            let end = read.map_err(|error| self.error(&disk.path(), &error))?;
-            if ends.get(usize::from(log)).is_some_and(|expected| *expected != end) {
-                return Err(self.error(&disk.path(), &WalError::Damaged("it does not end where the manifest says")));
-            }
+        let (cpus, mut recovery) = (self.manifest.cpus, Recovery::default());
+        for log in (0..cpus).filter(|log| *log == cpu.0 || cpus != facts.cpu_count) {
+            self.read_log(log, &mut recovery, &facts.engine, |group| facts.home_of(group) == cpu)?;
         }
         recovery.fit(engine).map_err(|error| self.error(&self.path, &error))?;
         Ok(recovery)
+    }
+
+    /// Adds the wanted groups of one log to `recovery`.
+    pub(crate) fn read_log(
+        &self,
+        log: u16,
+        recovery: &mut Recovery,
+        settings: &Settings,
+        is_wanted: impl Fn(GroupId) -> bool,
+    ) -> Result<(), LoadError> {
+        let mut disk = FileDisk::new(&self.path, self.manifest.stamp, log.into());
+        let expected = self.manifest.ends.get(usize::from(log));
+        let read = match expected {
+            Some(_) => recovery.read(&mut disk, settings, is_wanted).map(|end| (end, Tail::Clean)),
+            None => recovery.read_after_crash(&mut disk, settings, is_wanted),
+        };
+        let path = disk.path();
+        let (end, tail) = read.map_err(|error| self.error(&path, &error))?;
+        if expected.is_some_and(|expected| *expected != end) {
+            return Err(self.error(&path, &WalError::Damaged("it does not end where the manifest says")));
+        }
+        let (path, offset) = (path.display(), end.offset());
+        if tail == Tail::Damaged {
+            self.is_damaged.store(true, Ordering::Relaxed);
+            tracing::warn!(
+                %path,
+                offset,
+                "the last batch of the write-ahead log is damaged and may hold acknowledged writes; dropping it; this node \
+                 counts in no quorum until it has caught up; start all other nodes, and check the disk"
+            );
+        } else if tail == Tail::Torn {
+            tracing::warn!(%path, offset, "dropping a torn write at the end of the write-ahead log");
+        }
+        Ok(())
+    }
+
+    /// Returns what the logs hold, once they have been read.
+    pub(crate) fn saved(&self) -> Saved {
+        if self.is_damaged.load(Ordering::Relaxed) { Saved::Part } else { self.manifest.saved }
+    }
+
+    /// Has the next start make a new claim. The core must have accepted the current one.
+    pub(crate) fn finish_claim(&self, nonce: u64) -> io::Result<()> {
+        manifest::store(&self.path, &Manifest { nonce, next_nonce: None, ..self.manifest.clone() })
     }
 
     /// Returns the error for a node that would create a cluster beside these files.
@@ -182,6 +226,7 @@ impl Found {
     /// Returns what to ask of the core. The nonce is stored first, so that a restart before the answer asks the same, while a copy of
     /// the directory that was made before does not.
     pub(crate) fn claim(&mut self, random: u64) -> Result<Resumption, LoadError> {
+        self.manifest.saved = self.saved();
         let is_new = self.manifest.next_nonce.is_none();
         let new = *self.manifest.next_nonce.get_or_insert(FeatureVersion::LATEST.nonce(random));
         if is_new {

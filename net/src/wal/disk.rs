@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_engine::wal::Disk;
+use quorate_engine::wal::{BLOCK_BYTES, Disk};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
@@ -16,7 +16,7 @@ pub(crate) const EXTENSION: &str = "wal";
 
 const STEP_BYTES: u64 = 64 << 10;
 const RUNNING_STEP_BYTES: u64 = 8 << 20;
-/// A sync takes half as long in blocks that have been written before, as the file system's journal stays out of it. So a small write is
+/// A sync takes half as long in blocks that have been written before, as the file system's journal stays out of it. So a small batch is
 /// followed by these zeros.
 static ZEROS: [u8; 256 << 10] = [0; _];
 const RETRY_EVERY: Duration = Duration::from_millis(100);
@@ -143,7 +143,7 @@ impl Disk for FileDisk {
     }
 
     fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let is_small = self.may_wait.is_some() && bytes.len() <= ZEROS.len() / 8;
+        let is_small = self.may_wait.is_some() && (BLOCK_BYTES..=ZEROS.len() / 8).contains(&bytes.len());
         let (open, end) = (self.open(file, true)?, offset + bytes.len() as u64);
         open.file.write_all_at(bytes, offset)?;
         if is_small && end > open.written_until {

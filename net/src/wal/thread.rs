@@ -28,8 +28,12 @@ impl WriterThread {
         let mut disk = disk.running(move || !watcher.is_stopping.load(Ordering::Acquire));
         let mut writer = Writer::open(&mut disk, end)?;
         let thread = std::thread::Builder::new().name(format!("wal-{cpu}")).spawn(move || {
-            let written = to_write.into_iter().try_for_each(|mut batch| {
+            let written = to_write.into_iter().try_for_each(|mut batch: Batch| {
+                let has_records = !batch.records().is_empty();
                 writer.append(&mut disk, &mut batch)?;
+                if has_records {
+                    writer.confirm(&mut disk)?;
+                }
                 let _ = tell_synced.send(batch);
                 shared.exchange.wake_cpu(cpu);
                 Ok(())

@@ -1,6 +1,7 @@
 //! `node.durability`: what survives when every node is killed.
 
 use std::fs;
+use std::ops::Range;
 
 use nix::sys::signal::Signal;
 
@@ -162,4 +163,65 @@ fn a_damaged_log_stops_the_start_and_a_copy_from_an_earlier_process_is_rejected(
         cluster.assert_equal(&ALL);
         cluster.node_mut(3).kill();
     }
+}
+
+/// Edits the log of a node that is down. `edit` gets the place of `value`, which must be in the last batch with records.
+fn edit_log(cluster: &Cluster, node: u16, value: &str, edit: impl FnOnce(&mut [u8], Range<usize>)) {
+    let mut paths = fs::read_dir(saved(cluster, node)).expect("it has run").flatten().map(|file| file.path());
+    let log = paths.find(|path| path.extension().is_some()).expect("it has a log");
+    let mut bytes = fs::read(&log).expect("a file of our own");
+    let at = bytes.windows(value.len()).position(|bytes| bytes == value.as_bytes()).expect("it was synced");
+    // The power is cut before a later batch reaches the disk.
+    bytes[(at + value.len() + 16).next_multiple_of(4096)..].fill(0);
+    edit(&mut bytes, at..at + value.len());
+    fs::write(&log, bytes).expect("a file of our own");
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_batch_loses_no_write_that_another_disk_holds() {
+    let mut cluster = Cluster::start(&with("sync", Shape::three().core(&ALL).suspicion("2 s")));
+    let before = incarnation(&cluster, 2);
+    cluster.node_mut(3).kill();
+    assert_eq!(ask(&cluster, 1, "SET trade bought-100"), Reply::ok());
+    [1, 2].into_iter().for_each(|node| cluster.node_mut(node).kill());
+    edit_log(&cluster, 2, "bought-100", |bytes, value| bytes[value.start] ^= 1);
+    start(&mut cluster, &[2, 3]);
+    assert!(incarnation(&cluster, 2) > before);
+    assert!(cluster.node(2).log().contains("the last batch of the write-ahead log is damaged"));
+    assert!(matches!(cluster.connect(2).ask(&["GET", "trade"]), Reply::Error(_)));
+    start(&mut cluster, &[1]);
+    assert_eq!((ask(&cluster, 2, "GET trade"), cluster.loss_gen_of_a_reply(2)), (Reply::bulk("bought-100"), 0));
+}
+
+#[test]
+fn a_torn_write_on_every_disk_needs_no_operator() {
+    for (shape, nodes) in
+        [(Shape::one(), &ALL[..1]), (Shape::three().core(&ALL).set("cluster", "write_quorum", 3), &ALL)]
+    {
+        let (mut cluster, value) = (Cluster::start(&with("sync", shape.suspicion("2 s"))), "v".repeat(2000));
+        ask(&cluster, 1, "SET kept 1");
+        ask(&cluster, 1, &format!("SET torn {value}"));
+        nodes.iter().for_each(|node| cluster.node(*node).signal(Signal::SIGKILL));
+        for node in nodes {
+            cluster.node_mut(*node).kill();
+            edit_log(&cluster, *node, &value, |bytes, value| bytes[value.start.next_multiple_of(512)..][..512].fill(0));
+        }
+        start(&mut cluster, nodes);
+        assert_eq!((ask(&cluster, 1, "GET kept"), cluster.loss_gen_of_a_reply(1)), (Reply::bulk("1"), 0));
+        assert!(cluster.node(1).log().contains("dropping a torn write"));
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_the_only_copy_is_a_reported_loss_of_that_batch() {
+    let mut cluster = Cluster::start(&with("sync", Shape::one().suspicion("2 s")));
+    ask(&cluster, 1, "SET kept 1");
+    ask(&cluster, 1, "SET trade bought-100");
+    cluster.node_mut(1).kill();
+    edit_log(&cluster, 1, "bought-100", |bytes, value| bytes[value.start] ^= 1);
+    // Rewriting the log for another number of CPUs must not hide the damage.
+    cluster.node_mut(1).start_with(&["--cpus", "2"]);
+    until("it is reported", || cluster.node(1).log().contains("quorate core accept-loss --all").then_some(()));
+    until("it is accepted", || (verb(&cluster, &["core", "accept-loss", "--all"], 1).0 == 0).then_some(()));
+    assert_eq!((ask(&cluster, 1, "GET kept"), cluster.loss_gen_of_a_reply(1)), (Reply::bulk("1"), 1));
 }

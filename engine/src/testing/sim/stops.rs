@@ -96,11 +96,11 @@ impl Sim {
         let DataDir { run, mut disk, .. } = self.disks.remove(&me.node)?;
         let (mut recovery, now, mut unused) = (Recovery::default(), self.clock(me.node), Versions::new(""));
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
-        recovery.read(&mut disk, &settings, |_| true).expect("it was written here");
+        recovery.read_after_crash(&mut disk, &settings, |_| true).expect("it was written here");
         recovery.fit(engine).expect("it has fitted before");
         let heir = Heir { is_same_incarnation: run == me, start: u32::try_from(start).expect("few starts") };
         let log = recovery.log();
-        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.renew(me.node));
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.renew(me));
         recovery.resume(engine, versions, now, heir);
         // The commit index is not waited for.
         self.judge.forget_all(me);

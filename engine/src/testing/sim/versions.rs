@@ -85,10 +85,11 @@ impl Workload {
         &mut self.processes.get_mut(&id).expect("it has started").1
     }
 
-    /// Gives a node a new process of the same incarnation.
-    pub(super) fn renew(&mut self, id: NodeId) -> &mut Versions {
-        *self.of_node(id) = Versions::new("simulated");
-        self.of_node(id)
+    /// Gives a node a new process that resumes from its log.
+    pub(super) fn renew(&mut self, me: ReplicaId) -> &mut Versions {
+        let before = self.processes.insert(me.node, (me, Versions::new("simulated")));
+        self.restarts += usize::from(before.is_some_and(|(before, _)| before != me));
+        self.of_node(me.node)
     }
 
     /// Returns a line for each node, for a run that does not come to rest.

@@ -2,6 +2,7 @@
 //!
 //! In `sync` nothing may be lost. A power cut comes at any write, sync or removal; a sync fails now and then, which ends the
 //! process and leaves the page cache. In an eighth of the seeds the logs are `async`, and an operator accepts the losses.
+//! In odd seeds, a bit may flip in the last synced batch of a node that is down, if the other disks are enough to go on.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -17,18 +18,21 @@ use crate::ids::{NodeId, ReplicaId};
 use crate::testing::disk::MemoryDisk;
 use crate::time::Instant;
 use crate::versions::Versions;
-use crate::wal::{Batch, Limits, Log, Mode, Recorder, Writer};
+use crate::wal::files::read_batches;
+use crate::wal::{Batch, End, Limits, Log, Mode, Recorder, Tail, Writer};
 
 /// The seeds in which nodes have write-ahead logs, if there is a consistent core.
 pub const WAL_SEEDS: Range<u64> = 10_000_000..11_000_000;
 
 pub(super) const INHERITED: &str = "a new incarnation took over a log";
-pub(super) const SOMETIMES: [&str; 5] = [
+pub(super) const SOMETIMES: [&str; 7] = [
     INHERITED,
     "the power was cut during a batch",
     "a sync failed",
     "a file of a log was replaced",
     "a node started during a checkpoint",
+    "a bit flipped in the last batch",
+    "a batch was torn",
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +42,7 @@ pub(super) struct WalPlan {
     sync_ns: u64,
     /// One of so many syncs fails.
     failure_odds: u32,
+    has_flips: bool,
 }
 
 /// The log of a node that is up.
@@ -47,6 +52,8 @@ pub(super) struct Wal {
     writer: Writer,
     disk: MemoryDisk,
     in_flight: Option<Batch>,
+    /// The last batch with records and their length, unless the log cannot be read without it.
+    last: Option<(End, usize)>,
 }
 
 pub(super) fn is_async(seed: u64) -> bool {
@@ -61,7 +68,13 @@ impl Plan {
             slice_bytes: 1 << rng.u8(4..12),
         };
         let mode = if is_async(seed) { Mode::Async } else { Mode::Sync };
-        self.wal = Some(WalPlan { mode, limits, sync_ns: 10_000 << rng.u8(..9), failure_odds: 200 << rng.u8(..8) });
+        self.wal = Some(WalPlan {
+            mode,
+            limits,
+            sync_ns: 10_000 << rng.u8(..9),
+            failure_odds: 200 << rng.u8(..8),
+            has_flips: seed % 2 == 1,
+        });
         (self.faults.stops, self.faults.flips) = (Some(rng.u64(100..600) * MS), None);
         if mode == Mode::Async {
             self.faults.losses = Some(rng.u64(500..2_000) * MS);
@@ -97,7 +110,7 @@ impl Sim {
         let engine = node.engine.as_mut().expect("it has started");
         let recorder = Recorder::start((engine, versions), (mode, limits), log);
         let writer = Writer::open(&mut disk, log.end).expect("memory takes all");
-        node.wal = Some(Wal { recorder, writer, disk, in_flight: None });
+        node.wal = Some(Wal { recorder, writer, disk, in_flight: None, last: None });
     }
 
     /// Follows the turn of a node's engine and of its version vectors.
@@ -133,13 +146,19 @@ impl Sim {
             wal.disk.fail_next_sync();
         }
         let mut batch = wal.in_flight.take().expect("it was scheduled");
+        let len = batch.records().len();
         if wal.writer.append(&mut wal.disk, &mut batch).is_err() {
+            wal.last = None;
             self.keep_wal(id, false);
             self.note(SOMETIMES[2]);
             let length = self.rng.u64(..50 * MS);
             return self.end(id, DOWN_MIN_NS + length);
         }
         let has_replaced_file = batch.ends_checkpoint;
+        if len > 0 || has_replaced_file {
+            wal.writer.confirm(&mut wal.disk).expect("memory takes all");
+            wal.last = (!has_replaced_file).then(|| (wal.writer.end(), len));
+        }
         let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
         wal.recorder.on_synced(engine, versions, now, batch);
         if has_replaced_file {
@@ -151,11 +170,13 @@ impl Sim {
     /// Leaves the log of a process that ends without a clean stop to the next one.
     pub(super) fn keep_wal(&mut self, id: NodeId, is_power_cut: bool) {
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        let (Some(Wal { mut writer, mut disk, in_flight, .. }), Some(plan)) = (node.wal.take(), self.plan.wal) else {
+        let (Some(Wal { mut writer, mut disk, in_flight, last, .. }), Some(plan)) = (node.wal.take(), self.plan.wal)
+        else {
             return;
         };
         let (run, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
-        if let Some(mut batch) = in_flight {
+        let flipped = last.filter(|_| plan.has_flips && self.can_lose_disk(id) && self.rng.u8(..3) == 0);
+        if let Some(mut batch) = in_flight.filter(|_| flipped.is_none()) {
             disk.fail_after(self.rng.u32(..if batch.begins_file || batch.ends_checkpoint { 10 } else { 3 }));
             let _ = writer.append(&mut disk, &mut batch);
             self.note(SOMETIMES[1]);
@@ -165,7 +186,23 @@ impl Sim {
         } else {
             disk.restart()
         }
-        let saved = if plan.mode == Mode::Sync { Saved::Acknowledged } else { Saved::Part };
+        if let Some((End { file, batch: [start, _] }, len)) = flipped {
+            let at = usize::try_from(start).expect("it fits memory") + self.rng.usize(..len);
+            disk.edit(file, |bytes| bytes[at] ^= 1 << self.rng.u8(..8));
+            self.note(SOMETIMES[5]);
+        }
+        let (.., tail) = read_batches(&mut disk, |_| Ok(())).expect("it was written here");
+        assert!(tail != Tail::Damaged || flipped.is_some(), "a power cut is taken for damage");
+        if tail == Tail::Torn {
+            self.note(SOMETIMES[6]);
+        }
+        let saved = if plan.mode == Mode::Sync && tail != Tail::Damaged { Saved::Acknowledged } else { Saved::Part };
         self.disks.insert(id, DataDir { run, nonce, saved, disk });
+    }
+
+    fn can_lose_disk(&self, id: NodeId) -> bool {
+        let is_saved = |node| self.disks.get(&node).is_some_and(|dir| dir.saved != Saved::Part);
+        let has_data = |node| self.nodes[&node].engine.is_some() || is_saved(node);
+        self.core.as_ref().is_some_and(|core| core.can_lose(id, has_data))
     }
 }

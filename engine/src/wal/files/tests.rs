@@ -20,7 +20,7 @@ fn two_batches() -> (MemoryDisk, Writer) {
 
 fn read(disk: &mut MemoryDisk) -> Result<(Vec<u8>, End), WalError> {
     let mut found = Vec::new();
-    let (end, _) = read_batches(disk, |records| {
+    let (end, ..) = read_batches(disk, |records| {
         assert!(records.iter().all(|byte| *byte == records[0]), "nothing is invented");
         found.extend(records.first());
         Ok(())
@@ -41,6 +41,7 @@ fn a_tail_that_is_torn_at_any_byte_is_dropped_and_the_log_goes_on() {
         disk.edit(0, |file| file[at..end].fill(if at % 2 == 0 { 0 } else { 0xa5 }));
         let (found, end) = read(&mut disk).unwrap();
         assert_eq!(found, [1], "torn at {at}");
+        assert!(at % 2 == 1 || tail(&mut disk) != Tail::Damaged, "a short write at {at}");
         if at % 97 == 0 {
             Writer::open(&mut disk, end).unwrap().append(&mut disk, &mut batch(3, 10)).unwrap();
             assert_eq!(read(&mut disk).unwrap().0, [1, 3]);
@@ -123,4 +124,66 @@ fn a_restart_at_any_step_of_beginning_a_file_and_a_later_power_cut_lose_nothing_
         expected.push(4);
         assert_eq!(read(&mut disk).unwrap().0, expected, "{changes}");
     }
+}
+
+fn tail(disk: &mut MemoryDisk) -> Tail {
+    read_batches(disk, |_| Ok(())).unwrap().2
+}
+
+/// Returns a batch with blank sectors of its own.
+fn sparse() -> Batch {
+    let mut batch = batch(3, 700);
+    batch.extend(&[&[0; 1500][..], &[3; 2000], &[0; 600]].concat());
+    batch
+}
+
+#[test]
+fn a_flipped_bit_anywhere_in_the_last_batch_is_not_taken_for_a_torn_write() {
+    for (mut last, begins_file) in [(batch(3, 100), false), (batch(3, 5000), true), (sparse(), false)] {
+        let (mut whole, mut writer) = two_batches();
+        last.begins_file = begins_file;
+        writer.append(&mut whole, &mut last).unwrap();
+        assert_eq!(tail(&mut whole), Tail::Clean);
+        let [start, end] = writer.end().batch.map(|offset| 8 * size(offset));
+        for bit in (start..start + 256).chain((start..end).rev().step_by(251)) {
+            let mut disk = whole.clone();
+            disk.edit(writer.end().file, |file| file[bit / 8] ^= 1 << (bit % 8));
+            assert_eq!(tail(&mut disk), Tail::Damaged, "bit {}", bit - start);
+        }
+    }
+}
+
+#[test]
+fn a_confirmed_batch_is_damaged_even_if_it_is_wiped_and_the_log_goes_on_without_it() {
+    let (mut disk, mut writer) = two_batches();
+    writer.confirm(&mut disk).unwrap();
+    let [start, end] = writer.end().batch.map(size);
+    disk.edit(0, |file| file[start..end].fill(0));
+    assert_eq!(tail(&mut disk), Tail::Damaged);
+    let (_, end) = read(&mut disk).unwrap();
+    Writer::open(&mut disk, end).unwrap().append(&mut disk, &mut batch(3, 10)).unwrap();
+    assert_eq!((read(&mut disk).unwrap().0, tail(&mut disk)), (vec![1, 3], Tail::Clean));
+}
+
+#[test]
+fn repeated_power_cuts_are_never_taken_for_damage() {
+    let mut torn_count = 0;
+    for mut rng in (0..60).map(Rng::with_seed) {
+        let (mut disk, mut writer) = two_batches();
+        for _ in 0..8 {
+            if rng.bool() {
+                writer.confirm(&mut disk).unwrap();
+                disk.sync(0).unwrap();
+            }
+            let mut next = if rng.bool() { sparse() } else { batch(rng.u8(1..), rng.usize(1..9000)) };
+            disk.fail_after(1);
+            writer.append(&mut disk, &mut next).unwrap_err();
+            disk.cut_power(&mut rng);
+            let (end, _, tail) = read_batches(&mut disk, |_| Ok(())).unwrap();
+            assert_ne!(tail, Tail::Damaged);
+            torn_count += usize::from(tail == Tail::Torn);
+            writer = Writer::open(&mut disk, end).unwrap();
+        }
+    }
+    assert!(torn_count > 50, "{torn_count}");
 }
