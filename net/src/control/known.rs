@@ -7,10 +7,12 @@ use std::sync::Arc;
 use quorate_engine::control::balance::Order;
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::record::ChangeKind;
-use quorate_engine::ids::GroupId;
+use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
 use quorate_engine::router::GroupNews;
 use quorate_engine::slots::SlotMap;
+
+use crate::context::census::run_names;
 
 #[derive(Debug)]
 pub(super) struct Known {
@@ -22,12 +24,21 @@ pub(super) struct Known {
     /// Those that the core may lack.
     to_offer: BTreeSet<GroupId>,
     is_core_restored: bool,
+    /// The groups that wait for `accept-loss`.
+    lost: BTreeSet<GroupId>,
 }
 
 impl Known {
     pub(super) fn new(partitions: SlotMap) -> Self {
         let versions = ByGroup::new(partitions.partition_count());
-        Self { partitions, versions, maps: BTreeMap::new(), to_offer: BTreeSet::new(), is_core_restored: false }
+        Self {
+            partitions,
+            versions,
+            maps: BTreeMap::new(),
+            to_offer: BTreeSet::new(),
+            is_core_restored: false,
+            lost: BTreeSet::new(),
+        }
     }
 
     /// Returns whether the update is new, and about a live group.
@@ -40,7 +51,24 @@ impl Known {
             return false;
         }
         let known = self.versions.entry(group);
-        core::mem::replace(known, update.news.version.max(*known)) < update.news.version
+        let is_new = core::mem::replace(known, update.news.version.max(*known)) < update.news.version;
+        if is_new {
+            self.record_loss(group, &update.missing);
+        }
+        is_new
+    }
+
+    /// Warns once for all groups that are lost at the same time.
+    fn record_loss(&mut self, group: GroupId, missing: &[ReplicaId]) {
+        if missing.is_empty() {
+            self.lost.remove(&group);
+        } else if self.lost.insert(group) && self.lost.len() == 1 {
+            tracing::warn!(
+                missing = %run_names(missing),
+                "groups refuse reads and writes because too many replicas lost their data; `quorate status` lists them; run \
+                 `quorate core accept-loss --all` to continue with what is left"
+            );
+        }
     }
 
     fn record_map(&mut self, map: &Arc<PartitionMap>) {
