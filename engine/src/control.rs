@@ -7,6 +7,8 @@
 pub mod balance;
 pub mod core;
 pub mod detector;
+#[doc(hidden)]
+pub mod founding;
 pub mod journal;
 pub mod keyspace;
 pub mod operation;

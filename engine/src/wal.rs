@@ -17,6 +17,7 @@ pub(crate) mod files;
 pub(crate) mod record;
 mod recovery;
 pub(crate) mod replay;
+pub mod salvage;
 pub(crate) mod tail;
 
 use std::io;

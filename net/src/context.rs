@@ -5,6 +5,7 @@
 pub(crate) mod bell;
 pub(crate) mod census;
 mod client_slots;
+pub(crate) mod conflict;
 mod declines;
 pub(crate) mod exchange;
 pub mod facts;
@@ -97,6 +98,8 @@ pub(crate) struct Shared {
     pub io: std::sync::OnceLock<Choice>,
     /// Where CPUs and the control thread meet.
     pub exchange: Exchange,
+    /// Whether a second cluster of this name has been noticed.
+    pub conflict: conflict::Conflict,
     /// The cluster's feature version and upgrade progress.
     pub upgrade: UpgradeView,
     /// Set when the process is registered, before the CPUs hear of that.
@@ -129,6 +132,7 @@ impl Shared {
             lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
             pause_until_us: AtomicU64::new(0),
             is_pause_for_writes: AtomicBool::new(false),
+            conflict: conflict::Conflict::default(),
             is_stopping: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             accepts_stop: AtomicBool::new(false),

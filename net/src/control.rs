@@ -32,6 +32,7 @@
 
 mod backup_keys;
 mod balance;
+mod identity;
 mod known;
 mod links;
 pub mod meeting;
@@ -72,6 +73,8 @@ use crate::wal::dir::Found;
 use crate::wal::manifest::Manifest;
 use crate::wire::{BodyLimits, FrameReader, Role, Stage};
 
+pub(crate) use self::identity::FOUNDING_DELAY;
+use self::identity::Identity;
 use self::known::Known;
 use self::links::{Link, LinkState};
 use self::probes::Probe;
@@ -103,6 +106,7 @@ pub(crate) struct Control {
     manifest: Option<Manifest>,
     backup_keys: backup_keys::BackupKeys,
     run: Option<ReplicaId>,
+    identity: Identity,
     known: Known,
     links: Vec<Link>,
     visitors: Vec<Visitor>,
@@ -153,11 +157,13 @@ impl Control {
             is_refusal_said: false,
             stranger_said: None,
             is_occupied_said: false,
+            is_foreign: false,
         };
         let mut control = Self {
             members: Arc::new(Members::configured(&facts)),
             links: others.map(link).collect(),
             known: Known::new(facts.placement.slots()),
+            identity: Identity::new(resuming.as_ref().and_then(|(_, found)| found.manifest().founding.clone())),
             upgrade: Upgrade::new(&part),
             facts,
             shared,
@@ -234,6 +240,7 @@ impl Control {
     fn do_what_is_due(&mut self) {
         let now = self.now;
         self.try_resume();
+        self.stop_if_halted();
         for index in 0..self.links.len() {
             if matches!(self.links[index].state, LinkState::Down) && self.links[index].retry_at <= now {
                 self.dial(index);
@@ -344,6 +351,8 @@ impl Handler for Control {
             next_event: None,
             run: None,
             shown: None,
+            founding: None,
+            was_registered: false,
             is_rival: false,
             is_over: false,
             reader,

@@ -71,6 +71,9 @@ impl Driver {
     /// Runs until the node is stopped and nothing is under way any more, and closes all connections.
     pub(crate) fn run(mut self) -> Cpu {
         let mut stop_at = None;
+        if self.shared.conflict.is_halted() {
+            self.cpu.stop_accepting();
+        }
         loop {
             let has_worked = self.turn(stop_at.is_some());
             if self.shared.is_stopping.load(Ordering::Acquire) {

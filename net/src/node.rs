@@ -23,9 +23,10 @@ use crate::clock;
 use crate::config::{Door, Io, Settings};
 use crate::context::Shared;
 use crate::context::bell::Bell;
+use crate::context::conflict::marker_path;
 use crate::context::greeting::DoorKind;
 use crate::control::store::{Store, StoreError, Use, draw};
-use crate::control::{Control, Part, store_of};
+use crate::control::{Control, FOUNDING_DELAY, Part, store_of};
 use crate::cpu::{Cpu, Link};
 use crate::driver::Driver;
 use crate::scheduler;
@@ -127,6 +128,17 @@ pub enum StartError {
     /// A file of `[tls]` cannot be used.
     #[error("cannot set up [tls]: {0}")]
     Tls(#[from] TlsError),
+    /// It has founded a cluster by itself, and a member of an earlier one has reached it.
+    #[error(
+        "this node has founded a second cluster beside the members of an earlier one; start it with its original \
+         node.data_dir, or recover with `quorate backup salvage` (docs/recovery.md); to keep the new cluster instead, stop \
+         those members and delete {marker}"
+    )]
+    #[non_exhaustive]
+    SecondFounding {
+        /// The file that records it.
+        marker: PathBuf,
+    },
 }
 
 /// A node that runs.
@@ -159,6 +171,7 @@ impl Node {
     /// # Errors
     /// What is in the way, with what to do about it; nothing is left running.
     pub fn start(settings: Settings, birth: Birth) -> Result<Self, StartError> {
+        Self::check_founding(&settings)?;
         let facts = Arc::new(Facts::new(settings, clock::now())?);
         let dir = WalDir::new(&facts);
         let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
@@ -196,6 +209,12 @@ impl Node {
         Ok(node)
     }
 
+    /// Fails if the node has been stopped for founding a second cluster.
+    pub(crate) fn check_founding(settings: &Settings) -> Result<(), StartError> {
+        let marker = marker_path(settings);
+        if settings.is_core() && marker.exists() { Err(StartError::SecondFounding { marker }) } else { Ok(()) }
+    }
+
     /// Starts the threads beside the CPUs. The control thread creates things, so all doors are open before.
     fn start_others(&mut self, birth: Birth) -> Result<(), StartError> {
         let address = self.facts.settings.listen().admin;
@@ -205,28 +224,33 @@ impl Node {
         })?;
         names::follow(&self.facts, &self.shared).map_err(StartError::Thread)?;
         let saved = self.load(birth)?;
+        let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();
         self.start_control(birth, saved)?;
+        if founds_alone {
+            // The first clients wait in the listeners' queues. The CPUs must turn before the core suspects them.
+            std::thread::sleep(FOUNDING_DELAY.min(self.facts.settings.replication().suspicion / 2));
+        }
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(None));
         let admin = Admin::start(listener, Arc::clone(&self.facts), Arc::clone(&self.shared));
         self.admin = Some(admin.map_err(StartError::Thread)?);
         Ok(())
     }
 
-    /// Has the CPUs load what the previous process has left, and then serve. The ports are bound, so that one is not about to save.
+    /// Has the CPUs load what the previous process has left, if anything, and then serve. The ports are bound, so that one is not about to save.
     fn load(&mut self, birth: Birth) -> Result<Option<Found>, StartError> {
-        let mut found = self.dir.find(&self.facts)?;
-        if let Some(found) = &mut found {
-            let creates = birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists();
-            if creates && !found.is_backup() {
-                return Err(found.without_core_store().into());
-            }
-            tracing::info!(path = %found.path().display(), "loading the saved data");
-            if found.manifest().cpus != self.facts.cpu_count {
-                self.dir.regroup(found, &self.facts, draw().map_err(StartError::Random)?)?;
-            }
+        let Some(mut found) = self.dir.find(&self.facts)? else { return Ok(None) };
+        let creates = birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists();
+        if creates && !found.is_backup() {
+            return Err(found.without_core_store().into());
         }
-        self.threads.iter_mut().for_each(|thread| thread.begin_serving(found.as_ref()));
+        tracing::info!(path = %found.path().display(), "loading the saved data");
+        if found.manifest().cpus != self.facts.cpu_count {
+            self.dir.regroup(&mut found, &self.facts, draw().map_err(StartError::Random)?)?;
+        }
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(Some(&found)));
         let keys = self.threads.iter().map(CpuThread::wait_until_loaded).sum::<Result<usize, _>>()?;
-        Ok(found.inspect(|_| tracing::info!(keys, "loaded the saved data")))
+        tracing::info!(keys, "loaded the saved data");
+        Ok(Some(found))
     }
 
     fn start_sink(&mut self, wished: Option<mpsc::Receiver<Wish>>) -> Result<(), StartError> {
@@ -301,7 +325,7 @@ impl Node {
     pub fn stop(mut self) {
         // Release, here and below: pairs with the loads of the drivers.
         self.shared.is_handing_over.store(true, Ordering::Release);
-        let is_handed_over = handover::run(&self.facts, &self.shared);
+        let is_handed_over = !self.shared.conflict.is_halted() && handover::run(&self.facts, &self.shared);
         if saving::is_due(&self.facts, &self.shared) {
             // Before the ports are free for the next process. A failure is reported when it saves.
             let _ = self.dir.lock();

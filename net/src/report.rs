@@ -112,6 +112,8 @@ pub(crate) const DRAINING: &str = "draining";
 pub(crate) const DRAINED: &str = "drained";
 /// How a node's note begins from the start of a drain. Its own `state` stays `up`, which older clients rely on.
 pub(crate) const DRAIN_NOTE: &str = "taken out of service by `quorate drain`";
+/// How a node's note begins if one of its core nodes belongs to another cluster.
+pub(crate) const CONFLICT_NOTE: &str = "conflict:";
 /// It does not answer.
 pub const UNREACHABLE: &str = "unreachable";
 
@@ -176,10 +178,11 @@ impl Report {
         self
     }
 
-    /// Whether every group serves: its leader answers and has its quorum.
+    /// Whether every group serves: its leader answers and has its quorum. A conflict with a second cluster counts as an outage.
     #[must_use]
     pub fn is_serving(&self) -> bool {
-        self.groups.iter().all(GroupEntry::is_serving)
+        let has_conflict = self.nodes.iter().flat_map(|node| &node.note).any(|note| note.starts_with(CONFLICT_NOTE));
+        !has_conflict && self.groups.iter().all(GroupEntry::is_serving)
     }
 
     /// Whether the node that was asked has done all it has to: it serves what it leads and follows in the rest.

@@ -75,6 +75,10 @@ impl Description {
         serde_json::from_slice(json).ok().filter(is_valid).ok_or(WalError::Damaged("a description is malformed"))
     }
 
+    pub(crate) fn news(&self) -> Option<&News> {
+        self.news.as_ref()
+    }
+
     pub(crate) fn is_corrupt(&self) -> bool {
         self.terms.is_corrupt
     }

@@ -36,6 +36,7 @@ pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>
     }
     let missing = (0..).map(CpuId).zip(census).filter(|(_, census)| census.is_none());
     let mut reasons: Vec<String> = missing.map(|(cpu, _)| format!("cpu {} does not answer", cpu.0)).collect();
+    reasons.extend(shared.conflict.describe());
     let part = shared.exchange.core().part;
     if census.iter().flatten().any(|census| census.run.is_none()) {
         reasons.push(not_registered(part));

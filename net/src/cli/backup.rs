@@ -1,6 +1,7 @@
 //! `quorate backup`: copies a running cluster into a directory, or verifies such a copy.
 
 pub(super) mod catalog;
+mod salvage;
 mod source;
 
 use std::io;
@@ -39,11 +40,14 @@ enum Command {
         /// The directory of the backup
         dir: PathBuf,
     },
+    /// Make a backup from the data of stopped nodes, after every core node has lost its disk
+    Salvage(salvage::Arguments),
 }
 
 pub(super) fn run(Arguments { command, dir, door }: &Arguments) -> Result<Exit, Failure> {
     let (catalog, done) = match (command, dir) {
         (Some(Command::Verify { dir }), _) => (verify(dir).map_err(failed)?, "verified"),
+        (Some(Command::Salvage(arguments)), _) => (salvage::run(arguments).map_err(failed)?, "salvaged"),
         (None, dir) => (create(dir.as_ref().expect("it is required"), door)?, "backed up"),
     };
     let (keys, cluster) = (grouped(catalog.key_count()), escaped(&catalog.cluster));
@@ -66,10 +70,7 @@ pub(super) fn progress(what: &'static str) -> ProgressBar {
 
 fn create(dir: &Path, door: &Door) -> Result<Catalog, Failure> {
     let (mut source, report) = Source::connect(door)?;
-    let is_empty = std::fs::create_dir_all(dir).and_then(|()| io::Result::Ok(std::fs::read_dir(dir)?.next().is_none()));
-    if !is_empty.with_context(|| format!("cannot create {}", dir.display())).map_err(failed)? {
-        return Err(failed(anyhow!("{} is not empty; give each backup a directory of its own", dir.display())));
-    }
+    create_empty(dir).map_err(failed)?;
     let id = draw().context("cannot read /dev/urandom").map_err(failed)?;
     let (mut catalog, bar) = (Catalog::new(dir, id, report.cluster, source.partitions()?), progress("backing up"));
     while let Some(slot) = catalog.next_slot() {
@@ -79,6 +80,14 @@ fn create(dir: &Path, door: &Door) -> Result<Catalog, Failure> {
     }
     catalog.finish(source.core_keys()?).map_err(failed)?;
     Ok(catalog)
+}
+
+fn create_empty(dir: &Path) -> anyhow::Result<()> {
+    let is_empty = std::fs::create_dir_all(dir).and_then(|()| io::Result::Ok(std::fs::read_dir(dir)?.next().is_none()));
+    if !is_empty.with_context(|| format!("cannot create {}", dir.display()))? {
+        return Err(anyhow!("{} is not empty; give each backup a directory of its own", dir.display()));
+    }
+    Ok(())
 }
 
 fn verify(dir: &Path) -> anyhow::Result<Catalog> {

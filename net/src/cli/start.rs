@@ -76,6 +76,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     tracing::info!(%signal, "stopping: handing over leadership and finishing requests in flight");
     node.stop();
     tracing::info!("stopped");
+    Node::check_founding(&settings).map_err(|error| Failure::new(Exit::Failed, error))?;
     Ok(Exit::Done)
 }
 

@@ -44,6 +44,12 @@ impl Members {
         members
     }
 
+    pub(crate) fn without(&self, is_excluded: impl Fn(NodeId) -> bool) -> Self {
+        let mut members = self.clone();
+        members.nodes.retain(|node, _| !is_excluded(*node));
+        members
+    }
+
     /// Returns the nodes, ascending, this one among them.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (NodeId, &NodeAddresses)> {
         self.nodes.iter().map(|(node, addresses)| (*node, addresses))

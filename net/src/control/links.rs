@@ -7,7 +7,7 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
-use super::words::{FromCore, ToCore};
+use super::words::{FromCore, StoreInfo, ToCore};
 use super::{Control, Next};
 use crate::context::greeting;
 use crate::transport::{Close, ConnId};
@@ -28,6 +28,8 @@ pub(super) struct Link {
     pub(super) stranger_said: Option<u64>,
     /// Whether it has been said that another process of this node is heard there.
     pub(super) is_occupied_said: bool,
+    /// Whether this connection leads to another cluster, so that nothing on it counts.
+    pub(super) is_foreign: bool,
 }
 
 #[derive(Debug)]
@@ -86,11 +88,12 @@ impl Control {
         match frame.body {
             Body::Welcome(welcome) if greeting::is_expected(&self.facts, &welcome, node) => {
                 self.links[index].is_refusal_said = false;
+                self.links[index].is_foreign = false;
                 if let Some(standing) = self.standing() {
                     self.send(conn, &ToCore::Store(standing.into()));
                 }
                 let next = self.shared.exchange.journal().next();
-                self.send(conn, &ToCore::Events { next });
+                self.send(conn, &ToCore::Events { next, founding: self.identity.bound().cloned() });
                 self.input(CoreInput::Connected(node));
                 // It has heard neither that this node lives, nor whom it finds silent.
                 self.beat_at = self.now;
@@ -104,6 +107,7 @@ impl Control {
                 self.say_refused(index, text, node);
                 Next::Close
             }
+            Body::Control(_) if self.links[index].is_foreign => Next::Stay,
             Body::Control(control) => match serde_json::from_str(control.json) {
                 Ok(words) => {
                     let is_unwanted = matches!(words, FromCore::Occupied);
@@ -129,6 +133,9 @@ impl Control {
 
     fn handle_from_core(&mut self, from: NodeId, words: FromCore) {
         match words {
+            FromCore::Store(StoreInfo { founding: Some(core), is_foreign, .. }) => {
+                self.handle_founding(from, core, is_foreign)
+            }
             FromCore::Store(store) => {
                 if self.upgrade.admit(from, store.supported) {
                     self.hear_standing(from, store.standing);
@@ -168,7 +175,7 @@ impl Control {
 impl Link {
     pub(super) fn up(&self) -> Option<ConnId> {
         match self.state {
-            LinkState::Up(conn, _) => Some(conn),
+            LinkState::Up(conn, _) => (!self.is_foreign).then_some(conn),
             LinkState::Down | LinkState::Dialled(..) => None,
         }
     }

@@ -53,6 +53,7 @@ impl Control {
             (Some(found), None) => reject(found),
             (None, _) => {}
         }
+        manifest.founding = self.identity.bound().cloned();
         if let Err(error) = self.take_over_files(found.as_ref(), &manifest, heir.is_some()) {
             let path = path_of(&self.facts);
             tracing::error!(path = %path.display(), %error, "cannot write to node.data_dir; exiting; make it writable and start again");
@@ -137,7 +138,7 @@ impl Control {
         manifest::store(&path, manifest)
     }
 
-    fn update_manifest(&self) {
+    pub(super) fn update_manifest(&self) {
         let (Some(manifest), Some(_)) = (&self.manifest, self.facts.settings.wal_mode()) else { return };
         if let Err(error) = manifest::store(&path_of(&self.facts), manifest) {
             tracing::warn!(%error, "cannot update the manifest in node.data_dir");

@@ -72,6 +72,7 @@ impl Control {
         if run.node == self.facts.node && nonce == self.nonce && self.run.is_none() {
             tracing::info!(node = run.node.0, incarnation = run.incarnation.0, "registered with the consistent core");
             (self.run, self.log_standing, self.beat_at) = (Some(run), log, self.now);
+            self.identity.bind();
             self.try_admit();
         }
         self.hear_current(run);
@@ -138,7 +139,7 @@ impl Control {
         if version > self.roster_version {
             self.roster_version = version;
             self.members = Arc::new(Members::told(&self.facts, doors, removed));
-            self.shared.exchange.post_members(&self.members);
+            self.post_members();
         }
     }
 

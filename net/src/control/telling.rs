@@ -30,6 +30,7 @@ impl Control {
     /// Performs what the core here wants done.
     pub(super) fn perform(&mut self) {
         self.suspend_if_store_failed();
+        self.publish_founding();
         // First, so that a node knows the version of a new cluster before it serves any group.
         self.advance_upgrade();
         self.send_changed_users();
@@ -93,7 +94,7 @@ impl Control {
 
     /// Says something to all nodes that are connected to this one.
     pub(super) fn say_to_all(&mut self, words: &FromCore) {
-        let known = self.visitors.iter().filter(|visitor| visitor.node.is_some());
+        let known = self.visitors.iter().filter(|visitor| visitor.node.is_some() && !visitor.is_rival);
         let conns: Vec<ConnId> = known.map(|visitor| visitor.conn).collect();
         self.said.news += conns.len() as u64;
         let mut frame = Vec::new();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::control::core::{CoreInput, Standing};
+use quorate_engine::control::founding::Founding;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
@@ -32,7 +33,11 @@ pub(super) struct Visitor {
     pub(super) run: Option<ReplicaId>,
     /// Its store, if it is a node of the core and has said so.
     pub(super) shown: Option<Standing>,
-    /// Whether another process of its node is heard, so that nothing it says counts.
+    /// The cluster that it belongs to, if it has said so.
+    pub(super) founding: Option<Founding>,
+    /// Whether it came with an incarnation, or the saved data of one.
+    pub(super) was_registered: bool,
+    /// Whether another process of its node is heard or it belongs to another cluster, so that nothing it says counts.
     pub(super) is_rival: bool,
     /// Whether another connection has taken the place of this one.
     pub(super) is_over: bool,
@@ -111,7 +116,11 @@ impl Control {
                 let visitor = &mut self.visitors[index];
                 let run = ReplicaId { node: hello.node, incarnation: hello.incarnation };
                 (visitor.node, visitor.run) = (Some(hello.node), (run.incarnation != Incarnation(0)).then_some(run));
-                self.tell_all(conn, hello.node);
+                visitor.was_registered = visitor.run.is_some();
+                self.show_founding(index);
+                if !self.visitors[index].is_rival {
+                    self.tell_all(conn, hello.node);
+                }
                 Next::Enter
             }
             (Body::Control(control), Some(node)) => match serde_json::from_str(control.json) {
@@ -144,7 +153,15 @@ impl Control {
     fn handle_to_core(&mut self, index: usize, from: NodeId, words: ToCore) {
         match words {
             ToCore::Register { .. } if self.is_rival(index) => {}
-            ToCore::Register { nonce, is_cache, resumption } => self.register(from, (nonce, is_cache), resumption),
+            ToCore::Register { nonce, is_cache, resumption } => {
+                let has_data = resumption.is_some_and(|resumption| resumption.run.incarnation != Incarnation(0));
+                if has_data && !core::mem::replace(&mut self.visitors[index].was_registered, true) {
+                    self.show_founding(index);
+                }
+                if !self.shared.conflict.is_halted() {
+                    self.register(from, (nonce, is_cache), resumption);
+                }
+            }
             ToCore::Heartbeat(heartbeat) if heartbeat.from.node == from => {
                 // It may have come without a name after the core had given it one.
                 self.visitors[index].run = Some(heartbeat.from);
@@ -154,7 +171,9 @@ impl Control {
             ToCore::Ask { from: run, group, ask } if run.node == from => {
                 self.input(CoreInput::Ask { from: run, group, ask });
             }
-            ToCore::Events { next } => {
+            ToCore::Events { next, founding } => {
+                self.visitors[index].founding = founding;
+                self.show_founding(index);
                 self.visitors[index].next_event = Some(next);
                 self.tell_events();
             }

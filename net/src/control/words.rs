@@ -10,6 +10,7 @@ use omnipaxos::messages::Message;
 use quorate_engine::control::balance::LoadReport;
 use quorate_engine::control::core::{Entry, Era, EraId, Standing};
 use quorate_engine::control::detector::Heartbeat;
+use quorate_engine::control::founding::Founding;
 use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
@@ -54,6 +55,9 @@ pub(super) enum ToCore {
     Events {
         /// From this index on.
         next: u64,
+        /// The cluster that it belongs to, if it knows. This is its first message.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        founding: Option<Founding>,
     },
     /// It wants something of the core.
     Operate {
@@ -98,7 +102,7 @@ pub(super) struct LogStanding {
 /// From a node of the core to any node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromCore {
-    /// To one that has shown its own: which store the node that answers has.
+    /// To a core node that has shown its own, and to any other node first of all: which store the node that answers has.
     Store(StoreInfo),
     /// To one that has shown that it is in an earlier era, or in none: in which one the node that answers is.
     Era(Box<Era>),
@@ -181,11 +185,17 @@ pub(super) struct StoreInfo {
     pub(super) standing: Standing,
     #[serde(default)]
     pub(super) supported: FeatureVersion,
+    /// Only for a node outside the core. Earlier releases ignore the whole message there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) founding: Option<Founding>,
+    /// Whether the sender takes that node for a member of another cluster.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(super) is_foreign: bool,
 }
 
 impl From<Standing> for StoreInfo {
     fn from(standing: Standing) -> Self {
-        Self { standing, supported: FeatureVersion::LATEST }
+        Self { standing, supported: FeatureVersion::LATEST, founding: None, is_foreign: false }
     }
 }
 

@@ -46,7 +46,10 @@ impl Cpu {
         let exchange = &front.shared.exchange;
         let drain = exchange.is_draining(facts.node).then(|| DRAIN_NOTE.to_owned());
         let notes: Vec<String> =
-            [drain, cached, note(exchange.core().part, facts.node)].into_iter().flatten().collect();
+            [front.shared.conflict.describe(), drain, cached, note(exchange.core().part, facts.node)]
+                .into_iter()
+                .flatten()
+                .collect();
         let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
         let others = front.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
         let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();

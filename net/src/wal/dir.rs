@@ -61,6 +61,14 @@ impl WalDir {
         Self { path: path_of(facts), lock: None }
     }
 
+    /// Locks the directory of any stopped node, and returns its logs.
+    pub(crate) fn open(path: &Path) -> Result<(Self, Found), LoadError> {
+        let mut dir = Self { path: path.to_owned(), lock: None };
+        let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
+        let manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
+        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default() }))
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -261,6 +269,10 @@ impl Found {
 }
 
 impl LoadError {
+    pub(crate) fn with_remedy(self, remedy: &str) -> Self {
+        Self { remedy: remedy.to_owned(), ..self }
+    }
+
     fn new(dir: &Path, path: &Path, error: &WalError) -> Self {
         let give_up = format!("delete {} to start empty and copy the data from the other nodes", dir.display());
         let remedy = match error {

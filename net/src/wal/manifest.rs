@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use quorate_engine::control::founding::Founding;
 use quorate_engine::control::state::{Birth, Saved};
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::partition::PartitionMap;
@@ -25,6 +26,8 @@ pub(crate) const NAME: &str = "manifest";
 pub(crate) struct Manifest {
     pub(crate) cluster: String,
     pub(crate) partitions: u16,
+    /// Tells the cluster from others of its name. Earlier releases neither write nor read it.
+    pub(crate) founding: Option<Founding>,
     /// Each has a log with this stamp.
     pub(crate) cpus: u16,
     pub(crate) stamp: u64,
@@ -62,6 +65,7 @@ impl Manifest {
         Self {
             cluster,
             partitions,
+            founding: None,
             cpus,
             stamp: nonce,
             saved,

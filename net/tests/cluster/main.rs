@@ -50,6 +50,7 @@ mod resp;
 mod restored_core;
 mod returning;
 mod rolling_restart;
+mod second_founding;
 mod security;
 mod sink;
 mod starting;

@@ -1,0 +1,118 @@
+//! A core that has lost every store founds a second cluster beside the members of the first.
+
+use std::fs;
+
+use crate::daemons::{Cluster, Shape, quorate, until};
+use crate::leases::granted;
+use crate::membership::verb;
+use crate::resp::Reply;
+use crate::stopping::{ask, assert_all_but_the_lease, incarnation, saved, start, terminate, write_everything};
+
+const CONFLICT: &str = "has founded another cluster of this name";
+
+/// Returns a cluster with three replicas that has grown from node 1.
+fn grown() -> Cluster {
+    let mut cluster = Cluster::start(&Shape::one().core(&[1]).joiners(2).partitions(4).suspicion("2 s"));
+    start(&mut cluster, &[2, 3]);
+    until("N is 3", || (!matches!(ask(&cluster, 1, "QUORUM CONFIG N 3 R 2 W 2"), Reply::Error(_))).then_some(()));
+    until("they are members", || {
+        let is_member = |node| {
+            let groups = cluster.status(node).groups;
+            groups.len() == 4 && groups.iter().all(|group| group.members.len() == 3)
+        };
+        (1..=3).all(is_member).then_some(())
+    });
+    cluster
+}
+
+fn assert_halts(cluster: &mut Cluster) {
+    assert_eq!(cluster.node_mut(1).end().code(), Some(1));
+    assert!(cluster.node(1).log().contains("this node has founded a second cluster"));
+}
+
+fn wait_for_conflict(cluster: &Cluster, node: u16) {
+    let (code, _) =
+        until("it is reported", || Some(verb(cluster, &["status"], node)).filter(|it| it.1.contains(CONFLICT)));
+    assert_ne!(code, 0);
+}
+
+/// Returns the error, if it fails.
+fn salvage(cluster: &Cluster, nodes: &[u16]) -> Option<String> {
+    let mut command = quorate();
+    command.args(["backup", "salvage"]).arg(cluster.folder().join("backup")).arg("--from");
+    let ended = command.args(nodes.iter().map(|node| saved(cluster, *node))).output().expect("the binary was built");
+    (!ended.status.success()).then(|| String::from_utf8_lossy(&ended.stderr).into_owned())
+}
+
+#[test]
+fn a_wiped_first_node_stops_and_the_two_other_replicas_recover_everything() {
+    let mut cluster = grown();
+    let (token, id) = write_everything(&cluster);
+    until("it is split", || (verb(&cluster, &["partition", "split", "1", "--wait"], 1).0 == 0).then_some(()));
+    // Node 3 lacks the last writes.
+    terminate(&mut cluster, &[3]);
+    (0..20).for_each(|key| assert_eq!(ask(&cluster, 1, &format!("SET {key} late")), Reply::ok()));
+    cluster.node_mut(1).kill();
+    cluster.node(1).lose_disk();
+    cluster.node(2).pause();
+    start(&mut cluster, &[1]);
+    assert_eq!(ask(&cluster, 1, "SET 0 second"), Reply::ok());
+    cluster.node(2).resume();
+    assert_halts(&mut cluster);
+    wait_for_conflict(&cluster, 2);
+
+    assert!(salvage(&cluster, &[2, 3]).unwrap().contains("stop the node with SIGTERM"));
+    terminate(&mut cluster, &[2]);
+    start(&mut cluster, &[1]);
+    assert_halts(&mut cluster);
+    assert!(salvage(&cluster, &[1, 2, 3]).unwrap().contains("belongs to another cluster"));
+    assert!(salvage(&cluster, &[3, 3]).unwrap().contains("may lack acknowledged writes"));
+    assert_eq!(salvage(&cluster, &[2, 3]), None);
+
+    let restored = Shape::three().core(&[1, 2, 3]).partitions(4);
+    let mut restored = Cluster::launch(&restored, &[false; 3]);
+    for node in 1..=3 {
+        let (backup, config) = (cluster.folder().join("backup"), restored.folder().join(format!("node-{node}.toml")));
+        assert!(quorate().arg("restore").arg(backup).arg("--config").arg(config).output().unwrap().status.success());
+        restored.node_mut(node).start_with(&["--create"]);
+    }
+    until("it serves", || matches!(ask(&restored, 1, "DBSIZE"), Reply::Int(_)).then_some(()));
+    assert_all_but_the_lease(&restored, &id);
+    (0..20).for_each(|key| assert_eq!(ask(&restored, 1, &format!("GET {key}")), Reply::bulk("late")));
+    let epoch = |token: &str| token.split('-').next().unwrap().parse::<u64>().unwrap();
+    assert!(epoch(&granted(&ask(&restored, 1, "LEASE.GRANT line other EX 600"))) > epoch(&token));
+}
+
+#[test]
+fn members_that_start_later_keep_their_data_and_go_on_when_the_disk_is_back() {
+    let mut cluster = grown();
+    ask(&cluster, 1, "SET a first");
+    terminate(&mut cluster, &[1, 2, 3]);
+    cluster.node(1).shelve_disk();
+    start(&mut cluster, &[1]);
+    ask(&cluster, 1, "SET a second");
+    start(&mut cluster, &[2]);
+    assert_halts(&mut cluster);
+    wait_for_conflict(&cluster, 2);
+    assert!(fs::exists(saved(&cluster, 2).join("manifest")).unwrap());
+    cluster.node(1).find_disk();
+    start(&mut cluster, &[1, 3]);
+    until("all is well", || (verb(&cluster, &["status"], 2).0 == 0).then_some(()));
+    assert_eq!((ask(&cluster, 2, "GET a"), cluster.loss_gen_of_a_reply(2)), (Reply::bulk("first"), 0));
+}
+
+#[test]
+fn a_core_of_three_that_is_created_anew_and_a_former_member_ignore_each_other() {
+    let mut cluster = Cluster::start(&Shape::three().core(&[1, 2, 3]).joiners(1));
+    start(&mut cluster, &[4]);
+    incarnation(&cluster, 4);
+    for node in 1..=3 {
+        cluster.node_mut(node).kill();
+        cluster.node(node).lose_disk();
+    }
+    start(&mut cluster, &[1, 2, 3]);
+    wait_for_conflict(&cluster, 4);
+    assert_eq!((ask(&cluster, 1, "SET a 1"), cluster.status(1).nodes.len()), (Reply::ok(), 3));
+    assert!(matches!(cluster.connect(4).ask(&["GET", "a"]), Reply::Error(_)));
+    assert!(matches!(cluster.connect(4).ask(&["CLUSTER", "SLOTS"]), Reply::Array(_)));
+}
