@@ -1,15 +1,15 @@
-//! The only reader of the operating system's clocks.
+//! Reads the operating system's clocks.
 //!
-//! Everything else receives points in time as arguments, so that whoever tests a decision can choose its time.
+//! Decision logic takes the time as an argument instead, so that tests can control it.
 //!
 //! # Time and units
-//! [`now`] is `CLOCK_BOOTTIME` in nanoseconds: it never jumps, and it goes on while the machine is suspended, so a lease
-//! cannot outlive a suspension. Systems without it get `CLOCK_MONOTONIC`, which stands still then. [`wall_clock_ns`]
-//! counts nanoseconds since the Unix epoch, may jump either way, and decides nothing but what users ask of it (`TIME`,
-//! `EXAT`) and how far keys have aged during an outage.
+//! [`now`] is `CLOCK_BOOTTIME` in nanoseconds. It never jumps and keeps running during suspend, so a lease cannot
+//! outlive a suspension. Systems without it use `CLOCK_MONOTONIC`, which stops during suspend. [`wall_clock_ns`] counts
+//! nanoseconds since the Unix epoch. It may jump either way, so it decides only user-facing times (`TIME`, `EXAT`) and
+//! how far keys have aged during an outage.
 //!
 //! # Threads
-//! Any thread may call; both are one vDSO call, some 26 ns.
+//! Both can be called from any thread, and cost one vDSO call of about 26 ns.
 
 use nix::time::{ClockId, clock_gettime};
 use quorate_engine::time::Instant;

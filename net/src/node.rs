@@ -50,10 +50,10 @@ pub use handle::Handle;
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// What the consistent core has agreed on cannot be read, or must not be used by this node.
+    /// The core store cannot be read, or must not be used by this node.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The only node of the core, that is not to create a cluster and has nothing of one.
+    /// The only core node has no store, and `--create` was not given.
     #[error(
         "no cluster found: {path} does not exist and node {node} is the only core node; pass --create to create a \
          cluster, or correct node.data_dir"
@@ -64,13 +64,13 @@ pub enum StartError {
         /// Where the store would be.
         path: PathBuf,
     },
-    /// It is to restore the consistent core, and does not belong to it.
+    /// `--restore` was given on a node outside the consistent core.
     #[error("node {node} is not a core node; use --restore on a core node that still has its node.data_dir")]
     RestoreElsewhere {
         /// The node.
         node: u16,
     },
-    /// It is to restore the consistent core, and knows of nothing.
+    /// `--restore` was given, but the store holds no cluster.
     #[error(
         "cannot restore the consistent core from {path}: it holds no cluster; use --restore on a core node that \
          still has its node.data_dir"
@@ -79,7 +79,7 @@ pub enum StartError {
         /// Where the store is, or would be.
         path: PathBuf,
     },
-    /// The configuration says something else of the cluster than what it was created with.
+    /// The configuration differs from the one that the cluster was created with.
     #[error(
         "{what}: configured as {configured}, but the cluster was created with {agreed}; this cannot be changed, so \
          correct the configuration"
@@ -87,25 +87,25 @@ pub enum StartError {
     OtherCluster {
         /// What differs.
         what: &'static str,
-        /// What was agreed on.
+        /// The value at creation.
         agreed: String,
-        /// What the configuration says.
+        /// The configured value.
         configured: String,
     },
-    /// The system gives no random numbers.
+    /// The system's random source cannot be read.
     #[error("cannot read /dev/urandom: {0}")]
     Random(std::io::Error),
     /// The settings do not fit together.
     #[error(transparent)]
     Facts(#[from] FactsError),
-    /// A door cannot be opened.
+    /// A listener cannot be opened.
     #[error("cannot listen at {address} ({key}): {source}")]
     Listen {
-        /// Where.
+        /// The listener's address.
         address: String,
         /// The key in the configuration.
         key: &'static str,
-        /// Why.
+        /// The underlying error.
         source: ListenError,
     },
     /// No transport could be set up.
@@ -119,7 +119,7 @@ pub enum StartError {
     Unix {
         /// Which folder.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// The data in `node.data_dir` cannot be used.
@@ -141,7 +141,7 @@ pub enum StartError {
     },
 }
 
-/// A node that runs.
+/// A running node, which owns its threads and listeners.
 #[derive(Debug)]
 pub struct Node {
     facts: Arc<Facts>,
@@ -154,22 +154,22 @@ pub struct Node {
     admin: Option<Admin>,
 }
 
-/// Whether a node may create a cluster.
+/// Whether a starting node creates, joins or restores a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Birth {
-    /// The cluster is new: a node of the core makes its store.
+    /// Bootstrap a new cluster. A core node creates its store.
     Create,
-    /// The cluster is there: a node of the core has its store, or has lost it.
+    /// Join an existing cluster, even if this core node has lost its store.
     Join,
-    /// Most nodes of the core have lost their stores for good: it is restored from what this one knows.
+    /// Rebuild the consistent core from this node's store, after a majority of the stores is permanently lost.
     Restore,
 }
 
 impl Node {
-    /// Starts a node. When this returns its doors are open; whether its groups serve depends on the other nodes.
+    /// Starts a node and returns once it is listening. Its groups may still be waiting for other nodes.
     ///
     /// # Errors
-    /// What is in the way, with what to do about it; nothing is left running.
+    /// The cause and its remedy. Nothing is left running.
     pub fn start(settings: Settings, birth: Birth) -> Result<Self, StartError> {
         Self::check_founding(&settings)?;
         let facts = Arc::new(Facts::new(settings, clock::now())?);
@@ -179,7 +179,8 @@ impl Node {
         let (outlet, wished) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
         let shared = Arc::new(Shared::new(&facts, &bells, outlet));
         shared.security.load()?;
-        // It is going to copy state, unless there is none yet. What it keeps its log in is touched now, and has these pages for long.
+        // A joining node is about to copy state. Decide on huge pages first: the log memory is touched now and keeps
+        // its pages.
         if birth != Birth::Create {
             shared.huge_pages.avoid(clock::now());
         }
@@ -215,7 +216,7 @@ impl Node {
         if settings.is_core() && marker.exists() { Err(StartError::SecondFounding { marker }) } else { Ok(()) }
     }
 
-    /// Starts the threads beside the CPUs. The control thread creates things, so all doors are open before.
+    /// Starts the non-CPU threads. All listeners are bound before the control thread creates persistent state.
     fn start_others(&mut self, birth: Birth) -> Result<(), StartError> {
         let address = self.facts.settings.listen().admin;
         let listener = admin::listen(address).map_err(|source| {
@@ -301,7 +302,7 @@ impl Node {
         self.shared.security.load()
     }
 
-    /// Returns what the node knows of itself.
+    /// Returns the node's identity and settings.
     #[must_use]
     pub fn facts(&self) -> &Facts {
         &self.facts
@@ -313,7 +314,7 @@ impl Node {
         Handle::new(Arc::clone(&self.facts), Arc::clone(&self.shared))
     }
 
-    /// Returns what moves data, and why.
+    /// Returns the selected transport and the reason for it.
     #[must_use]
     pub fn io(&self) -> Option<&Choice> {
         self.shared.io.get()
@@ -347,11 +348,11 @@ impl Node {
         if let Some(outlet) = &self.shared.outlet {
             outlet.end();
         }
-        // A database that stands still is not waited for: the server gives up what it was told last.
+        // Do not wait for a stalled database. Its server discards the unfinished work.
         if let Some(thread) = self.sink.filter(has_ended) {
             let _ = thread.join();
         }
-        // Behind the CPUs: they may need a leader to finish what is under way.
+        // After the CPUs, which may need a leader to finish the requests in flight.
         self.shared.exchange.end();
         let manifest = self.control.and_then(|thread| thread.join().ok()?);
         if let Some(manifest) = manifest.filter(|_| saving::is_due(&self.facts, &self.shared)) {
@@ -365,7 +366,7 @@ impl Node {
     }
 }
 
-/// Whether a thread ends soon.
+/// Waits up to `STOP_GRACE` for a thread to finish, and returns whether it did.
 fn has_ended(thread: &JoinHandle<()>) -> bool {
     let deadline = clock::now().saturating_add(STOP_GRACE);
     while !thread.is_finished() && clock::now() < deadline {
@@ -374,7 +375,7 @@ fn has_ended(thread: &JoinHandle<()>) -> bool {
     thread.is_finished()
 }
 
-/// Returns what the node has to do with the core.
+/// Sets up this node's role in the consistent core.
 fn open_part(facts: &Facts, birth: Birth) -> Result<Part, StartError> {
     match (birth, facts.settings.is_core()) {
         (Birth::Create | Birth::Join, false) => Ok(Part::None),
@@ -391,8 +392,8 @@ fn open_part(facts: &Facts, birth: Birth) -> Result<Part, StartError> {
     }
 }
 
-/// Whether the configuration says of the cluster what the consistent core began with. Two halves of a core that each go by another list would
-/// be two cores.
+/// Checks the configuration against the one that the cluster was created with. Core nodes with different member lists
+/// could form two cores.
 fn check_agreed(facts: &Facts, store: &Store) -> Result<(), StartError> {
     let Some(era) = store.era() else { return Ok(()) };
     let list = |nodes: &mut dyn Iterator<Item = NodeId>| {
@@ -432,7 +433,7 @@ fn open_store(facts: &Facts, usage: Use) -> Result<Store, StartError> {
             check_agreed(facts, &store)?;
             Ok(store)
         }
-        // Started without the word to create a cluster by mistake: it has said and heard nothing that counts.
+        // An earlier start omitted `--create`. The store never joined a core, so it can still bootstrap one.
         (Some(mut store), Use::Found) if store.era().is_none() && store.usage() == Use::Join => {
             store.set_usage(Use::Found);
             Ok(store)
@@ -448,7 +449,7 @@ fn open_control(
     (birth, saved): (Birth, Option<Found>),
     nonce: u64,
 ) -> Result<(Control, transport::AnyTransport), StartError> {
-    // It sleeps most of the time, and moves little.
+    // The control thread is mostly idle, so mio is enough.
     let settings = TransportSettings { connections_max: 1024, ..TransportSettings::default() };
     let (mut transport, _) = transport::open(IoChoice::Mio, &settings)?;
     let listen = facts.settings.listen();
@@ -457,7 +458,7 @@ fn open_control(
         let listener = transport.listen(&address, ListenOptions { remote: Remote::Node, ..ListenOptions::default() });
         listener.map_err(|source| StartError::Listen { address: address.to_string(), key: "listen.peer", source })?;
     }
-    // Behind all doors: a start that fails because a port is taken creates nothing.
+    // After binding all listeners, so that a port conflict leaves nothing on disk.
     let part = open_part(&facts, birth)?;
     let resuming = saved.map(|mut saved| saved.claim(nonce).map(|resumption| (resumption, saved))).transpose()?;
     let _ = shared.exchange.waker.set(transport.waker());
@@ -505,7 +506,7 @@ fn open_cpu(
 fn doors_of(facts: &Facts, door: Door, cpu: CpuId) -> Vec<(Address, PortSharing)> {
     let listen = facts.settings.listen();
     let sharing = if facts.cpu_count == 1 { PortSharing::Exclusive } else { PortSharing::Shared };
-    // The base of the peer door belongs to the control thread.
+    // The control thread owns the base peer port.
     let base = (door != Door::Peer).then(|| (Address::Tcp(listen.base(door)), sharing));
     // Sockets in the file system cannot be shared: the base one belongs to the first CPU.
     let has_base_socket = base.is_some() && cpu == CpuId(0);

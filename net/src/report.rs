@@ -1,7 +1,7 @@
-//! What nodes say about themselves, and the view of the whole cluster that is put together from it.
+//! Node status reports, and how they merge into a view of the cluster.
 //!
-//! A node knows its own replicas. Whoever asks only one node hears what a follower believes; so every node is asked, and
-//! each group is shown as its leader sees it.
+//! A node knows only its own replicas, and a follower's view may be stale. So every node is queried, and each group is
+//! shown as its leader reports it.
 
 pub(crate) mod stats;
 
@@ -9,21 +9,21 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// What `NODE STATUS` says, and what `quorate status --json` prints for the whole cluster.
+/// The reply to `NODE STATUS`, or the merged report that `quorate status --json` prints.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The name of the cluster.
     pub cluster: String,
     /// The node that was asked.
     pub node: u16,
-    /// What moves data on it: `io_uring` or `mio`.
+    /// Its transport: `io_uring` or `mio`.
     pub io_driver: Option<String>,
-    /// Why.
+    /// Why that transport was selected.
     #[serde(default)]
     pub io_reason: Option<String>,
     /// What an acknowledged write survives.
     pub durability: String,
-    /// How often writes of a group have been lost for good, of that which had the most such losses.
+    /// The highest `loss_gen` of any group.
     pub loss_gen: u64,
     /// All nodes, by number.
     pub nodes: Vec<NodeEntry>,
@@ -31,21 +31,21 @@ pub struct Report {
     pub groups: Vec<GroupEntry>,
 }
 
-/// A node.
+/// The status of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
     /// Its number.
     pub id: u16,
-    /// Which run of it; not known while it was never heard.
+    /// Its incarnation, or `None` if it has never been contacted.
     pub incarnation: Option<u64>,
     /// See [`UP`], [`LEARNER`], [`UNREACHABLE`].
     pub state: String,
-    /// Its RESP door.
+    /// The address of its RESP listener.
     pub address: String,
-    /// Why it could not be asked.
+    /// Why querying it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// What it says of itself, if it is not like the others.
+    /// The node's description of any unusual state, such as a drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
@@ -59,12 +59,12 @@ pub struct GroupEntry {
     pub slots: [u16; 2],
     /// Its epoch.
     pub epoch: u64,
-    /// How often it was accepted that writes of it are lost.
+    /// How many times a loss of its writes has been accepted.
     #[serde(default)]
     pub loss_gen: u64,
     /// The node that leads it; 0 if the core has not formed it, or takes it for lost.
     pub leader: u16,
-    /// What it does, in words; the leader's begins with `serving`, `waiting` or `unavailable`.
+    /// Its state as text. At the leader it starts with `serving`, `waiting` or `unavailable`.
     pub state: String,
     /// Nodes that count in its quorums.
     pub members: Vec<u16>,
@@ -85,9 +85,9 @@ pub struct GroupEntry {
     pub commit: u64,
     /// The last entry that was executed.
     pub applied: u64,
-    /// Digest of the state behind `digest_index`.
+    /// Digest of the state after applying entry `digest_index`.
     pub digest: String,
-    /// See `digest`.
+    /// The log index of `digest`.
     pub digest_index: u64,
     /// Keys it holds.
     #[serde(default)]
@@ -102,9 +102,9 @@ pub struct GroupEntry {
 
 /// The node answers.
 pub const UP: &str = "up";
-/// It answers, and in some group it does not count: it came back without its memory.
+/// The node responds, but is a learner in some group, for example after a restart without its data.
 pub const LEARNER: &str = "learner";
-/// It answers, and the leaders of its groups do not hear it: its peers cannot reach it, or it cannot reach them.
+/// The node responds, but is partitioned from the leaders of all its groups.
 pub const CUT_OFF: &str = "cut off";
 /// It is moving its groups to other nodes.
 pub(crate) const DRAINING: &str = "draining";
@@ -121,15 +121,15 @@ pub const UNREACHABLE: &str = "unreachable";
 pub type Answer = Result<Report, String>;
 
 impl Report {
-    /// Reads what a node says.
+    /// Parses a node's JSON report.
     ///
     /// # Errors
-    /// It is not what this release expects.
+    /// The text is not in the format that this release expects.
     pub fn parse(text: &str) -> Result<Self, serde_json::Error> {
         serde_json::from_str(text)
     }
 
-    /// Puts the view of one node together with what the other nodes answered.
+    /// Merges this node's report with those of the other nodes.
     #[must_use]
     pub fn join(mut self, others: &BTreeMap<u16, Answer>) -> Self {
         for node in &mut self.nodes {
@@ -156,7 +156,7 @@ impl Report {
             for nodes in [&mut group.members, &mut group.learners, &mut group.lost, &mut group.catching_up] {
                 nodes.sort_unstable();
             }
-            // 0: nobody leads it, and its state says why.
+            // Leader 0 means that there is none, and the state already says why.
             if !is_leader_up && group.leader != 0 {
                 if !group.lost.contains(&group.leader) {
                     group.lost.push(group.leader);
@@ -185,7 +185,7 @@ impl Report {
         !has_conflict && self.groups.iter().all(GroupEntry::is_serving)
     }
 
-    /// Whether the node that was asked has done all it has to: it serves what it leads and follows in the rest.
+    /// Whether all nodes are up, and this node serves or follows every group, with no learners or lost members.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let is_settled = |group: &GroupEntry| {
@@ -209,7 +209,7 @@ impl GroupEntry {
         self.state == SERVING
     }
 
-    /// Whether nobody can lead it without runs that are gone: only an operator's word helps.
+    /// Whether failover needs incarnations that are gone, so that an operator must accept the loss.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.leader == 0 && self.state.starts_with(MISSING)
@@ -218,7 +218,7 @@ impl GroupEntry {
 
 /// The state of a group that its leader serves.
 const SERVING: &str = "serving";
-/// How the state of a group begins that lacks runs which are gone.
+/// The prefix of a lost group's state.
 const MISSING: &str = "unavailable: missing";
 /// The state of a group at a follower that hears its leader.
 const FOLLOWING: &str = "following";
