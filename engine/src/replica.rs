@@ -1,7 +1,6 @@
-//! One copy of a group: its log, how far it is committed and applied, and the state that came of it.
+//! One replica of a group: its log, commit and applied indexes, and state.
 //!
-//! A leader and a follower hold the same thing and differ only in who extends it; a snapshot that is being installed is
-//! a second one beside it.
+//! Leaders and followers use the same type. A snapshot is installed into a second replica beside the live one.
 //!
 //! # Invariants
 //! I1. `applied <= commit <= last`.
@@ -125,13 +124,13 @@ impl Replica {
         }
     }
 
-    /// Whether the log is equal, through `prev`, to that of whoever holds `prev` and may lead.
+    /// Whether this log matches, through `prev`, that of any legitimate leader that holds `prev`.
     pub(crate) fn knows(&self, pool: &Pool, prev: EntryId) -> bool {
         // What lies before the base is committed and so equal in the logs of all leaders that may send.
         prev.index < self.log.base().index || self.log.epoch_at(pool, prev.index) == Some(prev.epoch)
     }
 
-    /// Extends the log by what a leader sent, by the rule of conflict.
+    /// Appends a leader's entries, truncating the log at the first conflict.
     ///
     /// # Errors
     /// The log's memory is full: what fitted is in the log, and the caller tries again after making room.
@@ -277,7 +276,7 @@ impl Replica {
         copy
     }
 
-    /// Goes on knowing of renewals what the replica did that it takes the place of: somebody may count on that.
+    /// Takes over the lease renewals of the replica being replaced, which may have acknowledged them.
     pub(crate) fn keep_renewals(&mut self, before: &mut Self) {
         core::mem::swap(self.state.renewals_mut(), before.state.renewals_mut());
     }
@@ -299,8 +298,8 @@ impl Replica {
         }
     }
 
-    /// Whether an entry from `first` through `last` may change keys of a slot; so it is taken to be where the log cannot tell, or where
-    /// there are many.
+    /// Whether an entry in `first..=last` may change keys of a slot. Also true if the range is trimmed or too long to
+    /// scan.
     ///
     /// Cost: O([`LOOKED_AT_MAX`]) headers of entries.
     pub(crate) fn changes(&self, pool: &Pool, slot: Slot, first: LogIndex, last: LogIndex) -> bool {
@@ -377,7 +376,7 @@ pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSin
         EntryKind::Command => {
             // Checked where it entered the cluster, covered by checksums since: if it does not decode, we are wrong.
             let command = Command::decode(entry.body()).expect("entries hold checked commands");
-            // Planted bug 28: whoever answers takes the time by a clock of its own.
+            // Planted bug 28: the replica that answers uses its own clock.
             let time = if planted::is(28) && answer.is_wanted() { entry.time().after(1) } else { entry.time() };
             state.apply(entry.id(), entry.slot(), time, &command, answer);
         }

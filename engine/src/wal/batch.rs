@@ -28,7 +28,7 @@ const HEADER_BYTES: usize = 28;
 /// The bits of the header from the magic through the length of the records.
 pub(super) const LAYOUT_BITS: core::ops::Range<usize> = 32..160;
 
-/// See the module.
+/// A buffer of records that are written and synced together.
 #[derive(Debug)]
 pub struct Batch {
     /// Room for the header, and the records.

@@ -136,8 +136,8 @@ impl Recovery {
         self.log
     }
 
-    /// Puts it into the engine that it [fits](Recovery::fit), which has had no news or message. The core must have confirmed that
-    /// the log is the latest of this node.
+    /// Loads the recovered state into the engine that it [fits](Recovery::fit), before any message or configuration
+    /// update. The core must have confirmed that the log is this node's latest.
     pub fn resume(self, engine: &mut Engine, versions: &mut Versions, now: Instant, heir: Heir) {
         engine.resume_groups(now, self.groups, heir);
         versions.resume_saved(engine, now, self.versions, heir);
