@@ -1,4 +1,4 @@
-//! The door for HTTP: metrics for Prometheus, and whether the node lives and serves.
+//! The admin HTTP server: Prometheus metrics, liveness and readiness.
 //!
 //! ```text
 //!   GET /metrics ─┐                    ┌─ counters of the CPUs, read as they are
@@ -6,19 +6,19 @@
 //!   GET /readyz  ─┘                    └─ a census: each CPU says once in its turn how its groups are
 //! ```
 //!
-//! It stands beside the data path: a thread of its own, with a runtime of its own, that no CPU ever waits for. A CPU that is
-//! asked leaves its answer and goes on; one that does not answer in time is left out, and `/healthz` says which.
+//! The server has its own thread and runtime, and no CPU waits for it. A CPU that does not answer in time is left out
+//! of the result, and `/healthz` names it.
 //!
 //! # Time and units
-//! The monotonic clock, through the runtime. A connection carries one request and lives for `CONNECTION_TIME_MAX`; its head must
-//! have come after `HEAD_TIME_MAX`; a CPU has `ANSWER_TIME_MAX` for an answer.
+//! The runtime's monotonic clock. A connection carries one request and lasts at most `CONNECTION_TIME_MAX`. The request
+//! head must arrive within `HEAD_TIME_MAX`, and a CPU must answer within `ANSWER_TIME_MAX`.
 //!
 //! # Bounds
-//! `CONNECTIONS_MAX` at a time; one more closes the oldest. A request has at most `HEAD_BYTES_MAX` bytes and
-//! `HEADERS_MAX` headers; a body is not read. One census is under way at a time.
+//! Beyond `CONNECTIONS_MAX` connections, the oldest is closed. A request has at most `HEAD_BYTES_MAX` bytes and
+//! `HEADERS_MAX` headers; its body is not read. One census is in flight at a time.
 //!
 //! # Threads
-//! One, named `admin`. What it reads of others are relaxed counters, and the exchange.
+//! One, named `admin`. It observes other threads through relaxed counters and the exchange.
 
 mod health;
 mod metrics;
@@ -49,7 +49,7 @@ use crate::context::census::Census;
 use crate::context::facts::Facts;
 use crate::security::Security;
 
-/// Connections at a time: some scrapers, and some people.
+/// Enough for a few scrapers and operators.
 const CONNECTIONS_MAX: usize = 32;
 /// The smallest buffer that the HTTP library works with.
 const HEAD_BYTES_MAX: usize = 8 << 10;
@@ -61,7 +61,7 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a CPU may take to answer, or to turn once: hundreds of times what it takes under full load.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The thread, and how it is told to end.
+/// A handle to the admin thread.
 #[derive(Debug)]
 pub(crate) struct Admin {
     thread: JoinHandle<()>,
@@ -79,24 +79,24 @@ impl Admin {
         let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
         let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
             runtime.spawn(serve(listener, node));
-            // What is still being answered ends with the runtime. The other end is never dropped unsaid.
+            // Requests in flight end with the runtime. The sender always signals before it is dropped.
             let _ = runtime.block_on(ended);
         })?;
         Ok(Self { thread, end })
     }
 
-    /// Ends the thread, and whatever it is answering.
+    /// Stops the thread and aborts requests in flight.
     pub(crate) fn stop(self) {
-        // It has ended already if nobody hears this.
+        // Sending fails only if the thread has already ended.
         let _ = self.end.send(());
         let _ = self.thread.join();
     }
 }
 
-/// Opens the door.
+/// Binds the admin listener.
 ///
 /// # Errors
-/// What the system says.
+/// The socket cannot be bound or configured.
 pub(crate) fn listen(address: SocketAddr) -> Result<TcpListener, std::io::Error> {
     let listener = TcpListener::bind(address)?;
     listener.set_nonblocking(true)?;
@@ -153,7 +153,7 @@ async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
     http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX);
     http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX).keep_alive(false);
     let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    // A client that asks wrongly, too slowly or not at all has had its answer, or none.
+    // A malformed, slow or missing request needs no further handling.
     let _ = tokio::time::timeout(CONNECTION_TIME_MAX, connection).await;
 }
 
@@ -182,7 +182,7 @@ async fn readyz(State(node): State<Arc<NodeView>>) -> Response {
     verdict(reasons)
 }
 
-/// Answers that all is well, or what is not, one reason a line.
+/// Responds with success, or with one failure reason per line.
 fn verdict(reasons: Vec<String>) -> Response {
     if reasons.is_empty() {
         return "ok\n".into_response();
@@ -199,7 +199,7 @@ async fn only_get() -> Response {
     (StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET\n").into_response()
 }
 
-/// The node, as far as it can be seen from here.
+/// The state shared by the request handlers.
 struct NodeView {
     facts: Arc<Facts>,
     shared: Arc<Shared>,

@@ -1,8 +1,8 @@
-//! Recorded and generated feeds: rows with a time and what each of them writes.
+//! Recorded and generated feeds of timestamped key-value writes.
 //!
-//! A [`Reader`] turns a CSV, NDJSON or ITCH 5.0 file into [`Row`]s: a time, if the file has one, and one or more
-//! key-value pairs made from the row's columns by a [`Mapping`]. [`Generated`] makes rows of the same shape from a seed.
-//! When a row is due is the business of a [`Pacer`]; nothing here has a clock.
+//! A [`Reader`] turns a CSV, NDJSON or ITCH 5.0 file into [`Row`]s. Each row has an optional time and one or more
+//! key-value pairs, which a [`Mapping`] builds from its columns. [`Generated`] produces such rows from a seed. A
+//! [`Pacer`] computes when each row is due; this module reads no clock.
 //!
 //! ```text
 //! file ──▶ gzip, encoding ──▶ Source (csv | ndjson | itch) ── columns ──▶ Mapping (templates) ──▶ Row ──▶ Pacer ──▶ client
@@ -45,7 +45,7 @@ pub(crate) use table::Table;
 use input::Lines;
 use mapping::Recognised;
 
-/// Where rows come from.
+/// A source of rows.
 pub trait Feed {
     /// Reads the next row into `row` and returns whether there was one.
     ///
@@ -64,7 +64,7 @@ pub trait Feed {
 /// One row of a feed. It is reused: reading the next row into it overwrites it and keeps its memory.
 #[derive(Clone, Debug, Default)]
 pub struct Row {
-    /// When it was recorded, if the feed says so.
+    /// The recorded time, if the feed has one.
     pub time_ns: Option<i64>,
     /// Its line in a text file, its number in others; from 1.
     pub number: u64,
@@ -93,10 +93,10 @@ pub enum Format {
     Itch,
 }
 
-/// How a file is to be read. The default looks at the file and takes what it recognises.
+/// Options for reading a file. The default detects what it can.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// The format, if the file is not to be asked.
+    /// The format; `None` detects it.
     pub format: Option<Format>,
     /// What each row writes; empty for the default of a recognised file.
     pub writes: Vec<WriteText>,
@@ -148,7 +148,7 @@ impl Reader {
         Self::from_read_with(&name, input, options, dialect)
     }
 
-    /// Reads from `input`; `name` is how errors call it, and its ending tells the format.
+    /// Reads from `input`. `name` appears in errors, and its extension selects the format.
     ///
     /// # Errors
     /// As [`Reader::open`].
@@ -195,7 +195,7 @@ impl Reader {
         self.format
     }
 
-    /// Returns what each row writes; its text says so to people.
+    /// Returns the mapping from columns to writes.
     #[must_use]
     pub fn mapping(&self) -> &Mapping {
         &self.mapping
@@ -286,7 +286,7 @@ impl Row {
     }
 }
 
-/// A file of one format, at one of its records.
+/// A format-specific cursor over the records of a file.
 trait Source: Send {
     /// Returns the place of a column, so that it need not be searched for by name in each record. `None` if there is no
     /// such column. Names that start with `@` mean the same in every format: see [`Slot`].
@@ -295,7 +295,7 @@ trait Source: Send {
     /// Returns the columns that are known before the first record, for messages.
     fn columns(&self) -> Vec<String>;
 
-    /// Returns what is written when nothing is asked for, if this kind of file is known.
+    /// Returns the default mapping, if the file has a known layout.
     fn recognised(&self, name: &str) -> Option<Recognised>;
 
     /// Moves to the next record; `false` at the end.
@@ -321,7 +321,7 @@ trait Source: Send {
         Vec::new()
     }
 
-    /// Says where in the file the record stands.
+    /// Returns an error located at the current record.
     fn error(&self, name: &str, problem: RowProblem) -> FeedError {
         FeedError::Row { file: name.to_owned(), place: error::RowPlace::Line(self.number()), problem }
     }
@@ -373,10 +373,10 @@ impl Slot {
     }
 }
 
-/// The most bytes of one row: a value of the default greatest size, as text.
+/// The maximum size of a row, which is the default limit on a value.
 pub const ROW_BYTES_MAX: usize = 1 << 20;
 
-/// The most writes of one row.
+/// The maximum number of writes per row.
 pub const WRITES_MAX: usize = 16;
 
 /// Enough to pass a row of units below the header.

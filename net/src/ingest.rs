@@ -38,7 +38,7 @@ use checkpoint::Checkpoints;
 use marks::Marks;
 use writer::Writer;
 
-/// Messages that are sent ahead of what is acknowledged.
+/// The maximum number of messages being written at once.
 pub const AHEAD_MAX: u16 = 1024;
 
 /// Where messages come from.
@@ -69,27 +69,28 @@ pub(crate) enum Source {
     Other(Origin),
 }
 
-/// What becomes of messages.
+/// How messages are mapped, deduplicated and written.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// What each of them writes.
+    /// The writes to make for each message.
     pub writes: Vec<WriteText>,
-    /// The column with its number; none for the one that it has where it comes from, if any.
+    /// The column with the sequence number; `None` uses the origin's own number, if any.
     pub sequence: Option<String>,
-    /// What numbers are counted by, and how servers know this reader: those of one source only grow. None: it follows from where messages come from.
+    /// The name that scopes sequence numbers, which must increase, and identifies this reader to brokers. `None`
+    /// derives it from the origin.
     pub source: Option<String>,
-    /// When a write counts as done.
+    /// The acknowledgement level of writes.
     pub level: Level,
     /// Whether messages that make no write are acknowledged before any other has made one.
     pub skips: bool,
 }
 
-/// How many there were.
+/// Ingest counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Messages that were written.
     pub messages: u64,
-    /// Writes that the cluster had before.
+    /// Writes that the cluster had already applied.
     pub duplicates: u64,
     /// Unusable messages, refused writes and gaps in the feed. None of them is retried.
     pub problems: u64,

@@ -1,7 +1,7 @@
-//! What `/metrics` says, in the text form of OpenMetrics.
+//! Renders `/metrics` in the OpenMetrics text format.
 //!
-//! Each scrape is read anew from what is counted anyway. What cannot be told truthfully is left out: a group that is not held
-//! here has no log, a CPU that does not answer says nothing of its groups.
+//! Each scrape is computed from existing counters. Unknown values are omitted, such as the log of a group without a
+//! local replica, or the groups of an unresponsive CPU.
 
 mod latency;
 mod versions;
@@ -26,7 +26,7 @@ use crate::context::exchange::{CoreLog, CorePart, CoreView};
 use crate::context::facts::Facts;
 use crate::context::{Counters, Shared};
 
-/// The form of the text.
+/// The media type of the response.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Returns the text of one scrape.
@@ -269,7 +269,7 @@ impl Page {
         self.gauge("delay_buffer_events", "Events of the streams led by this node, by state", states);
     }
 
-    /// How far the others are behind in what is led here.
+    /// Adds the lag of followers in the groups that this node leads.
     fn replicas(&mut self, node: NodeId, census: &[Option<Census>]) {
         let lags = replica_lags(census.iter().flatten().flat_map(|census| census.led(node)), node);
         let lags = lags.into_iter().map(|(peer, lag)| (labelled("peer", peer), whole(lag)));

@@ -11,7 +11,7 @@ use crate::transport::Waker;
 #[derive(Debug)]
 pub(crate) struct Bell {
     pub(crate) doorbell: Doorbell,
-    /// Set once by the CPU itself, when its transport stands.
+    /// Set once by the CPU, when its transport is ready.
     pub(crate) waker: std::sync::OnceLock<Waker>,
 }
 

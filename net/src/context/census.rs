@@ -6,10 +6,10 @@ use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::machine::events::EventCounts;
 use quorate_engine::{GroupState, GroupStatus};
 
-/// What a CPU says of itself.
+/// The status report of one CPU.
 #[derive(Debug)]
 pub(crate) struct Census {
-    /// Which run of its node this is, once the core has registered it.
+    /// This node's incarnation, once the core has registered it.
     pub(crate) run: Option<ReplicaId>,
     /// All groups that live on this CPU, if the node holds them.
     pub(crate) groups: Vec<GroupCensus>,
@@ -64,18 +64,18 @@ pub(crate) struct OtherMember {
     pub(crate) is_connected: bool,
 }
 
-/// Who leads a group, as the core has said last.
+/// A group's leadership, as last reported by the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Lead {
     /// The core has not formed it.
     Unformed,
-    /// It cannot be led again without these runs, which are gone.
+    /// It cannot get a leader without these incarnations, which are gone.
     Lost(Vec<ReplicaId>),
-    /// This node, and whether requests can be passed on to it.
+    /// The leader, and whether requests can be forwarded to it.
     Node { leader: NodeId, is_reached: bool },
 }
 
-/// Returns the names of runs, as they are told to people: `node.incarnation`, with a space between two.
+/// Formats incarnations as `node.incarnation`, separated by spaces.
 pub(crate) fn run_names(runs: &[ReplicaId]) -> String {
     let names: Vec<String> = runs.iter().map(|run| format!("{}.{}", run.node, run.incarnation)).collect();
     names.join(" ")

@@ -1,4 +1,4 @@
-//! What every thread of a node knows and nobody changes: who the node is, and how the cluster was laid out at its birth.
+//! Startup information shared by all threads of a node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,10 +17,10 @@ use crate::config::{Door, Endpoint, Settings};
 use crate::transport::Address;
 use crate::{resp, wire};
 
-/// See the module.
+/// A node's identity and settings, and the cluster layout at bootstrap. Only resolved peer addresses change later.
 #[derive(Debug)]
 pub struct Facts {
-    /// What the node was told.
+    /// The node's configuration.
     pub settings: Settings,
     /// This node.
     pub node: NodeId,
@@ -34,9 +34,9 @@ pub struct Facts {
     pub started: Instant,
     /// Limits of the engine of one CPU.
     pub engine: EngineSettings,
-    /// Base addresses of the peer doors of the other nodes, as far as they are known.
+    /// The resolved base addresses of the other nodes' peer listeners.
     peer_doors: RwLock<BTreeMap<NodeId, SocketAddr>>,
-    /// Addresses of all nodes at their doors for clients.
+    /// The addresses at which clients reach each node.
     pub addresses: BTreeMap<NodeId, NodeAddresses>,
 }
 
@@ -45,11 +45,11 @@ pub struct Facts {
 pub struct NodeAddresses {
     /// Host, without a port.
     pub host: String,
-    /// Base port of the RESP door.
+    /// Base port of the RESP listener.
     pub resp_port: u16,
-    /// Base port of the native door.
+    /// Base port of the native listener.
     pub native_port: u16,
-    /// Base port of the peer door.
+    /// Base port of the peer listener.
     pub peer_port: u16,
 }
 
@@ -57,7 +57,7 @@ pub struct NodeAddresses {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FactsError {
-    /// The numbers of the cluster do not fit together.
+    /// The replica count, write quorum and node count are inconsistent.
     #[error(
         "replicas {replicas} and write_quorum {write_quorum} are invalid for {nodes} nodes; list every other node \
          under [[peers]]"
@@ -80,7 +80,7 @@ pub enum FactsError {
     },
 }
 
-/// Returns the door of one CPU of a node, or of its control thread, given the first one.
+/// Returns the address of a CPU's listener, or of the control thread's for `None`, given the base address.
 pub(crate) fn door_of(base: SocketAddr, cpu: Option<CpuId>) -> Option<SocketAddr> {
     let port = match cpu {
         Some(cpu) => base.port().checked_add(1)?.checked_add(cpu.0)?,
@@ -90,7 +90,7 @@ pub(crate) fn door_of(base: SocketAddr, cpu: Option<CpuId>) -> Option<SocketAddr
 }
 
 impl Facts {
-    /// Works out the facts.
+    /// Derives the cluster layout and engine limits from `settings`.
     ///
     /// # Errors
     /// If replicas, quorum and nodes do not fit together, or a limit is out of range once the memory is divided among
@@ -132,7 +132,7 @@ impl Facts {
         }
     }
 
-    /// Returns a number that differs, with near certainty, between nodes that would begin a cluster with other nodes.
+    /// Returns a hash of the initial node ids, to detect nodes that would bootstrap with different members.
     #[must_use]
     pub fn founders(&self) -> u32 {
         let nodes: Vec<u8> = self.placement.nodes().iter().flat_map(|node| node.0.to_le_bytes()).collect();
@@ -154,7 +154,7 @@ impl Facts {
         CpuId(u16::try_from(cpu).expect("below a 16-bit number"))
     }
 
-    /// Returns the CPU of this node on which `group` lives, or where requests for it start their way to another node.
+    /// Returns the local CPU that hosts `group` or forwards its requests.
     #[must_use]
     pub fn home_of(&self, group: GroupId) -> CpuId {
         self.cpu_among(group, self.cpu_count)
@@ -203,7 +203,7 @@ impl Facts {
         Some(Address::Tcp(door_of(*self.peer_doors.read().get(&node)?, cpu)?))
     }
 
-    /// Notes where the name of another node leads now; returns whether that is another address than before.
+    /// Records the resolved address of a peer; returns whether it changed.
     pub(crate) fn note_peer(&self, node: NodeId, address: SocketAddr) -> bool {
         // Read first: it hardly ever changes.
         self.peer_doors.read().get(&node) != Some(&address)
@@ -230,7 +230,7 @@ impl Facts {
     }
 }
 
-/// More than a reply between nodes takes beside its answer.
+/// An upper bound on the overhead of a reply between nodes.
 const REPLY_HEAD_BYTES: usize = 1024;
 
 /// Divides what is set for the node among its CPUs.
@@ -248,7 +248,7 @@ fn engine_config(settings: &Settings, cpu_count: u16) -> EngineConfig {
         cache_bytes: if settings.node().cache.is_empty() { 0 } else { share(settings.node().memory_bytes_max) },
         key_bytes_max: limits.key_bytes_max,
         value_bytes_max: limits.value_bytes_max,
-        // One that is passed on between nodes has to fit a frame.
+        // A forwarded answer must fit in a frame.
         answer_bytes_max: limits
             .output_bytes_max
             .min(wire::BodyLimits::DEFAULT.reply_bytes_max as usize - REPLY_HEAD_BYTES),
@@ -264,18 +264,17 @@ fn engine_config(settings: &Settings, cpu_count: u16) -> EngineConfig {
     }
 }
 
-/// Returns a number that differs, with near certainty, between nodes whose shared settings differ. Which nodes there are is not
-/// among them: nodes come and go.
+/// Hashes the settings that must match on all nodes. The node list is excluded because membership changes.
 fn fingerprint(settings: &Settings) -> u64 {
     let cluster = settings.cluster();
     let mut text = format!("{}|{}|{}|{}", cluster.id, cluster.partitions, cluster.replicas, cluster.write_quorum);
-    // Those who wait for leases to run out go by their own setting.
+    // Each node uses its own setting when it waits for leases to expire.
     let replication = settings.replication();
     text.push_str(&format!("|{:?}|{:?}", replication.read_lease, replication.suspicion));
     for node in settings.core_nodes() {
         text.push_str(&format!("|core {node}"));
     }
-    // One that did not know would answer a write before caches agree.
+    // A node without these patterns would acknowledge a write before caches are coherent.
     for pattern in settings.reads_any() {
         text.push_str(&format!("|any {pattern}"));
     }

@@ -1,4 +1,4 @@
-//! How nodes greet each other, and why one is not let in.
+//! Builds and validates the handshake of peer and native connections.
 
 use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
 
@@ -21,10 +21,10 @@ pub(crate) enum DoorKind {
     Control,
 }
 
-/// Why somebody is not let in: the code, theirs and ours, and the same for people.
+/// A handshake rejection: the code, the remote and local values, and a readable message.
 pub(crate) type Objection = (RejectCode, [u64; 2], String);
 
-/// Returns what the end that dials says first. `run`: none for a process that was not registered yet.
+/// Returns the dialler's opening message. `run` is `None` until this process is registered.
 pub(crate) fn hello(facts: &Facts, role: Role, run: Option<ReplicaId>, cpu: CpuId) -> Hello<'_> {
     let placement = &facts.placement;
     Hello {
@@ -42,7 +42,7 @@ pub(crate) fn hello(facts: &Facts, role: Role, run: Option<ReplicaId>, cpu: CpuI
     }
 }
 
-/// Returns what the other end answers.
+/// Returns the reply to an accepted handshake.
 pub(crate) fn welcome<'a>(
     facts: &'a Facts,
     run: Option<ReplicaId>,
@@ -64,8 +64,7 @@ pub(crate) fn welcome<'a>(
     }
 }
 
-/// Returns why whoever says `hello` at a door is not let in. Whether a node belongs to the cluster is for the core to say, at the door
-/// of the control thread.
+/// Returns the reason to reject `hello`, if any. On the control listener, the membership check is left to the core.
 pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
     let own = &facts.settings.cluster().id;
     let is_any_cluster = hello.cluster.is_empty() && hello.role == Role::Client;
@@ -143,7 +142,7 @@ pub(crate) fn authenticate(hello: &Hello<'_>, password: Option<Password>) -> Opt
     is_wrong.then(|| (RejectCode::WrongPassword, [0; 2], text.to_owned()))
 }
 
-/// Whether who answers is the node that was dialled, and of the same cluster with the same settings.
+/// Whether `welcome` comes from the dialled node, with the same cluster and settings.
 pub(crate) fn is_expected(facts: &Facts, welcome: &Welcome<'_>, node: quorate_engine::ids::NodeId) -> bool {
     welcome.node == node
         && welcome.cluster == facts.settings.cluster().id

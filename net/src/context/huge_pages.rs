@@ -1,12 +1,12 @@
-//! Whether the kernel may give this process huge pages: not while state is copied to it or from it.
+//! Disables transparent huge pages while this process sends or receives a snapshot.
 //!
-//! New memory is cleared when it is first touched, a whole page at once, and copying touches new memory all the time. Where the host
-//! has yet to find that memory as well, 2 MiB take a processor for some 5 ms, and whoever else wants it waits. Small pages take as
-//! long, in pieces. Look-ups are slower with them, by a tenth or two when they go all over a million keys; the kernel joins them
-//! later, and takes its time (`khugepaged`: 16 MiB in ten seconds, of all processes together, if it was not told otherwise).
+//! The kernel zeroes a whole page on first touch, and a transfer constantly touches new memory. If the host must also
+//! back that memory, a 2 MiB page blocks a processor for about 5 ms. Small pages cost as much in total, but in short
+//! steps. They slow lookups across a million keys by 10 to 20% until `khugepaged` merges them, by default at 16 MiB per
+//! ten seconds for all processes together.
 //!
 //! # Time and units
-//! The node's monotonic clock, from the last piece of state that came.
+//! The node's monotonic clock, measured from the last snapshot chunk.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,20 +14,20 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_engine::time::Instant;
 
-/// How long no state must have come before huge pages are allowed again.
+/// How long after the last chunk huge pages are enabled again.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 
-/// See the module. One for the process: the kernel has one switch for all its threads.
+/// The huge page switch. There is one per process, because the kernel's setting covers all threads.
 #[derive(Debug, Default)]
 pub(crate) struct HugePages {
     /// When huge pages are allowed again, in nanoseconds; 0 while they are.
     off_until: AtomicU64,
-    /// Held while the switch is turned.
+    /// Serializes changes to the kernel's setting.
     switch: Mutex<()>,
 }
 
 impl HugePages {
-    /// State is being copied.
+    /// Disables huge pages for `QUIET_FOR` from `now`.
     pub(crate) fn avoid(&self, now: Instant) {
         let until = now.saturating_add(QUIET_FOR).0;
         if self.off_until.swap(until, Ordering::Relaxed) == 0 {
@@ -44,7 +44,7 @@ impl HugePages {
         }
     }
 
-    /// Tells the kernel what holds now: whoever comes last through the lock sees what was stored last.
+    /// Applies the current state to the kernel. The last thread to take the lock sees the latest value.
     fn turn(&self) {
         let _turning = self.switch.lock();
         #[cfg(target_os = "linux")]

@@ -1,11 +1,11 @@
-//! Who on this CPU listens to which channel.
+//! Pub/sub subscriptions.
 //!
-//! Messages reach subscribers at any node at most once and are not in the log: whoever is connected when a message
-//! passes gets it, and nobody is told what he missed.
+//! Messages reach subscribers on any node at most once and are not logged. Only connected subscribers receive a
+//! message, and missed messages are not reported.
 //!
 //! # Bounds
-//! A connection has at most [`SUBSCRIPTIONS_MAX`] subscriptions; one more is refused. A subscriber that does not read is
-//! disconnected when its output is full, and told so behind its last message.
+//! A connection has at most [`SUBSCRIPTIONS_MAX`] subscriptions; further ones are refused. A subscriber whose output
+//! buffer fills is disconnected, with an error after its last message.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ use crate::resp::glob;
 use crate::transport::ConnId;
 use crate::wire::Audience;
 
-/// What the channels of key events begin with, and nobody else's should.
+/// The channel prefix reserved for keyspace notifications.
 const RESERVED: &[u8] = b"__key";
 
 /// Whether a subscription is about key events.
@@ -23,8 +23,8 @@ pub(crate) fn is_about_keys(name: &[u8]) -> bool {
     name.starts_with(RESERVED)
 }
 
-/// Whether a pattern stands for a channel: for those of key events only if it says so. Who wants to hear of everything that is published
-/// does not mean every write.
+/// Whether `pattern` matches `channel`. Keyspace channels match only patterns with their prefix, so that `*` does not
+/// subscribe to every write.
 fn matches(pattern: &[u8], channel: &[u8]) -> bool {
     (is_about_keys(pattern) || !is_about_keys(channel)) && glob::matches(pattern, channel)
 }
@@ -102,7 +102,7 @@ impl Channels {
     }
 }
 
-/// See the module.
+/// The subscriptions of one CPU's connections.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
     channels: HashMap<Vec<u8>, Vec<ConnId>>,
@@ -111,7 +111,7 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Whether any of them is about what happens to keys.
+    /// Whether any subscription is for keyspace notifications.
     pub(crate) fn has_key_events(&self) -> bool {
         let mut names = self.channels.keys().chain(self.patterns.iter().map(|(pattern, _)| pattern));
         names.any(|name| is_about_keys(name))

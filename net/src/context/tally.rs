@@ -1,7 +1,7 @@
-//! What the stream of events comes to, for those who ask: which nodes are up, and how often somebody took over.
+//! Summarizes cluster events for status queries and metrics.
 //!
-//! A node of the core is told by the core's state; any other adds up what it hears. What it did not hear, because those events
-//! are not kept any more, it does not know.
+//! A core node takes node liveness from the core's state. Other nodes derive it from the events they receive, so their
+//! view is incomplete if events were discarded before delivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,23 +9,23 @@ use quorate_engine::control::balance::{Cause, Decision};
 use quorate_engine::control::journal::{Event, Reason, Recorded};
 use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 
-/// See the module.
+/// Node states, and counts of takeovers and balancer decisions.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     nodes: BTreeMap<NodeId, NodeRun>,
     draining: BTreeSet<NodeId>,
-    /// Takeovers that have begun, by why: leader gone, down, moved.
+    /// Takeovers started, by cause: leader gone, down, moved.
     takeovers: [u64; 3],
     decisions: BTreeMap<Cause, u64>,
-    /// The index of the event that would be heard next.
+    /// The index of the next expected event.
     next: u64,
 }
 
-/// The run of a node that was registered last.
+/// The latest registered incarnation of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeRun {
     pub(crate) incarnation: Incarnation,
-    /// Whether it is heard and turns, as far as the core has agreed.
+    /// Whether the core considers it reachable and making progress.
     pub(crate) is_up: bool,
 }
 
@@ -54,7 +54,7 @@ impl Tally {
         self.nodes.insert(run.node, NodeRun { incarnation: run.incarnation, is_up });
     }
 
-    /// Takes over what the core itself knows.
+    /// Replaces the node states with those of the local core.
     pub(crate) fn set_nodes(&mut self, runs: impl Iterator<Item = (ReplicaId, bool)>) {
         self.nodes.clear();
         runs.for_each(|(run, is_up)| self.see(run, is_up));
@@ -72,7 +72,7 @@ impl Tally {
         &self.decisions
     }
 
-    /// Returns how many takeovers this process has heard of, by why.
+    /// Returns the number of takeovers that this process has seen, by cause.
     pub(crate) fn takeovers(&self) -> [(&'static str, u64); 3] {
         let [gone, down, moved] = self.takeovers;
         [("leader_gone", gone), ("leader_down", down), ("leader_moved", moved)]

@@ -1,23 +1,22 @@
-//! How the nodes of a new core get to know each other's stores, and how one is found out that has lost its own.
+//! Bootstraps the consistent core, and detects nodes that have lost their store.
 //!
-//! A node of the core that starts with an empty disk has forgotten what it has promised; if it voted, a majority could be
-//! made of nodes that know nothing of what another majority has agreed on. So every store has a number, drawn when it is
-//! created. Before the core of a new cluster agrees on anything, each of its nodes has heard the number of every other
-//! one, and has written all of them down: the *founders*, the stores of the first era of the core. Whoever is still waiting
-//! when another one has written the founders down, takes them over from it, and must be among them; when a later era is
-//! shown, in that one.
+//! A core node with an empty disk has forgotten its promises. If it voted, a majority could be unaware of what an
+//! earlier one decided. Each store therefore gets a random number at creation. Before a new core decides anything, each
+//! node learns and persists the numbers of all stores in the first configuration, the *founders*. A node that is still
+//! waiting adopts the founders, or a later configuration, from a node that has persisted them. Its own store must be
+//! listed there.
 //!
-//! A node that comes with another number never hears from all others that they agree, so it never votes: two that have
-//! lost their disks cannot make a new core of their own, as the third one knows them. Nor does a store count that was made
-//! without the word to create a cluster: it can only be named by a later era (see [`Core`](quorate_engine::control::core)).
+//! A node that returns with a different number never gets the agreement of all others, so it never votes. Two nodes
+//! that lost their disks cannot form a new core, because the third knows their old stores. A store that was not created
+//! for bootstrap can only be added by a later configuration (see [`Core`](quorate_engine::control::core)).
 //!
 //! # Invariants
-//! If a store takes part, no vote of an earlier store of the same node has counted. For it has heard from each other node
-//! after the earlier one was gone. Had that node written its founders down by then, with the earlier number, the later
-//! store would be excluded; and until a node has written them down it counts no votes.
+//! If a store participates, no vote by an earlier store of its node has counted. The store heard from every other node
+//! after the earlier one was gone. A node that had persisted the earlier number by then would have excluded it, and a
+//! node counts no votes until it has persisted the founders.
 //!
 //! # Bounds
-//! One number a node of the core.
+//! One number per core node.
 
 use std::collections::BTreeMap;
 
@@ -33,16 +32,16 @@ pub(crate) struct Meeting {
     own: (NodeId, u64),
     nodes: Vec<NodeId>,
     heard: Founders,
-    /// The era in which someone is already.
+    /// A configuration that another node has already entered.
     era: Option<Box<Era>>,
 }
 
-/// What has come of a meeting.
+/// The outcome of bootstrap so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Met {
-    /// Not all were heard.
+    /// Some nodes have not reported.
     Waiting,
-    /// All were, or a later era names this store: this one is to be written down.
+    /// The configuration to persist: all nodes have reported, or an existing configuration lists this store.
     Agreed(Box<Era>),
     /// The core began with another store of this node.
     Excluded,
@@ -53,21 +52,21 @@ impl Meeting {
         Self { own, nodes: nodes.to_vec(), heard: Founders::from([own]), era: None }
     }
 
-    /// Hears the number of a node that takes part in no core yet, and may found one.
+    /// Records the store number of a node that is ready to bootstrap.
     pub(super) fn hear(&mut self, node: NodeId, number: u64) {
         if self.nodes.contains(&node) && node != self.own.0 {
             self.heard.insert(node, number);
         }
     }
 
-    /// Hears that a node is to be taken into a core that is there: it founds none.
+    /// Stops counting a node as a founder.
     pub(super) fn forget(&mut self, node: NodeId) {
         if node != self.own.0 {
             self.heard.remove(&node);
         }
     }
 
-    /// Hears in which era a node is.
+    /// Records the core configuration of a node.
     pub(super) fn hear_era(&mut self, node: NodeId, era: Box<Era>) {
         if let Some(number) = era.stores.get(&node) {
             self.hear(node, *number);

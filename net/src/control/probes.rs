@@ -1,8 +1,8 @@
-//! Whether a process that is not connected any more is over: its own machine knows that at once.
+//! Detects a crashed process quickly by probing its port.
 //!
-//! A process that dies leaves its connections to the kernel, which ends them, and refuses new ones, as nobody listens. A machine that
-//! dies, or a network that is cut, says nothing; those are found by their silence. What stands between two machines may refuse
-//! connections too, so this is one node's word, and counts as its silence would: most core nodes have to agree.
+//! When a process dies, its kernel closes its connections and refuses new ones. A dead machine or a network partition
+//! is detected only by timeout. A middlebox may also refuse connections, so a refusal counts only as this node's
+//! suspicion: a majority of core nodes must agree.
 //!
 //! A process that is dying may have lost the one connection, and still listen. A probe that races with the closing
 //! listener is reset, before or after `connect` completes, or is dropped without a reset. So only a refusal is an answer:
@@ -20,11 +20,11 @@ use quorate_engine::time::Instant;
 use super::{Control, Part};
 use crate::transport::{Close, CloseReason, ConnId};
 
-/// So often a machine is asked for one process: some accept connections and end them at once.
+/// Probes per process. Some hosts accept connections and close them at once.
 const ATTEMPTS_MAX: u8 = 8;
 const TIMEOUT_FIRST: Duration = Duration::from_millis(25);
 
-/// A connection that is to be refused, or to end with whoever has accepted it.
+/// A connection attempt that tests whether a process is still listening.
 #[derive(Debug)]
 pub(super) struct Probe {
     conn: ConnId,
@@ -35,7 +35,7 @@ pub(super) struct Probe {
 }
 
 impl Control {
-    /// Asks the machine of a run whose connection has ended for `reason` whether its process is there.
+    /// Probes an incarnation whose connection has closed, if `reason` suggests a crash.
     pub(super) fn probe(&mut self, run: Option<ReplicaId>, reason: CloseReason) {
         if let Some(run) = run.filter(|_| is_lost(reason)) {
             self.ask_whether_over(run, 1);
@@ -57,7 +57,7 @@ impl Control {
         self.probes.iter().any(|probe| probe.conn == conn)
     }
 
-    /// Hears how a probe has ended, if `conn` is one.
+    /// Handles the result of a probe, if `conn` is one.
     pub(super) fn end_probe(&mut self, conn: ConnId, reason: CloseReason) {
         let Some(index) = self.probes.iter().position(|probe| probe.conn == conn) else { return };
         let Probe { run, attempt, .. } = self.probes.swap_remove(index);
@@ -85,7 +85,7 @@ impl Control {
     }
 }
 
-/// Whether a connection has ended as one of a process that dies does.
+/// Whether a crash of the peer could have caused this close.
 fn is_lost(reason: CloseReason) -> bool {
     matches!(reason, CloseReason::Ended | CloseReason::Broken { .. })
 }

@@ -1,8 +1,8 @@
-//! A node of the core that was started to restore it, and blank ones that wait for that: see
+//! Restores the core from one node's store, while nodes with blank stores wait. See
 //! [`Restoration`](quorate_engine::control::core::Restoration).
 //!
-//! It takes no part in any era meanwhile. What it hears of another node counts while its own connection to that one is up: another
-//! process may answer over the next.
+//! The restoring node belongs to no configuration meanwhile. A peer's status is valid only while the outbound
+//! connection to it is up, because a different process may answer the next one.
 
 use quorate_engine::control::core::{self, EraId, Place, Prospect, Restoration, Standing};
 use quorate_engine::control::state::State;
@@ -14,12 +14,12 @@ use super::store::Store;
 use super::words::ToCore;
 use crate::clock;
 
-/// What there is of a node that is to restore the core.
+/// The state of a node that is restoring the core.
 pub(crate) struct Restoring {
     store: Store,
     known: Box<State>,
     restoration: Restoration,
-    /// For whom it waits, as its log says.
+    /// The awaited nodes, as last logged.
     waiting_said: Vec<NodeId>,
 }
 
@@ -43,7 +43,7 @@ impl Restoring {
 }
 
 impl Control {
-    /// Hears what another node of the core shows to one that restores it.
+    /// Records the store status of another core node.
     pub(super) fn hear_while_restoring(&mut self, node: NodeId, standing: Standing) {
         if let Part::Restoring(restoring) = &mut self.part {
             restoring.restoration.hear(node, standing);
@@ -51,7 +51,7 @@ impl Control {
         }
     }
 
-    /// The way to another node of the core is lost.
+    /// Discards the status of a core node whose connection was lost.
     pub(super) fn forget_while_restoring(&mut self, node: NodeId) {
         if let Part::Restoring(restoring) = &mut self.part {
             restoring.restoration.forget(node);

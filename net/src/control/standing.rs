@@ -1,4 +1,4 @@
-//! What this node has to do with the core: with which store it takes part, in which era, and what others show of theirs.
+//! Tracks this node's role in the consistent core, and the stores and configurations that other core nodes report.
 
 use std::time::Duration;
 
@@ -20,19 +20,19 @@ use crate::context::facts::Facts;
 /// The longest round of an election of the core, which takes two or three of them.
 const ROUND_MAX: Duration = Duration::from_millis(40);
 
-/// What this node has to do with the core beside talking to it.
+/// This node's role in the core.
 pub(crate) enum Part {
-    /// Nothing.
+    /// Not a core node.
     None,
-    /// It belongs to it, and does not know the other stores yet.
+    /// Bootstrapping: the other stores are not known yet.
     Meeting(Box<Store>, Box<Meeting>),
-    /// It has lost what it knew of it, and waits to be taken back.
+    /// It has lost its store and waits to be readmitted.
     Joining(Box<Store>),
-    /// It is to restore it from what it knows.
+    /// Restoring the core from its own store.
     Restoring(Box<Restoring>),
-    /// It belongs to it, with this store.
+    /// A voting member.
     Core(Box<Core<Store>>, Box<Store>),
-    /// It belongs to it, but cannot write its store.
+    /// A member that cannot write its store.
     Suspended { retry_at: Instant },
 }
 
@@ -44,7 +44,7 @@ impl Control {
         }
     }
 
-    /// Returns what this node shows to other nodes of the core.
+    /// Returns the store status that this node sends to other core nodes.
     pub(super) fn standing(&self) -> Option<Standing> {
         let (number, place) = match &self.part {
             Part::None | Part::Suspended { .. } => return None,
@@ -58,7 +58,7 @@ impl Control {
         Some(Standing { number, place })
     }
 
-    /// Hears which store another node of the core has.
+    /// Handles the store status of another core node.
     pub(super) fn hear_standing(&mut self, node: NodeId, standing: Standing) {
         let is_of_another = self.is_of_another_core(standing.place);
         let Some(link) = self.links.iter_mut().find(|link| link.node == node) else { return };
@@ -77,7 +77,7 @@ impl Control {
                     );
                 }
             }
-            // Who is in an era shows it, and counts when it has.
+            // A node that has a configuration sends it, and is counted then.
             Part::Meeting(_, meeting) if matches!(place, Place::Founding(_)) => {
                 meeting.hear(node, number);
                 self.end_meeting();
@@ -115,7 +115,7 @@ impl Control {
         }
     }
 
-    /// Says so if so many nodes of the core have lost their disks that none can be taken back.
+    /// Logs if so many core nodes have lost their stores that none can be readmitted.
     fn say_if_majority_is_lost(&self) {
         let lost = self.links.iter().filter(|link| link.stranger_said.is_some());
         let lost: Vec<u16> = lost.map(|link| link.node.0).collect();
@@ -130,7 +130,7 @@ impl Control {
         }
     }
 
-    /// Hears which store a visitor has. What it may have said over an earlier connection is lost.
+    /// Handles the store status on an inbound connection. Messages on earlier connections may have been lost.
     pub(super) fn hear_visitor(&mut self, index: usize, node: NodeId, standing: Standing) {
         if !self.is_other_core_node(node) {
             return;
@@ -138,16 +138,16 @@ impl Control {
         self.visitors[index].shown = Some(standing);
         let conn = self.visitors[index].conn;
         if self.is_rival(index) {
-            // It ends the connection itself: if this end did, what it is sending would make it lose these words.
+            // The peer closes the connection. Closing it here while the peer is sending could discard this reply.
             self.visitors[index].is_rival = true;
             return self.send(conn, &FromCore::Occupied);
         }
-        // Before it is answered: what it hears last is what counts.
+        // Pledge before replying, because the peer acts on the last status it receives.
         self.pledge(standing);
         if let Some(own) = self.standing() {
             self.send(conn, &FromCore::Store(own.into()));
         }
-        // It may not be the process that is found at the address of its node, so it is shown here what it is to know.
+        // The peer may not be the process at its node's address, so reply on this connection.
         if let Some(era) = self.core().map(Core::era).filter(|era| standing.place.era().number < era.number).cloned() {
             self.send(conn, &FromCore::Era(Box::new(era)));
         }
@@ -159,20 +159,20 @@ impl Control {
         self.links.iter().any(|link| link.node == node)
     }
 
-    /// Whether a visitor has a store that the core does not know, while another process of its node is heard: somebody has
-    /// started a second one, or the first one has ended just now.
+    /// Whether an inbound peer has an unknown store while another process of its node seems alive. Either a second
+    /// process was started, or the first has only just exited.
     pub(super) fn is_rival(&self, index: usize) -> bool {
         let Part::Core(core, _) = &self.part else { return false };
         let Visitor { node: Some(node), run, shown: Some(shown), .. } = self.visitors[index] else {
             return false;
         };
         let is_current = run.is_some() && run == core.state().and_then(|state| state.current(node));
-        // One that is to create a cluster hears that there is one, and ends.
+        // A bootstrapping process learns that the cluster exists, and exits.
         let is_stranger = !core.era().names(node, shown.number) && !matches!(shown.place, Place::Founding(_));
         is_stranger && !is_current && core.is_heard(node, self.now)
     }
 
-    /// Hears in which era of the core another of its nodes is.
+    /// Handles the configuration reported by another core node.
     pub(super) fn hear_era(&mut self, node: NodeId, era: Box<Era>) {
         if !self.is_other_core_node(node) {
             return;
@@ -192,14 +192,14 @@ impl Control {
         }
     }
 
-    /// Ends the meeting, if it has come to something.
+    /// Finishes bootstrap once its outcome is known.
     pub(super) fn end_meeting(&mut self) {
         let Part::Meeting(store, meeting) = &self.part else { return };
         let mut store = (**store).clone();
         match meeting.outcome() {
             Met::Waiting => {}
             Met::Excluded => {
-                // When it is started the next time, it knows.
+                // Persist this for the next start.
                 store.set_usage(Use::Join);
                 tracing::error!(
                     node = self.facts.node.0,
@@ -223,7 +223,7 @@ impl Control {
         tracing::info!(node = self.facts.node.0, era = era.number, "joined the consistent core");
         self.part = Part::core(&self.facts, store, era.clone());
         self.suspend_if_store_failed();
-        // What was said before is lost, and both ends go by that.
+        // Both ends must treat earlier messages as lost.
         if let Some(standing) = self.standing() {
             self.say_to_core(&ToCore::Store(standing.into()));
         }
@@ -233,13 +233,13 @@ impl Control {
 }
 
 impl Part {
-    /// Is to restore the core from what is in the store; `None` if that is nothing.
+    /// Prepares to restore the core from `store`; `None` if it holds nothing to restore.
     pub(crate) fn restoring(facts: &Facts, store: Store) -> Option<Self> {
         let restoring = Restoring::new(facts.node, store, facts.settings.core_nodes())?;
         Some(Self::Restoring(Box::new(restoring)))
     }
 
-    /// Goes on with what is in the store.
+    /// Resumes the role recorded in `store`.
     pub(crate) fn new(facts: &Facts, store: Store) -> Self {
         match (store.era(), store.usage()) {
             (Some(era), _) => Self::core(facts, store, era),
@@ -261,7 +261,7 @@ impl Part {
         }
     }
 
-    /// Returns what there is to say of it.
+    /// Returns the role for status reports.
     pub(super) fn shown(&self) -> CorePart {
         match self {
             Self::None => CorePart::None,
@@ -283,7 +283,7 @@ impl Part {
             birth: facts.birth(),
             suspicion: replication.suspicion,
             patience: facts.patience(),
-            // Elections of the core are over before anybody is suspected, however long that takes.
+            // A core election must finish within the suspicion timeout, whatever its value.
             round: (replication.suspicion * 4 / 15).min(ROUND_MAX),
         };
         store.survive_write_failures();

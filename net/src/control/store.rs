@@ -1,15 +1,13 @@
-//! What a core node must not forget: its promises and its log, in one file, by `redb`.
+//! The durable state of a core node: its promises and log, in one `redb` file.
 //!
 //! # Durability
-//! Whatever OmniPaxos has written is on disk before the call returns: others count on it from then on. Commits are in two
-//! phases, so that a file that is damaged later is found to be, instead of going back to the state before the last
-//! promise. The decided index alone is not waited for: if it is lost, it is learned again from the others (or, without others,
-//! from the log), and nothing that was told rests on it, but on the entries, which most core nodes have on disk. A later write that
-//! is waited for takes it along.
+//! OmniPaxos writes are on disk before the call returns, because other nodes then rely on them. Commits have two
+//! phases, so later corruption is detected instead of rolling back the last promise. Only the decided index is not
+//! synced; the next durable write persists it. If lost, it is relearned from other nodes or, in a core of one, from the
+//! log. Published decisions depend only on the entries, which a majority has on disk.
 //!
-//! If a write or a read fails, the process ends, with a line in the log that names the file. A core node that goes on without knowing what
-//! it has promised could break what others were told. A running node survives a failed write by leaving the core instead: see
-//! `backend`.
+//! A failed read or write logs the file name and ends the process, because a node that is unsure of its promises could
+//! break them. A running node survives a failed write by leaving the core instead: see `backend`.
 //!
 //! # Format
 //! All values are JSON. A store has format 3 until this build founds a core with it or finalizes version 2. Format 4
@@ -27,8 +25,8 @@
 //! | `log` | index, from 0 | an entry, from the index `compacted` on |
 //!
 //! # Limits
-//! A copy of the file, put back later, looks like the file: its promises are old ones. Nobody can tell from the file alone;
-//! the same holds for the one byte of it that says which of the last two commits counts.
+//! An old copy of the file has stale promises, which cannot be detected from the file alone. Nor can corruption of the
+//! byte that selects between the last two commits.
 
 mod backend;
 mod encoding;
@@ -56,7 +54,7 @@ use self::backend::{Backend, Fallback};
 use self::encoding::Encoding;
 use crate::cli::Exit;
 
-/// See the module. Clones are the same store.
+/// The on-disk consensus state of a core node. Clones share the same store.
 #[derive(Clone)]
 pub struct Store {
     database: Arc<Database>,
@@ -68,13 +66,13 @@ pub struct Store {
 /// What a new store may be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// To found a core, or, if there is one, to be taken into it.
+    /// Bootstrap a core, or join one if it exists.
     Found,
-    /// To be taken into a core that is there, in the place of one that was lost.
+    /// Replace a lost store in an existing core.
     Join,
 }
 
-/// Whose store it is.
+/// The cluster and node that own a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The name of the cluster.
@@ -83,11 +81,11 @@ pub struct Identity {
     pub node: NodeId,
 }
 
-/// Why there is no store to work with.
+/// An error from creating or opening a store.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// It was to be created, and is there.
+    /// The store already exists.
     #[error("{path} already exists, so this node has a cluster; start it without --create")]
     Exists {
         /// The file.
@@ -98,7 +96,7 @@ pub enum StoreError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// Another process has it open.
@@ -107,26 +105,26 @@ pub enum StoreError {
         /// The file.
         path: PathBuf,
     },
-    /// It is that of another cluster.
+    /// The store belongs to another cluster.
     #[error("{path} belongs to cluster {found:?} and not to {expected:?}: check cluster.id and node.data_dir")]
     OtherCluster {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The cluster recorded in the file.
         found: String,
-        /// Whose it should be.
+        /// The configured cluster.
         expected: String,
     },
-    /// It is that of another node.
+    /// The store belongs to another node.
     #[error(
         "{path} belongs to node {found} and not to {expected}: each node needs a node.data_dir of its own, and never a copy"
     )]
     OtherNode {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The node recorded in the file.
         found: NodeId,
-        /// Whose it should be.
+        /// The configured node.
         expected: NodeId,
     },
     /// It was written by another version of this program.
@@ -139,7 +137,7 @@ pub enum StoreError {
         /// Its format.
         found: u32,
     },
-    /// It is truncated, or something else was written over a part of it.
+    /// The file is truncated or corrupt.
     #[error(
         "{path} is damaged: {source}; do not restore it from a backup; keep the other core nodes running, move the \
          file away, start the node without --create, and run `quorate core replace`"
@@ -147,12 +145,12 @@ pub enum StoreError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where.
+        /// The corruption found.
         source: Damage,
     },
 }
 
-/// What does not hold together in a store.
+/// Corruption found in a store.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum Damage {
@@ -176,16 +174,16 @@ pub enum Damage {
 }
 
 impl Store {
-    /// Creates the store of a core node that has none, in a directory that is there.
+    /// Creates a store in an existing directory.
     ///
     /// # Errors
-    /// There is one, or it cannot be written.
+    /// The store already exists or cannot be written.
     pub fn create(path: &Path, identity: &Identity, usage: Use) -> Result<Self, StoreError> {
         let io = |source| StoreError::Io { path: path.to_owned(), source };
         if fs::exists(path).map_err(io)? {
             return Err(StoreError::Exists { path: path.to_owned() });
         }
-        // Made beside and renamed: a crash leaves no store or a whole one.
+        // Write a temporary file and rename it, so that a crash leaves no partial store.
         let new = path.with_extension("new");
         match fs::remove_file(&new) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
@@ -222,7 +220,7 @@ impl Store {
     /// Opens the store of a core node; `None` if there is none. All of it is read and checked.
     ///
     /// # Errors
-    /// It is that of somebody else, in use, damaged or of a later format.
+    /// The store belongs to another node or cluster, is locked or corrupt, or has an unsupported format.
     pub fn open(path: &Path, identity: &Identity) -> Result<Option<Self>, StoreError> {
         if !fs::exists(path).map_err(|source| StoreError::Io { path: path.to_owned(), source })? {
             return Ok(None);
@@ -266,37 +264,36 @@ impl Store {
         self.fallback.failure()
     }
 
-    /// Returns what was drawn when the store was created: a node that comes back with another number has forgotten what
-    /// it promised.
+    /// Returns the random number assigned at creation. A node that returns with a different one has lost its promises.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Returns the era of the core in which it takes part, if it does in any.
+    /// Returns the core configuration that the store belongs to, if any.
     #[must_use]
     pub fn era(&self) -> Option<Era> {
         self.must(self.value(ABOUT, "era"))
     }
 
-    /// Returns what it may be used for, as long as it is in no era.
+    /// Returns how the store may be used until it belongs to a configuration.
     #[must_use]
     pub fn usage(&self) -> Use {
         if self.must(self.about("founding")) { Use::Found } else { Use::Join }
     }
 
-    /// Says what it may be used for.
+    /// Sets how the store may be used.
     pub fn set_usage(&mut self, usage: Use) {
         self.set_about("founding", &(usage == Use::Found));
     }
 
-    /// Returns to which restoration of the core it has pledged itself, if it has.
+    /// Returns the core restoration that the store is bound to, if any.
     #[must_use]
     pub fn pledge(&self) -> Option<Pledge> {
         self.must(self.value(ABOUT, "pledge"))
     }
 
-    /// Pledges itself. On disk when this returns.
+    /// Durably binds the store to one core restoration.
     pub fn set_pledge(&mut self, pledge: Pledge) {
         self.set_about("pledge", &pledge);
     }
@@ -311,7 +308,7 @@ impl Store {
         self.must(write());
     }
 
-    /// Whether all values can be read, and go together.
+    /// Checks that all values are readable and consistent.
     fn check(&self) -> Result<(), Damage> {
         self.about::<bool>("founding")?;
         self.value::<Pledge>(ABOUT, "pledge")?;
@@ -421,8 +418,8 @@ impl Store {
         result.unwrap_or_else(|error| self.end_process(&error))
     }
 
-    /// Ends the process with exit code 1 and a line in the log that names the file: what was to be written may be on disk
-    /// or not, so nothing may be said or promised any more. When it starts again, the store is checked as a whole.
+    /// Logs the file name and exits with code 1. The write may or may not be on disk, so the node must send nothing
+    /// more. The next start checks the whole store.
     fn end_process(&self, error: &dyn fmt::Display) -> ! {
         let path = self.path.display();
         tracing::error!(%path, %error, "cannot use the core store; exiting");
@@ -653,12 +650,12 @@ fn failed(path: &Path, error: redb::Error) -> StoreError {
     }
 }
 
-/// Whether redb means with an error that something is wrong with what is in the file.
+/// Whether this error from redb indicates corrupt contents.
 fn is_of_content(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
 }
 
-/// Draws a number that no other process draws.
+/// Returns a random 64-bit id.
 pub(crate) fn draw() -> io::Result<u64> {
     let mut bytes = [0; 8];
     fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;

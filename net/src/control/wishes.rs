@@ -1,4 +1,4 @@
-//! What this node wants of the core, one operation after another, each said again until it is heard how it has ended.
+//! Submits this node's operations to the core one at a time, and retries each until its outcome arrives.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use super::Control;
 use super::words::ToCore;
 use crate::context::exchange::{Asker, Wanted};
 
-/// How long an operation may stay unanswered before it is said again.
+/// The retry interval of an unanswered operation.
 const OPERATE_EVERY: Duration = Duration::from_millis(100);
 
-/// An operation that is said again until its outcome is heard.
+/// The operation in flight.
 pub(super) struct Wish {
     pub(super) wanted: Wanted,
     pub(super) number: u64,
     pub(super) say_at: Instant,
 }
 
-/// What this node says by itself is not given up.
+/// Wraps one of the control thread's own operations, which have no deadline.
 fn own(operation: Operation) -> Wanted {
     Wanted { by: Asker::Control, operation, until: Instant(u64::MAX) }
 }
@@ -65,7 +65,7 @@ impl Control {
             Some(Wish { wanted: own(Operation::Report(Vec::new())), number: self.wish_count, say_at: self.now });
     }
 
-    /// Returns what is to be said once: where this node is reached, if it knows that itself.
+    /// Returns the one-time announcement of this node's addresses, if it knows them.
     fn announcement(&mut self) -> Option<Wanted> {
         if core::mem::replace(&mut self.is_announced, true) {
             return None;
@@ -93,7 +93,7 @@ impl Control {
             match wanted.by {
                 Asker::Control => {}
                 Asker::Cpu(cpu, key) => self.shared.exchange.post_outcome(cpu, key, outcome),
-                // It may have given up.
+                // The caller may have timed out.
                 Asker::Thread(asked) => drop(asked.send(outcome)),
             }
             self.pass_on_wishes();

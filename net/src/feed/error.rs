@@ -1,4 +1,4 @@
-//! What can be wrong with a feed, and where.
+//! Feed errors and their locations.
 
 use std::fmt;
 use std::io;
@@ -8,16 +8,16 @@ use thiserror::Error;
 use super::{ROW_BYTES_MAX, WRITES_MAX};
 use crate::config::nearest;
 
-/// Why a feed gives no row.
+/// An error from opening or reading a feed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum FeedError {
-    /// The operating system would not give us the file.
+    /// The file cannot be read.
     #[error("{file}: cannot be read: {error}")]
     Unreadable {
         /// The file.
         file: String,
-        /// What it said.
+        /// The underlying error.
         error: io::Error,
     },
     /// The file has to be unpacked first.
@@ -28,12 +28,12 @@ pub enum FeedError {
         /// The command that does it.
         unpack: &'static str,
     },
-    /// What the rows should become cannot be made from this file.
+    /// The mapping does not fit the file.
     #[error("{file}: {problem}")]
     Mapping {
         /// The file.
         file: String,
-        /// Why not.
+        /// The cause.
         problem: MappingProblem,
     },
     /// One row cannot be used; the next one may.
@@ -41,24 +41,24 @@ pub enum FeedError {
     Row {
         /// The file.
         file: String,
-        /// Where in it.
+        /// The location of the row.
         place: RowPlace,
-        /// Why not.
+        /// The cause.
         problem: RowProblem,
     },
-    /// One row cannot be used and nobody can tell where the next one starts.
+    /// A row is invalid and the start of the next one is unknown, so reading cannot continue.
     #[error("{file}:{place}: {problem}; the rest of the file cannot be read")]
     Lost {
         /// The file.
         file: String,
-        /// Where in it.
+        /// The location of the row.
         place: RowPlace,
-        /// Why not.
+        /// The cause.
         problem: RowProblem,
     },
 }
 
-/// Where a row stands in its file.
+/// The location of a row in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowPlace {
     /// A line, from 1.
@@ -93,10 +93,10 @@ pub enum RowProblem {
         /// Fields of the line.
         found: usize,
     },
-    /// A line that is no JSON object.
+    /// A line that is not a JSON object.
     #[error("expected a JSON object: {message}")]
     NotJson {
-        /// What the parser said, with the column.
+        /// The parser's message, with the column.
         message: String,
     },
     /// A field that a template names and the row does not have.
@@ -105,35 +105,35 @@ pub enum RowProblem {
         /// Its name.
         name: String,
     },
-    /// A field of the key with nothing in it.
+    /// An empty field that the key uses.
     #[error("key field `{name}` is empty; use `{{{name}?}}` to allow that")]
     EmptyField {
         /// Its name.
         name: String,
     },
-    /// A time that is none.
+    /// A time that cannot be parsed.
     #[error("expected a time in `{name}` as {expected}, found {found:?}")]
     NotATime {
         /// The column.
         name: String,
-        /// What a time looks like there.
+        /// The expected format.
         expected: &'static str,
-        /// What stands there, cut.
+        /// The field, truncated.
         found: String,
     },
-    /// The template of the key made nothing of this row.
+    /// The key template produced an empty key.
     #[error("template {template:?} gives an empty key for this row")]
     EmptyKey {
         /// The template.
         template: String,
     },
-    /// A row that is longer than any row should be; an unclosed quote, for example.
+    /// A row above the size limit, for example because of an unclosed quote.
     #[error("the row does not end within {ROW_BYTES_MAX} bytes; check for an unclosed quote")]
     TooLong,
     /// A message of a type that ITCH 5.0 does not have.
     #[error("expected a message type of ITCH 5.0, found byte {found:#04x}")]
     UnknownType {
-        /// What stands in its place.
+        /// The type byte.
         found: u8,
     },
     /// A message whose length is not that of its type.
@@ -149,7 +149,7 @@ pub enum RowProblem {
     /// The file ends inside the length of a message.
     #[error("expected the two bytes of a length, found {found}")]
     HalfLength {
-        /// How many there are.
+        /// The number of bytes left.
         found: usize,
     },
     /// A quoted field without its closing quote.
@@ -196,7 +196,7 @@ pub enum RowProblem {
     },
 }
 
-/// What is wrong with what the rows should become.
+/// Why columns cannot be mapped to writes.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum MappingProblem {
@@ -210,10 +210,10 @@ pub enum MappingProblem {
         /// All columns.
         columns: Vec<String>,
     },
-    /// Nothing says what the key is.
+    /// No key template was given, and the file has no default.
     #[error("no key given; choose one, for example --key 'row:{{{example}}}'{}", columns_are(.columns))]
     NoKey {
-        /// A column to show how.
+        /// A column to suggest as the key.
         example: String,
         /// All columns.
         columns: Vec<String>,
@@ -288,7 +288,7 @@ impl MappingProblem {
     }
 }
 
-/// What is wrong at one place of a template.
+/// A syntax error in a template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TemplateProblem {
     /// `{` without its `}`.

@@ -1,25 +1,24 @@
-//! Market ticks from a seed: the feed of the demo when there is no file.
+//! Synthetic market ticks, which the demo uses when it has no file.
 //!
-//! The rows have the shape of the recording that the demo also plays: each stores a best bid and ask under its own
-//! number and as the latest price of its symbol. Prices walk at random in whole ticks, a few symbols get most of the
-//! rows, and rows come in bursts, as they do from an exchange. The same options give the same rows on every machine:
-//! there is no floating point and no clock.
+//! As in the demo's recording, each row stores a best bid and ask under its own number and as the latest price of its
+//! symbol. Prices follow a random walk in whole ticks, a few symbols get most rows, and rows arrive in bursts. No
+//! floating point or clock is used, so the same options give the same rows on every machine.
 //!
 //! # Time and units
 //! Nanoseconds from zero. Prices and quantities are kept in hundredths and thousandths and written as decimals.
 
 use super::{Feed, FeedError, Row};
 
-/// What is generated.
+/// Options for a generated feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GeneratedOptions {
     /// The seed; print it, so that a run can be repeated.
     pub seed: u64,
     /// How many rows.
     pub rows: u64,
-    /// How many symbols; 0 and more than there are mean all of them.
+    /// The number of symbols; 0, or more than are available, selects all.
     pub symbols: usize,
-    /// How many rows a second on average, by their times; 0 means one.
+    /// The mean rate in recorded time; 0 is treated as 1.
     pub rows_per_second: u64,
 }
 
@@ -86,7 +85,7 @@ impl Generated {
         }
     }
 
-    /// Returns what is generated.
+    /// Returns the options.
     #[must_use]
     pub fn options(&self) -> GeneratedOptions {
         self.options
@@ -171,7 +170,7 @@ fn push_number(out: &mut Vec<u8>, mut number: u64, digits_min: usize) {
     out[start..].reverse();
 }
 
-/// A small generator, good enough for a story and the same everywhere.
+/// A small, portable, non-cryptographic random number generator.
 ///
 /// Source: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014 (SplitMix64).
 #[derive(Clone, Copy, Debug)]

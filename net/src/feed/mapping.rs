@@ -1,6 +1,6 @@
-//! From a row's columns to what it writes.
+//! Maps the columns of a row to writes.
 //!
-//! Templates are read and their columns found once, when the file is opened; filling a row only copies bytes.
+//! Templates are parsed and their columns resolved when the file is opened, so filling a row only copies bytes.
 
 use std::fmt;
 
@@ -33,7 +33,7 @@ impl WriteText {
     }
 }
 
-/// What is known about a file that looks like one seen before.
+/// The default mapping for a known file layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Recognised {
     /// What its rows write; empty if only the time is known.
@@ -42,7 +42,7 @@ pub(super) struct Recognised {
     pub(super) time: Option<String>,
 }
 
-/// What each row of an opened file becomes.
+/// The compiled templates and time column of an open file.
 #[derive(Clone, Debug)]
 pub struct Mapping {
     writes: Vec<CompiledWrite>,

@@ -1,8 +1,8 @@
-//! One JSON object a line.
+//! Newline-delimited JSON: one object per line.
 //!
-//! Captures of web sockets often have the receiver's clock before each object: `1723161255030314667 {…}`. That number
-//! is the column `@time`. Columns inside an object are reached with dots and indexes: `data.s`, `data.b.0.1`. A number
-//! is written with the digits that stand in the file.
+//! WebSocket captures often prefix each object with the receive time: `1723161255030314667 {…}`. That number is the
+//! column `@time`. Nested fields are addressed with dots and indexes: `data.s`, `data.b.0.1`. Numbers are copied
+//! verbatim.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -62,7 +62,7 @@ pub(super) struct NdjsonSource {
 }
 
 impl NdjsonSource {
-    /// Reads the first line. If it is no object, that is said when it is asked for.
+    /// Reads the first line. A parse error is deferred until that row is requested.
     pub(super) fn new(lines: Lines) -> Result<Self, FeedError> {
         let mut source = Self {
             lines,
@@ -223,7 +223,7 @@ fn write_scalar(value: &str, out: &mut Vec<u8>) -> Field {
     Field::Written
 }
 
-/// Returns what the parser said, without the place, which counts from the object and not from the line.
+/// Returns the parser's message without its position, which is relative to the object rather than the line.
 fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.rsplit_once(" at line ").map_or(text.clone(), |(reason, _)| reason.to_owned())

@@ -1,14 +1,13 @@
-//! When a recorded row is due.
+//! Computes when each recorded row is due during a replay.
 //!
-//! A pure function of the recorded times: how long after the start of the replay a row is due, at a speed. The caller
-//! has the clock and does the waiting.
+//! Due times depend only on the recorded times and the speed. The caller owns the clock and does the waiting.
 //!
-//! Recordings are not in order. A row that is a little late was overtaken on its way: it is due at once, and the rows
-//! after it are not moved. A row that is far behind means that somebody set the clock back: the replay goes on from
-//! there without a gap, so that an hour that repeats is replayed as an hour, and not all at once.
+//! Recordings may be out of order. A slightly late row is due at once and does not shift later rows. A row that is far
+//! behind means that the clock was set back. The replay then continues from it without a gap, so a repeated hour is
+//! paced normally instead of being sent in one burst.
 //!
 //! # Invariants
-//! I1. What is due never goes back: each row is due no earlier than the one before it.
+//! I1. Each row is due no earlier than the previous one.
 //!
 //! # Time and units
 //! Recorded times in nanoseconds from any start; due times relative to the first row.
@@ -22,17 +21,17 @@ use thiserror::Error;
 /// How fast a recording is replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speed {
-    /// So many thousandths of the recorded speed; not 0.
+    /// A multiple of the recorded speed, in thousandths; not 0.
     Thousandths(u64),
     /// As fast as it is acknowledged.
     Max,
 }
 
-/// A speed that is none.
+/// An error from parsing a speed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("expected a speed from 0.001x to 1000000x, like 1x, 10x or 0.5x, or max; found {found:?}")]
 pub struct SpeedError {
-    /// What was written, cut.
+    /// The input, truncated.
     pub found: String,
 }
 
@@ -69,7 +68,7 @@ impl fmt::Display for Speed {
     }
 }
 
-/// Tells for each row in turn when it is due.
+/// Computes the due time of each successive row.
 ///
 /// ```
 /// use std::time::Duration;

@@ -1,12 +1,11 @@
-//! Text with columns in it: `tick:{update_id}`.
+//! Key and value templates, such as `tick:{update_id}`.
 //!
-//! `{name}` stands for a column, `{name?}` for a column that a row may lack, `{{` and `}}` for braces. A text without
-//! braces that looks like a name is the name of a column, so that `--key update_id` does what it says; any other text
-//! is written as it stands, in every row the same.
+//! `{name}` is a column, `{name?}` an optional column, and `{{` and `}}` are literal braces. A bare name also refers to
+//! a column, so that `--key update_id` works. Any other text is literal.
 
 use super::error::TemplateProblem;
 
-/// A template that has been read, with columns by name.
+/// A parsed template, which refers to columns by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template {
     text: String,
@@ -16,19 +15,19 @@ pub struct Template {
 /// A piece of a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Written as it stands.
+    /// Literal text.
     Literal(String),
     /// Replaced by a column.
     Column {
         /// Its name.
         name: String,
-        /// Whether a row without it makes nothing of it; otherwise such a row is refused.
+        /// Whether a missing column expands to nothing. Otherwise the row is rejected.
         is_optional: bool,
     },
 }
 
 impl Template {
-    /// Reads a template.
+    /// Parses a template.
     ///
     /// # Errors
     /// What is wrong, and at which character, from 1.

@@ -16,7 +16,7 @@ pub(super) use column::{TimeColumn, column_name};
 pub(super) use notation::Notation;
 use scale::Scale;
 
-/// What a column with times holds.
+/// The unit of a time column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeUnit {
     /// A number of nanoseconds.
@@ -50,7 +50,7 @@ impl TimeUnit {
         Scale::of_column(name).and_then(|scale| Self::parse(scale.symbol)).unwrap_or(Self::Unknown)
     }
 
-    /// Says what a time looks like in this unit.
+    /// Describes the expected format, for error messages.
     #[must_use]
     pub fn expected(self) -> &'static str {
         match self {
@@ -62,7 +62,7 @@ impl TimeUnit {
         }
     }
 
-    /// Reads a time; `None` if it is none or 64 bits do not hold it.
+    /// Parses a time as nanoseconds; `None` if it is invalid or overflows 64 bits.
     ///
     /// ```
     /// use quorate::feed::time::TimeUnit;

@@ -1,8 +1,8 @@
-//! Whose copy is loaded, where each node has one of its own.
+//! Chooses which database to restore from when each node has its own.
 //!
-//! After the loss of all nodes their copies are of different ages, and a key that only an older one has was deleted since. So each node that is to
-//! load its copy tells the consistent core how old that is. When all members of the group have done so, the newest one is loaded; the others are
-//! written anew behind it.
+//! After all nodes are lost, their copies differ in age, and a key found only in an older copy has since been deleted.
+//! Each node therefore reports the age of its copy to the consistent core. Once all members of a group have reported,
+//! the newest copy is loaded and the others are rewritten.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// any other, and has one more than its row count in the last place. All zeros: there is nothing to load.
 pub(super) type Age = (u64, LogIndex, LogIndex);
 
-/// Groups whose copies the core knows of by one key: a value there has 4096 bytes at most, and there are 1024 keys.
+/// Groups per core key. The core holds at most 1024 keys, with values of up to 4096 bytes.
 pub(super) const BUNDLE: u32 = 16;
 
 /// What the core knows of the copies of a bundle of groups.
@@ -33,7 +33,7 @@ pub(super) struct Copies {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Load,
-    /// The group has what a newer one had.
+    /// A newer copy has been loaded, so this one is rewritten.
     Replace,
     /// Nothing yet, for this reason.
     Wait(String),
@@ -59,7 +59,7 @@ impl Copies {
         self.ages.clear();
     }
 
-    /// `members`: who holds the group now.
+    /// Decides what to do with the copy of `node`, given the group's current `members`.
     pub(super) fn judge(&self, node: NodeId, members: &[NodeId]) -> Verdict {
         if let Some(loaded) = self.loaded {
             let is_newer = self.ages.get(&node.0).is_some_and(|age| *age > loaded);

@@ -1,4 +1,4 @@
-//! A file of this node's own, by `redb`: a copy of every group that the node holds, for when all nodes have lost their memory.
+//! The `redb` sink: a local file with every group that this node holds, for recovery after all nodes lose their memory.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | `successors` | number | first and last slot of a group that a split or merge has created |
 //! | `about` | `format` | the format version; a file without it has format 1 |
 //!
-//! Keys and groups change in one transaction, which is on disk when it is answered.
+//! Keys and groups change in one transaction, which is durable before it is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -40,7 +40,7 @@ const SUCCESSORS: TableDefinition<'static, u32, (u16, u16)> = TableDefinition::n
 type Keys<'a> = Table<'a, &'static [u8], &'static [u8]>;
 type Groups<'a> = Table<'a, u32, &'static [u8]>;
 
-/// See the module.
+/// A sink database in a local file.
 #[derive(Debug)]
 pub(super) struct Redb {
     path: PathBuf,
@@ -112,7 +112,7 @@ impl Redb {
                     Question::Claim { slots, may_overwrite } => {
                         let mut successors = transaction.open_table(SUCCESSORS)?;
                         let mut overlaps = self.overlaps(&groups, &successors, (ask.group, *slots))?;
-                        // A file whose groups are others has rows of this one all the same.
+                        // A file with a different group layout may still hold rows in these slots.
                         let has_others =
                             if kept.term == 0 { has_keys(&keys, *slots)? } else { history != self.history };
                         let answer = claim_among((&mut kept, &mut overlaps), (ask, *slots), *may_overwrite, has_others);

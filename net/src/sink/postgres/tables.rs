@@ -1,7 +1,7 @@
-//! Tables of the user's own: triggers on `quorate.keys` bring there what changes, in the same transaction.
+//! Fills user tables from triggers on `quorate.keys`, in the same transaction.
 //!
-//! So all that holds for the rows of that table holds for theirs: they are written in order, once, by nobody who was deposed, and one that the
-//! database refuses is refused as a whole. The columns have what types they like: the database reads texts as it does in an import.
+//! Their rows inherit that table's guarantees: they are written in order, once, and never by a deposed leader, and a
+//! refused row is refused as a whole. Columns may have any type; the database parses the text as in an import.
 
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
