@@ -12,8 +12,7 @@
 //! engine is borrowed.
 //!
 //! # Time and units
-//! One reading of the clock serves all that one fetch from the kernel brought; it is taken after the fetch. The end of the
-//! turn takes another one.
+//! The clock is read once after each batch of input from the kernel, and again at the end of the turn.
 //!
 //! # Threads
 //! Single owner. Other CPUs reach it through its links and its bell only, and read its [`lines`].
@@ -109,15 +108,15 @@ use sink::Outflow;
 
 pub(crate) use links::Link;
 
-/// How often a CPU looks for nodes to dial, requests that took too long, and clients to be closed or let go on.
+/// How often a CPU dials peers, times out requests, and closes or resumes clients.
 const CHORES_EVERY: std::time::Duration = std::time::Duration::from_millis(1);
 
-/// See the module.
+/// The state of one event loop: its engine, connections and requests in flight.
 pub(crate) struct Cpu {
     engine: Engine,
     versions: Versions,
     front: Front,
-    /// What the database gets of it, if there is one.
+    /// The database sink, if one is configured.
     outflow: Option<Outflow>,
     /// Commands that must be changed before they are appended.
     scratch: Vec<u8>,
@@ -126,7 +125,7 @@ pub(crate) struct Cpu {
     /// Records taken from other CPUs, and buffers to take the next ones into.
     records: Vec<(RecordKind, Vec<u8>)>,
     spare: Vec<Vec<u8>>,
-    /// When to look again at what can wait a little.
+    /// When periodic maintenance is next due.
     chores_at: Instant,
     busy_time: BusyTime,
     has_answered_query: bool,
@@ -141,7 +140,7 @@ impl Cpu {
         links: Vec<Link>,
         transport: &TransportSettings,
     ) -> Self {
-        // The core says which run this is.
+        // The core assigns the incarnation at registration.
         let me = ReplicaId { node: facts.node, incarnation: Incarnation(0) };
         let mut engine = Engine::new(facts.engine.clone(), me, facts.groups_on(id));
         engine.set_quorum_policy(QuorumPolicy::new(facts.initial_quorums()));
@@ -178,8 +177,8 @@ impl Cpu {
         self.front.admission.add_listener(listener, door, scope);
     }
 
-    /// Does what is to be done after a turn of the transport: messages of other CPUs, the engine's batched sends, new
-    /// connections to peers, requests that took too long. Returns whether there was anything to do.
+    /// Finishes a turn after the transport's part: handles messages from other CPUs, the engine's batched sends, peer
+    /// dialling and timeouts. Returns whether there was any work.
     pub(crate) fn end_turn(&mut self, has_received: bool) -> bool {
         self.front.count_turn();
         self.front.backlog.end_receiving();
@@ -189,7 +188,7 @@ impl Cpu {
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         self.front.now = clock::now();
         if self.front.is_stopping {
-            // Whoever stands in line for what is free one day would hold up the end, and can wait elsewhere.
+            // Reject blocked requests so that they do not delay shutdown. Clients can retry on another node.
             self.engine.refuse_lines();
             let blocking = self.front.router.cancel_blocking();
             self.front.fail_all(blocking);
@@ -298,7 +297,7 @@ impl Cpu {
         Some(next.into_iter().flatten().min())
     }
 
-    /// Whether nothing is under way any more, so that the thread may end.
+    /// Whether nothing is in flight, so that the thread may exit.
     pub(crate) fn is_finished(&mut self) -> bool {
         let is_waiting = self.engine.has_waiters() || !self.front.awaiting.is_empty() || self.has_unwritten();
         let is_idle = self.front.router.in_flight_len() == 0
@@ -308,7 +307,7 @@ impl Cpu {
             && !self.front.gathers.has_due()
             && !self.front.conns.has_busy_native_client(self.front.now)
             && !is_waiting;
-        // Followers are told what was committed last: nobody will be there to tell them later.
+        // Followers must get the final commit index before this node exits.
         is_idle && self.versions.is_idle() && !self.engine.owes_notices() && self.front.all_flushed()
     }
 
@@ -363,11 +362,11 @@ impl Cpu {
         self.engine.set_wall_clock(now, unix_ns);
     }
 
-    /// Tells the engine which peers have more queued than they take.
+    /// Reports newly congested peers to the engine.
     #[cold]
     fn note_busy(&mut self, now: Instant) {
         for (peer, conn) in core::mem::take(&mut self.front.newly_busy) {
-            // It may have taken everything since, and the engine have heard that.
+            // The connection may have drained since, which the engine then already knows.
             if !self.front.conns.native_mut(conn).is_some_and(|native| native.is_congested) {
                 continue;
             }
@@ -377,7 +376,7 @@ impl Cpu {
         }
     }
 
-    /// Takes what the core has decided.
+    /// Applies updates from the consistent core.
     #[cold]
     fn receive_mail(&mut self) {
         let mail = self.front.shared.exchange.take_mail(self.front.id);
@@ -401,7 +400,7 @@ impl Cpu {
             self.front.run = Some(run);
             self.engine.register(run);
             self.resume();
-            // What came before was kept for this.
+            // Updates that arrived before registration are applied now.
             groups = self.front.home_groups();
         }
         if self.front.run.is_some() {
@@ -436,13 +435,13 @@ impl Cpu {
         }
         mail.calls.into_iter().for_each(|call| self.handle_call(call));
         for asked in mail.census {
-            // Who asked may have given up.
+            // The requester may have timed out.
             let _ = asked.send(self.census());
         }
         self.retry_parked();
     }
 
-    /// Goes by what the core says of who belongs to the cluster.
+    /// Applies a change of cluster membership.
     fn follow_members(&mut self, members: Arc<Members>) {
         let (lost, over) = self.front.peers.follow(&self.front.facts, &members);
         self.front.members = members;
@@ -450,7 +449,7 @@ impl Cpu {
         over.into_iter().for_each(|conn| self.front.outbox.close(conn, Close::Now));
     }
 
-    /// Tells clients that keep copies, and the database, what was committed since the last time.
+    /// Passes newly committed changes to tracking clients and the database sink.
     #[inline(never)]
     fn follow_log(&mut self, is_tracked: bool) {
         if is_tracked {
@@ -472,7 +471,7 @@ impl Cpu {
         if has_any {
             // After they were received: a lease must not be held against a time before the request was here.
             self.front.now = clock::now();
-            // Before anything is read for a client that keeps copies.
+            // Must precede any read for a tracking client.
             self.follow_changes();
         }
         for (kind, bytes) in records.drain(..) {
@@ -575,7 +574,7 @@ impl Cpu {
         if is_bundle {
             self.end_full_batch();
         } else if is_chunk {
-            // Copying can wait: whoever else wants this processor may be what a client waits for.
+            // A snapshot transfer can wait: another process may need this processor to serve a client.
             std::thread::yield_now();
         }
     }

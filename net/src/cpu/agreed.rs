@@ -1,7 +1,7 @@
-//! Reads and writes that all nodes agree on: which ones are, and what a cache keeps of them.
+//! Decides which reads and writes are coherent, and which results a cache node keeps.
 //!
-//! Whatever comes at [`Level::Coherent`] may be read at any node: see [`Engine::read`](quorate_engine::engine::Engine::read). Clients ask for that
-//! with `READONLY` and `ACK COHERENT`, and for some keys it is always so: `reads.any`.
+//! Any node may serve a read at [`Level::Coherent`]; see [`Engine::read`](quorate_engine::engine::Engine::read).
+//! Clients select that level with `READONLY` and `ACK COHERENT`. Keys that match `reads.any` get it by default.
 
 use quorate_engine::Level;
 use quorate_engine::machine::command::{Change, Command};
@@ -22,20 +22,20 @@ fn has_only(patterns: &[String], read: &Command<'_>) -> bool {
 }
 
 impl Front {
-    /// Whether a command reads nothing but keys that every node answers for.
+    /// Whether a command is a read of `reads.any` keys only.
     pub(super) fn is_read_anywhere(&self, command: &Command<'_>) -> bool {
         let patterns = self.facts.settings.reads_any();
         !patterns.is_empty() && !command.op.is_write() && has_only(patterns, command)
     }
 
-    /// Whether a command may change or show keys that every node answers for.
+    /// Whether a command may read or write a `reads.any` key.
     pub(super) fn has_agreed_keys(&self, command: &Command<'_>) -> bool {
         let patterns = self.facts.settings.reads_any();
         if patterns.is_empty() {
             return false;
         }
         if !command.op.is_write() {
-            // What names no key may be about all of them.
+            // A keyless command may read any key.
             return command.op.is_keyless() || command.read_keys().any(|key| matches_any(patterns, key));
         }
         let mut has_any = false;
@@ -50,20 +50,22 @@ impl Front {
         !self.facts.settings.reads_any().is_empty() && !parts.has_writes() && parts.iter().any(is_anywhere)
     }
 
-    /// Returns at which level a task is executed: about keys that every node answers for all agree, unless nobody waits for them.
+    /// Returns the level at which a task runs. Tasks on `reads.any` keys become coherent, except writes that do not
+    /// wait for their commit.
     pub(super) fn level_of(&self, task: &Task<'_>) -> Level {
         let is_waiting =
             task.level == Level::Commit || (task.level == Level::Accepted && task.effect() == Effect::None);
         if is_waiting && self.has_agreed_keys(&task.command) { Level::Coherent } else { task.level }
     }
 
-    /// Whether this node is to answer for the keys of a command by itself: a cache is for some.
+    /// Whether this node is configured to keep the command's keys. A cache keeps only those that match its patterns.
     pub(super) fn keeps(&self, command: &Command<'_>) -> bool {
         let cached = &self.facts.settings.node().cache;
         cached.is_empty() || has_only(cached, command)
     }
 
-    /// Says why a cache does not do what a client wants: it hears of no changes but of keys that it keeps, and would be silent for ever.
+    /// Returns an error if this node is a cache and the command needs every change. A cache receives changes only for
+    /// the keys that it keeps.
     pub(super) fn refuse_at_cache(&self, args: Args<'_>) -> Option<String> {
         if self.facts.settings.node().cache.is_empty() {
             return None;
@@ -87,7 +89,7 @@ impl Front {
 }
 
 impl Cpu {
-    /// Has a cache keep what the leader has answered.
+    /// On a cache node, stores the leader's answer to a forwarded coherent read.
     pub(super) fn keep_copy(&mut self, key: Token, ending: &Ending<'_>) {
         if self.front.facts.settings.node().cache.is_empty() {
             return;

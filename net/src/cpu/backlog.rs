@@ -1,13 +1,15 @@
-//! Whose turn it is among RESP connections that have received more than they could handle, and how much a turn handles.
+//! Schedules RESP connections with unprocessed input, and limits the work per turn.
 //!
-//! Replies leave in order, so one answer can make room for thousands of requests, on every connection at once. A CPU that handled
-//! them all in one turn would hear no other node meanwhile, and be taken for lost. And what it passes on shares its way with appends and
-//! acknowledgements: a leader whose followers answer later than a read lease lasts is succeeded.
+//! Replies are sent in order, so one answer can unblock thousands of requests on every connection at once. A CPU that
+//! handled them all in one turn would ignore its peers for long enough to be declared failed. Forwarded requests also
+//! share connections with appends and acknowledgements, and a leader is replaced if its followers take longer than a
+//! read lease to answer.
 //!
 //! # Bounds
-//! Each connection stands in line once. A turn handles [`REQUESTS_PER_TURN`] requests, or half as many again if some stand in line. While
-//! [`ELSEWHERE_MAX`] are under way at other nodes and CPUs, a connection begins none beyond [`CROWDED_PIPELINE_MAX`]. A request counts
-//! as one here, for however many groups it is, and a large reply by its length. Native clients are bounded by their windows only.
+//! Each connection is queued at most once. A turn handles [`REQUESTS_PER_TURN`] requests, or up to half as many again
+//! if connections are queued. While [`ELSEWHERE_MAX`] requests are in flight to other nodes and CPUs, each connection
+//! is limited to [`CROWDED_PIPELINE_MAX`]. A request counts once however many groups it spans, and a large reply counts
+//! by its length. Native clients are bounded only by their windows.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,9 +19,9 @@ const REQUESTS_PER_TURN: u32 = 2048;
 const REPLY_BYTES_PER_REQUEST: usize = 512;
 /// A turn with more large replies than this takes about a second. The CPU then counts as stuck, so that other nodes take its groups.
 const REPLY_BYTES_PER_TURN_MAX: usize = 256 << 20;
-/// With so many requests passed on, a CPU is crowded. Half as many were no faster, sixteen times as many changed leaders.
+/// Forwarded requests at which a CPU is crowded. Half as many were no faster; sixteen times as many caused failovers.
 const ELSEWHERE_MAX: usize = 8192;
-/// So many replies a connection may always be owed: who asks for little does not wait for those who ask for much.
+/// Outstanding replies that a connection is always allowed, so that light clients do not wait for heavy ones.
 const CROWDED_PIPELINE_MAX: usize = 16;
 /// A pass over queued reads begins no further connection after this many, so that clients work on their replies while the next pass
 /// answers the others. Otherwise all connections move in lockstep, and node and clients wait for each other.
@@ -32,12 +34,13 @@ pub(super) struct ReadPass {
     pub(super) flush_after: usize,
 }
 
-/// See the module; `C` names a connection.
+/// The connections that wait to be resumed, and the turn's remaining budget. `C` identifies a connection.
 #[derive(Debug)]
 pub(super) struct Backlog<C> {
     line: VecDeque<C>,
     in_line: BTreeSet<C>,
-    /// Who waits for the crowd to clear. A reply of its own lets it go on too, but that may be one that never comes.
+    /// Connections that wait for fewer forwarded requests. One of their own replies also resumes them, but may never
+    /// come.
     crowded_out: BTreeSet<C>,
     /// Held back by `CLIENT PAUSE`.
     paused: Vec<C>,
@@ -65,32 +68,32 @@ impl<C: Copy + Ord> Backlog<C> {
         }
     }
 
-    /// Whether nobody stands in line.
+    /// Whether no connection is queued.
     pub(super) fn is_empty(&self) -> bool {
         self.line.is_empty()
     }
 
-    /// Returns how many stand in line.
+    /// Returns the number of queued connections.
     pub(super) fn len(&self) -> usize {
         self.line.len()
     }
 
-    /// Has a connection go on after those that wait already.
+    /// Queues a connection, unless it is queued already.
     pub(super) fn push(&mut self, conn: C) {
         if self.in_line.insert(conn) {
             self.line.push_back(conn);
         }
     }
 
-    /// Returns who goes on next, if anybody does in this turn.
+    /// Returns the next connection to resume, if the turn has budget left.
     pub(super) fn pop(&mut self) -> Option<C> {
         let conn = self.line.pop_front_if(|_| self.requests_left > 0)?;
         self.in_line.remove(&conn);
         Some(conn)
     }
 
-    /// Whether one more request is handled now of a connection that is `owed` so many replies, with so many requests of the CPU under
-    /// way `elsewhere`. If not, [`Backlog::pop`] returns the connection when it is worth another try.
+    /// Whether a connection with `owed` outstanding replies may start another request, given the CPU's requests in
+    /// flight `elsewhere`. If not, [`Backlog::pop`] returns the connection when it should retry.
     #[inline]
     pub(super) fn admit(&mut self, conn: C, owed: usize, elsewhere: usize) -> bool {
         if owed >= CROWDED_PIPELINE_MAX && elsewhere >= ELSEWHERE_MAX {
@@ -168,12 +171,12 @@ impl<C: Copy + Ord> Backlog<C> {
         self.crowded_out.remove(&conn);
     }
 
-    /// The transport has had its part of the turn: however much that was, the line gets some.
+    /// Ends the transport's part of the turn, leaving at least half a budget for queued connections.
     pub(super) fn end_receiving(&mut self) {
         self.requests_left = self.requests_left.max(REQUESTS_PER_TURN / 2);
     }
 
-    /// The turn is over, with so many requests under way `elsewhere`.
+    /// Resets the budget, and requeues crowded-out connections if few enough requests are in flight `elsewhere`.
     pub(super) fn end_turn(&mut self, elsewhere: usize) {
         (self.requests_left, self.reply_bytes) = (REQUESTS_PER_TURN, 0);
         if !self.crowded_out.is_empty() && elsewhere < ELSEWHERE_MAX {

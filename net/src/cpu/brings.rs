@@ -1,4 +1,4 @@
-//! What the writes of a connection bring with them: tokens of leases, and the id of its next request.
+//! Per-connection fencing tokens and idempotency key, which are attached to writes.
 //!
 //! # Bounds
 //! A connection uses up to [`TOKENS_MAX`] leases at a time; one more is refused.
@@ -18,10 +18,10 @@ use crate::transport::ConnId;
 
 use super::Cpu;
 
-/// Most leases whose tokens a connection brings by itself.
+/// Maximum number of fencing tokens per connection.
 const TOKENS_MAX: usize = 64;
 
-/// See the module.
+/// A connection's fencing tokens and the id of its next request.
 #[derive(Debug, Default)]
 pub(super) struct Brings {
     /// By resource.
@@ -43,7 +43,7 @@ impl Brings {
         self.request = id;
     }
 
-    /// Returns the token that a write brings by itself: that of the lease on the tag of its first key. Who asks for a lease has none.
+    /// Returns the token of the lease on the hash tag of the command's first key. A request for a lease gets none.
     fn token_for(&self, command: &Command<'_>) -> Option<EntryId> {
         let asks = LeaseVerb::asks(command);
         let tag = hash_tag(command.routing_key());
@@ -51,7 +51,8 @@ impl Brings {
         known.map(|(_, token)| *token)
     }
 
-    /// Writes a command to `out` with what it brings; returns whether it brings anything. `fence` is what the request itself says.
+    /// Writes the command to `out` in an envelope with its token and request id, if it needs one. Returns whether it
+    /// did. `fence` overrides the connection's token.
     pub(super) fn put_around(
         &self,
         bytes: &[u8],
@@ -95,7 +96,7 @@ impl Brings {
 }
 
 impl Cpu {
-    /// Answers the commands that say what later ones bring.
+    /// Serves the commands that set a fencing token or request id for later writes.
     pub(super) fn serve_brings(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let done = if id == CommandId::LeaseUse {

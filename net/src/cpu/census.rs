@@ -1,4 +1,4 @@
-//! How the groups of a CPU are, for the thread that tells it to others.
+//! Summarizes the state of a CPU's groups for reporting by another thread.
 
 use quorate_engine::router::Route;
 
@@ -6,7 +6,7 @@ use super::Cpu;
 use crate::context::census::{Census, GroupCensus, Lead, OtherMember};
 
 impl Cpu {
-    /// Returns how the groups of this CPU are. Cost: one pass over them.
+    /// Returns the state of this CPU's groups. Cost: one pass over them.
     pub(super) fn census(&self) -> Census {
         let front = &self.front;
         let mut held = self.engine.status();

@@ -1,4 +1,4 @@
-//! The cluster as Redis clients see it: slots, the doors of the CPUs that own them, and 40-digit names.
+//! The cluster as Redis clients see it: slots, the endpoints that own them, and 40-digit node ids.
 //!
 //! Every CPU is a cluster node of its own, so that cluster clients send a command to the thread that owns its slot. How
 //! many CPUs another node has is known once it is connected; until then its base port stands for it.
@@ -19,7 +19,7 @@ use super::front::Front;
 use super::native::join;
 use super::shard::Scope;
 
-/// See the module.
+/// A snapshot of the topology, from which `CLUSTER` replies are written.
 pub(super) struct Map {
     facts: Arc<Facts>,
     members: Arc<Members>,
@@ -35,7 +35,7 @@ pub(super) struct Map {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Place {
     node: NodeId,
-    /// `None`: the base door.
+    /// `None` for the base port.
     cpu: Option<CpuId>,
 }
 
@@ -58,7 +58,7 @@ impl Map {
         self
     }
 
-    /// Returns the address of a node's base door for RESP.
+    /// Returns the address of a node's base RESP listener.
     pub(super) fn resp_address(&self, node: NodeId) -> String {
         self.members.addresses(node).map_or(String::new(), |at| join(&at.host, at.resp_port))
     }
@@ -87,7 +87,7 @@ impl Map {
         self.members.addresses(node).map_or("", |at| &at.host)
     }
 
-    /// Returns the places of a group, its leader first.
+    /// Returns the endpoints of a group, its leader first.
     fn places(&self, group: GroupId, holders: &[NodeId]) -> Vec<Place> {
         let Some((leader, followers)) = holders.split_first() else { return Vec::new() };
         // The base port of a node whose CPUs are unknown stands in as a master.
@@ -230,7 +230,7 @@ fn holders(front: &Front, group: GroupId) -> Vec<NodeId> {
     [active.leader].into_iter().chain(followers).collect()
 }
 
-/// Returns the 40-digit name of a place.
+/// Returns the 40-digit id of an endpoint.
 fn id(place: &Place) -> String {
     let cpu = place.cpu.map_or(0, |cpu| u32::from(cpu.0) + 1);
     format!("{:036x}{:04x}", u32::from(place.node.0), cpu)

@@ -1,6 +1,7 @@
-//! `COHERENCE CHECK key`: what each replica of its group holds, and how far it has come in the log.
+//! `COHERENCE CHECK key`: the key's value and the applied index at each replica.
 //!
-//! Replicas that have come equally far hold the same. One that is behind shows what was before, which nobody is told who reads as usual.
+//! Replicas at the same index hold the same value. A lagging replica shows an older one, which ordinary reads do not
+//! return.
 
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
@@ -42,8 +43,8 @@ impl Cpu {
         }
     }
 
-    /// Has the replica of one node say what it holds, or that of this node if the command names none. Only the CPU on which a group lives is
-    /// connected to all others that hold it.
+    /// Queries the replica on the node that the command names, by default this one. Only the CPU that owns a group is
+    /// connected to all its replicas.
     pub(super) fn ask_replica(&mut self, origin: Origin, task: &Task<'_>) {
         if super::quorums::is_poll(&task.command) {
             return self.answer_poll(origin, task.group, task.command.key);

@@ -12,9 +12,9 @@ use super::links::RecordKind;
 use super::origin::{InFlight, Origin};
 use crate::wire::{About, RefusalCode};
 
-/// Answers up to this size are passed on as long as the connection takes any.
+/// Answers up to this size are delivered even if output buffers are crowded.
 const REPLY_SMALL_BYTES: usize = 4096;
-/// Answers up to this size always are: to refuse them takes as much.
+/// Answers up to this size are always delivered, since a refusal would be as large.
 const REFUSAL_BYTES: usize = 256;
 
 impl Front {
@@ -32,9 +32,9 @@ impl Front {
         self.finish_request(&in_flight, &Ending::Done { about, loss_gen, index: id.index, answer });
     }
 
-    /// Brings the ending of a request to whoever asked, a large one only while there is room for it: requests are small,
-    /// so many are taken before it is known how much they ask for. What else a connection carries goes on in any case,
-    /// which between two nodes is the log.
+    /// Delivers an outcome, replacing a large answer with an error if there is no buffer space. Requests are small, so
+    /// many are accepted before the size of their answers is known. They must not block the connection's other traffic,
+    /// which between nodes includes the log.
     pub(super) fn finish_request(&mut self, in_flight: &InFlight, ending: &Ending<'_>) {
         let len = if let Ending::Done { answer, .. } = ending { answer.len() } else { 0 };
         if len > REPLY_SMALL_BYTES && self.backlog.charge_reply(len) {
@@ -60,8 +60,8 @@ impl Front {
         self.finish(in_flight.origin, ending);
     }
 
-    /// Whether so much waits to be sent to whoever asked, or to all of them, that the rest is for small things. What the same
-    /// request has been answered already has a limit of its own.
+    /// Whether the output queued for `origin`, or for all connections, leaves space only for small answers. Partial
+    /// answers to the same request have their own limit.
     fn is_crowded(&mut self, origin: Origin) -> bool {
         let (conn, held) = match origin {
             Origin::Resp { conn, place, .. } => {
@@ -69,7 +69,7 @@ impl Front {
             }
             Origin::Native { conn, .. } => (conn, 0),
             Origin::Cpu { cpu, .. } => return self.budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
-            // It is looked at again for whoever asked.
+            // Checked later, for the original requester.
             Origin::Settled { .. } | Origin::Loaded { .. } | Origin::Poll { .. } | Origin::Gather { .. } => {
                 return false;
             }
@@ -79,15 +79,15 @@ impl Front {
         self.budget.is_crowded(self.outbox.queued_bytes(conn) + held, self.outbox.queued_bytes_total())
     }
 
-    /// Whether what waits to be sent to the node that asked is near the limit, behind which its connection is closed. Unlike clients, nodes
-    /// are read from whatever they have not read.
+    /// Whether the output queued for a requesting peer is near the limit at which its connection is closed. Unlike
+    /// clients, congested peers are still read from.
     fn is_nearly_full(&mut self, origin: Origin) -> bool {
         let Origin::Native { conn, .. } = origin else { return false };
         let is_node = self.conns.native_mut(conn).is_some_and(|native| native.peer().is_some());
         is_node && self.budget.is_nearly_full(self.outbox.queued_bytes(conn))
     }
 
-    /// Brings an ending to whoever asked.
+    /// Delivers an outcome to `origin`, whatever its size.
     pub(super) fn finish(&mut self, origin: Origin, ending: &Ending<'_>) {
         match origin {
             Origin::Resp { conn, place, part } => self.finish_resp(conn, place, part, ending),

@@ -30,7 +30,7 @@ impl Conn {
     }
 }
 
-/// All connections, by the place of their name.
+/// All connections, indexed by id.
 #[derive(Debug, Default)]
 pub(super) struct Conns {
     rows: Vec<Option<(ConnId, Conn)>>,

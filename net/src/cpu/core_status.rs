@@ -11,7 +11,7 @@ use super::events::{SYNTAX, write_value};
 use super::front::Front;
 
 impl Front {
-    /// `CORE STATUS [JSON]`. It asks nobody: what the control thread has left here is told, which may be behind.
+    /// Serves `CORE STATUS [JSON]` from the state that the control thread last published, which may be stale.
     pub(super) fn serve_core_status(&mut self, conn: ConnId, args: Args<'_>) {
         let is_json = match args.get(2) {
             None => false,
@@ -30,7 +30,7 @@ impl Front {
             CorePart::None | CorePart::Meeting | CorePart::Joining | CorePart::Restoring | CorePart::Suspended => None,
         };
         let runs = exchange.nodes();
-        // Only who votes knows all there are; any other may have missed what was said before it came.
+        // Only a voter knows every registration. Other nodes may have missed those before they joined.
         let unheard = if era.is_some() { "unregistered" } else { "unknown" };
         let node = |node: NodeId| match runs.get(&node) {
             Some(run) => json!({

@@ -50,7 +50,7 @@ pub(super) fn encode_message(out: &mut Vec<u8>, group: GroupId, message: &Comman
 }
 
 impl Cpu {
-    /// Has a command executed wherever its group is led; the answer comes to `origin`.
+    /// Executes a command at its group's leader, and delivers the outcome to `origin`.
     #[inline]
     pub(super) fn execute(&mut self, origin: Origin, task: &Task<'_>) {
         if self.front.router.table().is_split(task.group) && self.front.facts.home_of(task.group) == self.front.id {
@@ -184,7 +184,7 @@ impl Cpu {
         });
         let Some(id) = read else { return false };
         let reads = &self.front.shared.counters(self.front.id).follower_reads;
-        // Only this thread writes it, and whoever sets it back.
+        // Only this thread writes it, except for a statistics reset.
         reads.fetch_add(1, Ordering::Relaxed);
         self.front.finish_read(origin, task.group, id, &self.scratch);
         true
@@ -217,7 +217,7 @@ impl Cpu {
 }
 
 impl Front {
-    /// Names a request; if there are too many, it is refused and `None` returned.
+    /// Registers a request and returns its token. If too many are in flight, refuses it and returns `None`.
     pub(super) fn add_request(&mut self, request: InFlight) -> Option<Token> {
         let token = self.router.begin(self.now, request);
         self.fail_all(token.is_none().then_some((request, Failure::Full)));

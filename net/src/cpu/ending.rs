@@ -1,4 +1,4 @@
-//! How a request ended, in the words that all doors and the wire share.
+//! The outcome of a request, independent of the client's protocol.
 
 use quorate_engine::ids::{EntryId, GroupId, LogIndex};
 use quorate_engine::output::{Outcome, Refusal as EngineRefusal};
@@ -13,7 +13,7 @@ pub(crate) enum Ending<'a> {
     Done { about: About, loss_gen: u64, index: LogIndex, answer: &'a [u8] },
     /// It was appended.
     Accepted { about: About, loss_gen: u64, index: LogIndex },
-    /// It was refused, or nobody knows.
+    /// It was refused, or its outcome is unknown.
     Failed(Failed),
 }
 
@@ -28,12 +28,12 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
-    /// It never happened and never will.
+    /// A failure after which the request has not taken effect and never will.
     pub(crate) fn never(code: RefusalCode, details: [u64; 2], text: impl Into<String>) -> Self {
         Self { certainty: Certainty::Never, code, details, text: text.into() }
     }
 
-    /// It may have happened.
+    /// A failure after which the request may have taken effect.
     pub(crate) fn unknown(code: RefusalCode, text: impl Into<String>) -> Self {
         Self { certainty: Certainty::Unknown, code, details: [0; 2], text: text.into() }
     }
@@ -62,12 +62,12 @@ impl From<&EngineRefusal> for Failed {
 }
 
 impl<'a> Ending<'a> {
-    /// Returns what the node answers by itself, without a group that would have executed anything.
+    /// Wraps an answer that comes from the node itself rather than from a group.
     pub(crate) fn of_node(answer: &'a [u8]) -> Self {
         Self::Done { about: About::NOTHING, loss_gen: 0, index: LogIndex(0), answer }
     }
 
-    /// Returns the ending that the engine's outcome means for a request to `group`, whose writes have been given up so often.
+    /// Converts the engine's outcome of a request to `group`, whose loss generation is `loss_gen`.
     pub(crate) fn of(outcome: &Outcome<'a>, group: GroupId, loss_gen: u64) -> Self {
         let about = |id: EntryId| About { group, epoch: id.epoch };
         match *outcome {

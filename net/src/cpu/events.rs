@@ -1,11 +1,11 @@
-//! The stream of events of the cluster, as RESP clients read it: a page at a time, or pushed as they come.
+//! Serves the cluster's event stream to RESP clients, in pages or as pushes.
 //!
-//! Each node has a copy of the latest events, so reading them asks nobody else. A connection that is pushed events gets each of
-//! them once and in order, from the index it asked for; if some are not kept any more, it is told which.
+//! Each node keeps the latest events, so reads are local. A subscriber receives each event once and in order, from the
+//! index that it requested. It is notified of events that are no longer retained.
 //!
 //! # Bounds
-//! A page has at most `COUNT_MAX` events. `PUSHED_PER_TURN` events are pushed to a connection in one turn, and none while it does
-//! not read what it was sent.
+//! A page has at most `COUNT_MAX` events. A connection is pushed at most `PUSHED_PER_TURN` events per turn, and none
+//! while it is congested.
 
 use quorate_engine::control::balance;
 use quorate_engine::control::journal::{Event, Journal, Recorded};
@@ -115,7 +115,7 @@ impl Cpu {
 }
 
 impl Front {
-    /// Ends what a connection is pushed.
+    /// Stops pushing events to a connection.
     pub(super) fn stop_watching(&mut self, conn: ConnId) {
         self.watchers.all.retain(|watcher| watcher.conn != conn);
     }
@@ -176,7 +176,7 @@ impl Front {
     }
 }
 
-/// Returns what the words ask for.
+/// Parses the arguments of `CORE EVENTS`.
 fn page(args: Args<'_>) -> Result<Page, String> {
     let mut page = Page { from: 1, count: COUNT_DEFAULT, form: Form::Maps };
     let mut words = args.iter().skip(2);
@@ -213,7 +213,7 @@ fn write(recorded: &Recorded, form: Form, out: &mut Encoder<'_, Vec<u8>>) {
     }
 }
 
-/// Returns an event as one object, runs by their names.
+/// Returns an event as one flat object, with incarnations as strings.
 pub(super) fn flat(recorded: &Recorded) -> Value {
     let mut all = serde_json::json!({ "index": recorded.index, "at_ms": recorded.at_ms });
     let event = balance::describe(&recorded.event).unwrap_or_else(|| serde_json::json!(recorded.event));
@@ -223,7 +223,7 @@ pub(super) fn flat(recorded: &Recorded) -> Value {
     all
 }
 
-/// Has runs be called by their names, `node.incarnation`.
+/// Formats incarnations as `node.incarnation`.
 fn named(value: Value) -> Value {
     match value {
         Value::Object(fields) => match (fields.get("node"), fields.get("incarnation")) {

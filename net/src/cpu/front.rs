@@ -45,15 +45,15 @@ use super::timing::Timings;
 use super::tracking::Trackers;
 use crate::context::pubsub::Subscriptions;
 
-/// See the module.
+/// The part of a CPU that stays accessible while its engine is borrowed.
 #[derive(Debug)]
 pub(super) struct Front {
     pub(super) id: CpuId,
     pub(super) facts: Arc<Facts>,
     pub(super) shared: Arc<Shared>,
-    /// Which run of its node this is, once the core has registered it.
+    /// This node's incarnation, once the core has registered it.
     pub(super) run: Option<ReplicaId>,
-    /// Who belongs to the cluster, as far as the core has said.
+    /// The latest cluster membership received from the core.
     pub(super) members: Arc<Members>,
     pub(super) users: Arc<Users>,
     pub(super) timings: Timings,
@@ -65,7 +65,7 @@ pub(super) struct Front {
     pub(super) conns: Conns,
     pub(super) peers: Peers,
     pub(super) subscriptions: Subscriptions,
-    /// Whether anybody on this CPU listens to what happens to keys.
+    /// Whether a client on this CPU subscribes to key events.
     pub(super) tells_key_events: bool,
     pub(super) trackers: Trackers,
     pub(super) readers: Readers,
@@ -77,14 +77,14 @@ pub(super) struct Front {
     pub(super) awaiting: Awaiting,
     pub(super) loading: Loading,
     pub(super) now: Instant,
-    /// The wall clock when the bytes in hand were taken up, in nanoseconds since the Unix epoch.
+    /// The wall clock when handling of the current input began, in nanoseconds since the Unix epoch.
     pub(super) wall_now_ns: u64,
     /// RESP connections that may go on with what they have received.
     pub(super) backlog: Backlog<ConnId>,
     pub(super) corks: Corks,
     pub(super) is_stopping: bool,
     pub(super) mailboxes: Mailboxes,
-    /// Peers that take no more bytes for now, of which the engine must be told.
+    /// Congested peers that have not been reported to the engine yet.
     pub(super) newly_busy: Vec<(ReplicaId, ConnId)>,
     pub(super) admission: Admission,
     pub(super) orphans: Orphans,
@@ -92,7 +92,7 @@ pub(super) struct Front {
     /// Where sessions write.
     pub(super) reply: Vec<u8>,
     random: u64,
-    /// How often clients of this node have been closed by others, as far as this CPU has looked.
+    /// The node's `kill_count` when this CPU last checked it.
     pub(super) kills_seen: u64,
     /// When the counters for other threads were brought up to date.
     counted_at: Instant,
@@ -213,7 +213,7 @@ impl Front {
         }
     }
 
-    // ---- ways out ----
+    // ---- output ----
 
     pub(super) fn send_to_peer(&mut self, to: ReplicaId, about: About, message: &Message<'_>) {
         let Some(conn) = self.peers.conn_to(to, about.group) else { return };
@@ -236,7 +236,7 @@ impl Front {
         commands.store(commands.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
-    /// Returns a number that nobody should rely on (splitmix64).
+    /// Returns a pseudorandom number that is not cryptographically secure (splitmix64).
     pub(super) fn random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut bits = self.random ^ self.now.0;
@@ -289,10 +289,10 @@ impl Front {
         if self.is_above_high_water(conn)
             && let Some(native) = self.conns.native_mut(conn)
             && !native.is_congested
-            // Two nodes that owe each other much and did not read would wait for each other for ever.
+            // Two congested peers would deadlock if both stopped reading.
             && native.peer().is_none()
         {
-            // Whoever asks faster than it reads is not read from for a while.
+            // Backpressure: stop reading from a client that does not keep up with its replies.
             native.is_congested = true;
             self.outbox.pause_reading(conn);
         }
@@ -321,14 +321,14 @@ impl Front {
         ids.into_iter().all(|id| outbox.queued_bytes(id) == 0)
     }
 
-    /// Counts a turn: a CPU that does not turn leads nothing.
+    /// Counts a turn for the failure detector: a stuck CPU loses its leaderships.
     pub(super) fn count_turn(&self) {
         let turns = &self.shared.counters(self.id).turns;
         // Only this thread writes it.
         turns.store(turns.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
-    /// Brings what other threads read of this CPU up to date, now and then; returns whether it was time.
+    /// Publishes this CPU's counters to other threads if that is due. Returns whether it was.
     pub(super) fn publish_counters(&mut self, engine: &Engine, now: Instant) -> bool {
         let factor = (self.facts.placement.slots().group_count() / GROUPS_PER_PERIOD).clamp(1, PERIODS_MAX);
         if now < self.counted_at.saturating_add(COUNTERS_EVERY * factor) {

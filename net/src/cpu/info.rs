@@ -1,4 +1,5 @@
-//! `INFO`: Redis' own field names where they mean the same, so that its exporters and boards work, then sections of ours.
+//! `INFO`. Uses Redis field names where the meaning matches, so that exporters and dashboards work, and adds its own
+//! sections.
 
 use std::fmt::Write as _;
 

@@ -1,10 +1,12 @@
-//! Key events: `SUBSCRIBE __keyspace@0__:match:1` and `PSUBSCRIBE __keyevent@0__:*`, as in Redis, without having to switch them on.
+//! Redis keyspace notifications, such as `SUBSCRIBE __keyspace@0__:match:1` and `PSUBSCRIBE __keyevent@0__:*`. They are
+//! always enabled.
 //!
-//! They come from the log: in its order for each group, whoever wrote and whoever leads, from the node that is asked, for the groups that it
-//! holds. Like all messages they reach whoever is connected, at most once; whoever must miss nothing reads streams.
+//! A node derives events from the logs of the groups that it holds, in log order, whether or not it leads them. Like
+//! all pub/sub messages, they reach connected clients at most once. Clients that must not miss a change should read
+//! streams.
 //!
-//! If a node cannot tell what has changed, `__keyevent@0__:reset` names the group. Writes that were held back under a lease take effect at one entry
-//! that does not name their keys: then it is `__keyevent@0__:released`.
+//! If a node cannot determine what changed, it publishes the group on `__keyevent@0__:reset`. Writes staged under a
+//! lease take effect at one entry that does not name their keys, which is published on `__keyevent@0__:released`.
 
 use quorate_engine::ids::GroupId;
 
@@ -17,7 +19,7 @@ const KEYSPACE: &[u8] = b"__keyspace@0__:";
 const KEYEVENT: &[u8] = b"__keyevent@0__:";
 
 impl Front {
-    /// Has the logs of this node looked at while somebody on this CPU listens to key events.
+    /// Follows this node's logs while a client on this CPU subscribes to key events.
     pub(super) fn follow_for_listeners(&mut self) {
         let is_wanted = self.subscriptions.has_key_events();
         if is_wanted == self.tells_key_events {
@@ -27,7 +29,7 @@ impl Front {
         if is_wanted { self.begin_following() } else { self.end_following() }
     }
 
-    /// Tells those on this CPU who listen what has happened to a key, or to a whole group.
+    /// Publishes an event about a key, or a whole group, to this CPU's subscribers.
     pub(super) fn tell_key_event(&mut self, event: &str, key: Option<&[u8]>, group: GroupId) {
         if !self.tells_key_events {
             return;

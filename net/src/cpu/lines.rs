@@ -1,10 +1,11 @@
-//! Reads of groups that live on another CPU of this node, answered from the lines that it has offered: without a word to it.
+//! Serves reads of another CPU's groups from the values that it has published (lines), without messaging it.
 //!
-//! The first such read of a key goes to its CPU like any other, which offers the key then. So it is again when the key has changed, or the lease
-//! is about to end. Only `GET` is answered like this, and only where any node may answer it, in partitions that were never split.
+//! The first read of a key goes to the owning CPU, which then publishes the value. The same happens after the key
+//! changes, or when the lease is about to expire. This applies only to a `GET` that any node may serve, in partitions
+//! that were never split.
 //!
 //! # Bounds
-//! [`LINES_LEN`] lines on each CPU, or up to twice as many; none on a node that has one CPU only.
+//! Each CPU has between [`LINES_LEN`] and twice as many lines. A node with one CPU has none.
 
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
@@ -22,7 +23,7 @@ use super::{Cpu, Task};
 /// They take 4 MiB.
 const LINES_LEN: usize = 32 << 10;
 
-/// Has the other CPUs find the lines of an engine.
+/// Makes an engine's published values readable by the other CPUs.
 pub(super) fn share(engine: &mut Engine, shared: &Shared) {
     for (group, reader) in engine.begin_offers(LINES_LEN) {
         shared.lines[group.0 as usize].set(reader).expect("a group lives on one CPU");
@@ -35,7 +36,7 @@ impl Cpu {
         let Some(key) = key_of(task).filter(|_| self.may_read_line(origin, task)) else { return false };
         let lines = self.front.shared.lines.get(task.group.0 as usize).and_then(OnceLock::get);
         let Some(id) = lines.and_then(|lines| lines.read(key, &mut self.scratch, clock::now)) else { return false };
-        // The answer names the loss generation of its epoch, and this CPU may have heard more of that than the other one, or less.
+        // The answer carries the loss generation of its epoch, and the two CPUs may be at different epochs.
         let is_of_epoch = self.front.router.table().active(task.group).is_some_and(|config| config.epoch == id.epoch);
         if !is_of_epoch || id.index < task.after {
             return false;
@@ -45,14 +46,15 @@ impl Cpu {
         true
     }
 
-    /// Has another CPU answer by itself from now on what it has asked for, as any node may.
+    /// Publishes the value that another CPU requested, so that it can serve later reads itself.
     pub(super) fn offer(&mut self, task: &Task<'_>) {
         if let Some(key) = key_of(task) {
             self.engine.offer(self.front.now, task.group, key);
         }
     }
 
-    /// Whoever may keep a copy asks the owner: that looks for changes from then on, and names the last entry there is.
+    /// Whether a published value may answer this read. A client that may cache the result must go to the owning CPU,
+    /// which starts following changes and reports its latest entry.
     fn may_read_line(&mut self, origin: Origin, task: &Task<'_>) -> bool {
         match origin {
             Origin::Resp { conn, .. } => {

@@ -1,13 +1,12 @@
-//! The way from one CPU of a node to another: a mailbox each way, and a doorbell for whoever sleeps.
+//! The channel between two CPUs of a node: a mailbox in each direction, and a doorbell to wake the receiver.
 //!
-//! What goes through is what goes between nodes: frames. Beside them there are questions that only this node can answer:
-//! what has this replica applied, how do your groups stand. A record too long for the ring travels as a pointer beside
-//! it; its place in the ring keeps the order.
+//! It carries the same frames as peer connections, plus node-local queries such as log reads and group status. A record
+//! too large for the ring is passed by pointer in a side queue, and a marker in the ring preserves its order.
 //!
 //! # Bounds
-//! A ring of [`RING_BYTES`], at most [`LARGE_MAX`] long records beside it. A full ring is a value: requests are refused
-//! with `OVERLOAD`, answers wait in a list that the number of requests under way bounds. Large answers are refused while
-//! [`Link::large_bytes`] is above what the sender gives them.
+//! A ring holds [`RING_BYTES`], and a side queue [`LARGE_MAX`] records. When the ring is full, requests are refused
+//! with `OVERLOAD` and answers wait in a backlog, which the number of requests in flight bounds. Large answers are
+//! refused while [`Link::large_bytes`] exceeds the sender's budget.
 //!
 //! # Threads
 //! Each end of a mailbox belongs to one CPU; the doorbell is shared.
@@ -24,7 +23,7 @@ use crate::context::bell::Bell;
 
 /// Bytes of the ring from one CPU to another.
 const RING_BYTES: usize = 1 << 20;
-/// Records that are longer than a ring takes, under way at one time.
+/// Maximum number of records in flight that are too large for the ring.
 const LARGE_MAX: usize = 256;
 /// Records taken from one CPU in one turn, so that the sockets are not forgotten.
 const RECORDS_PER_TURN: usize = 1024;
@@ -42,9 +41,9 @@ pub(crate) enum RecordKind {
     Status,
     /// A request frame that asks for `NODE STATS`.
     Stats,
-    /// A publish frame that names what has changed, for clients that keep copies.
+    /// A publish frame that describes a change, for tracking clients.
     Changed,
-    /// What stands here travels beside the ring.
+    /// A marker for a record in the side queue.
     Large,
 }
 
@@ -73,7 +72,7 @@ pub(crate) struct Link {
 #[derive(Debug)]
 struct Large {
     queue: ArrayQueue<Vec<u8>>,
-    /// How many bytes they have. Each end adds to it or takes from it what it puts in or takes out.
+    /// Their total size. The sender adds to it and the receiver subtracts.
     bytes: AtomicUsize,
 }
 

@@ -1,15 +1,15 @@
-//! `LOG READ`: the committed entries of a group, as the replica of this node holds them, a page at a time.
+//! `LOG READ`: pages through the committed entries of this node's replica of a group.
 //!
-//! A command is told in the words that a client would say, so that what the log holds can be applied elsewhere. What only the log
-//! says (the beginning of an epoch, what time it is, the end of a key's time, that one group is emptied) is told by its kind. Times
-//! to live are told exactly beside the words, which count in milliseconds.
+//! Commands are shown as client commands, so that the log can be replayed elsewhere. Entries without a client
+//! equivalent (a new epoch, a clock tick, an expiry, the flush of one group) are shown by kind. Command arguments count
+//! in milliseconds, so exact times to live are separate fields.
 //!
 //! # Time and units
-//! `time_ns` and `ends_at_ns` are on the group's own clock, including the downtime that keys count; `ttl_ns` counts from `time_ns`. In the
-//! words, and in `until_ns`, time is counted since the Unix epoch.
+//! `time_ns` and `ends_at_ns` are on the group's own clock, including the downtime that keys count; `ttl_ns` counts
+//! from `time_ns`. Times in command arguments and `until_ns` count from the Unix epoch.
 //!
 //! # Bounds
-//! A page has at most `COUNT_MAX` entries and about `PAGE_BYTES_MAX` bytes of them, but one entry in any case.
+//! A page has at most `COUNT_MAX` entries and about `PAGE_BYTES_MAX` bytes, but always has space for one entry.
 
 mod extensions;
 mod records;
@@ -108,8 +108,8 @@ impl Cpu {
 }
 
 impl Front {
-    /// Names a request that reads the log of a group, if that is here: as a request under way, so that a long answer waits for no
-    /// room behind others. The CPU where the group lives is handed any other.
+    /// Registers a log read as a request in flight, so that the limits on large answers apply. Returns `None` if it was
+    /// refused or passed to the CPU that owns the group.
     pub(super) fn begin_reading(&mut self, origin: Origin, kind: RecordKind, task: &Task<'_>) -> Option<Token> {
         let home = self.facts.home_of(task.group);
         if home != self.id {
@@ -139,7 +139,7 @@ impl Page {
         }
         match page.from {
             LogIndex(0) => Err("ERR expected FROM and an index; the first entry of a log is 1".to_owned()),
-            // What comes next can still be told.
+            // The index of the next page must not overflow.
             LogIndex(from) if from > u64::MAX - COUNT_MAX => Err("ERR there is no such index".to_owned()),
             _ => Ok(page),
         }
@@ -216,7 +216,7 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
             // The deadline of a key includes it already.
             sink.int(command.time.saturating_add_unsigned(if command.op == Op::Expired { 0 } else { downtime_ns }));
         }
-        // Every key of this group; a client can only say it of all groups.
+        // Flushes one group, whereas a client can only flush all.
         None => write_fields(entry, "flush", 0, sink),
     }
 }
@@ -247,7 +247,7 @@ fn field(sink: &mut AnswerSink<'_>, name: &str, value: u64) {
     sink.int(i64::try_from(value).unwrap_or(i64::MAX));
 }
 
-/// Returns what a client would say for a command; `None` for what no client can say of one group.
+/// Returns the equivalent client command, or `None` if there is none for a single group.
 pub(super) fn words<'a>(command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
     if let Some(extension) = Extension::of(command) {
         return extensions::words(&extension);
@@ -319,13 +319,13 @@ fn options<'a, const N: usize>(flags: Flags, known: [(Flags, &str); N]) -> impl 
     known.into_iter().filter(move |(flag, _)| flags.has(*flag)).map(|(_, word)| text(word))
 }
 
-/// Returns when a key is to end, in the words of SET: since the Unix epoch if whoever wrote it said so. Nothing without an end.
+/// Returns the expiry arguments of `SET`, if any. The time is absolute if the writer gave it that way.
 fn end<'a>(command: &Command<'_>) -> Vec<Cow<'a, [u8]>> {
     if !command.flags.has(Flags::TTL) {
         return Vec::new();
     }
     match command.number {
-        // One that is over ends a key at once, as 0 would, but SET does not take that.
+        // `SET` rejects 0, so an elapsed time to live becomes 1 ms.
         0 => vec![text("PX"), text(command.time.div_euclid(MILLISECOND_NS).max(1).to_string())],
         until => vec![text("PXAT"), text(deadline_ms(until).max(1).to_string())],
     }

@@ -1,8 +1,8 @@
-//! What a reply tells of the log beside its answer: `CLIENT META`.
+//! `CLIENT META`: attaches log positions to replies.
 //!
-//! A client that wants it gets an attribute before each reply that a group has given: group, epoch and index of the entry at which
-//! a write was decided, or up to which a read has seen everything, and the loss generation. A reply put together from several
-//! groups has no such place, and one that no group has given (a refusal, an answer of the node) neither.
+//! When enabled, an attribute precedes each reply from a group. It holds the loss generation and the group, epoch and
+//! index of the entry that decided a write, or of the last entry that a read observed. Replies from several groups or
+//! from none (refusals, node commands) have no attribute.
 
 use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex};
 
@@ -11,20 +11,20 @@ use crate::wire::About;
 
 use super::ending::Ending;
 
-/// Where a reply stands in the log of a group, as far as is known while its answers come.
+/// The log position of a reply, accumulated as its answers arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meta {
     /// The client has not asked for it.
     Unwanted,
     /// No answer has come yet.
     Awaited,
-    /// All answers so far come from one group: the latest place among them.
+    /// All answers so far come from one group; this is their latest position.
     At(Place),
-    /// There is no single place.
+    /// There is no single position.
     Nowhere,
 }
 
-/// A place in the log of a group. Of two the greater is the later one.
+/// A position in a group's log. Later positions compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     group: GroupId,
@@ -34,12 +34,12 @@ pub(super) struct Place {
 }
 
 impl Meta {
-    /// Returns the beginning for a request of a client.
+    /// Returns the initial state for a request.
     pub(super) fn begin(is_wanted: bool) -> Self {
         if is_wanted { Self::Awaited } else { Self::Unwanted }
     }
 
-    /// Returns that of one entry.
+    /// Returns the position of one entry.
     pub(super) fn at(group: GroupId, loss_gen: u64, EntryId { epoch, index }: EntryId) -> Self {
         Self::At(Place { group, loss_gen, epoch, index })
     }

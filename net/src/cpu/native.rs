@@ -1,7 +1,7 @@
-//! Connections that speak the native protocol: clients, and other nodes.
+//! Native protocol connections, of both clients and peers.
 //!
-//! The first frame of each end says who it is; until then nothing else is read, and from then on only the kinds of
-//! frames that fit. What is wrong is answered with a `Reject` that says what to do, and the connection is closed.
+//! Each end identifies itself in its first frame. After this handshake, only the frame kinds for its role are accepted.
+//! A violation is answered with a `Reject` that gives the remedy, and the connection is closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,9 +55,9 @@ pub(super) struct Native {
 /// Who is at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Party {
-    /// It has connected and not said who it is.
+    /// An inbound connection before its handshake.
     Stranger {
-        /// The door it came to.
+        /// The listener that accepted it.
         door: DoorKind,
     },
     /// A node that this one has dialled and that has not answered.
@@ -69,7 +69,7 @@ pub(super) enum Party {
     Client,
     /// Another node.
     Peer {
-        /// Which run of it.
+        /// Its node and incarnation.
         replica: ReplicaId,
     },
 }
@@ -101,7 +101,7 @@ impl Native {
 }
 
 impl Front {
-    /// Says who this node is to the one it has dialled.
+    /// Starts the handshake on an outbound connection.
     pub(super) fn greet(&mut self, conn: ConnId) {
         if let Some(Party::Dialled { node }) = self.conns.native_mut(conn).map(|native| native.party) {
             self.begin_handshake(conn, self.shared.security.dial(node));
@@ -129,7 +129,7 @@ impl Front {
         self.outbox.close(conn, Close::AfterFlush);
     }
 
-    /// Returns why whoever says `hello` is not let in.
+    /// Returns the reason to reject a handshake, if any.
     fn objection(&self, conn: ConnId, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
         let objection = greeting::objection(&self.facts, &self.members, hello, door)
             .or_else(|| greeting::check_certificate(&self.outbox, conn, hello));
@@ -236,7 +236,8 @@ impl Cpu {
                 Next::Stay
             }
             (Body::Refusal(refusal), Party::Peer { .. }) => {
-                // Whoever goes down leads nothing any more, and is not the node that the client is connected to.
+                // A stopping peer no longer leads. Passing `Stopping` on would suggest that the client's own node is
+                // stopping.
                 let is_leaving = (refusal.certainty, refusal.code) == (Certainty::Never, RefusalCode::Stopping);
                 let code = if is_leaving { RefusalCode::NotLeader } else { refusal.code };
                 let refusal = Refusal { code, ..*refusal };
@@ -279,7 +280,7 @@ impl Cpu {
         }
         self.front.welcome(conn, hello.role);
         match hello.role {
-            // It is let in at the door of the control thread only.
+            // Only the control thread's listener accepts this role.
             Role::Control => Next::Close,
             Role::Client => {
                 self.set_party(conn, Party::Client);
@@ -313,7 +314,7 @@ impl Cpu {
         let greeted = Greeted { peer: replica, cpu, cpu_count, conn, at: self.front.now };
         let (change, replaced) = self.front.peers.on_greeted(&facts, self.front.id, greeted);
         for old in replaced {
-            // Whoever dialled this one only to learn which doors there are must still read our greeting.
+            // A peer that dialled only to learn this node's CPU count must still receive the greeting.
             let close = if old == conn { Close::AfterFlush } else { Close::Now };
             self.front.outbox.close(old, close);
         }

@@ -1,4 +1,4 @@
-//! What the engine of a CPU says has happened: lines in the log, steps of takeovers, and what belongs into the stream of events.
+//! Handles engine events: logs them, times takeovers, and reports to the cluster's event stream.
 
 use quorate_engine::control::journal::{Event as Happened, Steps};
 use quorate_engine::ids::{GroupId, ReplicaId};
@@ -12,11 +12,11 @@ use super::front::Front;
 /// When this node took over a group, step by step, on its monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Takeover {
-    /// The core's word was heard.
+    /// The core's decision arrived.
     began_at: Instant,
     /// Enough others had promised, and the log was here.
     adopted_at: Option<Instant>,
-    /// Enough members held it, no lease ran, and the core was asked to make it so.
+    /// Enough members held the log, no lease remained, and activation was requested from the core.
     pub(super) asked_at: Option<Instant>,
 }
 
@@ -144,14 +144,14 @@ impl Front {
         }
     }
 
-    /// Has the core record something that happened to a replica of this run.
+    /// Reports an event about a local replica to the core.
     fn report(&self, event: impl FnOnce(ReplicaId) -> Happened) {
         if let Some(run) = self.run {
             self.shared.exchange.report(event(run));
         }
     }
 
-    /// Notes that a takeover under way has come so far, the first time.
+    /// Records when a takeover in progress first reaches a step.
     pub(super) fn on_takeover(&mut self, group: GroupId, note: impl FnOnce(&mut Takeover, Instant)) {
         if let Some(takeover) = self.takeovers.get_mut(&group) {
             note(takeover, clock::now());

@@ -1,7 +1,7 @@
-//! Commands for the consistent core: what operators accept, and the keys that the core itself keeps.
+//! Commands for the consistent core: operator decisions and the core's own keys.
 //!
-//! A CPU checks the words, leaves the operation for the control thread, and writes the reply when the outcome comes back. One that
-//! does not come in time is unknown, if it would have changed something: it may still be carried out.
+//! A CPU validates the arguments, queues the operation for the control thread, and replies when the outcome arrives. If
+//! a mutating operation times out, its outcome is unknown: it may still be executed.
 
 use quorate_engine::control::keyspace::{self, KeyspaceError, Page};
 use quorate_engine::control::operation::{Left, Loss, Operation, Outcome, Scope};
@@ -42,7 +42,7 @@ impl Cpu {
 }
 
 impl Front {
-    /// Has the consistent core do something; the answer comes to `origin`.
+    /// Submits an operation to the consistent core. The outcome goes to `origin`.
     pub(super) fn ask_of_core(&mut self, origin: Origin, operation: Operation) {
         let core = self.shared.exchange.core();
         if core.part == CorePart::Suspended && !core.reaches_majority {
@@ -59,7 +59,7 @@ impl Front {
         }
     }
 
-    /// An operation has ended.
+    /// Completes a request with the outcome of its operation.
     pub(super) fn hear_outcome(&mut self, key: Token, outcome: &Outcome) {
         let mut answer = Vec::new();
         let sink = &mut AnswerSink::into(&mut answer);

@@ -1,12 +1,11 @@
-//! Leases that were asked for over connections which are closed by now.
+//! Releases leases that are granted to closed connections.
 //!
-//! Whoever is lost while it waits for a lease would get it in its turn, and keep all others waiting for something that it does not
-//! know of. So what is granted to a closed connection is given back at once; and to one over which nothing more can come, as one
-//! that is lost looks like that until something is sent. Over a connection of another node come requests of its clients: if that
-//! node is lost, so are they.
+//! A client that disconnects while waiting for a lease would still get it, and block the other waiters. Such a grant is
+//! therefore released at once. This includes half-closed connections, which look the same as lost ones until something
+//! is sent, and requests forwarded by a peer that has disconnected.
 //!
 //! # Bounds
-//! As many as there are requests under way.
+//! At most one entry per request in flight.
 
 use std::collections::BTreeMap;
 
@@ -23,10 +22,10 @@ use super::{Cpu, Task};
 use crate::resp::plan::token;
 use crate::transport::ConnId;
 
-/// See the module.
+/// Lease requests whose connection may be gone, and the grants to release.
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
-    /// Resources that were asked for, by connection and place of the request.
+    /// Requested resources, by connection and request sequence number.
     asked: BTreeMap<(ConnId, u64), Box<[u8]>>,
     pub(super) granted: Vec<(ConnId, Box<[u8]>, EntryId)>,
 }
@@ -37,14 +36,14 @@ impl Orphans {
         self.asked.insert((conn, place), resource);
     }
 
-    /// Forgets a request whose answer reaches whoever asked.
+    /// Forgets a request whose answer is being delivered.
     pub(super) fn forget(&mut self, conn: ConnId, place: u64) {
         if !self.asked.is_empty() {
             self.asked.remove(&(conn, place));
         }
     }
 
-    /// Takes an answer that nobody reads.
+    /// Handles an undeliverable answer. If it grants a lease, queues the release.
     pub(super) fn note(&mut self, conn: ConnId, place: u64, ending: &Ending<'_>) {
         let Some(resource) = self.asked.remove(&(conn, place)) else { return };
         if let Ending::Done { answer, .. } = ending {
@@ -53,7 +52,7 @@ impl Orphans {
     }
 }
 
-/// Returns the token that stands at the front of the answer to whoever gets a lease.
+/// Extracts the fencing token, the first field of a lease grant.
 fn token_in(answer: &[u8]) -> Option<EntryId> {
     let (Answer::Map { rest, .. }, _) = Answer::read(answer)? else { return None };
     let (_, rest) = Answer::read(rest)?;
@@ -61,7 +60,7 @@ fn token_in(answer: &[u8]) -> Option<EntryId> {
 }
 
 impl Cpu {
-    /// Gives back what was granted to closed connections; returns whether there was anything.
+    /// Releases the leases granted to closed connections. Returns whether there were any.
     #[inline(never)]
     pub(super) fn release_orphans(&mut self) -> bool {
         let granted = core::mem::take(&mut self.front.orphans.granted);
@@ -72,7 +71,7 @@ impl Cpu {
             Carried { fence: Some(*token), request: None }.around(&release).encode_into(&mut command);
             let slot = slot_of(resource);
             let task = Task::new(self.front.router.table().group_of(slot), slot, &command);
-            // Nobody reads this answer either.
+            // The reply is discarded.
             self.execute(Origin::Resp { conn: *conn, place: u64::MAX, part: 0 }, &task);
         }
         !granted.is_empty()

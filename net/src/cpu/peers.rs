@@ -1,17 +1,16 @@
 //! The connections of one CPU to the other nodes.
 //!
-//! Of two nodes the one with the smaller number dials, so there is one connection between each pair of CPUs that have a
-//! group in common. A CPU first dials the door of its own number at the other node; the answer says how many CPUs live
-//! there, and so which doors it needs. To the engine a node is connected when all of them stand, and lost when one of
-//! them is: a replica that can be reached for some groups only is not worth the special cases.
+//! The node with the lower id dials, so there is one connection per pair of CPUs that share a group. A CPU first dials
+//! the peer's CPU of the same number. The handshake gives the peer's CPU count, and thus the connections needed. The
+//! engine sees a peer as connected only while all of them are up: partial reachability is not worth the special cases.
 //!
-//! The kernel ends a connection whose other machine it does not hear for [`NODE_SILENCE`](crate::transport::NODE_SILENCE), at both ends:
-//! were it not so at the end that dials, nobody would dial.
+//! The kernel closes a connection after [`NODE_SILENCE`](crate::transport::NODE_SILENCE) without a response. This
+//! applies at both ends, since the dialling end would otherwise never reconnect.
 //!
 //! # Time and units
-//! Dialling again waits 20 ms, doubling up to 1 s, on this node's monotonic clock, from when the last attempt failed. A
-//! connection that did not last a second counts as such an attempt: where two processes run as one node, each connection
-//! of the one ends the other's, and they would do so as fast as they can.
+//! Reconnects back off from 20 ms, doubling up to 1 s, counted from the last failure on this node's monotonic clock. A
+//! connection that lasts under a second counts as a failure. Otherwise two processes with the same node id would
+//! displace each other's connections in a tight loop.
 
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ use crate::transport::{ConnId, Outbox};
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The connection and reconnect state of every peer.
 #[derive(Debug)]
 pub(crate) struct Peers {
     nodes: Vec<PeerNode>,
@@ -40,26 +39,26 @@ struct PeerNode {
     node: NodeId,
     /// Whether this node dials it.
     is_dialled: bool,
-    /// What it said about itself last.
+    /// Its incarnation and CPU count, from the last handshake.
     known: Option<(Incarnation, u16)>,
     links: Vec<PeerLink>,
     dialling: Vec<(CpuId, ConnId)>,
-    /// Whether the engine was told that it is connected.
+    /// Whether it was reported to the engine as connected.
     is_up: bool,
-    /// When a connection stood last.
+    /// When the last handshake completed.
     greeted_at: Instant,
     retry_at: Instant,
     retry_after: Duration,
 }
 
-/// A connection that stands.
+/// An established connection.
 #[derive(Clone, Copy, Debug)]
 struct PeerLink {
     cpu: CpuId,
     conn: ConnId,
 }
 
-/// A connection over which both ends have said who they are.
+/// A connection that has completed its handshake.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Greeted {
     pub(crate) peer: ReplicaId,
@@ -79,11 +78,11 @@ pub(crate) enum Change {
     Connected(ReplicaId),
     /// The node is lost.
     Lost(ReplicaId),
-    /// One run of the node is lost, and the next one connected.
+    /// A new incarnation of the node has replaced the previous one.
     Replaced {
-        /// The run before.
+        /// The previous incarnation.
         lost: ReplicaId,
-        /// The run now.
+        /// The new incarnation.
         connected: ReplicaId,
     },
 }
@@ -95,8 +94,7 @@ impl Peers {
         peers
     }
 
-    /// Has the nodes be those that belong to the cluster. Returns the runs that are lost with those that do not any more, and their
-    /// connections.
+    /// Applies the cluster membership. Returns the incarnations lost with removed nodes, and their connections.
     pub(crate) fn follow(&mut self, facts: &Facts, members: &Members) -> (Vec<ReplicaId>, Vec<ConnId>) {
         let mut lost = Vec::new();
         let mut over = Vec::new();
@@ -113,13 +111,13 @@ impl Peers {
         (lost, over)
     }
 
-    /// Returns the doors to dial now, as (node, CPU).
+    /// Returns the endpoints to dial now.
     pub(crate) fn to_dial(&self, facts: &Facts, own: CpuId, now: Instant) -> Vec<(NodeId, CpuId)> {
         let nodes = self.nodes.iter().filter(|node| node.is_dialled && node.retry_at <= now);
         nodes.flat_map(|node| node.missing(facts, own).into_iter().map(|cpu| (node.node, cpu))).collect()
     }
 
-    /// Returns when to look for doors to dial again.
+    /// Returns when the next dial is due.
     pub(crate) fn next_dial(&self, facts: &Facts, own: CpuId) -> Option<Instant> {
         let nodes = self.nodes.iter().filter(|node| node.is_dialled && !node.missing(facts, own).is_empty());
         nodes.map(|node| node.retry_at).min()
@@ -149,8 +147,7 @@ impl Peers {
         }
     }
 
-    /// Notes a connection that stands, after both ends have said who they are. Returns what it means, and the
-    /// connection it takes the place of.
+    /// Records a completed handshake. Returns the change for the engine, and the connections to close.
     pub(crate) fn on_greeted(&mut self, facts: &Facts, own: CpuId, greeted: Greeted) -> (Change, Vec<ConnId>) {
         let Greeted { peer, cpu, cpu_count, conn, at } = greeted;
         let Some(node) = self.find(peer.node) else { return (Change::None, vec![conn]) };
@@ -159,7 +156,7 @@ impl Peers {
         let mut replaced = Vec::new();
         let mut lost = None;
         if node.known.is_some_and(|(incarnation, _)| incarnation != peer.incarnation) {
-            // Another run: nothing of the last one is of any use.
+            // A new incarnation makes all earlier connections obsolete.
             lost = node.mark_down();
             replaced.extend(node.links.drain(..).map(|link| link.conn));
         }
@@ -171,7 +168,7 @@ impl Peers {
         if facts.are_connected(own, cpu, cpu_count) {
             node.links.push(PeerLink { cpu, conn });
         } else {
-            // It was dialled to learn which doors there are.
+            // It was dialled only to learn the CPU count.
             replaced.push(conn);
         }
         let is_whole = node.missing(facts, own).is_empty();
@@ -216,8 +213,7 @@ impl Peers {
         self.conn_for(node, group).filter(|conn| outbox.is_open(*conn))
     }
 
-    /// As [`Peers::conn_for`], if it is this run of the node that is connected: what was to be said to one run must not
-    /// be taken by the next one for something of its own.
+    /// As [`Peers::conn_for`], but only if this incarnation is connected. Its messages must not reach a later one.
     pub(crate) fn conn_to(&self, peer: ReplicaId, group: GroupId) -> Option<ConnId> {
         let node = self.nodes.iter().find(|known| known.node == peer.node)?;
         node.known.filter(|(incarnation, _)| *incarnation == peer.incarnation)?;
@@ -229,12 +225,12 @@ impl Peers {
         self.nodes.iter().filter_map(|node| node.links.first().map(|link| link.conn))
     }
 
-    /// Returns all connections that stand.
+    /// Returns all established connections.
     pub(crate) fn conns(&self) -> impl Iterator<Item = ConnId> {
         self.nodes.iter().flat_map(|node| &node.links).map(|link| link.conn)
     }
 
-    /// Returns the other nodes: number, run, and whether it is connected.
+    /// Returns each peer's id and incarnation, and whether it is connected.
     pub(crate) fn states(&self) -> impl Iterator<Item = (NodeId, Option<Incarnation>, bool)> {
         self.nodes.iter().map(|node| (node.node, node.known.map(|(incarnation, _)| incarnation), node.is_up))
     }
@@ -264,13 +260,13 @@ impl PeerNode {
         }
     }
 
-    /// Returns the doors that are needed and neither connected nor being dialled.
+    /// Returns the peer's CPUs that are needed but neither connected nor being dialled.
     fn missing(&self, facts: &Facts, own: CpuId) -> Vec<CpuId> {
         let is_under_way = |cpu: CpuId| {
             self.links.iter().any(|link| link.cpu == cpu) || self.dialling.iter().any(|(dialled, _)| *dialled == cpu)
         };
         match self.known {
-            // The door of the same number, and if the node has fewer CPUs, the next time the first.
+            // Try the CPU of the same number, then CPU 0 in case the peer has fewer.
             None if !self.dialling.is_empty() => Vec::new(),
             None if self.retry_after > RETRY_FIRST && own != CpuId(0) => vec![CpuId(0)],
             None => vec![own],

@@ -1,21 +1,21 @@
-//! Clients that keep copies ask what has changed behind an entry; while nothing has, the question waits here.
+//! Long polls in which caching clients request the changes after a log index.
 //!
 //! ```text
 //!  client                              leader
-//!    │ ── what has changed behind 40? ──▶ │   nothing yet: it waits
-//!    │ ◀─ through 43: `a` and `b` ─────── │   or, when the client's patience is over: through 40, nothing
-//!    │ ── what has changed behind 43? ──▶ │
+//!    │ ── changes after 40? ────────────▶ │   none yet: the request waits
+//!    │ ◀─ through 43: `a` and `b` ─────── │   or, on timeout: through 40, none
+//!    │ ── changes after 43? ────────────▶ │
 //! ```
 //!
-//! So a client knows that it has missed nothing, and when it has heard last. The answer is a read like any other: a leader that may have a
-//! successor gives none.
+//! The client thus knows that it has missed nothing, and how fresh its cache is. The answer is an ordinary read, so a
+//! leader that may have been replaced gives none.
 //!
 //! # Time and units
-//! Patience counts on this node's monotonic clock from when the question came to the CPU that leads the group; it is cut to
+//! The timeout counts on this node's monotonic clock from the request's arrival at the leading CPU. It is capped at
 //! `limits.request_timeout`.
 //!
 //! # Bounds
-//! Half as many as requests may wait on a CPU; one more is refused.
+//! Long polls are limited to half of a CPU's limit on waiting requests. Further ones are refused.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use super::failures::overload;
 use super::origin::Origin;
 use super::{Cpu, Task};
 
-/// Those that wait, by group.
+/// The waiting long polls, by group.
 #[derive(Debug, Default)]
 pub(super) struct Questions {
     groups: BTreeMap<GroupId, Vec<Question>>,
@@ -52,14 +52,15 @@ impl Questions {
         self.count == 0
     }
 
-    /// Returns when somebody's patience is over next.
+    /// Returns when the next long poll times out.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.groups.values().flatten().map(|question| question.until).min()
     }
 }
 
 impl Cpu {
-    /// Has a question wait, if nothing has changed yet in a group that is led here. Returns whether it is dealt with.
+    /// Parks a long poll if its group, which is led here, has not changed yet. Returns whether it was parked or
+    /// refused.
     #[cold]
     pub(super) fn wait_for_change(&mut self, origin: Origin, task: &Task<'_>) -> bool {
         let command = task.command;
@@ -83,7 +84,7 @@ impl Cpu {
         true
     }
 
-    /// Has those questions answered that need wait no longer: something has changed, the time is over, or another node leads.
+    /// Executes the long polls whose group has changed or has another leader, and those that have timed out.
     pub(super) fn answer_questions(&mut self) {
         let Self { engine, front, .. } = self;
         let (now, is_stopping) = (front.now, front.is_stopping);

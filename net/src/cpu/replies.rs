@@ -1,13 +1,11 @@
-//! The replies that a RESP connection owes, in the order of its requests.
+//! The outstanding replies of a RESP connection, in request order.
 //!
-//! Requests of one connection go to different groups and nodes and come back in any order; replies leave in the order of
-//! the requests. Each request has a place. A reply whose place is the first is written straight to the connection; any
-//! other is kept until those before it have left.
+//! Requests go to different groups and nodes, and complete in any order. Each has a sequence number, its `place`. The
+//! reply at the front is written straight to the connection; the others are buffered until they reach the front.
 //!
 //! # Bounds
-//! How many replies a connection may owe decides who reads its requests (`resp`). A reply that is put together from many
-//! answers has a limit: when they come to more they are dropped, and the reply is an error. What all connections of the
-//! CPU hold back is added up, so that the whole has a limit as well (`front`).
+//! `resp` limits the number of outstanding replies. If the answers of a multi-part reply exceed their size limit, they
+//! are dropped and the reply is an error. Buffered bytes also count toward a limit for the whole CPU; see `budget`.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -26,19 +24,19 @@ use crate::resp::render::{QueuedReply, write_exec};
 use crate::resp::{Encoder, Protocol};
 use crate::wire::Certainty;
 
-/// See the module.
+/// The reply queue of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
-    /// The place of the front.
+    /// The sequence number of the front.
     first: u64,
     queue: VecDeque<Reply>,
     session: Session,
     /// Bytes of the replies that are ready, and of the answers that wait for others.
     held: Held,
     spare: Vec<Vec<u8>>,
-    /// Reads of keys that the client keeps copies of, answered and perhaps not sent: by place.
+    /// Tracked reads that are answered but perhaps not sent, by sequence number.
     read: Vec<(u64, Read)>,
-    /// The place behind the last request that reads keys.
+    /// The sequence number after the last request that reads keys.
     behind_reads: u64,
     /// Whether the client wants no reply to the request that is being handled.
     pub(super) is_muted: bool,
@@ -58,17 +56,17 @@ pub(super) struct Read {
 pub(super) enum Reply {
     /// It can leave as soon as it is the first.
     Ready(Vec<u8>),
-    /// Its request is under way.
+    /// Its request is in flight.
     Waiting(Waiting),
 }
 
-/// A request under way.
+/// A request in flight.
 #[derive(Debug)]
 pub(super) struct Waiting {
     /// How the answers become the reply.
     pub(super) finish: Finish,
     pub(super) effect: Effect,
-    /// Whether it may change keys, and the client wants to hear nothing of its own changes.
+    /// Whether it may change keys, and the client wants no invalidations for its own writes.
     pub(super) is_spared: bool,
     /// Whether the client wants the reply.
     pub(super) is_wanted: bool,
@@ -83,7 +81,7 @@ pub(super) struct Waiting {
     pub(super) meta: Meta,
     /// The resource whose lease it asks for.
     pub(super) lease: Option<Box<[u8]>>,
-    /// By part: the keys that it reads and the client keeps copies of.
+    /// The tracked keys that each part reads.
     pub(super) kept: Vec<(u32, Vec<Vec<u8>>)>,
     /// Unless it may block, or is not about data.
     pub(super) started: Option<Started>,
@@ -233,7 +231,7 @@ impl Replies {
         &mut self.session
     }
 
-    /// Adds a request under way; returns its place.
+    /// Adds a request in flight and returns its sequence number.
     pub(super) fn add(&mut self, mut waiting: Waiting) -> u64 {
         waiting.is_wanted &= !self.is_muted;
         self.session.begin(waiting.effect);
@@ -296,7 +294,7 @@ impl Replies {
             self.held.remove(core::mem::take(bytes));
             answers.iter_mut().for_each(|answer| *answer = Vec::new());
         }
-        // Whoever is told a refusal may rely on that nothing has happened.
+        // A refusal promises the client that no part took effect.
         if *missing == 0
             && *is_begun
             && waiting.effect == Effect::Write
@@ -316,12 +314,12 @@ impl Replies {
         self.held.remove(bytes);
     }
 
-    /// Notes that a read was answered whose keys the client keeps copies of.
+    /// Records that a tracked read was answered.
     pub(super) fn note_read(&mut self, place: u64, read: Read) {
         self.read.push((place, read));
     }
 
-    /// Takes such a read whose reply has left.
+    /// Takes a tracked read whose reply has been written.
     pub(super) fn take_read(&mut self) -> Option<Read> {
         let position = self.read.iter().position(|(place, _)| *place < self.first)?;
         Some(self.read.remove(position).1)
@@ -337,7 +335,7 @@ impl Replies {
         self.behind_reads = self.first + self.queue.len() as u64;
     }
 
-    /// Returns the place behind the last reply that may tell what a key held until now.
+    /// Returns the sequence number after the last reply that may contain a key's old value.
     pub(super) fn behind_reads(&self) -> u64 {
         self.behind_reads
     }

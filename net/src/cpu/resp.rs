@@ -67,15 +67,15 @@ pub(super) struct Resp {
     pub(super) scan_groups: Vec<GroupId>,
     /// What it speaks.
     pub(super) protocol: Protocol,
-    /// Whether its replies tell where they stand in the log.
+    /// Whether replies carry their log position (`CLIENT META`).
     pub(super) has_meta: bool,
     /// Whether it reads from this node, and waits with its writes until all nodes agree.
     reads_here: bool,
     /// Whether each command waits for the previous one (`CLIENT ORDERED`).
     pub(super) is_ordered: bool,
-    /// Whether it is told when what it has read changes.
+    /// Whether it receives invalidations (`CLIENT TRACKING`).
     pub(super) is_tracking: bool,
-    /// Where its latest writes are in the log, if it is to be spared them.
+    /// The log positions of its latest writes, if it wants no invalidations for them.
     pub(super) own_writes: VecDeque<(GroupId, LogIndex)>,
     spares_own: bool,
     pub(super) replies: Replies,
@@ -88,7 +88,7 @@ pub(super) struct Resp {
     pub(super) has_ended: bool,
     /// What it listens to.
     pub(super) subscriptions: Vec<(Kind, Vec<u8>)>,
-    /// What its writes bring with them.
+    /// The fencing tokens and request id for its writes.
     pub(super) brings: Brings,
     pub(super) transaction: TransactionState,
     /// Whether its latest `VV` command must be answered before the next one starts.
@@ -119,7 +119,7 @@ impl Front {
             return self.outbox.close(conn, Close::AfterFlush);
         }
         let accepted = &self.shared.counters(self.id).connections;
-        // Only this thread writes it, and whoever sets it back.
+        // Only this thread writes it, except for a statistics reset.
         accepted.fetch_add(1, Ordering::Relaxed);
         let limits = self.facts.resp_limits();
         let listen = self.facts.settings.listen();
@@ -305,7 +305,8 @@ impl Front {
     }
 }
 
-/// A connection keeps so much memory for requests that come in pieces, in bytes: more is given back when those are there.
+/// Input buffer capacity, in bytes, that a connection retains for partial requests. The excess is freed once they
+/// complete.
 const INPUT_KEPT_MAX: usize = 256 << 10;
 
 impl Cpu {
@@ -330,7 +331,7 @@ impl Cpu {
             }
         }
         if let Some(resp) = self.front.conns.resp_mut(conn) {
-            // Behind QUIT or what is no request nothing is read, though the connection stays until it has its replies.
+            // Nothing is parsed after `QUIT` or a protocol error, but outstanding replies are still sent.
             resp.parser = Some(parser).filter(|_| had_ended || !resp.has_ended);
             if input.len() <= INPUT_KEPT_MAX && input.capacity() > INPUT_KEPT_MAX {
                 input.shrink_to(INPUT_KEPT_MAX);
@@ -425,7 +426,7 @@ impl Cpu {
     }
 
     fn close_after_replies(&mut self, conn: ConnId) {
-        // Its end is not noticed any more while it is not read from.
+        // EOF cannot be detected while reading is paused.
         self.front.end_readers(conn);
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         if resp.replies.is_empty() {
@@ -508,7 +509,7 @@ impl Cpu {
         }
     }
 
-    /// Does what a connection has said about the keys that it keeps copies of.
+    /// Applies a connection's `CLIENT TRACKING` setting.
     fn change_tracking(&mut self, conn: ConnId, wanted: Option<&Tracking>) {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let was_tracking = core::mem::replace(&mut resp.is_tracking, wanted.is_some());
@@ -517,7 +518,7 @@ impl Cpu {
         self.follow_tracking(conn, was_tracking, wanted);
     }
 
-    /// Has a command executed by whoever owns the data.
+    /// Dispatches a command to the owner of its data.
     fn forward(
         &mut self,
         conn: ConnId,
@@ -593,7 +594,7 @@ impl Cpu {
         }
     }
 
-    /// Whether the request that is being handled is answered with nothing.
+    /// Sets whether the reply to the current request is suppressed.
     pub(super) fn mute(&mut self, conn: ConnId, is_muted: bool) {
         if let Some(resp) = self.front.conns.resp_mut(conn) {
             resp.replies.is_muted = is_muted;
@@ -622,7 +623,7 @@ fn is_confirmed(id: CommandId) -> bool {
     )
 }
 
-/// Writes of its own that a connection is spared to hear of, if it hears of them this late.
+/// How many of a connection's latest writes are remembered, to suppress their invalidations.
 const OWN_WRITES_MAX: usize = 64;
 
 /// A data command that is to be executed.
@@ -633,7 +634,7 @@ pub(super) struct Wish<'a> {
     /// Its first key, for the slow log.
     key: &'a [u8],
     is_wanted: bool,
-    /// Whether copies are kept of what is read.
+    /// Whether the client caches what it reads.
     is_tracked: bool,
     /// The resource whose lease it asks for.
     lease: Option<&'a [u8]>,
@@ -767,7 +768,7 @@ impl Resp {
         self.record_outcome((place, Effect::None, false), ending);
     }
 
-    /// Notes what was read if the client keeps copies of it.
+    /// Records the keys of a tracked read.
     fn note_read(&mut self, place: u64, part: u32, ending: &Ending<'_>) {
         let Some(waiting) = self.replies.waiting(place) else { return };
         let Some(kept) = waiting.kept.iter().position(|(of, _)| *of == part) else { return };
@@ -783,7 +784,7 @@ impl Resp {
         self.replies.note_read(place, Read { keys, at });
     }
 
-    /// Adds a request under way; returns its place.
+    /// Adds a request in flight and returns its sequence number.
     fn add(&mut self, waiting: Waiting, parts: &crate::resp::plan::Parts) -> u64 {
         let place = self.replies.add(waiting);
         if self.is_tracking && reads_keys(parts) {

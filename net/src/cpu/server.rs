@@ -1,4 +1,4 @@
-//! Commands about the node rather than about data: what it knows is asked of its CPUs and put together here.
+//! Commands about the node rather than its data. Replies combine the answers of its CPUs.
 
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::answer::{Answer, AnswerSink};
@@ -199,7 +199,7 @@ impl Cpu {
         if is_stats { self.report_stats(origin) } else { self.report(origin) }
     }
 
-    /// Makes a place for a reply that is one answer as it is.
+    /// Reserves a reply that consists of one unmodified answer.
     pub(super) fn expect_answer(&mut self, conn: ConnId) -> u64 {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return 0 };
         let waiting = Waiting::new(Finish::Render(Shape::Reply), Parts::One);
@@ -242,9 +242,12 @@ impl Cpu {
         Step::Handled
     }
 
-    /// `DEBUG FLIP key`: one byte on this replica flips, as in memory that fails; `DEBUG CORRUPT key`: the value is another one,
-    /// and its digest fits. Both behind the log's back, so that a check can be seen to fail. `DEBUG DEAF yes`: this CPU hears nothing of
-    /// other nodes until `no`, as where a cable is broken; they hear it. Only with `security.debug_commands`; `None` if it is another command.
+    /// Injects a fault, if `security.debug_commands` is set. Returns `None` for other commands.
+    ///
+    /// - `DEBUG FLIP key` flips one byte on this replica, as faulty memory would.
+    /// - `DEBUG CORRUPT key` changes the value and makes its digest match. Like `FLIP`, it bypasses the log, to test
+    ///   the checks.
+    /// - `DEBUG DEAF yes` drops this CPU's input from other nodes until `no`. They still receive its output.
     pub(super) fn debug_command(&mut self, args: Args<'_>) -> Option<&'static str> {
         let is_on = self.front.facts.settings.security().has_debug_commands;
         if !is_on || args.len() != 3 || !args[0].eq_ignore_ascii_case(b"debug") {

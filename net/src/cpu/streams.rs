@@ -1,17 +1,18 @@
-//! `XREAD` and `XRANGE`: what has changed, in the order of the log, for whoever must miss nothing.
+//! `XREAD` and `XRANGE`: change streams in log order, for clients that must not miss a change.
 //!
-//! The stream `log:3` has the changes of group 3, and `log:3:match:` those of its keys that begin with `match:`. Each entry is one change of one
-//! key, as the log has it; what was asked for and has changed nothing is left out. A node reads the replica that it holds.
+//! The stream `log:3` has the changes of group 3, and `log:3:match:` those of its keys with the prefix `match:`. Each
+//! entry is one change to one key, as logged. Commands that changed nothing are omitted. A node reads its own replica.
 //!
-//! Where a reader cannot go on, because entries have left the log, or are others than those it has read, it gets one entry whose event is
-//! `reset`, with the id to go on from. What it reads of the keys after that is as new or newer, so changes behind the id may be in there already:
-//! whole values can be taken again, and of what was only added to (`by`, `part`) the key is to be read.
+//! If a reader cannot continue because entries were trimmed or replaced, it gets one `reset` event with the id to
+//! resume from. Keys read after that are at least as new as the id, and may already include later changes. Whole values
+//! can safely be applied again; for incremental changes (`by`, `part`) the client must read the key.
 //!
 //! # Time and units
 //! `BLOCK` counts milliseconds on this node's monotonic clock from when the command was handled.
 //!
 //! # Bounds
-//! [`STREAMS_MAX`] streams at a time; [`quorate_engine::changes`] says how much of each is in one reply, and looked at in one turn.
+//! A command reads at most [`STREAMS_MAX`] streams. [`quorate_engine::changes`] limits how much of each is returned per
+//! reply and scanned per turn.
 
 mod readers;
 mod told;
@@ -69,7 +70,7 @@ impl Cpu {
         self.ask_streams((conn, place));
     }
 
-    /// Goes on with the streams of which there may be more now; returns whether there were any.
+    /// Resumes the readers whose streams may have new entries. Returns whether there were any.
     pub(super) fn go_on_reading(&mut self) -> bool {
         let due = self.front.readers.take_due();
         due.iter().for_each(|reader| self.ask_streams(*reader));
@@ -80,7 +81,7 @@ impl Cpu {
         let Some(reader) = self.front.readers.get_mut(name) else { return };
         let (begins_to_follow, questions) = (reader.begins_to_follow(), reader.streams().to_vec());
         if begins_to_follow {
-            // Before it looks once more: of what comes later it is told.
+            // Subscribe before scanning again, so that no change is missed.
             self.begin_following();
         }
         let (conn, place) = name;
@@ -131,7 +132,7 @@ impl Cpu {
 }
 
 impl Front {
-    /// Says why this node cannot tell, and what to do.
+    /// Returns the error for a stream that this node cannot serve.
     fn refuse_to_tell(&self, group: GroupId, untold: Untold) -> Failed {
         let text = match untold {
             Untold::NotHere { .. } if self.router.table().is_retired(group) => format!(
@@ -143,7 +144,7 @@ impl Front {
                 let nodes: Vec<String> = members.map(|member| member.node.to_string()).collect();
                 format!("ERR {untold}: ask node {}", nodes.join(" or "))
             }
-            // Clients know this word, and try again.
+            // Clients retry on this error code.
             Untold::Copying { .. } => format!("LOADING {untold}; retry shortly or use another node"),
             Untold::Ahead { .. } => {
                 format!("LOADING {untold}; retry shortly, or restart from id 0 if the id came from another cluster")
@@ -152,20 +153,20 @@ impl Front {
         Failed::never(RefusalCode::Unavailable, [0; 2], text)
     }
 
-    /// Has those get their reply who have waited long enough for something to change.
+    /// Replies to blocked readers that have timed out.
     pub(super) fn end_late_readers(&mut self, now: Instant) {
         self.readers.late(now).into_iter().for_each(|name| self.end_reader(name));
         self.readers.look_again(now);
     }
 
-    /// The same for all requests of a connection that wait for something to change; the others get what there is.
+    /// Replies to a connection's blocked readers, and keeps its other readers from blocking.
     pub(super) fn end_readers(&mut self, conn: ConnId) {
         self.readers.end_patience(conn).into_iter().for_each(|name| self.end_reader(name));
     }
 
     fn end_reader(&mut self, (conn, place): (ConnId, u64)) {
         if let Some(resp) = self.conns.resp_mut(conn) {
-            // It was told nothing so far.
+            // Its answers so far were empty.
             resp.replies.ask_again(place);
         }
         self.forget_reader((conn, place));
@@ -178,7 +179,7 @@ impl Front {
         self.readers.forget(conn);
     }
 
-    /// Forgets who has got its reply.
+    /// Removes a reader that has been answered.
     pub(super) fn forget_reader(&mut self, name: (ConnId, u64)) {
         if self.readers.remove(name) {
             self.end_following();
@@ -278,7 +279,7 @@ impl Front {
     }
 }
 
-/// What streams are called: this, the number of a group, and perhaps a colon and what keys begin with.
+/// The start of a stream name, `log:GROUP[:PREFIX]`.
 const NAME: &[u8] = b"log:";
 
 const NOT_AN_ID: &str = "ERR Invalid stream ID specified as stream command argument";

@@ -112,7 +112,7 @@ impl Front {
         });
     }
 
-    /// Ends all subscriptions of a connection without a word.
+    /// Ends all subscriptions of a connection without confirmations.
     pub(super) fn unsubscribe_all(&mut self, conn: ConnId) {
         let Some(resp) = self.conns.resp_mut(conn) else { return };
         let ended = core::mem::take(&mut resp.subscriptions);
@@ -134,7 +134,7 @@ impl Front {
 
     fn publish(&mut self, conn: ConnId, audience: Audience, args: Args<'_>) {
         let publish = Publish { audience, channel: &args[1], payload: &args[2] };
-        // Those of this node are counted; nobody waits for the others.
+        // Counts this node's subscribers only, to avoid waiting for other nodes.
         let count = self.shared.channels.audience(audience, publish.channel) as u64;
         self.deliver(&publish);
         self.spread(&publish, true);
@@ -195,7 +195,7 @@ impl Front {
     }
 }
 
-/// Ends the connection of somebody who has missed a message, and says why.
+/// Disconnects a subscriber that has missed a message, and reports why.
 #[cold]
 pub(super) fn drop_listener(outbox: &mut Outbox, conn: ConnId, refused: &Refused) {
     let Refused::Full { queued, limit } = *refused else { return };
@@ -205,7 +205,7 @@ pub(super) fn drop_listener(outbox: &mut Outbox, conn: ConnId, refused: &Refused
     outbox.dismiss(conn, why);
 }
 
-/// What the channels begin with on which the engine tells of leases and state machines.
+/// Prefixes of the channels for lease and state machine events.
 const LEASES: &[u8] = b"lease:";
 const MACHINES: &[u8] = b"sm:";
 

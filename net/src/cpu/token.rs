@@ -1,10 +1,11 @@
-//! `CLIENT TOKEN`: what a client has seen at one node, for it to see no less at another.
+//! `CLIENT TOKEN`: session tokens, which keep reads monotonic when a client changes nodes.
 //!
-//! A token names the latest entry of each group that has answered the client: words like `7-2-57`, for entry 57 of group 7, born in epoch 2.
-//! Reads in the mode `READONLY` are answered by a node itself only if it has applied that; else the leader is asked.
+//! A token lists the latest entry that the client has observed in each group. `7-2-57` is entry 57 of group 7, created
+//! in epoch 2. A node serves a `READONLY` read locally only if it has applied that entry, and otherwise forwards it to
+//! the leader.
 //!
 //! # Bounds
-//! One entry of each group.
+//! One entry per group.
 
 use quorate_engine::ids::GroupId;
 use quorate_engine::router::{RoutingTable, Session};
@@ -19,7 +20,7 @@ use super::resp::Step;
 /// Every live group there can be, and as many retired ones.
 const GROUPS_MAX: usize = 32_768;
 
-/// Adds the words of a token to a session's.
+/// Merges a token into the session's.
 fn read(
     session: &mut Session,
     words: Args<'_>,
@@ -51,7 +52,7 @@ impl Cpu {
         let started = self.front.check_started();
         let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
         if !resp.replies.is_empty() {
-            // What they have seen belongs to it.
+            // The token must cover the earlier requests.
             return Step::Stall;
         }
         let session = resp.replies.session_mut();

@@ -1,23 +1,25 @@
-//! Clients that keep copies of what they have read, and are told when it changes.
+//! `CLIENT TRACKING`: invalidations for client-side caches.
 //!
-//! What has changed is read off the log, as it is committed here: so whoever leads, and whoever wrote, nothing is missed. Each answer
-//! names the last entry that it has seen, and only what stands behind that changes the copy. A client may keep several answers about one key:
-//! the oldest of them counts. It is told of each key once, and again when it has read it anew, and never before the answer that it is about has
-//! left: a copy that is made of it would outlive the news.
+//! Changes are read from the local committed log, so none is missed whichever node leads. Each answer names the last
+//! entry that it observed, and only later entries invalidate it. If a client caches several answers for a key, the
+//! oldest counts. A key is invalidated once until it is read again, and never before the reply concerned is sent: the
+//! client would cache that reply for ever.
 //!
-//! Changes are told when they are committed. Whoever hears of one and asks another node in its mode `READONLY` may be told the old value there
-//! for a moment; keep copies of what you read on the connection on which you are told. With `reads.any` they are told when all who read agree.
+//! Invalidations are sent on commit, when a `READONLY` read at another node may still briefly return the old value.
+//! Clients should therefore cache only what they read on the tracking connection. With `reads.any`, invalidations wait
+//! until all nodes that serve reads agree.
 //!
-//! Where this node cannot know of all changes, a client is told that nothing it keeps of those keys is right any more: groups that
-//! live elsewhere, entries that have left the log, a leader that cannot be reached, a replica that is copying a state.
+//! If this node may miss changes to a group, it invalidates all tracked keys of that group. This happens when it does
+//! not hold the group, entries were trimmed, the leader is unreachable, or the replica is receiving a snapshot.
 //!
 //! # Time and units
-//! A change is told when this node hears that it is committed. If its leader cannot be heard any more, all that it leads is told as soon as the
-//! connection is over: after 3 s of silence at the latest.
+//! An invalidation is sent when this node learns of the commit. The groups of an unreachable leader are invalidated
+//! when its connection closes, after at most 3 s of silence.
 //!
 //! # Bounds
-//! [`BYTES_MAX`] of keys and their readers on each CPU: beyond that, others are told as if they had changed. A client that does not read what it
-//! is sent is disconnected when its output is full. Of [`NOTICES_MAX`] changes that have to wait for replies it is told at once, as of all keys.
+//! Each CPU tracks [`BYTES_MAX`] of keys and readers, then evicts keys by invalidating them. A client is disconnected
+//! when its output buffer is full. More than [`NOTICES_MAX`] invalidations that wait for replies collapse into one for
+//! all keys.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::ControlFlow;
@@ -43,35 +45,36 @@ use super::meta::Meta;
 use super::replies::Read;
 use super::subscribe::drop_listener;
 
-/// Memory for the keys of which clients of one CPU keep copies.
+/// Memory limit of one CPU's tracking table.
 const BYTES_MAX: usize = 128 << 20;
-/// What a key takes beside its bytes, about.
+/// Approximate overhead per tracked key.
 const KEY_OVERHEAD_BYTES: usize = 128;
-/// What one more client that has read it takes, as tables grow by doubling.
+/// Memory per reader of a key, allowing for growth by doubling.
 const READER_BYTES: usize = 2 * size_of::<Reader>();
-/// A client makes its copy a moment after it has received the reply, and some forget what they are told in that moment: the cache of redis-rs 1.8 does.
+/// Minimum delay between a reply and its invalidation. Some clients, such as redis-rs 1.8, lose an invalidation that
+/// arrives before they have cached the reply.
 const COPIED_WITHIN: Duration = Duration::from_millis(5);
-/// Changes that wait until one client can be told of them.
+/// Maximum number of invalidations queued for one client.
 const NOTICES_MAX: usize = 64 << 10;
 
-/// See the module.
+/// The tracked keys and pending invalidations of one CPU.
 #[derive(Debug, Default)]
 pub(super) struct Trackers {
     copies: Copies,
-    /// Who is told of all keys with a prefix.
+    /// Clients in `BCAST` mode, with their prefixes.
     broadcasts: Vec<(ConnId, Vec<Vec<u8>>)>,
-    /// While any client of the node keeps copies: the last entry of each group of this CPU that was looked at.
+    /// The last scanned entry of each of this CPU's groups; `None` while no client of the node follows changes.
     looked_at: Option<BTreeMap<GroupId, LogIndex>>,
-    /// What is to be told, in that order.
+    /// Invalidations to send, in order.
     due: BTreeMap<ConnId, Vec<Notice>>,
-    /// What is to be told when a copy has certainly been made.
+    /// Invalidations delayed until the client has cached the reply.
     later: VecDeque<(Instant, ConnId, Vec<u8>, Option<At>)>,
 }
 
-/// Who has read which keys, or is about to.
+/// The readers of each tracked key, including reads in flight.
 #[derive(Debug, Default)]
 struct Copies {
-    /// By slot: what changes many keys at once is about slots.
+    /// Indexed by slot, since bulk changes affect whole slots.
     slots: BTreeMap<Slot, HashMap<Vec<u8>, Vec<Reader>>>,
     bytes: usize,
 }
@@ -85,7 +88,7 @@ impl Copies {
         self.get_mut(key)?.iter_mut().find(|reader| reader.conn == conn)
     }
 
-    /// Adds a reader; forgets others whose connections are over, now and then.
+    /// Adds a reader. Drops those of closed connections before the list grows.
     fn add(&mut self, key: &[u8], reader: Reader, is_open: impl Fn(ConnId) -> bool) {
         let mut readers = self.take(key).unwrap_or_default();
         if readers.len() == readers.capacity() {
@@ -139,7 +142,7 @@ struct Reader {
     conn: ConnId,
     /// Reads that were not answered yet.
     under_way: u32,
-    /// The last entry that the oldest of its copies has seen; none while there is no copy.
+    /// The last entry observed by its oldest cached answer, if it has one.
     seen: Option<LogIndex>,
     /// When the last reply with the key has left.
     read_at: Instant,
@@ -150,14 +153,15 @@ struct Reader {
 /// An entry and its group.
 type At = (GroupId, EntryId);
 
-/// Something that a client is to be told.
+/// A pending invalidation.
 #[derive(Debug)]
 struct Notice {
-    /// What is not right any more; `None`: nothing that it keeps is.
+    /// The key to invalidate; `None` for all keys.
     key: Option<Vec<u8>>,
     /// The entry that has changed it, if that is why.
     at: Option<At>,
-    /// It is told when this reply is the next one: what the key held until now may stand in those before. Never less than for the notice before.
+    /// Sent once the replies before this sequence number are written, since they may contain the old value. Never less
+    /// than that of the previous notice.
     after: u64,
 }
 
@@ -167,36 +171,36 @@ struct Changed<'a> {
     slots: SlotRange,
     /// `None`: perhaps all keys of these slots.
     key: Option<&'a [u8]>,
-    /// By which entry; none that there is if all may have changed.
+    /// The entry that made the change, or `NOWHERE` if changes may have been missed.
     at: At,
-    /// What has happened, for those who listen; empty if there is nothing to tell them.
+    /// The key event to publish; empty for none.
     event: &'a str,
 }
 
 impl Trackers {
-    /// Returns when there is something to tell that has to wait until then.
+    /// Returns when the next delayed invalidation is due.
     pub(super) fn wakes_at(&self) -> Option<Instant> {
         self.later.front().map(|(told_at, ..)| *told_at)
     }
 
-    /// Whether the log is looked at.
+    /// Whether this CPU scans its logs for changes.
     pub(super) fn is_following(&self) -> bool {
         self.looked_at.is_some()
     }
 
-    /// The log of a group is another one now. Where it begins, nothing was looked at: all copies are over.
+    /// Restarts the scan of a group whose log was replaced, which invalidates its keys.
     pub(super) fn look_anew(&mut self, group: GroupId) {
         if let Some(looked_at) = &mut self.looked_at {
             looked_at.insert(group, LogIndex(0));
         }
     }
 
-    /// Has a client told that a key which it has read has changed; the replies with what it was have left.
+    /// Queues an invalidation that need not wait for any reply.
     fn tell(&mut self, conn: ConnId, key: &[u8], at: Option<At>) {
         self.due.entry(conn).or_default().push(Notice { key: Some(key.to_vec()), at, after: 0 });
     }
 
-    /// Has a client told of a change behind the reply before `after`, whether it has read the key or not. `None`: all keys.
+    /// Queues a `BCAST` invalidation behind the replies before `after`. A `key` of `None` means all keys.
     fn broadcast(&mut self, conn: ConnId, key: Option<&[u8]>, at: At, after: u64) {
         let notices = self.due.entry(conn).or_default();
         let key = key.filter(|_| notices.len() < NOTICES_MAX);
@@ -208,7 +212,7 @@ impl Trackers {
 }
 
 impl Front {
-    /// Follows what a connection wants to be told from now on.
+    /// Updates a connection's `BCAST` prefixes.
     fn change_tracking(&mut self, conn: ConnId, wanted: Option<&Tracking>) {
         self.trackers.broadcasts.retain(|(other, _)| *other != conn);
         if let Some(Tracking { tracked: Tracked::Prefixes(prefixes), .. }) = wanted {
@@ -216,25 +220,25 @@ impl Front {
         }
     }
 
-    /// A connection is over, or wants to be told nothing any more.
+    /// Ends tracking for a connection that has closed or turned it off.
     pub(super) fn stop_tracking(&mut self, conn: ConnId) {
         self.change_tracking(conn, None);
         self.trackers.due.remove(&conn);
         self.end_following();
     }
 
-    /// Somebody wants to know from now on what changes: all CPUs of this node look at their logs.
+    /// Registers a consumer of changes, and wakes all CPUs so that they scan their logs.
     pub(super) fn begin_following(&self) {
         self.shared.trackers.fetch_add(1, Ordering::AcqRel);
         self.mailboxes.wake_all();
     }
 
-    /// Somebody does not want to know any more what changes.
+    /// Unregisters a consumer of changes.
     pub(super) fn end_following(&self) {
         self.shared.trackers.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// Notes that a connection is about to read the keys of a command, and keeps copies. Returns them.
+    /// Starts tracking the keys that a command is about to read, and returns them.
     pub(super) fn track(&mut self, conn: ConnId, command: &Command<'_>) -> Vec<Vec<u8>> {
         let keys: Vec<Vec<u8>> = command.read_keys().map(<[u8]>::to_vec).collect();
         for key in &keys {
@@ -255,7 +259,7 @@ impl Front {
         keys
     }
 
-    /// Answers may have left that copies are made of.
+    /// Records the tracked reads whose replies have been written.
     pub(super) fn note_reads(&mut self, conn: ConnId) {
         while let Some(read) = self.conns.resp_mut(conn).and_then(|resp| resp.replies.take_read()) {
             self.note_read(conn, read);
@@ -267,7 +271,7 @@ impl Front {
         let told_at = self.now.saturating_add(COPIED_WITHIN);
         for key in keys {
             let Some(reader) = self.trackers.copies.find(&key, conn) else {
-                // It was given up meanwhile.
+                // The key was evicted from the table meanwhile.
                 self.trackers.later.push_back((told_at, conn, key, None));
                 continue;
             };
@@ -305,12 +309,13 @@ impl Front {
                 if reader.seen.is_some_and(|seen| index <= seen) {
                     return true;
                 }
-                // Whoever has changed it itself goes on keeping it, and is told when somebody else does.
+                // The writer keeps its cache entry until another client changes the key.
                 if is_own(reader.conn) {
                     reader.seen = Some(index);
                     return true;
                 }
-                // What it reads just now may be told again, and may be long in coming: replies wait for those before them.
+                // A read in flight may need a second invalidation. The first cannot wait for it, as earlier replies may
+                // block.
                 let is_reading = reader.under_way > 0;
                 if is_reading {
                     reader.changed = Some(changed.at);
@@ -371,7 +376,7 @@ impl Front {
         self.note_change(&Changed { slots: SlotRange { first, last }, key, at, event });
     }
 
-    /// Nothing that clients keep of some groups is right any more; `event` says why to those who listen.
+    /// Invalidates all tracked keys of `groups`, and publishes `event` unless it is empty.
     fn forget_copies(&mut self, groups: impl Iterator<Item = GroupId>, event: &str) {
         for group in groups {
             let slots = self.router.table().slots_around(group);
@@ -379,8 +384,9 @@ impl Front {
         }
     }
 
-    /// Whether this CPU hears what becomes of a group that lives on it: the node holds it, and is connected to its leader or is that itself. And to as
-    /// many as hold a write: those who are cut off together with a leader do not hear that there is another one.
+    /// Whether this CPU receives all changes of one of its groups: the node holds the group, and leads it or is
+    /// connected to the leader. It must also reach a write quorum, since a node partitioned together with the leader
+    /// would miss a failover.
     fn hears_of(&self, engine: &Engine, group: GroupId) -> bool {
         let Some(config) = self.router.table().active(group) else { return false };
         let is_heard = |node| node == self.facts.node || self.way_to(node, group).is_some();
@@ -388,29 +394,29 @@ impl Front {
         self.holds(group) && is_heard(config.leader) && heard >= config.write_quorum && engine.hears(group)
     }
 
-    /// Notes which of some groups that live here this CPU hears of: connections were made or are over, or the core has decided on them. Nothing that
-    /// clients keep is right any more of those that it has heard of before.
+    /// Rechecks which of `groups` this CPU receives changes for, after a change of connections or configuration.
+    /// Invalidates those that it has lost.
     pub(super) fn note_hearing(&mut self, engine: &Engine, groups: &[GroupId]) {
         let mut unheard = Vec::new();
         for group in groups.iter().copied().filter(|group| self.facts.home_of(*group) == self.id) {
             let is_heard = self.hears_of(engine, group);
-            // It is set before copies are said to be over: whoever still makes one hears that.
+            // Set before invalidating, so that a concurrent read sees the flag or gets the invalidation.
             let was_heard = self.shared.set_heard(group, is_heard);
             unheard.extend((was_heard && !is_heard).then_some(group));
         }
         if self.trackers.is_following() {
-            // The log will tell what has happened.
+            // No key event: the log will supply them later.
             self.forget_copies(unheard.into_iter(), "");
         }
     }
 
-    /// Tells clients what has changed.
+    /// Sends the invalidations that are due.
     fn push_changes(&mut self) {
         while let Some((_, conn, key, at)) = self.trackers.later.pop_front_if(|(told_at, ..)| *told_at <= self.now) {
             self.trackers.tell(conn, &key, at);
         }
         for (conn, mut notices) in core::mem::take(&mut self.trackers.due) {
-            // It may have said meanwhile that it keeps no copies any more.
+            // The client may have turned tracking off meanwhile.
             let Some(resp) = self.conns.resp_mut(conn).filter(|resp| resp.is_tracking) else { continue };
             let (has_meta, first) = (resp.has_meta, resp.replies.first());
             let later = notices.split_off(notices.partition_point(|notice| notice.after <= first));
@@ -424,7 +430,7 @@ impl Front {
                 Ok(buffer) => {
                     let out = &mut Encoder::new(buffer.as_vec(), Protocol::V3);
                     let place = |(group, id)| Meta::at(group, self.router.table().loss_gen(group), id);
-                    // Those of one entry together, if it is to be said which it is.
+                    // With `CLIENT META`, one push covers only the keys of one entry.
                     let belongs = |one: &Notice, other: &Notice| {
                         one.key.is_some() && other.key.is_some() && (!has_meta || one.at == other.at)
                     };
@@ -441,10 +447,10 @@ impl Front {
     }
 }
 
-/// Slots, group and entry of a change, as CPUs tell each other.
+/// Encoded size of a change's slots, group and entry id between CPUs.
 const PLACE_BYTES: usize = 24;
 
-/// Behind every entry there is.
+/// A sentinel whose index is after every real entry.
 const NOWHERE: EntryId = EntryId { epoch: Epoch(0), index: LogIndex(u64::MAX) };
 
 /// Writes notices about keys, or one about all of them.
@@ -459,7 +465,7 @@ fn write(notices: &[Notice], out: &mut Encoder<'_, Vec<u8>>) {
 }
 
 impl Cpu {
-    /// A connection has said what it wants to be told.
+    /// Applies a connection's new tracking mode. `before` is whether it was tracking.
     pub(super) fn follow_tracking(&mut self, conn: ConnId, before: bool, wanted: Option<&Tracking>) {
         match (before, wanted) {
             (true, None) => self.front.stop_tracking(conn),
@@ -473,15 +479,15 @@ impl Cpu {
         }
     }
 
-    /// Has all CPUs of this node look at their logs from now on, for one more who wants to know what changes.
+    /// Registers a consumer of changes, and starts scanning on this CPU at once.
     pub(super) fn begin_following(&mut self) {
         self.front.begin_following();
         self.follow_changes();
     }
 
-    /// Looks at the log from now on if any client of this node keeps copies, and else no more.
+    /// Starts or stops scanning the logs, depending on whether the node has consumers of changes.
     pub(super) fn follow_changes(&mut self) {
-        // Acquire: pairs with whoever counts itself, before it has anything read by this CPU.
+        // Acquire: pairs with the increment in `begin_following`, which precedes that client's reads on this CPU.
         let is_wanted = self.front.shared.trackers.load(Ordering::Acquire) > 0;
         if is_wanted == self.front.trackers.looked_at.is_some() {
             return;
@@ -489,11 +495,11 @@ impl Cpu {
         self.engine.follow(is_wanted || self.outflow.is_some());
         self.front.trackers.copies = Copies::default();
         if !is_wanted {
-            // Nobody is there to be told.
+            // No tracking client is left.
             self.front.trackers.later.clear();
         }
-        // What is committed and not yet applied has changed nothing that anybody could have read here.
-        // Whoever is about to lead tells nothing yet, and answers nobody before it has applied that much.
+        // No read here can have observed an entry that is committed but not applied. A replica that is taking over
+        // reports no changes yet, and serves no reads before it has applied that far.
         let applied = |group| self.engine.applied(group).map(|applied| applied.index);
         let told = |group| self.engine.told(group).filter(|told| *told > LogIndex(0)).or_else(|| applied(group));
         let groups = || self.front.router.table().groups().filter(|group| self.engine.has_group(*group));
@@ -501,7 +507,7 @@ impl Cpu {
         self.front.trackers.looked_at = is_wanted.then(from_now_on);
     }
 
-    /// Tells clients what these groups have committed since the last time.
+    /// Notifies clients of what these groups have committed since the last call.
     #[cold]
     pub(super) fn tell_changes(&mut self, followed: &[GroupId]) {
         let Some(mut looked_at) = self.front.trackers.looked_at.take() else { return };
@@ -546,7 +552,7 @@ impl Cpu {
             }
         }
         for group in followed.iter().filter(|group| !self.engine.has_group(**group)) {
-            // A retired group is told once.
+            // A retired group is reported once.
             looked_at.remove(group);
         }
         self.front.trackers.looked_at = Some(looked_at);

@@ -47,7 +47,7 @@ impl Cpu {
         }
     }
 
-    /// Follows a change of news, members or connections.
+    /// Reacts to a change of configuration, members or connections.
     pub(super) fn review_versions(&mut self) {
         self.versions.set_nodes(self.front.members.nodes().map(|(node, _)| node));
         self.versions.review();

@@ -1,4 +1,4 @@
-//! What sessions of RESP clients ask of the node.
+//! The interface through which RESP sessions query and configure the node.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ use super::front::Front;
 /// What `CONFIG GET` shows in place of the password.
 const HIDDEN: &str = "(hidden)";
 
-/// See the module.
+/// A session's access to the node while it handles a request.
 pub(super) struct View<'a> {
     front: &'a Front,
 }

@@ -1,4 +1,4 @@
-//! What a client would say for commands about leases, requests and the waiting list.
+//! Formats log entries about leases, requests and the waiting list as client commands.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use super::text;
 
 type Words<'a> = Vec<Cow<'a, [u8]>>;
 
-/// Returns the words; `None` for what no client says.
+/// Returns the equivalent client command, if there is one.
 pub(super) fn words<'a>(command: &Command<'a>) -> Option<Words<'a>> {
     let (key, value) = (Cow::Borrowed(command.key), Cow::Borrowed(command.value));
     match command.op {
@@ -20,16 +20,16 @@ pub(super) fn words<'a>(command: &Command<'a>) -> Option<Words<'a>> {
         Op::SessionTime => Some(vec![text("REQUEST.SESSION"), key]),
         Op::RequestClose => Some(vec![text("REQUEST.CLOSE"), key, value]),
         Op::Pending => pending(command),
-        // No client of this door says it.
+        // RESP clients cannot send this.
         Op::Hosted => Some(vec![text("HOSTED"), key, value]),
-        // The table and the event are told as the log has them.
+        // The table and the event are shown in their log encoding.
         Op::Machine if command.flags.0 == MachineVerb::Delete as u8 => Some(vec![text("SM.DELETE"), key]),
         Op::Machine => Some(vec![text(if command.flags.0 == 0 { "SM.DEFINE" } else { "SM.APPLY" }), key, value]),
         _ => None,
     }
 }
 
-/// Returns the kind of an entry that ends something whose time has come.
+/// Returns the kind of an expiry entry.
 pub(super) fn end_of(command: &Command<'_>) -> &'static str {
     match command.op {
         Op::Lease => "lease_expired",

@@ -173,7 +173,7 @@ fn listing_filter(plan: Plan) -> Option<Filter> {
     if let Plan::EveryGroup { shape: Shape::Keys(filter), .. } = plan { Some(filter) } else { None }
 }
 
-/// Whether a request may change keys: what else it is answered with is the entry of somebody else.
+/// Whether a request may change keys. If not, the log position in its answer is that of another request's entry.
 fn changes_keys(parts: &Parts) -> bool {
     let mut has_any = false;
     let commands = parts.iter().filter_map(|part| Command::decode(part.command).ok());

@@ -1,4 +1,4 @@
-//! `SINK` commands: how it goes with the database, as this node sees it, and what an operator says about it.
+//! `SINK` commands: the status of this node's database sink, and operator actions on it.
 
 use quorate_engine::ids::CpuId;
 use quorate_engine::sink::{Progress, State as Stage};
@@ -14,7 +14,7 @@ use crate::transport::ConnId;
 
 use super::NO_DATABASE;
 
-/// Refused rows that are told.
+/// Maximum number of refused rows to report.
 const TOLD_MAX: usize = 16;
 
 impl Front {
@@ -102,7 +102,7 @@ fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, 
     }
 }
 
-/// Returns what matters most, in words.
+/// Summarizes the state of the sink.
 fn state_of(board: &Board, groups: &[Progress]) -> String {
     let foreign = groups.iter().filter(|group| group.state == Stage::Foreign).count();
     match &board.state {

@@ -8,7 +8,7 @@ use quorate_engine::sink::Wanted;
 use crate::config::{SinkMode, SinkSettings};
 use crate::resp::glob::matches_any;
 
-/// See the module.
+/// Maps keys to sink modes by the configured patterns.
 #[derive(Debug)]
 pub(super) struct Keyspaces {
     pub(super) wanted: Wanted,

@@ -1,16 +1,16 @@
-//! Who reads streams just now: how far each has come, and who waits until there is more.
+//! The stream reads in progress on one CPU, including blocked ones.
 //!
-//! Whoever waits is counted among those who follow the logs of this node, looks once more after that, and is then told of each change. So
-//! nothing is missed between looking and waiting.
+//! Before a reader blocks, it subscribes to the node's changes and scans once more, so it misses nothing between
+//! scanning and waiting.
 //!
-//! A client knows no later id of a stream than that of the last change it was told. So it is remembered how far that stream was looked through
-//! for this connection: who shows the same id again goes on there.
+//! A client knows only the id of the last change that it received. To avoid rescanning, each connection remembers how
+//! far a stream was scanned, and a request with the same id resumes there.
 //!
 //! # Time and units
 //! This node's monotonic clock.
 //!
 //! # Bounds
-//! As many as there are requests on connections, which are bounded. Each change costs a look at all that wait.
+//! At most one reader per outstanding request. Each change costs a pass over all readers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,24 +23,24 @@ use crate::transport::ConnId;
 
 use super::told::{Stream, Told};
 
-/// Streams of a connection of which it is remembered how far they were looked through.
+/// Maximum number of scan positions remembered per connection.
 const REACHED_MAX: usize = 1024;
 
-/// How often those look again who wait for something to happen. A log turns over in some seconds at the fastest.
+/// How often blocked readers rescan. A log takes at least a few seconds to turn over.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A request by its connection and its place there.
+/// A request's connection and sequence number.
 type Name = (ConnId, u64);
 
-/// See the module.
+/// The stream readers of one CPU, and the scan positions of their connections.
 #[derive(Debug, Default)]
 pub(in crate::cpu) struct Readers {
     all: BTreeMap<Name, Reader>,
-    /// Who is to be asked for again.
+    /// Readers that need another scan.
     due: Vec<Name>,
-    /// When all who wait look again.
+    /// When all blocked readers next rescan.
     look_at: Instant,
-    /// By connection and stream: the id that was shown last, and how far nothing was found behind it.
+    /// By connection and stream: the id last requested, and how far nothing was found after it.
     reached: BTreeMap<ConnId, Reached>,
 }
 
@@ -57,28 +57,28 @@ pub(super) enum Patience {
 #[derive(Debug)]
 pub(super) struct Reader {
     streams: Vec<Stream>,
-    /// The ids that were shown for them.
+    /// The ids that the client sent.
     shown: Vec<ChangeId>,
     patience: Patience,
     stage: Stage,
-    /// Whether it looks again though nothing has happened.
+    /// Whether the current scan is periodic rather than caused by a change.
     is_idle_look: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It looks at what is there, and nobody tells it of anything.
+    /// Scanning, and not subscribed to changes.
     Looking,
-    /// It is to be told of changes before it looks again.
+    /// Must subscribe before the next scan.
     AboutToFollow,
-    /// It looks, and was told meanwhile or not that there is more.
+    /// Scanning while subscribed. `is_outdated` is set if a change arrives meanwhile.
     LookingAgain { is_outdated: bool },
-    /// There was nothing.
+    /// Blocked until a change arrives.
     Waiting,
 }
 
 impl Reader {
-    /// `shown`: the ids that were given for the streams, wherever it goes on.
+    /// Creates a reader. `shown` holds the client's ids, which may precede the positions in `streams`.
     pub(super) fn new(streams: Vec<Stream>, shown: Vec<ChangeId>, patience: Patience) -> Self {
         Self { streams, shown, patience, stage: Stage::Looking, is_idle_look: false }
     }
@@ -100,7 +100,8 @@ impl Reader {
         matches!(self.stage, Stage::LookingAgain { .. } | Stage::Waiting)
     }
 
-    /// Takes what was found; returns whether it is to be asked for again, now or later. `None` if this is what it gets.
+    /// Handles scan results. Returns `None` to reply with them, `Some(true)` to scan again now, or `Some(false)` to
+    /// block.
     fn hear(&mut self, answers: &[Vec<u8>]) -> Option<bool> {
         self.is_idle_look = false;
         let found = answers.iter().map(|answer| Told::read(answer)).collect::<Option<Vec<Told<'_>>>>()?;
@@ -131,7 +132,7 @@ impl Readers {
         self.all.insert(name, reader);
     }
 
-    /// Has a connection go on with streams where they were looked through for it before.
+    /// Advances `streams` past what was already scanned for this connection.
     pub(super) fn go_on(&mut self, conn: ConnId, streams: &mut [Stream]) {
         let Some(reached) = self.reached.get(&conn) else { return };
         for Stream { group, wanted } in streams {
@@ -147,7 +148,7 @@ impl Readers {
         self.reached.remove(&conn);
     }
 
-    /// Has all requests of a connection wait for nothing any more; returns those that do already.
+    /// Makes a connection's readers non-blocking. Returns those that are blocked now.
     pub(super) fn end_patience(&mut self, conn: ConnId) -> Vec<Name> {
         let own = self.all.range_mut((conn, 0)..=(conn, u64::MAX));
         let waiting = own.filter_map(|(name, reader)| {
@@ -169,7 +170,7 @@ impl Readers {
         !self.due.is_empty()
     }
 
-    /// Takes all answers to what a reader has asked for. Returns whether it goes on, so that it gets no reply yet.
+    /// Handles a reader's scan results. Returns whether it continues, and so gets no reply yet.
     pub(in crate::cpu) fn hear(&mut self, name: Name, answers: &[Vec<u8>]) -> bool {
         let Some(is_due) = self.all.get_mut(&name).and_then(|reader| reader.hear(answers)) else { return false };
         if is_due {
@@ -203,7 +204,7 @@ impl Readers {
         for (Stream { group, wanted }, shown) in reader.streams.iter().filter(is_endless).zip(&reader.shown) {
             let stream = (*group, wanted.prefix.clone());
             if *shown == ChangeId::END {
-                // From now on is another time then.
+                // "From now on" will mean another position next time.
                 continue;
             }
             if reached.len() < REACHED_MAX || reached.contains_key(&stream) {
@@ -218,8 +219,8 @@ impl Readers {
         self.all.range((conn, 0)..=(conn, u64::MAX)).map(|(name, _)| *name).collect()
     }
 
-    /// Has all who wait look again, now and then. They find nothing, but go on from there: what they have seen leaves the log, though nothing happens
-    /// in their streams.
+    /// Periodically rescans for blocked readers, so that the position of a quiet stream advances before it is trimmed
+    /// from the log.
     pub(in crate::cpu) fn look_again(&mut self, now: Instant) {
         if now < self.look_at {
             return;
@@ -231,7 +232,8 @@ impl Readers {
         }
     }
 
-    /// A reader could not be told what there is, as while somebody takes over. Returns whether it goes on waiting: nobody has asked for that look.
+    /// Handles a failed scan, for example during a failover. Returns whether the reader keeps waiting, as it does if
+    /// the scan was periodic.
     pub(in crate::cpu) fn hear_nothing(&mut self, name: Name) -> bool {
         let Some(reader) = self.all.get_mut(&name).filter(|reader| reader.is_idle_look) else { return false };
         if reader.stage == (Stage::LookingAgain { is_outdated: true }) {
@@ -244,13 +246,13 @@ impl Readers {
         true
     }
 
-    /// Returns who has waited long enough.
+    /// Returns the readers that have timed out.
     pub(in crate::cpu) fn late(&self, now: Instant) -> Vec<Name> {
         let is_late = |reader: &Reader| matches!(reader.patience, Patience::Until(until) if until <= now);
         self.all.iter().filter(|(_, reader)| is_late(reader)).map(|(name, _)| *name).collect()
     }
 
-    /// Returns when the next one has.
+    /// Returns when the next reader times out.
     pub(in crate::cpu) fn next_deadline(&self) -> Option<Instant> {
         let until = |reader: &Reader| match reader.patience {
             Patience::Until(until) => Some(until),

@@ -1,4 +1,4 @@
-//! How CPUs ask each other for changes, and how a client is told them.
+//! Encodes stream queries and results between CPUs, and the replies to clients.
 
 use quorate_engine::changes::{Change, ChangeId, Progress, State, Wanted};
 use quorate_engine::ids::{GroupId, LogIndex};
@@ -75,7 +75,7 @@ impl Found {
         }
     }
 
-    /// Writes it as the answer to whoever has asked.
+    /// Encodes the result as an answer.
     pub(super) fn write(mut self, progress: Progress, answer: &mut Vec<u8>) {
         if progress.state == State::Lost {
             self.add(progress.after, &Change { event: "reset", key: None, details: Vec::new() });
