@@ -1,15 +1,15 @@
-//! What it costs to read at any node, and to write so that no node answers with anything older.
+//! Measures local reads at any node, and the coherent writes that keep them fresh.
 //!
-//! A client of one node asks it in turn for an echo, for a key that another node leads, from the node's own memory, and for the same key from
-//! its leader. And a client of the leader writes that key, in turn acknowledged by a quorum and when all who read agree. So all of these
-//! are measured under the same load, and can be compared. Echoes and reads are measured once more while nobody writes.
+//! One client alternates between an echo, a local read of a key that another node leads, and a leader read of that key.
+//! A client of the leader writes the key, alternating quorum and coherent acknowledgement. All are thus measured under
+//! the same load. Echoes and reads are also measured without writes.
 //!
-//! Then other keys are written all the time, and it is seen when what a client writes is held by all nodes, as each of them says. At last
-//! a node that answers reads stands still, again and again, for less time than it takes to be succeeded.
+//! The next phase measures how soon every node reports holding a write, while other keys are written continuously. The
+//! last one repeatedly pauses a node that serves reads, too briefly for a failover.
 //!
 //! # Time and units
-//! The machine's monotonic clock, from before a request is sent until its reply is there. The clients do not sleep meanwhile: they look
-//! again and again, and let others run.
+//! The monotonic clock, from before a request is sent until its reply arrives. Clients poll and yield instead of
+//! sleeping.
 
 use std::fmt;
 use std::path::PathBuf;

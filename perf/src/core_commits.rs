@@ -1,19 +1,18 @@
-//! Commits of the consistent core in a small cluster and in a large one: the nodes beside the core are not to cost it anything.
+//! Compares core commits in a small and a large cluster: nodes outside the core should add no cost.
 //!
-//! Both clusters run side by side all the time, with a core of the same size, and rounds are interleaved (A B, B A, ..): what
-//! disturbs the machine, the idle processes of the large cluster among it, disturbs both. In a round one client sends
-//! `CORE.SET` to the node that leads the core, one after the other, and waits for each answer. What is compared is the
-//! ratio of the rounds. It tells what the core does more for a commit when there are more nodes, not what a large cluster of
-//! as many machines would do.
+//! Both clusters run throughout, with cores of equal size, and rounds are interleaved (A B, B A, ..), so noise affects
+//! both, including that of the large cluster's idle processes. In each round one client sends `CORE.SET` to the core's
+//! leader, one at a time. The ratio shows the core's extra work per commit; it does not predict a cluster of that many
+//! machines.
 //!
-//! That ratio depends on the clock. What does not is counted beside it: how many entries the log of the core has grown by, and
-//! how many messages the nodes of the core have said about it, to each other and to nodes ([`standing`](crate::nodes::standing)).
+//! Log entries and messages sent by core nodes are also counted, as measures that do not depend on timing
+//! ([`standing`](crate::nodes::standing)).
 //!
 //! # Time and units
-//! The machine's monotonic clock; from before a request is sent until its answer is read.
+//! The monotonic clock, from before a request is sent until its reply is read.
 //!
 //! # Bounds
-//! A round in which the core was led anew tells nothing about commits; it is measured again, [`ATTEMPTS_MAX`] times at most.
+//! A round with a core election is repeated, at most [`ATTEMPTS_MAX`] times.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! A client that does not sleep while it waits for a reply: it looks again and again, and lets others run.
+//! A busy-polling client for latency measurements.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 /// Longer than any reply that is asked for.
 const REPLY_BYTES_MAX: usize = 256;
 
-/// See the module.
+/// A connection that polls and yields, instead of sleeping, until its reply arrives.
 pub(crate) struct Eager {
     stream: TcpStream,
     reply: [u8; REPLY_BYTES_MAX],

@@ -1,13 +1,12 @@
-//! Faults against real processes: daemons on machines of their own are killed, paused and cut off while clients write down what
-//! they are told, and whether that can be true is judged.
+//! Fault injection: kills, pauses and partitions real daemons, and checks the history that clients observe.
 //!
-//! A run consists of rounds. In each of them the seed decides what goes wrong ([`plan`]); the plan is printed before it happens,
-//! and the same seed draws it again. What it comes to depends on the machine. Then everything is healed, and must work again
-//! by itself: every group serves with all its members, all keys are read, all replicas are in the same state.
+//! Each round's faults are derived from the seed ([`plan`]) and printed first. The plan is reproducible, but its
+//! effects depend on the machine. After the faults are healed, the cluster must recover unaided: every group serves
+//! with all members, all keys are readable, and all replicas agree.
 //!
-//! [`network`] makes the machines, [`nodes`] starts the daemons on them, [`clients`] load them, [`watch`] looks at all nodes meanwhile, and
-//! [`history`] judges. What is wrong ends the run: history and logs are kept, and the history can be judged again with
-//! `quorate-sim check`.
+//! [`network`] creates the namespaces, [`nodes`] starts the daemons, [`clients`] generate load, [`watch`] monitors the
+//! nodes, and [`history`] checks the results. A violation ends the run and keeps the logs and history, which
+//! `quorate-sim check` can check again.
 //!
 //! # Time and units
 //! The machine's monotonic clock. No verdict depends on how long anything took.

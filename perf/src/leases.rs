@@ -1,13 +1,12 @@
-//! What a lease costs those who write, and how soon others know who has it.
+//! Measures the cost of leases to writers, and how soon a grant is visible to other clients.
 //!
-//! One client takes a lease on a key, writes the key by that right, renews the lease and gives it back; in between it writes the key
-//! without one. So all of these are measured in turn, on the same key, and can be compared. Somebody who is connected to another node
-//! follows what becomes of the lease. Then it writes as often while 100 holders renew all the leases that they have, as if those were for
-//! five seconds, and while nobody does.
+//! One client acquires a lease on a key, writes under it, renews it and releases it, and in between writes the same key
+//! without a lease. A client of another node watches the lease. Writes are then measured with and without 100 holders
+//! that renew all their leases as if those lasted five seconds.
 //!
 //! # Time and units
-//! The machine's monotonic clock, from before a request is sent until its reply is read. News of a grant count from the same moment on,
-//! and are read after the holder's reply: where they are faster than that, they count as fast.
+//! The monotonic clock, from before a request is sent until its reply is read. A grant notification is timed from the
+//! same start and read after the holder's reply, so it never measures faster than that reply.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What is said about a run: one result line, as JSON for programs or in a table for people, and the files that are kept.
+//! Reports results as JSON lines or a table, and saves the result files.
 //!
 //! In JSON only result lines (and the ratios of `peers`) go to standard output; the fingerprint of the machine goes to
 //! standard error and into every kept file.

@@ -1,8 +1,8 @@
-//! The RESP client: pipelined SETs with the replication promise a system is asked for, every reply checked.
+//! The RESP driver: pipelined SETs with a chosen replication guarantee. Every reply is checked.
 //!
-//! Quorate's RESP door and Redis are driven by the same code. A promise can be part of the SET's own reply (quorate, or a
-//! Redis that promises nothing), or be asked for with `WAIT`: after every SET, or once for all SETs sent since the last
-//! `WAIT` was answered. A request whose SET is done completes when the `WAIT` that covers it says enough replicas.
+//! The same code drives Quorate and Redis. The guarantee comes with the SET's own reply (Quorate, or Redis without one)
+//! or from `WAIT`, sent after every SET or once for all SETs since the last `WAIT` was answered. A request then
+//! completes when the `WAIT` that covers it reports enough replicas.
 //!
 //! `WAIT` blocks its connection, so a `WAIT` after every SET is spread over several connections; they are polled through
 //! epoll then, and a single connection is simply read.

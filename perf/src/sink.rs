@@ -1,8 +1,8 @@
-//! What a database beside the cluster costs those who write, and how fast it gets what they write.
+//! Measures a database sink's throughput and its cost to writers.
 //!
-//! One cluster writes to a database and another one does not. A client of each writes one key, in turn, so that both are measured under the same
-//! load. Then many keys are written to the first one as fast as it takes them, and it is seen how long the database needs until it has all:
-//! keys that it follows (`behind`), keys whose writes wait for it (`group`), and one such key again and again.
+//! Clients write one key alternately to a cluster with a sink and one without, so both see the same load. The first is
+//! then written at full speed and timed until the database has caught up: with write-behind keys (`behind`), keys whose
+//! writes wait for it (`group`), and one such key repeatedly.
 //!
 //! # Time and units
 //! The machine's monotonic clock.

@@ -1,4 +1,4 @@
-//! The door of a cluster that verbs ask, as it is given on the command line.
+//! The cluster endpoint that a subcommand connects to, as given on the command line.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The flags that say how a file is replayed, for every verb that takes a file.
+//! Replay flags shared by all subcommands that take a file.
 
 use std::path::Path;
 

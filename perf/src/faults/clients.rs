@@ -1,7 +1,7 @@
-//! Clients that go on asking while things go wrong, and write down what they were told.
+//! Clients that keep sending requests during faults and record the replies.
 //!
-//! Every other one speaks the native protocol, the rest RESP. Each has one request at a time, at one node, and goes to the next
-//! node when it does not know what became of a request. A value is written once in the whole run.
+//! Half use the native protocol and half RESP. Each has one request in flight, and moves to the next node after an
+//! unknown outcome. Every written value is unique within the run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

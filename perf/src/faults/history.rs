@@ -1,12 +1,12 @@
-//! What clients were told, and whether it could be true.
+//! Records and checks the history that clients observe.
 //!
-//! Each client has one request at a time. Calls and returns are numbered in one order, in which the checker of the engine
-//! judges the reads and writes of each key. A refusal says that the command never happened: if it did, what it wrote is
-//! read where nobody has written it. What is unknown may have happened at any time later, or never.
+//! Each client has one request in flight. Calls and returns are numbered in one total order, in which the engine's
+//! checker verifies each key. A refused command must have no effect; otherwise it shows as a read of a value that was
+//! never written. A command with an unknown outcome may take effect at any later time, or never.
 //!
-//! Two more things are judged of what replies of the native protocol carry: of all acknowledged writes of a group none shares its place
-//! in the log with another, and epochs never fall from one place to the next. Of counters: no number is given twice,
-//! nor a smaller one later, and in the end there are as many as were acknowledged, and at most as many more as are unknown.
+//! Native replies are also checked: no two acknowledged writes of a group share a log index, and epochs never decrease
+//! along the log. A counter never repeats or decreases, and its final value covers all acknowledged increments plus at
+//! most the unknown ones.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,7 +1,7 @@
-//! What goes wrong in a round, drawn from a seed.
+//! The faults of a round, derived from a seed.
 //!
-//! In memory a write is lost when as many replicas forget as hold it. So no more nodes are killed in one round than may forget at
-//! one time, and a round ends with all of them members again. Everything else may happen to any node, at once.
+//! An in-memory write is lost if all replicas that hold it crash. So a round kills no more nodes than the cluster
+//! tolerates at once, and ends when all have rejoined. Other faults may hit any nodes at the same time.
 //!
 //! # Time and units
 //! Counted on the harness's clock from the beginning of the round.

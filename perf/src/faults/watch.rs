@@ -1,6 +1,6 @@
-//! What all nodes say of themselves while things go wrong, and whether it can be so.
+//! Checks the status that nodes report during faults.
 //!
-//! No two runs may say that they serve one group in the same epoch, and no replica may have executed more than is committed.
+//! No two incarnations may serve a group in the same epoch, and no replica may apply beyond the commit index.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! As much of HTTP as it takes to read what a daemon says of itself.
+//! A minimal HTTP client for the admin port.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! Where the consistent core stands, as its nodes say in their metrics.
+//! The status of the consistent core, read from its nodes' metrics.
 
 use anyhow::{Context, Result, ensure};
 

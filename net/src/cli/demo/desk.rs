@@ -1,4 +1,4 @@
-//! Somebody who asks until he knows: whatever happens to nodes meanwhile, each request is done once.
+//! Exactly-once requests for the demos, across node failures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use crate::cli::status::{TIMEOUT, ask_node, failure};
 use crate::cli::{Exit, Failure};
 use crate::local_cluster::LocalCluster;
 
-/// See the module.
+/// A client that retries each request until its outcome is known.
 pub(super) struct Desk {
     addresses: Vec<String>,
     /// Which of them it talks to.

@@ -1,4 +1,4 @@
-//! `quorate demo failover`: nodes that lead are killed while somebody counts, one after another; nothing acknowledged may be lost.
+//! `quorate demo failover`: kills leaders one after another under load, and checks that no acknowledged write is lost.
 //!
 //! One writer, one write at a time, over keys in many groups. Every acknowledged value is remembered; at the end each key must
 //! hold the last one, or one that was sent later and not confirmed.

@@ -1,9 +1,8 @@
 //! `quorate demo insurer`: the premiums of many policies change together, or not at all.
 //!
-//! An office has the lease of all policies, and rewrites them. Half way it is gone: its lease ends, and nobody has seen anything of
-//! it. The one that has waited in line does all of them, while a node is killed. Somebody reads all the time, and must never find old
-//! premiums beside new ones. At the end each premium is compared with the one that the rule gives, worked out here without the
-//! cluster.
+//! An office leases all policies and fails halfway through rewriting them. Its lease ends and none of its writes become
+//! visible. The next office in the queue rewrites them all while a node is killed. A concurrent reader must never see
+//! old and new premiums together. Finally, each premium is compared with a locally computed one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,9 +1,8 @@
-//! `quorate demo scores`: live scores that every node answers from its own memory, and none answers old.
+//! `quorate demo scores`: every node serves live scores from its own memory, without stale reads.
 //!
-//! One feed publishes what happens in some matches, each time after all who read have it. Spectators read at every node, without a
-//! pause, one of which holds nothing and keeps copies. In the middle that one, and later a node, stands still, and goes on as if nothing had
-//! happened. At the end what all of them have read is
-//! compared with the recording, and with each other: nobody may have read less than anybody had before.
+//! A feed publishes match events with coherent writes. Spectators read continuously at every node, including a cache
+//! node. The cache node, and later another node, is paused and resumed. Finally, all reads are checked against the
+//! recording and each other: none may return an older state than an earlier read did.
 
 mod readers;
 mod recording;

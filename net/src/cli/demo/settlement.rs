@@ -1,7 +1,7 @@
 //! `quorate demo settlement`: trades that wait for clearing and one of two others, while a node is killed.
 //!
-//! Confirmations come in any order. Some name another price, some parties refuse, and some trades nobody clears. What each trade
-//! ended as is compared with what was said of it, worked out here without the cluster.
+//! Confirmations arrive in any order. Some name a different price, some parties refuse, and some trades are never
+//! cleared. Each outcome is compared with one computed locally from the confirmations.
 
 use std::collections::BTreeMap;
 

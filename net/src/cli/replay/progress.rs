@@ -1,4 +1,4 @@
-//! What is seen while rows are sent: a line that changes in place on a terminal, lines one after the other elsewhere.
+//! Replay progress: one line updated in place on a terminal, or successive lines elsewhere.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

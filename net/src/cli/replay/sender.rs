@@ -5,12 +5,11 @@
 //! ```
 //!
 //! # Bounds
-//! As many writes are under way as the window of the client allows; a feed that is faster than that waits, and its
-//! latencies show it. Rows are read one at a time.
+//! The client's window bounds the writes in flight. A faster feed waits, which shows in its latencies. Rows are read
+//! one at a time.
 //!
 //! # Time and units
-//! Whoever waits for a row that is due in less than `SPIN_TIME` yields instead of sleeping, because sleeping takes
-//! longer than asked for.
+//! If a row is due within `SPIN_TIME`, the sender yields instead of sleeping, because sleeps overshoot.
 
 use std::collections::{HashMap, VecDeque};
 use std::thread;
@@ -62,7 +61,7 @@ pub enum Finished {
     Unreachable(String),
 }
 
-/// See the module.
+/// Replays a feed through a client and tracks the outcome of each write.
 #[derive(Debug)]
 pub struct Sender {
     client: Client,

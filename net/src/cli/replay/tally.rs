@@ -1,8 +1,8 @@
-//! What became of the writes of a replay: counts, latencies, and the first few things that went wrong.
+//! Replay statistics.
 //!
 //! # Time and units
-//! A latency counts from the moment a row was due, or from its submission when rows are sent as fast as they are
-//! acknowledged, to the acknowledgement of a write of it. So a stall shows in every row that it kept waiting, and not in one alone.
+//! Latency runs from when a row was due (at maximum speed, from its submission) until a write of it is acknowledged. A
+//! stall therefore shows in every row that it delayed.
 //!
 //! # Bounds
 //! Latencies up to an hour with three digits; [`PROBLEMS_MAX`] problems are kept as text, the rest is counted.
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::cli::terminal::escaped;
 
-/// See the module.
+/// The counts, latencies and first few errors of a replay.
 #[derive(Debug)]
 pub struct Tally {
     /// Rows read.

@@ -1,7 +1,7 @@
-//! Questions to a node over its RESP door, and their replies: as much of a RESP client as our own verbs need.
+//! A minimal blocking RESP client for the subcommands.
 //!
-//! It waits for each reply, or sends many questions and then takes as many replies. Replies are RESP2, in which a map is
-//! an array of names and values in turn.
+//! Requests are sent singly or pipelined. Replies are RESP2, in which a map is an array of alternating names and
+//! values.
 //!
 //! # Bounds
 //! A reply may be `BULK_BYTES_MAX` long, hold `ITEMS_MAX` items in one array and be nested `DEPTH_MAX` deep. Each

@@ -1,4 +1,4 @@
-//! Spectators at one node each, who compare what they read with the recording, and with what anybody has read before.
+//! Spectators, each at one node, that check their reads against the recording and all earlier reads.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

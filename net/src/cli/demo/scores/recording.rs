@@ -1,4 +1,4 @@
-//! What happened in some matches that were played at one time: recorded, or generated.
+//! Recorded or generated events of simultaneous matches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

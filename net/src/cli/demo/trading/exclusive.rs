@@ -1,8 +1,8 @@
-//! One price, two engines, and one at a time may quote it. The first stands still while it has the lease, goes on as if nothing had
-//! happened, and is refused: what decides is its token, not what it believes.
+//! Two engines compete for the lease to quote one price. The first stalls while holding it; when it resumes, its stale
+//! fencing token is rejected.
 //!
 //! # Time and units
-//! When the lease ends is decided by the cluster. How long the second engine waited is told on this machine's clock.
+//! The cluster decides when the lease expires. The second engine's wait is measured on the local clock.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! What the cluster must hold at the end: for each key the value that was acknowledged last.
+//! The expected final state of the cluster.
 //!
-//! "Last" is by the position in the log that the acknowledgement names, not by when it came. All writes of a key are in
-//! one group, so their positions tell their order.
+//! Writes are ordered by the log position in their acknowledgements, not by arrival. All writes of a key are in one
+//! group, so their positions are comparable.
 //!
 //! # Bounds
 //! [`BYTES_MAX`]; [`Model::is_full`] tells when to stop.
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 use quorate_engine::ids::LogIndex;
 
-/// See the module.
+/// The last acknowledged value of each key.
 #[derive(Debug, Default)]
 pub(super) struct Model {
     entries: HashMap<Box<[u8]>, Entry>,

@@ -1,8 +1,7 @@
-//! Looks at the nodes while rows are sent: how far each has committed and applied.
+//! Polls each node's commit and apply progress while rows are sent.
 //!
 //! # Threads
-//! A thread of its own asks, because a node that hangs must not hold up the rows; what it saw last is behind a lock that
-//! is held for a copy only.
+//! Polling has its own thread, so that a hung node does not delay rows. The latest sample is locked only to copy it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +17,7 @@ use crate::report::Report;
 
 use super::check::Witness;
 
-/// See the module. Dropping it ends it.
+/// A handle to the polling thread, which stops on drop.
 #[derive(Debug)]
 pub(super) struct Monitor {
     shared: Arc<Shared>,
