@@ -49,7 +49,7 @@ use pubsub::Channels;
 use slow_log::SlowLog;
 use upgrade::UpgradeView;
 
-/// How long stopping may take beyond the time of a request.
+/// How long shutdown may take beyond the request timeout.
 pub const STOP_GRACE: Duration = Duration::from_millis(500);
 
 /// What the CPUs of a node share. On the data path each touches counters of its own, and looks whether commands are paused.
@@ -57,7 +57,7 @@ pub const STOP_GRACE: Duration = Duration::from_millis(500);
 pub(crate) struct Shared {
     /// All RESP clients, by number.
     pub clients: DashMap<u64, ClientRecord>,
-    /// Who listens to what.
+    /// Subscriber counts by channel.
     pub channels: Channels,
     /// The password of RESP clients.
     pub password: RwLock<Option<Password>>,
@@ -69,19 +69,19 @@ pub(crate) struct Shared {
     pub slow_log: SlowLog,
     /// TLS and the cluster secret.
     pub security: Arc<Security>,
-    /// Clients that are to be closed, and how often there were any.
+    /// The ids of clients to disconnect.
     pub kills: Mutex<Vec<u64>>,
     /// Grows with each change of `kills`.
     pub kill_count: AtomicU64,
     /// Logins and commands that were refused, newest first.
     pub denials: Mutex<AclLog>,
-    /// Clients that keep copies of what they read.
+    /// The number of clients that use client-side caching.
     pub trackers: AtomicUsize,
     /// By first group of a partition: whether the CPU on which it lives hears of all its changes.
     heard: Box<[AtomicBool]>,
     /// The successors of which that is true.
     heard_successors: DashSet<GroupId>,
-    /// By first group of a partition: what other CPUs may answer, once the one on which it lives runs.
+    /// By first group of a partition: the published values that other CPUs may read. Set once its CPU runs.
     pub lines: Box<[std::sync::OnceLock<LeasedReader>]>,
     pause_until_us: AtomicU64,
     is_pause_for_writes: AtomicBool,
@@ -94,9 +94,9 @@ pub(crate) struct Shared {
     pub is_stop_requested: AtomicBool,
     /// The file descriptors that clients may use.
     pub client_slots: ClientSlots,
-    /// What moves data, and why; known once the first CPU runs.
+    /// The chosen transport and the reason; set once the first CPU runs.
     pub io: std::sync::OnceLock<Choice>,
-    /// Where CPUs and the control thread meet.
+    /// The mailboxes between the CPUs and the control thread.
     pub exchange: Exchange,
     /// Whether a second cluster of this name has been noticed.
     pub conflict: conflict::Conflict,
@@ -106,7 +106,7 @@ pub(crate) struct Shared {
     pub wal: std::sync::OnceLock<crate::wal::Verdict>,
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
-    /// Where what the database is to get is left, if there is one.
+    /// The queue to the database sink, if there is one.
     pub outlet: Option<Outlet>,
     counters: Vec<CachePadded<Counters>>,
 }
@@ -160,7 +160,7 @@ impl Shared {
             .map_or_else(|| self.heard_successors.contains(&group), |heard| heard.load(Ordering::Acquire))
     }
 
-    /// Sets that; returns what it was before.
+    /// Sets the value of `is_heard` and returns the previous one.
     pub(crate) fn set_heard(&self, group: GroupId, is_heard: bool) -> bool {
         match self.heard.get(group.0 as usize) {
             Some(heard) => heard.swap(is_heard, Ordering::AcqRel),
@@ -204,7 +204,7 @@ impl Shared {
     }
 }
 
-/// Tallies of one CPU: written by it, read by anyone. Relaxed: each stands for itself.
+/// Counters written by one CPU and read by any thread. Relaxed: they are independent.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     /// Commands of RESP clients.
@@ -213,7 +213,7 @@ pub(crate) struct Counters {
     pub engine_replies: AtomicU64,
     /// Reads answered from memory of groups that others lead.
     pub follower_reads: AtomicU64,
-    /// Reads answered from lines of other CPUs.
+    /// Reads answered from values that other CPUs publish.
     pub line_reads: AtomicU64,
     /// Connections of RESP clients accepted.
     pub connections: AtomicU64,

@@ -1,4 +1,4 @@
-//! Whether a node lives, and whether it can be sent requests.
+//! Liveness and readiness checks.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use crate::context::exchange::CorePart;
 use crate::context::facts::Facts;
 use crate::context::{Counters, Shared};
 
-/// How often it is looked whether all CPUs have turned.
+/// How often the CPUs' progress is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Returns the CPUs that do not turn once within `time`, although they were woken.
@@ -21,7 +21,7 @@ pub(super) async fn stuck_cpus(shared: &Shared, time: Duration) -> Vec<CpuId> {
     let before: Vec<u64> = turns().collect();
     let stuck = || (0..).map(CpuId).zip(before.iter().zip(turns())).filter(|(_, (before, now))| *before == now);
     let deadline = tokio::time::Instant::now() + time;
-    // One that sleeps because there is nothing to do turns when it is woken.
+    // An idle CPU makes progress only if it is woken.
     shared.exchange.wake_cpus();
     while stuck().next().is_some() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(LOOK_EVERY).await;

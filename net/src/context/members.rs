@@ -1,8 +1,8 @@
-//! Which nodes belong to the cluster, as far as this one knows, and where they are reached.
+//! This node's view of cluster membership.
 //!
-//! In the beginning these are the nodes under `[[peers]]`. The core adds those that have joined since and have said where they are,
-//! and takes those away that were taken out. What stands in the configuration goes before what the core says: somebody has
-//! written down how that node is reached from here.
+//! It starts as the nodes under `[[peers]]`. The core adds nodes that have joined and announced their addresses, and
+//! drops removed ones. A configured address overrides an announced one, because the operator knows how that node is
+//! reached from here.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,21 +13,21 @@ use quorate_engine::ids::{CpuId, NodeId};
 use super::facts::{Facts, NodeAddresses, door_of};
 use crate::transport::Address;
 
-/// See the module.
+/// The nodes of the cluster and their addresses.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     nodes: BTreeMap<NodeId, NodeAddresses>,
-    /// Base addresses of the peer doors of those that the core has told of.
+    /// Base addresses of the peer listeners that the core has reported.
     peer_doors: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl Members {
-    /// Returns what stands in the configuration.
+    /// Returns the members listed in the configuration.
     pub(crate) fn configured(facts: &Facts) -> Self {
         Self { nodes: facts.addresses.clone(), peer_doors: BTreeMap::new() }
     }
 
-    /// Returns what there is to know once the core has said who belongs to the cluster.
+    /// Merges the core's roster with the configuration.
     pub(crate) fn told(facts: &Facts, doors: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) -> Self {
         let mut members = Self::configured(facts);
         for (node, doors) in doors.iter().filter(|(node, _)| !facts.addresses.contains_key(node)) {

@@ -1,5 +1,5 @@
-//! What this node has heard of the groups: it passes each piece of news on once, and keeps the maps of split partitions for a
-//! core that has been restored from before a cutover.
+//! Deduplicates group configuration updates, and keeps the maps of split partitions for a core that is restored from
+//! before a cutover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
