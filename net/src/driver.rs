@@ -1,10 +1,11 @@
-//! The loop on one CPU, and what it does when there is nothing to do.
+//! The event loop of one CPU, and its idle policy.
 //!
-//! A turn of the transport, then the rest of the turn of the CPU, again and again. An empty turn gives the processor
-//! away (`sched_yield`) whatever the policy, unless an acknowledgement is imminent ([`ACK_SPIN`]): where several processes share
-//! a processor, spinning on keeps the very process from running that would bring the next message. The policies differ
-//! in when the thread goes to sleep: `spin` never, `park` at once, `adaptive` when nothing has happened for
-//! [`AWAKE_FOR`], or another thread has work for its processor ([`AWAY_MAX`], [`CONTENDED_FOR`]).
+//! Each turn polls the transport, then runs the CPU's remaining work. Under every policy, an idle loop that stays awake
+//! yields (`sched_yield`) unless an acknowledgement is imminent ([`ACK_SPIN`]). On a shared processor, spinning would
+//! starve the process that sends the next message.
+//!
+//! The policies differ in when the thread sleeps: `spin` never, `park` at once, and `adaptive` after [`AWAKE_FOR`]
+//! without work or when the processor is contended ([`AWAY_MAX`], [`CONTENDED_FOR`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,9 +23,8 @@ use crate::transport::{AnyTransport, Wait};
 /// How long `adaptive` stays awake after the last thing that happened. A sleeping thread takes some 30 µs to wake, so
 /// this is long enough that a steady trickle never finds it asleep, and short enough to cost nothing when it stops.
 const AWAKE_FOR: Duration = Duration::from_millis(1);
-/// How long `adaptive` may be kept from its processor when it gives it away, and still stay awake. Who gives it away again and again
-/// is put behind all who have work, for a whole slice each time; who sleeps comes first when it wakes (`yield_task_fair` of Linux
-/// 6.18).
+/// The longest that a yield may take for `adaptive` to stay awake. Each yield puts a thread behind all runnable ones
+/// for a whole time slice, whereas a thread that wakes from sleep runs first (`yield_task_fair` in Linux 6.18).
 const AWAY_MAX: Duration = Duration::from_micros(200);
 /// For so long after a yield has taken [`CONTENDED_AWAY`], `adaptive` sleeps at once when it has answered a read index query. The
 /// node that asked has a batch of reads to work through, and may need this processor for them.
@@ -43,7 +43,7 @@ pub(crate) struct Driver {
     bell: Arc<Bell>,
     shared: Arc<Shared>,
     poll: Poll,
-    /// What is known of the turns in a row in which nothing happened; `None` after one with work.
+    /// The current streak of idle turns; `None` after a turn with work.
     idle: Option<Idle>,
     contended_until: Instant,
     /// Whether the last turn with work answered a read index query.
@@ -55,7 +55,7 @@ struct Idle {
     /// When the first and the last of these turns ended.
     since: Instant,
     until: Instant,
-    /// How much later than the one before the last one ended: they do next to nothing, so that is how long others have had the processor.
+    /// Time between the ends of the last two idle turns, which is about how long other threads had the processor.
     away: Duration,
 }
 
@@ -68,7 +68,7 @@ impl Driver {
         &mut self.cpu
     }
 
-    /// Runs until the node is stopped and nothing is under way any more, and closes all connections.
+    /// Runs until the node is stopping and its work has drained or timed out, then closes all connections.
     pub(crate) fn run(mut self) -> Cpu {
         let mut stop_at = None;
         if self.shared.conflict.is_halted() {
@@ -136,7 +136,7 @@ impl Driver {
         let is_sleepy = match self.poll {
             Poll::Spin => false,
             Poll::Park => true,
-            // One that was woken for nothing sleeps again at once.
+            // After a spurious wakeup, it sleeps again at once.
             Poll::Adaptive => {
                 idle.until.since(idle.since) >= AWAKE_FOR
                     || idle.away > AWAY_MAX
@@ -146,7 +146,7 @@ impl Driver {
         if !is_sleepy {
             return Wait::No;
         }
-        // Bells rung so far are answered by looking at the links, which `park_until` does after the announcement.
+        // Earlier rings can be discarded: `park_until` checks the links after `prepare_park`.
         let _ = self.bell.doorbell.take();
         if !self.bell.doorbell.prepare_park() {
             return Wait::No;

@@ -80,7 +80,7 @@ impl Cpu {
     }
 }
 
-/// Returns what there is to say of a node that is not as it should be.
+/// Returns a warning if the node's state in the consistent core is abnormal.
 fn note(part: CorePart, node: NodeId) -> Option<String> {
     match part {
         CorePart::None | CorePart::Voting(_) => None,
@@ -117,7 +117,7 @@ fn group(status: &GroupStatus, directory: &RoutingTable, is_registered: bool) ->
         GroupState::Diverged { why: Some(why) } => format!("diverged, and not served: {why}"),
     };
     let (leader, state) = match directory.route(status.group) {
-        // Nobody leads it, whatever was so before.
+        // A lost group has no leader.
         Route::Lost(missing) => (0, format!("unavailable: missing {}", run_names(missing))),
         Route::Unformed | Route::Led(_) => (status.leader.0, state),
     };
