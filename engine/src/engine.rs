@@ -194,6 +194,7 @@ impl Engine {
             batching,
             bundles: Bundles::default(),
             garbage: Garbage::default(),
+            backups: Default::default(),
             successors_from,
             pool: Pool::new(size),
             links: Links::new(&settings),
@@ -329,6 +330,7 @@ impl Engine {
             self.ask_peers(now);
         }
         self.scrub(now);
+        self.shared.backups.expire(now);
         if !self.shared.garbage.is_empty() {
             self.shared.garbage.free_slice();
         }

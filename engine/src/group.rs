@@ -7,6 +7,7 @@
 mod admission;
 mod applying;
 mod backup;
+mod backup_senders;
 mod batch;
 mod bundle;
 mod caches;
@@ -116,6 +117,7 @@ pub(crate) struct Shared {
     pub(crate) batching: Batching,
     pub(crate) bundles: Bundles,
     pub(crate) garbage: Garbage,
+    pub(crate) backups: backup_senders::BackupSenders,
     /// Every group that the engine was created with has a lower id, and no successor has.
     pub(crate) successors_from: GroupId,
     /// Whether a leader counts its own copy only when the write-ahead log has it.
@@ -667,7 +669,7 @@ impl Group {
         !core::mem::replace(&mut self.is_dirty, true)
     }
 
-    fn installing(&self) -> Option<&Replica> {
+    pub(crate) fn installing(&self) -> Option<&Replica> {
         match &self.role {
             Role::Follower(follower) => follower.installing(),
             Role::Leader(_) | Role::Candidate(_) => None,

@@ -23,6 +23,7 @@ mod hash;
 mod history;
 mod key;
 pub(crate) mod module;
+mod precopy;
 pub(crate) mod registry;
 pub mod scrub;
 pub mod snapshot;

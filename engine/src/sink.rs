@@ -35,6 +35,7 @@
 mod changed;
 mod guard;
 mod kept;
+mod large;
 mod proposals;
 mod stream;
 mod succession;
@@ -52,6 +53,8 @@ use crate::time::Instant;
 
 pub use guard::Guard;
 pub use kept::Kept;
+#[doc(hidden)]
+pub use large::LargeValues;
 pub use proposals::Settled;
 use stream::{Next, Stream};
 #[doc(hidden)]
@@ -354,6 +357,18 @@ impl Sink {
 
     /// Returns what the database is to be asked now, if anything. There may be more: see [`Sink::wakes_at`].
     pub fn next(&mut self, now: Instant, engine: &Engine) -> Option<Ask> {
+        loop {
+            let (mut ask, large) = self.next_unfilled(now, engine)?;
+            if large.fill(&mut ask).is_ok() {
+                return Some(ask);
+            }
+            self.hear(now, engine, (ask.group, ask.number), (Answer::Fenced, &[]));
+        }
+    }
+
+    /// As [`Sink::next`], but leaves the copying of large values to the caller, which may do it on another thread.
+    #[doc(hidden)]
+    pub fn next_unfilled(&mut self, now: Instant, engine: &Engine) -> Option<(Ask, LargeValues)> {
         while let Some(&(due, group)) = self.queue.first()
             && due <= now
             && self.has_room()
@@ -366,9 +381,9 @@ impl Sink {
                 self.look_at(now.saturating_add(AGREED_WITHIN), group);
                 continue;
             }
-            if let Some(ask) = stream.held.take() {
+            if let Some((ask, large)) = stream.held.take() {
                 self.rows_under_way += ask.row_count();
-                return Some(ask);
+                return Some((ask, large));
             }
             stream.look(&self.settings, engine);
             self.last_ask += 1;
@@ -378,10 +393,10 @@ impl Sink {
                 // again.
                 self.look_at(now.saturating_add(RETRY), group);
             }
-            if let Some(ask) = ask {
+            if let Some((ask, large)) = ask {
                 let row_count = ask.row_count();
                 let stream = self.streams.get_mut(&group).expect("it was asked just now");
-                stream.held = Some(ask);
+                stream.held = Some((ask, large));
                 if !stream.is_early(engine) {
                     self.rows_under_way += row_count;
                     return stream.held.take();

@@ -26,7 +26,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::ids::{CpuId, GroupId, LogIndex, NodeId};
-use quorate_engine::sink::{self, Answer, Ask, Batch, Guard, Kept, Progress, Question, Row};
+use quorate_engine::sink::{self, Answer, Ask, Batch, Guard, Kept, LargeValues, Progress, Question, Row};
 use quorate_engine::slots::{SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
@@ -106,7 +106,7 @@ impl Request {
 #[derive(Debug)]
 pub(crate) enum Wish {
     /// An answer to this.
-    Ask(Request),
+    Ask(Request, LargeValues),
     /// Rows of a group.
     Read(CpuId, Page),
 }
@@ -232,9 +232,9 @@ impl Outlet {
     }
 
     /// Has the database asked.
-    pub(crate) fn ask(&self, cpu: CpuId, ask: Ask, guard: Guard) {
+    pub(crate) fn ask(&self, cpu: CpuId, (ask, large): (Ask, LargeValues), guard: Guard) {
         // The thread is there for as long as CPUs are.
-        let _ = self.wishes.send(Wish::Ask(Request { cpu, ask, guard }));
+        let _ = self.wishes.send(Wish::Ask(Request { cpu, ask, guard }, large));
     }
 
     /// Has rows read.
@@ -410,10 +410,15 @@ impl Writer<'_> {
             let (mut requests, mut pages) = (Vec::new(), Vec::new());
             for wish in wishes {
                 match wish {
-                    Wish::Ask(request) if request.batch().is_some() && !self.claimed.contains(&request.ask.group) => {
+                    Wish::Ask(request, _)
+                        if request.batch().is_some() && !self.claimed.contains(&request.ask.group) =>
+                    {
                         self.post(&request, Answer::Failed, Vec::new());
                     }
-                    Wish::Ask(request) => requests.push(request),
+                    Wish::Ask(mut request, large) => match large.fill(&mut request.ask) {
+                        Ok(()) => requests.push(request),
+                        Err(_) => self.post(&request, Answer::Fenced, Vec::new()),
+                    },
                     Wish::Read(cpu, page) => pages.push((cpu, page)),
                 }
             }

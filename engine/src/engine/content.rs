@@ -9,7 +9,8 @@ use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::events::EventCounts;
-use crate::machine::kv::Damage;
+use crate::machine::key_clock::KeyClock;
+use crate::machine::kv::{Captured, CapturedEffect, Damage, Kv};
 use crate::machine::proposed::Effect;
 use crate::machine::snapshot::Damaged;
 use crate::machine::state::State;
@@ -229,6 +230,23 @@ impl Engine {
     /// is not whole.
     #[must_use]
     pub fn preview(&self, group: GroupId, slot: Slot, id: EntryId) -> Option<(Vec<u8>, Vec<Effect>)> {
+        let (write, effects) = self.capture_preview(group, slot, id)?;
+        let copy = |(key, after): CapturedEffect| Some((key, after.map(Captured::into_stored).transpose().ok()?));
+        Some((write, effects.into_iter().filter_map(copy).collect()))
+    }
+
+    /// Returns the keys of a group and their clock, unless its state here is incomplete or wrong.
+    pub(crate) fn whole_keys(&self, group: GroupId) -> Option<(&Kv, KeyClock)> {
+        self.whole_state(group).map(|(state, _)| (state.keys(), state.key_clock()))
+    }
+
+    /// As [`Engine::preview`], without copying large values.
+    pub(crate) fn capture_preview(
+        &self,
+        group: GroupId,
+        slot: Slot,
+        id: EntryId,
+    ) -> Option<(Vec<u8>, Vec<CapturedEffect>)> {
         let (state, _) = self.whole_state(group)?;
         state.preview(slot, self.groups[self.position(group)?].time(), id)
     }

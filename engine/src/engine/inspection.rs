@@ -25,6 +25,11 @@ impl Engine {
         (0..self.groups.len()).any(|position| self.witness.held(position).is_some())
     }
 
+    /// Whether a snapshot is in the middle of a large value.
+    pub(crate) fn is_receiving_value(&self) -> bool {
+        self.groups.iter().filter_map(Group::installing).any(|replica| replica.state.keys().incoming_key().is_some())
+    }
+
     /// Whether a leader has writes that are not in its log.
     pub(crate) fn has_buffered(&self) -> bool {
         self.buffers.reserved_bytes() > 0
@@ -73,6 +78,7 @@ impl Engine {
             batching: _,
             bundles: _,
             garbage: _,
+            backups: _,
             successors_from: _,
             settings: _,
             me,

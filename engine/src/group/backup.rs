@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Group, SavedGroup, Shared, Source};
 use crate::ids::{EntryId, Epoch, GroupId, LogIndex};
-use crate::machine::snapshot::SnapshotCursor;
+use crate::machine::snapshot::{SnapshotCursor, SnapshotSender};
 use crate::time::Instant;
 use crate::wal::Batch;
 use crate::wal::backup::PageError;
@@ -20,6 +20,7 @@ struct Cursor {
     group: GroupId,
     /// The last entry that the reader has.
     entry: (Epoch, LogIndex),
+    /// A [`SnapshotCursor`]. If it is empty, the ticket of a parked sender follows this struct.
     keys: Vec<u8>,
 }
 
@@ -46,7 +47,7 @@ impl Group {
                 let (slots, at, time) = (self.slots(), (applied.epoch, applied.index), self.replica.time.0);
                 let beginning = Beginning { slots, base: at, applied: at, time, commit: at.1, is_continuation: false };
                 page.push(&Head::Begin(group, beginning), |_| ());
-                (applied, SnapshotCursor::start())
+                (applied, SnapshotSender::start())
             }
         };
         while last.index < applied.index && page.records().len() < PAGE_BYTES {
@@ -64,8 +65,12 @@ impl Group {
             page.push(&Head::Groups(vec![group]), |_| ());
             return Ok(None);
         }
-        let cursor = Cursor { group, entry: (last.epoch, last.index), keys: keys.encode() };
-        Ok(Some(postcard::to_allocvec(&cursor).expect("plain data")))
+        let cursor = |keys| Cursor { group, entry: (last.epoch, last.index), keys };
+        let encoded = match keys.cursor() {
+            Some(keys) => postcard::to_allocvec(&cursor(keys.encode())),
+            None => postcard::to_allocvec(&(cursor(Vec::new()), shared.backups.park(now, (group, self.promise), keys))),
+        };
+        Ok(Some(encoded.expect("plain data")))
     }
 
     /// Gives a new group the state of its parts. Their leases end, as their tokens may have been superseded since.
@@ -80,11 +85,16 @@ impl Group {
         self.seed(shared, &mut sources.iter_mut().collect::<Vec<_>>(), 0);
     }
 
-    fn parse_cursor(&self, shared: &Shared, cursor: &[u8]) -> Option<(EntryId, SnapshotCursor)> {
-        let Cursor { group, entry, keys } = postcard::from_bytes(cursor).ok()?;
+    fn parse_cursor(&self, shared: &mut Shared, cursor: &[u8]) -> Option<(EntryId, SnapshotSender)> {
+        let (Cursor { group, entry, keys }, ticket) = postcard::take_from_bytes(cursor).ok()?;
         let is_known = group == self.id()
             && entry.1 <= self.replica.applied.index
             && self.replica.log.epoch_at(&shared.pool, entry.1) == Some(entry.0);
-        Some((entry_id(entry), SnapshotCursor::decode(&keys, self.slots())?)).filter(|_| is_known)
+        let sender = if keys.is_empty() {
+            shared.backups.take((group, self.promise), postcard::from_bytes(ticket).ok()?)?
+        } else {
+            SnapshotSender::at(SnapshotCursor::decode(&keys, self.slots())?)
+        };
+        is_known.then_some((entry_id(entry), sender))
     }
 }

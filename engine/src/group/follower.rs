@@ -101,6 +101,7 @@ impl Follower {
         if let Install::UnderWay(mut copy) = core::mem::take(&mut self.install) {
             shared.used_bytes = shared.used_bytes.saturating_sub(copy.replica.state.used_bytes());
             copy.replica.log.clear(&mut shared.pool);
+            shared.garbage.append(&mut copy.replica.state.into_garbage());
         }
     }
 
@@ -401,6 +402,7 @@ impl Group {
         replica.apply_silently(&shared.pool, chunk.at.index);
         let installed = replica.state.install(chunk.body, chunk.is_last);
         shared.used_bytes = (shared.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
+        shared.garbage.append(replica.state.garbage_mut());
         if installed.is_err() {
             return ChunkProgress::Broken;
         }
@@ -470,6 +472,7 @@ impl Group {
             }
             shared.used_bytes = shared.used_bytes.saturating_sub(rest.state.used_bytes());
             rest.log.clear(&mut shared.pool);
+            shared.garbage.append(&mut rest.state.into_garbage());
             let follower = self.follower_mut();
             (follower.install, follower.contradicted) = (Install::Finished(stream), None);
             follower.matched = follower.matched.max(end.index);
@@ -494,6 +497,7 @@ impl Group {
         self.replica.keep_renewals(&mut old);
         shared.used_bytes = shared.used_bytes.saturating_sub(old.state.used_bytes());
         old.log.clear(&mut shared.pool);
+        shared.garbage.append(&mut old.state.into_garbage());
         follower.install = Install::Finished(stream);
         follower.matched = self.replica.log.last();
         (follower.contradicted, follower.ack) = (None, None);

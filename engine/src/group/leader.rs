@@ -20,7 +20,7 @@ use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::lazy_box::LazyBox;
 use crate::links::Links;
 use crate::log::LogFull;
-use crate::machine::snapshot::SnapshotCursor;
+use crate::machine::snapshot::SnapshotSender;
 use crate::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, StreamId};
 use crate::output::{Ended, Event, Refusal, Stuck};
 use crate::planted::{self, rule};
@@ -559,7 +559,7 @@ impl Leading<'_> {
             stream,
             base,
             next: base.index.next(),
-            cursor: SnapshotCursor::start(),
+            cursor: SnapshotSender::start(),
             sent: 0,
             acked: 0,
             is_complete: false,

@@ -12,7 +12,7 @@ use super::{Group, Role, Shared, Tenure};
 use crate::config::GroupConfig;
 use crate::control::record::News;
 use crate::ids::{Epoch, GroupId, LogIndex, ReplicaId};
-use crate::machine::snapshot::{Damaged, SnapshotCursor};
+use crate::machine::snapshot::{Damaged, SnapshotSender};
 use crate::planted::{self, resuming};
 use crate::slots::SlotRange;
 use crate::sync::pool::Pool;
@@ -175,12 +175,14 @@ impl Group {
     pub(crate) fn record_chunk(
         &mut self,
         shared: &mut Shared,
-        (cursor, bytes): (&mut SnapshotCursor, usize),
+        (cursor, bytes): (&mut SnapshotSender, usize),
         batch: &mut Batch,
     ) -> Result<bool, Damaged> {
         let (group, mut chunk) = (self.id(), Vec::with_capacity(bytes + 1024));
-        let is_last = self.diverged.is_some()
-            || cursor.take(&self.replica.state, bytes, &mut chunk).inspect_err(|Damaged| self.on_damaged(shared))?;
+        let is_last = self.diverged.is_some() || {
+            let taken = cursor.take(&mut self.replica.state, (bytes, shared.feature_version), &mut chunk);
+            taken.inspect_err(|Damaged| self.on_damaged(shared))?.is_last
+        };
         batch.push(&Head::Chunk { group, at: self.replica.applied.index }, |out| out.extend_from_slice(&chunk));
         if is_last {
             let digest = self.diverged.is_none().then(|| self.replica.state.digest());

@@ -199,13 +199,12 @@ impl Leading<'_> {
         if send.is_complete || send.sent - send.acked >= in_flight || now < send.next_at {
             return false;
         }
-        let state = &self.replica.state;
+        let state = &mut self.replica.state;
         let mut bytes = 0;
         let chunk = shared.outputs.chunk(to, position, message_epoch, |out| {
-            let start = out.len();
-            let is_last = send.cursor.take(state, chunk_bytes, out)?;
-            bytes = out.len() - start;
-            let sequence = send.sent;
+            let taken = send.cursor.take(state, (chunk_bytes, shared.feature_version), out)?;
+            bytes = taken.paced_bytes;
+            let (sequence, is_last) = (send.sent, taken.is_last);
             send.on_chunk_sent(is_last, now);
             let at = applied.max(if planted::is(15) { send.base } else { applied });
             Ok(ChunkHead { stream: send.stream, sequence, is_last, base: send.base, at, time })

@@ -14,7 +14,7 @@ const FIELD_NOT_FLOAT: &str = "ERR hash value is not a float";
 const NOT_FLOAT: &str = "ERR value is not a valid float";
 const TOO_LONG: &str = "ERR hash exceeds maximum allowed size (64 MiB)";
 
-/// Most bytes of all fields of one hash, as they travel to a replica that lacks it: a key is sent as one piece. The same on every replica.
+/// Most bytes of all fields of one hash, with 8 bytes of lengths each. The same on every replica.
 const HASH_BYTES_MAX: usize = STRING_BYTES_MAX;
 
 /// Returns the fields under `key`; `Ok(None)` if there is no such key.

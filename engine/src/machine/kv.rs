@@ -19,10 +19,12 @@
 //! Memory is limited by the leader before it appends; applying never refuses for lack of it. The length of a string is
 //! limited by the command that makes it longer and by what all builds share, never by a configuration.
 
+mod captured;
 mod fields;
 mod garbage;
 mod inherit;
 mod item;
+mod large;
 mod listing;
 mod paged;
 mod prefetch;
@@ -49,10 +51,11 @@ use crate::ids::{LogIndex, Slot};
 use crate::slots::{SlotRange, slot_of};
 use crate::time::LogTime;
 
+pub(crate) use captured::{Captured, CapturedEffect};
 pub(crate) use fields::{Fields, OwnedFields};
-pub(crate) use garbage::Garbage;
+pub(crate) use garbage::{Discarded, Garbage};
 pub(crate) use item::{Item, OwnedValue, Value};
-pub(crate) use paged::Verified;
+pub(crate) use paged::{Paged, Verified};
 pub(crate) use prefetch::KeyPrefetcher;
 pub(crate) use slot::SlotKeys;
 
@@ -81,6 +84,8 @@ pub struct Kv {
     deadline_sum_ns: u128,
     expired_count: u64,
     coverage: Coverage,
+    /// The last key of `coverage`, while its value is incomplete.
+    incoming: Option<Box<large::Incoming>>,
     digest: u64,
     /// How often a key was written, modulo 2⁶⁴.
     changes: u64,
@@ -134,6 +139,7 @@ impl Kv {
             deadline_sum_ns: 0,
             expired_count: 0,
             coverage: Coverage::All,
+            incoming: None,
             digest: 0,
             changes: 0,
             key_count: 0,
@@ -414,7 +420,7 @@ impl Kv {
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         match &self.coverage {
             Coverage::All => true,
-            coverage @ Coverage::Through(_) => coverage.includes(slot_of(key), key),
+            coverage @ Coverage::Through(_) => coverage.includes(slot_of(key), key) && self.incoming_key() != Some(key),
         }
     }
 
@@ -657,6 +663,7 @@ impl Hash for Kv {
             expired_count: _,
             history: _,
             garbage: _,
+            incoming: _,
             unsettled: _,
         } = self;
         (slots, deadlines, coverage, digest, key_count, used_bytes).hash(state);

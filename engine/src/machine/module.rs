@@ -15,11 +15,12 @@ use core::panic::{RefUnwindSafe, UnwindSafe};
 use super::answer::AnswerSink;
 use super::command::Command;
 use super::key_clock::KeyClock;
-use super::kv::Kv;
+use super::kv::{Garbage, Kv};
 use super::lease::{self, At, Lease};
-use super::table::{AnyTable, Table, Totals};
+use super::table::{Changed, Divisible, Table, Totals};
 use crate::feature::FeatureVersion;
 use crate::ids::Slot;
+use crate::slots::SlotRange;
 use crate::time::LogTime;
 
 /// What can be told from the bytes of a family's commands.
@@ -73,11 +74,20 @@ pub(super) enum Access {
 /// Records that arrive in a snapshot are only known to decode one by one, so no method may panic if they contradict
 /// each other.
 pub(super) trait ModuleState: Any + Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
-    fn table(&self) -> &dyn AnyTable;
+    fn table(&self) -> &dyn Divisible;
 
-    fn table_mut(&mut self) -> &mut dyn AnyTable;
+    fn table_mut(&mut self) -> &mut dyn Divisible;
 
     fn totals(&self) -> Totals;
+
+    /// Hands over what takes long to free, before the state is dropped.
+    fn discard(&mut self, _garbage: &mut Garbage) {}
+
+    /// Moves large records out of the same module's state in a retired group, with their times `delay_ns` later. The
+    /// records that it leaves are copied.
+    fn inherit(&mut self, _source: &mut dyn Any, _slots: SlotRange, _delay_ns: u64) -> Result<(), Changed> {
+        Ok(())
+    }
 
     /// Applies a committed write.
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>);

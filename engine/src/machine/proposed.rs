@@ -14,13 +14,11 @@ use core::ops::Bound;
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Flags, Op};
 use super::growth::growth_max;
-use super::kv::{Kv, Moment};
 use super::lease::At;
 use super::staged::{QUEUED, can_wait};
 use super::stored::Stored;
 use super::table::{Record, Table};
 use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::slots::SlotRange;
 use crate::time::LogTime;
 
 /// `Settle`: the write is executed; without it, `value` says why it is not.
@@ -133,23 +131,4 @@ fn name(id: EntryId) -> [u8; 16] {
     name[..8].copy_from_slice(&id.index.0.to_be_bytes());
     name[8..].copy_from_slice(&id.epoch.0.to_be_bytes());
     name
-}
-
-impl Kv {
-    /// Returns what the keys of a write would hold after it, where that differs from now.
-    pub(super) fn effects(&self, slot: Slot, moment: Moment, write: &Command<'_>) -> Vec<Effect> {
-        let mut alone = Kv::new(SlotRange { first: slot, last: slot });
-        let keys = write.changed_keys();
-        for key in &keys {
-            if let Some(item) = self.item(key) {
-                alone.insert_in(slot, key, item.clone());
-                let name = item.deadline().map_or(0, |deadline| self.deadline_name(slot, key, deadline));
-                alone.name_deadline(slot, key, name);
-            }
-        }
-        alone.apply_in(slot, moment, write, &mut AnswerSink::discard());
-        let stored = |kv: &Self, key: &[u8]| kv.stored(key).ok().flatten();
-        let effects = keys.into_iter().map(|key| (key, stored(&alone, key)));
-        effects.filter(|(key, after)| *after != stored(self, key)).map(|(key, after)| (key.to_vec(), after)).collect()
-    }
 }

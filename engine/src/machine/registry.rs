@@ -7,8 +7,9 @@ use super::answer::AnswerSink;
 use super::command::{Command, Op};
 use super::extension::Extension;
 use super::module::{Access, Append, Context, Module, ModuleState};
-use super::table::{AnyTable, Changed, Push, Totals};
+use super::table::{AnyTable, Changed, Divisible, Push, Totals};
 use crate::ids::Slot;
+use crate::slots::SlotRange;
 use crate::time::LogTime;
 
 /// Each module with the id in its envelopes. The waiting list comes first: it has [`Op`]s of its own instead.
@@ -88,6 +89,25 @@ impl Modules {
 
     pub(super) fn due(&self, time: LogTime, max: usize, append: &mut Append<'_>) {
         self.states.iter().for_each(|state| state.due(time, max, append));
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &dyn Divisible> {
+        self.states.iter().map(|state| state.table())
+    }
+
+    /// Changes the states outside of an entry.
+    pub(super) fn edit<R>(&mut self, edit: impl FnOnce(&mut [Box<dyn ModuleState>]) -> R) -> R {
+        let result = edit(&mut self.states);
+        self.totals = self.sum();
+        result
+    }
+
+    /// See [`ModuleState::inherit`].
+    pub(super) fn inherit(&mut self, source: &mut Self, slots: SlotRange, delay_ns: u64) -> Result<(), Changed> {
+        let mut pairs = self.states.iter_mut().zip(&mut source.states);
+        let result = pairs.try_for_each(|(state, source)| state.inherit(&mut **source, slots, delay_ns));
+        (self.totals, source.totals) = (self.sum(), source.sum());
+        result
     }
 
     fn sum(&self) -> Totals {

@@ -10,21 +10,31 @@
 //! others are sent are judged alike; and once more, in place of all before, with the last ones: what a request was answered is kept
 //! with its id, and may depend on a key that was not covered then.
 //!
+//! From feature version 3, what is larger than a chunk is [pre-copied](super::precopy) over many. A large value counts as
+//! not covered until its last step. Large records come before the first key of their slot, and instead of the second copy,
+//! those that change are sent again until the slot ends.
+//!
 //! # Bounds
-//! A chunk ends behind the key that takes it over the wanted size, so it is at most that plus one item and the records of one slot.
+//! A chunk ends behind the string, field or record that takes it over the wanted size. Small records of one slot and the credit of
+//! pre-copies come on top. Below version 3, a value and the records of a slot are never divided.
 //!
 //! # Source
 //! `docs/replication.md`, "Snapshots".
 
-use super::command::{items, push_item};
+mod sender;
+
 use super::key::Key;
 use super::key_clock::KeyClock;
-use super::kv::{Item, Kv, OwnedFields, OwnedValue, Value};
+use super::kv::{Item, Kv, OwnedFields, OwnedValue};
+use super::precopy::{Step, split_item};
 use super::state::State;
-use super::table::Changed;
+use super::table::numbers;
+use crate::feature::FeatureVersion;
 use crate::ids::Slot;
 use crate::slots::{SlotRange, slot_of};
 use crate::time::LogTime;
+
+pub(crate) use sender::SnapshotSender;
 
 /// Which keys of a group are installed.
 #[derive(Clone, Debug, Hash)]
@@ -91,6 +101,17 @@ const RECORDS: u8 = 3;
 const RECORD: u8 = 4;
 /// All keys of a slot are there.
 const END: u8 = 5;
+/// The type and key of a value that comes in steps. This tag and the later ones need feature version 3.
+const VALUE_BEGIN: u8 = 6;
+const VALUE_STEP: u8 = 7;
+/// The value is complete; its deadline and digest follow.
+const VALUE_END: u8 = 8;
+/// Its key was removed meanwhile. A key that was replaced is sent again instead.
+const VALUE_GONE: u8 = 9;
+/// A step of the records of a slot.
+const PARTS: u8 = 10;
+/// They are current. The slot's indivisible records follow, in place of those it has.
+const PARTS_END: u8 = 11;
 
 impl SnapshotCursor {
     /// Creates a cursor before the first key.
@@ -112,102 +133,27 @@ impl SnapshotCursor {
     }
 
     /// Appends the keys behind the cursor to `out` until it has grown by `wanted_bytes`; returns whether these were the
-    /// last ones. At least one key is taken, if there is one.
+    /// last ones. At least one key is taken, if there is one, and each with its whole value.
     ///
     /// Cost: a look-up, and the copy and the digest of what is taken.
     ///
     /// # Errors
     /// A key is not what was written: see [`Damaged`].
     pub fn take(&mut self, state: &State, wanted_bytes: usize, out: &mut Vec<u8>) -> Result<bool, Damaged> {
-        if state.key_clock().is_set() {
-            out.push(KEY_CLOCK);
-            state.key_clock().encode(out);
-        }
-        let start = out.len();
-        let range = state.slots();
-        let first = match &self.after {
-            None => range.first.0,
-            Some((slot, None)) => slot.0 + 1,
-            Some((slot, Some(_))) => slot.0,
-        };
-        for slot in (first..=range.last.0).map(Slot) {
-            let after = match &self.after {
-                Some((at, Some(key))) if *at == slot => Some(key.clone()),
-                Some(_) | None => None,
-            };
-            let is_begun = after.is_some();
-            let pushed = push_keys(state.keys(), slot, after, wanted_bytes.saturating_sub(out.len() - start), out)?;
-            if let Some(last) = pushed.last {
-                self.after = Some((slot, Some(last)));
-            }
-            if state.has_records(slot) && (pushed.is_end || !is_begun) {
-                if pushed.is_end {
-                    push_slot(END, slot, out);
-                    self.after = Some((slot, None));
-                }
-                push_records(state, slot, out).map_err(|Changed| Damaged)?;
-            }
-            if out.len() - start >= wanted_bytes {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let mut sender = SnapshotSender::at(self.clone());
+        let taken = sender.encode(state, (wanted_bytes, FeatureVersion::V1), out)?;
+        self.clone_from(sender.cursor().expect("version 1 has no pre-copies"));
+        Ok(taken.is_last)
     }
-}
 
-fn push_slot(tag: u8, slot: Slot, out: &mut Vec<u8>) {
-    out.push(tag);
-    out.extend_from_slice(&slot.0.to_le_bytes());
-}
-
-fn push_records(state: &State, slot: Slot, out: &mut Vec<u8>) -> Result<(), Changed> {
-    push_slot(RECORDS, slot, out);
-    state.take_records(slot, |kind, name, bytes| {
-        out.extend_from_slice(&[RECORD, kind]);
-        push_item(out, name);
-        push_item(out, bytes);
-    })
-}
-
-/// What was taken of the keys of a slot.
-struct Pushed {
-    last: Option<Key>,
-    /// Whether there are no others behind them.
-    is_end: bool,
-}
-
-/// Appends the keys of a slot behind `after` until `room` is taken; at least one, if there is one.
-fn push_keys(kv: &Kv, slot: Slot, after: Option<Key>, room: usize, out: &mut Vec<u8>) -> Result<Pushed, Damaged> {
-    let start = out.len();
-    let mut last = None;
-    let mut is_end = true;
-    for item in kv.table(slot).sorted_after(after.as_ref().map(Key::as_bytes)) {
-        if item.checked_digest().is_none() {
-            return Err(Damaged);
-        }
-        let name = item.deadline().map_or(0, |deadline| kv.deadline_name(slot, item.key(), deadline));
-        push_key(out, item, name);
-        last = Some(item.key());
-        if out.len() - start >= room {
-            is_end = false;
-            break;
-        }
+    /// Returns the number of the first slot that is not known to be complete.
+    fn next_slot(&self, slots: SlotRange) -> u16 {
+        self.after.as_ref().map_or(slots.first.0, |(slot, key)| slot.0 + u16::from(key.is_none()))
     }
-    Ok(Pushed { last: last.map(Key::new), is_end })
-}
 
-fn push_key(out: &mut Vec<u8>, item: &Item, deadline_name: i64) {
-    out.push(if let Value::Hash(_) = item.value() { HASH } else { TEXT });
-    push_item(out, item.key());
-    out.extend_from_slice(&item.deadline().map_or(0, |deadline| deadline.0).to_le_bytes());
-    out.extend_from_slice(&deadline_name.to_le_bytes());
-    match item.value() {
-        Value::Text(text) => push_item(out, text),
-        Value::Hash(fields) => {
-            let count = u32::try_from(fields.len()).expect("memory ends long before 2^32 fields");
-            out.extend_from_slice(&count.to_le_bytes());
-            fields.encode(out);
-        }
+    /// Returns the last key sent, if it is in `slot`.
+    fn key_in(&self, slot: Slot) -> Option<&[u8]> {
+        self.after.as_ref().filter(|(at, _)| *at == slot)?.1.as_ref().map(Key::as_bytes)
     }
 }
 
@@ -233,12 +179,16 @@ impl State {
                     }
                     behind
                 }
-                RECORDS => {
+                RECORDS | PARTS_END => {
                     let (slot, behind) = self.split_slot(behind)?;
                     if !self.keys().coverage().reaches(slot) {
                         return Err(InstallError::OutOfOrder);
                     }
-                    self.clear_records(slot);
+                    if tag == RECORDS {
+                        self.clear_records(slot);
+                    } else {
+                        self.finish_parts(slot).ok_or(InstallError::Malformed)?;
+                    }
                     records_of = Some(slot);
                     behind
                 }
@@ -247,10 +197,19 @@ impl State {
                     self.install_record_at(slot, behind).ok_or(InstallError::Malformed)?
                 }
                 TEXT | HASH => self.keys_mut().install_key(tag, behind).ok_or(InstallError::Malformed)??,
-                _ => return Err(InstallError::Malformed),
+                PARTS => {
+                    let (slot, behind) = self.split_slot(behind)?;
+                    let (step, behind) = Step::split(behind).ok_or(InstallError::Malformed)?;
+                    self.install_parts(slot, step).ok_or(InstallError::Malformed)?;
+                    behind
+                }
+                VALUE_BEGIN => self.keys_mut().begin_value(behind)?,
+                _ => self.keys_mut().continue_value(tag, behind).ok_or(InstallError::Malformed)?,
             };
         }
         if is_last {
+            // The checkpoint of a corrupt replica ends anywhere.
+            self.keys_mut().discard_incoming();
             *self.keys_mut().coverage_mut() = Coverage::All;
         }
         Ok(())
@@ -284,9 +243,8 @@ impl Kv {
     /// Installs the key at the front of `chunk`, whose tag was read; returns what stands behind it.
     fn install_key<'a>(&mut self, tag: u8, chunk: &'a [u8]) -> Option<Result<&'a [u8], InstallError>> {
         let (key, rest) = split_item(chunk)?;
-        let (deadline, rest) = rest.split_first_chunk::<8>()?;
-        let (name, rest) = rest.split_first_chunk::<8>()?;
-        let deadline = Some(LogTime(u64::from_le_bytes(*deadline))).filter(|deadline| deadline.0 != 0);
+        let ([deadline, name], rest) = numbers(rest)?;
+        let deadline = deadline_from(deadline);
         let (item, rest) = if tag == TEXT {
             let (text, rest) = split_item(rest)?;
             (Item::text(key, text, deadline), rest)
@@ -298,20 +256,60 @@ impl Kv {
             }
             (Item::new(key, OwnedValue::Hash(fields), deadline), rest)
         };
+        Some(self.advance_coverage(key).map(|slot| self.install_item((slot, key), item, name)).and(Ok(rest)))
+    }
+
+    /// Accepts the next key, or the incoming one again. Returns its slot.
+    fn advance_coverage(&mut self, key: &[u8]) -> Result<Slot, InstallError> {
         let slot = slot_of(key);
-        if !self.slots().contains(slot) || self.coverage().includes(slot, key) {
-            return Some(Err(InstallError::OutOfOrder));
+        match self.incoming_key() {
+            Some(incoming) if incoming == key => self.discard_incoming(),
+            None if self.slots().contains(slot) && !self.coverage().includes(slot, key) => {
+                *self.coverage_mut() = Coverage::Through(Some((slot, Some(Key::new(key)))));
+            }
+            Some(_) | None => return Err(InstallError::OutOfOrder),
         }
-        *self.coverage_mut() = Coverage::Through(Some((slot, Some(Key::new(key)))));
+        Ok(slot)
+    }
+
+    fn install_item(&mut self, (slot, key): (Slot, &[u8]), item: Item, deadline_name: u64) {
+        let has_deadline = item.deadline().is_some();
         self.insert_in(slot, key, item);
-        if deadline.is_some() {
-            self.name_deadline(slot, key, i64::from_le_bytes(*name));
+        if has_deadline {
+            self.name_deadline(slot, key, deadline_name.cast_signed());
         }
-        Some(Ok(rest))
+    }
+
+    fn begin_value<'a>(&mut self, chunk: &'a [u8]) -> Result<&'a [u8], InstallError> {
+        let (key, rest) = chunk.strip_prefix(&[HASH]).and_then(split_item).ok_or(InstallError::Malformed)?;
+        self.advance_coverage(key)?;
+        self.begin_incoming_hash(key);
+        Ok(rest)
+    }
+
+    /// Handles a tag about the incoming value; returns the rest of `chunk`.
+    fn continue_value<'a>(&mut self, tag: u8, chunk: &'a [u8]) -> Option<&'a [u8]> {
+        let slot = slot_of(self.incoming_key()?);
+        match tag {
+            VALUE_STEP => Step::split(chunk).and_then(|(step, rest)| self.continue_incoming(step).and(Some(rest))),
+            VALUE_END => {
+                let ([deadline, name, digest], rest) = numbers(chunk)?;
+                let (key, item) = self.take_incoming(deadline_from(deadline))?;
+                self.install_item((slot, key.as_bytes()), item, name);
+                (self.item(key.as_bytes())?.digest() == digest).then_some(rest)
+            }
+            VALUE_GONE => {
+                self.discard_incoming();
+                Some(chunk)
+            }
+            _ => None,
+        }
     }
 }
 
-fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let item = items(bytes).next()?;
-    Some((item, &bytes[size_of::<u32>() + item.len()..]))
+fn deadline_from(encoded: u64) -> Option<LogTime> {
+    (encoded != 0).then_some(LogTime(encoded))
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,6 +12,7 @@
 
 mod access;
 mod clock;
+mod parts;
 
 use core::any::Any;
 use core::hash::{Hash, Hasher};
@@ -25,10 +26,10 @@ use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::key::Key;
 use super::key_clock::KeyClock;
-use super::kv::{Damage, Garbage, Kv, Moment};
+use super::kv::{CapturedEffect, Damage, Garbage, Kv, Moment};
 use super::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
 use super::module::{Context, Keys, Notice};
-use super::proposed::{self, ACCEPTED, Effect, Proposed};
+use super::proposed::{self, ACCEPTED, Proposed};
 use super::registry::Modules;
 use super::renewals::Renewals;
 use super::request::{self, Answered, Verdict};
@@ -245,7 +246,9 @@ impl State {
 
     /// Drops the state, except for what takes long to free.
     pub(crate) fn into_garbage(mut self) -> Garbage {
+        self.kv.discard_incoming();
         let mut garbage = core::mem::take(self.kv.garbage_mut());
+        self.modules.edit(|states| states.iter_mut().for_each(|state| state.discard(&mut garbage)));
         self.kv.flush(&mut AnswerSink::discard());
         garbage.append(self.kv.garbage_mut());
         garbage
@@ -319,7 +322,7 @@ impl State {
         self.kv.history_mut().begin_entry(id.index);
         if command.op == Op::Flush {
             // Who brings a feed again wants its keys back.
-            self.brought = LazyBox::default();
+            self.brought.existing_mut().into_iter().for_each(Table::flush);
         }
         // By far the most writes. Of keys that a snapshot has not reached yet, `kv` knows itself.
         if command.op.writes_keys() && self.leases.is_empty() {
@@ -380,7 +383,11 @@ impl State {
             Verdict::Known(answered) => answered.repeat(&inner, answer),
             Verdict::Over => request::refuse_over(answer),
             Verdict::NoSession => request::refuse_unknown(answer),
-            Verdict::New if self.answered.is_full(slot) => request::refuse_full(answer),
+            Verdict::New if self.answered.is_full(slot) => {
+                // A replica that installs a snapshot may hold shorter answers, and so have room for this one.
+                self.answered.resend(slot, name);
+                request::refuse_full(answer);
+            }
             Verdict::New => {
                 let mut given = core::mem::take(&mut *self.scratch);
                 given.clear();
@@ -620,9 +627,7 @@ impl State {
     /// # Errors
     /// It is not what was written.
     pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Stored>, Damaged> {
-        let with_deadline =
-            |stored: Stored| Stored { ends_at_ns: stored.ends_at_ns.or_else(|| self.unix_deadline(key)), ..stored };
-        Ok(self.kv.stored(key)?.map(with_deadline))
+        self.kv.item(key).map(|item| Stored::of(item, self.kv.ends_at_ns(item, self.key_clock))).transpose()
     }
 
     /// Returns up to `max` keys of a slot, in their order, from the first one behind `after` on.
@@ -637,7 +642,7 @@ impl State {
 
     /// Returns a write that is to be settled, as it is encoded, and what it would do now; that is nothing where it would be refused, or
     /// answered as before. `None` if there is no such write.
-    pub(crate) fn preview(&self, slot: Slot, time: LogTime, id: EntryId) -> Option<(Vec<u8>, Vec<Effect>)> {
+    pub(crate) fn preview(&self, slot: Slot, time: LogTime, id: EntryId) -> Option<(Vec<u8>, Vec<CapturedEffect>)> {
         let write = proposed::get(&self.proposed, slot, id)?.command();
         let mut encoded = Vec::with_capacity(write.encoded_len());
         write.encode_into(&mut encoded);
@@ -651,7 +656,7 @@ impl State {
         let is_executed = carried.request.is_none_or(is_new)
             && lease::check(&self.leases, at, carried.fence, &inner).is_ok()
             && (carried.fence.is_none() || lease::staging(&self.leases, at, &inner).is_none());
-        let effects = if is_executed { self.kv.effects(slot, self.key_clock.moment(time), &inner) } else { Vec::new() };
+        let effects = if is_executed { self.kv.effects(slot, (self.key_clock, time), &inner) } else { Vec::new() };
         Some((encoded, effects))
     }
 
@@ -724,6 +729,7 @@ impl State {
         let downtime_ns = self.key_clock.since(source.key_clock);
         self.kv.inherit(&mut source.kv, delay_ns.saturating_add(downtime_ns));
         self.renewals.inherit(&source.renewals, delay_ns);
+        self.modules.inherit(&mut source.modules, self.kv.slots(), delay_ns).map_err(|Changed| Damaged)?;
         let slots: Vec<Slot> = self.slots().slots().filter(|slot| source.slots().contains(*slot)).collect();
         if delay_ns > 0 || downtime_ns > 0 {
             // Delaying digests each record anew, which would hide damage.

@@ -3,6 +3,7 @@
 //! # Time and units
 //! The end of a key's time is told in Unix time, by the clock of whoever set it.
 
+use super::key_clock::KeyClock;
 use super::kv::{Item, Kv, Value};
 use super::snapshot::Damaged;
 use super::strings::text_of;
@@ -28,6 +29,20 @@ pub enum StoredValue {
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
+impl Stored {
+    /// Verifies and copies an item.
+    pub(super) fn of(item: &Item, ends_at_ns: Option<i64>) -> Result<Self, Damaged> {
+        item.checked_digest().ok_or(Damaged)?;
+        let value = match item.value() {
+            Value::Text(text) => StoredValue::Text(text.to_vec()),
+            Value::Hash(fields) => {
+                StoredValue::Hash(fields.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect())
+            }
+        };
+        Ok(Self { value, ends_at_ns })
+    }
+}
+
 impl StoredValue {
     /// Returns how many bytes it has.
     #[must_use]
@@ -40,23 +55,11 @@ impl StoredValue {
 }
 
 impl Kv {
-    /// Returns what is kept under `key`, if there is such a key.
-    ///
-    /// Cost: a look-up, and the copy and the digest of the value.
-    ///
-    /// # Errors
-    /// It is not what was written: see [`Damaged`].
-    pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Stored>, Damaged> {
-        let Some(item) = self.item(key) else { return Ok(None) };
-        item.checked_digest().ok_or(Damaged)?;
-        let value = match item.value() {
-            Value::Text(text) => StoredValue::Text(text.to_vec()),
-            Value::Hash(fields) => {
-                StoredValue::Hash(fields.iter().map(|(field, value)| (field.to_vec(), value.to_vec())).collect())
-            }
-        };
-        let name = item.deadline().map_or(0, |deadline| self.deadline_name(slot_of(key), key, deadline));
-        Ok(Some(Stored { value, ends_at_ns: Some(name).filter(|name| *name != 0) }))
+    /// Returns the Unix time at which a key expires. Native and deferred writes state none, so the key clock decides.
+    pub(super) fn ends_at_ns(&self, item: &Item, clock: KeyClock) -> Option<i64> {
+        let deadline = item.deadline()?;
+        let stated = self.deadline_name(slot_of(item.key()), item.key(), deadline);
+        if stated == 0 { clock.unix_ns(deadline) } else { Some(stated) }
     }
 
     /// Calls `look` with the string under a key: `Ok(None)` if there is no such key, `Err` if it holds something else.

@@ -17,6 +17,8 @@
 //! # Time and units
 //! Logged time. Nothing is done here when it comes: the leader appends a command then.
 
+mod parts;
+
 use core::hash::{Hash, Hasher};
 use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,15 +26,18 @@ use std::hash::DefaultHasher;
 
 use super::key::Key;
 use super::kv::digest_of_record;
+use super::precopy::Trackers;
 use crate::ids::Slot;
 use crate::lazy_box::{Empty, LazyBox};
 use crate::slab::Slab;
 use crate::time::LogTime;
 
+pub(super) use parts::{Divisible, Part, SlotRecords};
+
 /// Bytes counted for each record beside the bytes of its name and its own: its share of the table.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 128;
 
-/// Bytes of records in one slot beyond which nobody adds any who can wait: a replica that lacks them is sent those of a slot at once.
+/// Bytes of records in one slot beyond which nobody adds any who can wait. Below feature version 3, a snapshot sends them at once.
 pub(super) const SLOT_BYTES_MAX: usize = 96 << 20;
 
 /// What a table holds.
@@ -152,6 +157,7 @@ pub(super) struct Table<R> {
     /// Where the scrub is.
     scrubbed: Option<(Slot, Key)>,
     scratch: Vec<u8>,
+    trackers: Trackers<Part, Slot>,
 }
 
 /// The records of one slot.
@@ -218,6 +224,7 @@ impl<R> Table<R> {
             running: 0,
             scrubbed: None,
             scratch: Vec::new(),
+            trackers: Trackers::new(),
         }
     }
 }
@@ -331,11 +338,22 @@ impl<R: Record> Table<R> {
         result
     }
 
+    /// Has the copies in progress send a record again, or its absence.
+    pub(super) fn resend(&mut self, slot: Slot, name: &[u8]) {
+        self.trackers.record(slot, name.len(), || Part::of_record(R::KIND, name));
+    }
+
+    /// Removes all records. Copies in progress are not told, as their receivers apply the same entry.
+    pub(super) fn flush(&mut self) {
+        *self = Self { trackers: core::mem::take(&mut self.trackers), ..Self::new() };
+    }
+
     /// Takes a record out, and leaves its slot (I3).
     fn remove(&mut self, slot: Slot, name: &[u8]) -> Option<R> {
         let rows = self.slots.get_mut(&slot)?;
         let number = rows.names.remove(name)?;
         let row = self.rows.remove(number).expect("I3");
+        self.trackers.record(slot, name.len(), || Part::of_record(R::KIND, name));
         rows.bytes -= row.bytes as usize;
         self.digest = self.digest.wrapping_sub(row.digest);
         self.used_bytes -= row.used_bytes();
@@ -352,6 +370,7 @@ impl<R: Record> Table<R> {
     fn put(&mut self, slot: Slot, name: &[u8], record: R) {
         let (digest, len) = self.measure(name, &record);
         let bytes = u32::try_from(name.len() + len).expect("commands are far below 4 GiB");
+        self.trackers.record(slot, name.len() + len, || Part::of_record(R::KIND, name));
         let (due, owner) = (record.due(), record.owner().map(hash_of));
         self.digest = self.digest.wrapping_add(digest);
         self.running += usize::from(record.is_running());

@@ -19,7 +19,7 @@ use core::time::Duration;
 
 use crate::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::inline_queue::InlineQueue;
-use crate::machine::snapshot::SnapshotCursor;
+use crate::machine::snapshot::SnapshotSender;
 use crate::message::{Ack, StreamId};
 use crate::planted::{self, coherence, rule};
 use crate::replication::comparison::Compared;
@@ -110,7 +110,7 @@ pub(crate) struct SnapshotSend {
     pub(crate) base: crate::ids::EntryId,
     /// First entry behind the snapshot's base not yet sent.
     pub(crate) next: LogIndex,
-    pub(crate) cursor: SnapshotCursor,
+    pub(crate) cursor: SnapshotSender,
     /// Chunks sent and chunks acknowledged.
     pub(crate) sent: u32,
     pub(crate) acked: u32,

@@ -15,14 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Refused, Row, Settings};
+use super::{Refused, Settings};
 use crate::engine::Engine;
 use crate::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::machine::command::Command;
-use crate::machine::proposed::{Effect, settling};
+use crate::machine::kv::{Captured, CapturedEffect};
+use crate::machine::proposed::settling;
 use crate::machine::source::source_in;
-use crate::machine::stored::Stored;
-use crate::slots::slot_of;
 use crate::time::Instant;
 
 /// See the module.
@@ -49,7 +48,7 @@ struct Proposal {
     source: Option<(Slot, Box<[u8]>)>,
     /// As it is encoded, and what it does, once that was looked at.
     write: Vec<u8>,
-    effects: Vec<Effect>,
+    effects: Vec<CapturedEffect>,
     /// What has become of it, and when that was said last.
     outcome: Option<(Result<(), String>, Instant)>,
 }
@@ -157,9 +156,14 @@ impl Proposals {
         next.into_iter().for_each(|index| self.look_at(index));
         let Proposal { keys, effects, outcome, .. } = proposal;
         let is_known = matches!(outcome, Some((Ok(()), _)));
-        let effects: BTreeMap<&[u8], &Option<Stored>> = effects.iter().map(|(key, after)| (&key[..], after)).collect();
+        let effects: BTreeMap<&[u8], &Option<Captured>> =
+            effects.iter().map(|(key, after)| (&key[..], after)).collect();
         let is_equal = |key: &[u8]| {
-            is_known && effects.get(key).is_some_and(|after| engine.stored(group, key).as_ref() == Ok(*after))
+            is_known
+                && effects
+                    .get(key)
+                    .zip(engine.whole_keys(group))
+                    .is_some_and(|(after, (kv, clock))| kv.holds(key, after.as_ref(), clock))
         };
         let doubted = &mut self.doubted;
         Some(keys.into_iter().filter(|key| doubted.remove(key) || !is_equal(key)).collect())
@@ -170,11 +174,11 @@ impl Proposals {
         &mut self,
         (settings, engine, group, now): (&Settings, &Engine, GroupId, Instant),
         settled: &mut Vec<Settled>,
-        mut push: impl FnMut(Row) -> bool,
+        mut push: impl FnMut(CapturedEffect) -> bool,
     ) {
         while let Some(index) = self.ready.pop_first() {
             let proposal = self.waiting.get_mut(&index).expect("it waits until it is settled");
-            let Some((write, mut effects)) = engine.preview(group, proposal.slot, proposal.id) else {
+            let Some((write, mut effects)) = engine.capture_preview(group, proposal.slot, proposal.id) else {
                 if engine.applied(group).is_none() {
                     // The state is wrong, and going to be another one.
                     self.ready.insert(index);
@@ -192,10 +196,8 @@ impl Proposals {
                 continue;
             }
             self.sent.push(index);
-            let effects = proposal.effects.clone();
-            let rows = effects.into_iter().map(|(key, stored)| Row { slot: slot_of(&key), key, stored });
             // All of one write go together.
-            if rows.map(&mut push).fold(true, |_, has_room| !has_room) {
+            if proposal.effects.iter().cloned().map(&mut push).fold(true, |_, has_room| !has_room) {
                 return;
             }
         }

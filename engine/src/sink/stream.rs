@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 
 use super::changed::Changed;
 use super::proposals::{Proposals, Settled};
-use super::{Answer, Ask, Batch, Guard, Kept, Mark, Progress, Question, RETRY, Refused, Right, Row, Settings, State};
+use super::{
+    Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Row, Settings, State,
+};
 use crate::engine::Engine;
 use crate::entry::{Entry, EntryKind};
 use crate::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::machine::command::{Change, Command, Op, changes_of};
+use crate::machine::kv::{Captured, CapturedEffect};
 use crate::machine::proposed::{ACCEPTED, settled};
 use crate::planted;
 use crate::slots::{SlotRange, slot_of};
@@ -46,7 +49,7 @@ pub(super) struct Stream {
     stage: Stage,
     asked: Option<Asked>,
     /// The question under way, if it has not left yet.
-    pub(super) held: Option<Ask>,
+    pub(super) held: Option<(Ask, LargeValues)>,
     /// When it is looked after next.
     pub(super) due: Option<Instant>,
 }
@@ -120,7 +123,7 @@ impl Stream {
     /// Whether a batch that is to leave has something on which not all who read agree: whoever finds it in the database could read what was before
     /// it somewhere.
     pub(super) fn is_early(&self, engine: &Engine) -> bool {
-        let Some(Ask { what: Question::Write(batch), .. }) = &self.held else { return false };
+        let Some((Ask { what: Question::Write(batch), .. }, _)) = &self.held else { return false };
         engine.told(self.group).is_some_and(|told| told < batch.at)
     }
 
@@ -270,18 +273,19 @@ impl Stream {
         engine: &Engine,
         (number, now): (u64, Instant),
         settled: &mut Vec<Settled>,
-    ) -> Option<Ask> {
+    ) -> Option<(Ask, LargeValues)> {
         self.proposals.repeat(self.group, Instant(now.0.saturating_sub(nanos(RETRY))), now, settled);
         if self.asked.is_some() || engine.applied(self.group).is_none() {
             return None;
         }
         let (slots, is_behind) = (self.slots(engine), self.is_behind());
-        let (mut through, mut mark_after) = (None, None);
+        let (mut through, mut mark_after, mut large) = (None, None, LargeValues::default());
         let what = match &mut self.stage {
             Stage::Unclaimed { may_overwrite } => Question::Claim { slots, may_overwrite: *may_overwrite },
             Stage::Claimed { term, round } => {
+                let (group, large) = (self.group, &mut large);
                 let mut writer =
-                    Writer { settings, engine, group: self.group, rows: Vec::new(), bytes: 0, is_damaged: false };
+                    Writer { settings, engine, group, rows: Vec::new(), large, bytes: 0, is_damaged: false };
                 self.proposals.fill((settings, engine, self.group, now), settled, |row| writer.add(row));
                 if round.is_none() && is_behind {
                     let left = core::mem::take(&mut self.changed);
@@ -323,7 +327,7 @@ impl Stream {
         let Right { epoch, loss_gen, .. } = self.right;
         let ask = Ask { group: self.group, number, epoch, loss_gen, what };
         self.asked = Some(Asked { number, row_count: ask.row_count(), through, mark: mark_after });
-        Some(ask)
+        Some((ask, large))
     }
 
     /// Takes the answer to the question under way; returns when to go on.
@@ -497,6 +501,7 @@ struct Writer<'a> {
     engine: &'a Engine,
     group: GroupId,
     rows: Vec<Row>,
+    large: &'a mut LargeValues,
     bytes: usize,
     is_damaged: bool,
 }
@@ -507,17 +512,18 @@ impl Writer<'_> {
     }
 
     fn push(&mut self, key: &[u8]) {
-        let Ok(stored) = self.engine.stored(self.group, key) else {
+        let Some(Ok(value)) = self.engine.whole_keys(self.group).map(|(kv, clock)| kv.capture(key, clock)) else {
             self.is_damaged = true;
             return;
         };
-        self.add(Row { slot: slot_of(key), key: key.to_vec(), stored });
+        self.add((key.to_vec(), value));
     }
 
     /// Adds a row; returns whether there is room for another one.
-    fn add(&mut self, row: Row) -> bool {
-        self.bytes += row.key.len() + row.stored.as_ref().map_or(0, |stored| stored.value.len_bytes());
-        self.rows.push(row);
+    fn add(&mut self, (key, value): CapturedEffect) -> bool {
+        self.bytes += key.len() + value.as_ref().map_or(0, Captured::len_bytes);
+        let stored = value.and_then(|value| self.large.take_or_defer(self.rows.len(), value));
+        self.rows.push(Row { slot: slot_of(&key), key, stored });
         self.has_room()
     }
 }

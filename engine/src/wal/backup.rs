@@ -1,4 +1,4 @@
-//! Backups. That of a group is a log with one checkpoint, which its leader gives out page by page and without keeping anything.
+//! Backups. That of a group is a log with one checkpoint, which its leader gives out page by page.
 //!
 //! # Source
 //! `docs/replication.md`, "Backups".
@@ -20,7 +20,7 @@ pub enum PageError {
     /// It may have been deposed, and is finding out.
     #[error("TRYAGAIN the leader is renewing its read lease")]
     NoLease,
-    /// The cursor is malformed, or what follows it has left the log.
+    /// The cursor is malformed or has expired, or what follows it has left the log.
     #[error("ERR the cursor is invalid or too old; read the group again from the beginning")]
     Cursor,
 }

@@ -72,6 +72,7 @@ fn seeds_with_transactions_and_mass_expiry_pass() {
         "a transaction committed",
         "a transaction was aborted by a watched key",
         "a counter outlived a mass expiry",
+        "a hash was copied in steps",
         "a snapshot was installed",
     ] {
         assert!(reached.contains(&what), "never reached: {what}");

@@ -149,6 +149,44 @@ fn a_key_that_changes_often_is_written_once() {
     assert_eq!(stage.database.write_count(), before + 1);
 }
 
+#[test]
+fn a_large_hash_is_copied_outside_the_engine_as_it_was_when_its_batch_was_made() {
+    let mut stage = Stage::new();
+    let [old, new] = [b"old", b"new"].map(|value| {
+        let mut fields = Vec::new();
+        for field in 0..500_u32 {
+            push_item(&mut fields, &field.to_be_bytes());
+            push_item(&mut fields, value);
+        }
+        fields
+    });
+    let set = |value| Command { value, ..Command::new(Op::HashSet, b"book") };
+    stage.write(A);
+    stage.cluster.submit(set(&old));
+    stage.cluster.settle();
+    let before = stage.value(A, "book");
+    let (engine, sink) = (stage.cluster.engine(A), stage.sinks.get_mut(&A).unwrap());
+    sink.look(stage.now, engine, G);
+    let (mut ask, large) = sink.next_unfilled(sink.wakes_at().unwrap(), engine).unwrap();
+    assert!(large.len_bytes() > 3_500);
+
+    stage.cluster.submit(set(&new));
+    stage.cluster.settle();
+    large.fill(&mut ask).unwrap();
+    stage.answer(A, &ask);
+    assert_eq!(stage.database.rows().next().map(|(_, stored)| stored), before.as_ref());
+    stage.write(A);
+    stage.assert_equal(A);
+
+    // A write that waits for the database is invisible until it is settled, and is stored once.
+    stage.propose(set(&old));
+    stage.write(A);
+    assert_ne!(stage.value(A, "book"), before);
+    assert_eq!(stage.settle(A), ["0"]);
+    assert_eq!((stage.ask(A), stage.value(A, "book")), (None, before));
+    stage.assert_equal(A);
+}
+
 /// C may answer reads, and does not hear of the next write.
 #[test]
 fn the_database_gets_nothing_that_readers_do_not_agree_on() {

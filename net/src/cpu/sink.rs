@@ -338,11 +338,12 @@ impl Cpu {
         let outlet = front.shared.outlet.as_ref().expect("made where there are settings for it");
         let mut rows = 0;
         while rows < ROWS_PER_TURN
-            && let Some(ask) = outflow.sink.next(front.now, engine)
+            && let Some((ask, large)) = outflow.sink.next_unfilled(front.now, engine)
         {
-            rows += ask.row_count();
+            // Sharing a page of a large value counts as a row.
+            rows += ask.row_count() + large.len_bytes() / 1024;
             let guard = outflow.sink.guard(&ask);
-            outlet.ask(front.id, ask, guard);
+            outlet.ask(front.id, (ask, large), guard);
         }
         let settled = outflow.sink.take_settled();
         if front.awaiting.written.held_len() > 0 {

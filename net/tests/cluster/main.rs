@@ -29,6 +29,7 @@ mod five_nodes;
 mod hostile_bytes;
 mod ingest;
 mod large_replies;
+mod large_values;
 mod leases;
 mod limits;
 mod load;

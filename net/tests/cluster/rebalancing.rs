@@ -52,7 +52,7 @@ fn wait_until_even(cluster: &Cluster, nodes: usize) {
 }
 
 /// Ends the clients of a test, even if that fails.
-struct Stop<'a>(&'a AtomicBool);
+pub(crate) struct Stop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {

@@ -3,7 +3,7 @@
 use crate::group::{Group, Marks, Shared};
 use crate::ids::GroupId;
 use crate::machine::renewals;
-use crate::machine::snapshot::SnapshotCursor;
+use crate::machine::snapshot::SnapshotSender;
 use crate::output::Withheld;
 use crate::time::Instant;
 use crate::wal::Batch;
@@ -16,7 +16,7 @@ pub(super) struct Track {
     /// Whether a [`Head::Groups`] names it. Until then a recovery takes its sources instead.
     is_listed: bool,
     /// The checkpoint in progress.
-    cursor: Option<SnapshotCursor>,
+    cursor: Option<SnapshotSender>,
     /// The group as it was recorded last, by this process.
     marks: Option<Marks>,
     renewals: Vec<u8>,
@@ -132,7 +132,7 @@ impl Track {
         self.record(group, shared, now, batch);
         let cursor = self.cursor.get_or_insert_with(|| {
             group.begin_checkpoint(&shared.pool, self.replica == Recorded::Current, batch);
-            SnapshotCursor::start()
+            SnapshotSender::start()
         });
         let is_done = group.record_chunk(shared, (cursor, bytes), batch) == Ok(true);
         if is_done {

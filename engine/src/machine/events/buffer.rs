@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::event::Event;
-use super::ledger::{AnyLedger, Ledger, join, push_numbers, split};
+use super::ledger::{AnyLedger, Fields, Item, Ledger, join, push_numbers, split};
 use super::sources::Origin;
 use crate::ids::LogIndex;
 use crate::machine::command::{items, push_item};
 use crate::machine::growth::growth_max;
 use crate::machine::key::Key;
+use crate::machine::kv::Discarded;
 use crate::machine::table::numbers;
 use crate::time::LogTime;
 
@@ -39,7 +40,7 @@ struct Index {
     reserved_bytes: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     /// In the queue or aside, under the halves of this sort key.
     Waiting(u64, u64),
@@ -210,28 +211,57 @@ impl Buffer {
         [&self.queue, &self.aside, &self.ready]
     }
 
+    pub(super) fn ledgers_mut(&mut self) -> [&mut dyn AnyLedger; 3] {
+        [&mut self.queue, &mut self.aside, &mut self.ready]
+    }
+
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         push_numbers(out, &[self.last_position]);
         push_item(out, self.resolving.as_ref().map_or(&[], Key::as_bytes));
     }
 
-    /// Reads the head and the ledgers, and rebuilds the index; returns the rest of `head` too.
-    pub(super) fn decode<'a>(head: &'a [u8], [queue, aside, ready]: [&[u8]; 3]) -> Option<(Self, &'a [u8])> {
+    /// Writes or removes an item of the ledger with this index. `None` if it is malformed.
+    pub(super) fn install_item(&mut self, ledger: u8, key: u128, fields: Option<Fields<'_>>) -> Option<()> {
+        let Self { queue, aside, ready, index, .. } = self;
+        let event = if let Some(fields) = fields { Some(<Box<Event>>::from_fields(fields)?) } else { None };
+        let (own, other) = match ledger {
+            0 => (queue, aside),
+            1 => (aside, queue),
+            _ => {
+                let place = Place::Ready(split(key).1);
+                ready.remove(key).inspect(|old| index.remove(place, old));
+                if let Some(event) = event {
+                    index.add(place, &event);
+                    ready.insert(key, event);
+                }
+                return Some(());
+            }
+        };
+        own.remove(key).inspect(|old| index.remove_waiting(key, old));
+        let Some(event) = event else { return Some(()) };
+        // It has moved between the two, which share their index entries. Its removal may come later.
+        other.remove(key).inspect(|old| index.remove_waiting(key, old));
+        index.add_waiting(key, &event);
+        if ledger == 0 {
+            index.insert_peak(event.arrived, split(key).0);
+        } else {
+            index.aside_by_arrival.insert((event.arrived, key));
+        }
+        own.insert(key, event);
+        Some(())
+    }
+
+    /// Completes the installed items with the head; returns the rest of `head` too.
+    pub(super) fn with_head(self, head: &[u8]) -> Option<(Self, &[u8])> {
         let ([last_position], rest) = numbers(head)?;
         let id = items(rest).next().filter(|_| last_position < 1 << 62)?;
-        let [queue, aside, ready] = [queue, aside, ready].map(Ledger::<Box<Event>>::decode);
-        let (queue, aside, ready, mut index) = (queue?, aside?, ready?, Index::default());
-        for (key, event) in queue.range(..).chain(aside.range(..)) {
-            index.add_waiting(key, event);
-        }
-        index.aside_by_arrival = aside.range(..).map(|(key, event)| (event.arrived, key)).collect();
-        for (position, event) in ready.range(..) {
-            index.add(Place::Ready(split(position).1), event);
-        }
-        let arrivals: BTreeSet<_> = queue.range(..).map(|(key, event)| (event.arrived, split(key).0)).collect();
-        arrivals.into_iter().for_each(|(arrived, ts)| index.add_peak(arrived, ts));
         let resolving = (!id.is_empty()).then(|| Key::new(id));
-        Some((Self { queue, aside, ready, last_position, resolving, index }, &rest[4 + id.len()..]))
+        Some((Self { last_position, resolving, ..self }, &rest[4 + id.len()..]))
+    }
+
+    pub(super) fn discard_indexes(self) -> [Discarded; 3] {
+        let Index { ids, awaited, aside_by_arrival, .. } = self.index;
+        [Discarded::new(ids), Discarded::new(awaited), Discarded::new(aside_by_arrival)]
     }
 }
 
@@ -250,6 +280,32 @@ impl Index {
     fn add_peak(&mut self, arrived: LogTime, ts: u64) {
         if self.peaks.back().is_none_or(|(_, peak)| ts > *peak) {
             self.peaks.push_back((arrived, ts));
+        }
+    }
+
+    /// As [`Index::add_peak`], in any order. An event leaves the queue below the watermark, so its peak needs no removal.
+    fn insert_peak(&mut self, arrived: LogTime, ts: u64) {
+        let start = self.peaks.partition_point(|(other, _)| *other <= arrived);
+        if start == 0 || self.peaks[start - 1].1 < ts {
+            self.peaks.drain(start..self.peaks.partition_point(|(_, peak)| *peak <= ts));
+            self.peaks.insert(start, (arrived, ts));
+        }
+    }
+
+    /// Forgets an installed event. Its id may have arrived at a later place already.
+    fn remove(&mut self, place: Place, event: &Event) {
+        if let Some(id) = event.id().filter(|id| self.ids.get(*id) == Some(&place)) {
+            self.ids.remove(id);
+        }
+        self.reserved_bytes -= reserved_by(event);
+    }
+
+    fn remove_waiting(&mut self, key: u128, event: &Event) {
+        let (ts, tie) = split(key);
+        self.remove(Place::Waiting(ts, tie), event);
+        self.aside_by_arrival.remove(&(event.arrived, key));
+        for (_, id) in event.unmet() {
+            self.awaited.remove(&(Key::new(id), key));
         }
     }
 

@@ -8,6 +8,7 @@ use super::ledger::{AnyLedger, Fields, Item, Ledger, push_numbers, split};
 use crate::ids::Epoch;
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::key::Key;
+use crate::machine::kv::Discarded;
 use crate::machine::table::numbers;
 use crate::time::LogTime;
 
@@ -113,22 +114,58 @@ impl History {
         [&self.applied.entries, &self.side.entries, &self.ids]
     }
 
+    pub(super) fn ledgers_mut(&mut self) -> [&mut dyn AnyLedger; 3] {
+        [&mut self.applied.entries, &mut self.side.entries, &mut self.ids]
+    }
+
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         let Self { applied, side, last_use, .. } = self;
         push_numbers(out, &[applied.last, applied.evicted_epoch.0, side.last, side.evicted_epoch.0, *last_use]);
     }
 
-    /// Reads the head and the ledgers; returns the rest of `head` too.
-    pub(super) fn decode<'a>(head: &'a [u8], [applied, side, ids]: [&[u8]; 3]) -> Option<(Self, &'a [u8])> {
+    /// Writes or removes an item of the ledger with this index. `None` if it is malformed.
+    pub(super) fn install_item(&mut self, ledger: u8, key: u128, fields: Option<Fields<'_>>) -> Option<()> {
+        match ledger {
+            0 => self.applied.entries.install(key, fields),
+            1 => self.side.entries.install(key, fields),
+            _ => {
+                // The id may have arrived under a later key already.
+                let last_use = split(key).1;
+                if let Some(old) = self.ids.remove(key).filter(|old| self.index.get(&old.id) == Some(&last_use)) {
+                    self.index.remove(&old.id);
+                }
+                self.ids.install(key, fields)?;
+                self.index.extend(self.ids.get(key).map(|known| (known.id.clone(), last_use)));
+                Some(())
+            }
+        }
+    }
+
+    /// Takes the result of an applied event's write from `fields`; returns whether it had another one.
+    pub(super) fn correct_result(&mut self, key: u128, fields: Fields<'_>) -> bool {
+        let (entries, [_, result]) = (&mut self.applied.entries, fields.bytes);
+        let differs = entries.get(key).is_some_and(|finished| *finished.result != *result);
+        if differs && let Some(mut finished) = entries.remove(key) {
+            finished.result = result_of(result);
+            entries.insert(key, finished);
+        }
+        differs
+    }
+
+    /// Completes the installed items with the head; returns the rest of `head` too.
+    pub(super) fn with_head(self, head: &[u8]) -> Option<(Self, &[u8])> {
         let ([applied_last, applied_epoch, side_last, side_epoch, last_use], rest) = numbers(head)?;
-        let window = |bytes, last: u64, epoch| {
-            let entries = Ledger::decode(bytes).filter(|entries| (entries.len() as u64..1 << 62).contains(&last))?;
-            Some(Window { entries, last, evicted_epoch: Epoch(epoch) })
+        let window = |Window { entries, .. }, last: u64, epoch| {
+            let is_valid = (entries.len() as u64..1 << 62).contains(&last);
+            is_valid.then_some(Window { entries, last, evicted_epoch: Epoch(epoch) })
         };
-        let (applied, side) = (window(applied, applied_last, applied_epoch)?, window(side, side_last, side_epoch)?);
-        let ids = Ledger::<KnownId>::decode(ids).filter(|_| last_use < 1 << 62)?;
-        let index = ids.range(..).map(|(key, known)| (known.id.clone(), split(key).1)).collect();
-        Some((Self { applied, side, ids, last_use, index }, rest))
+        let applied = window(self.applied, applied_last, applied_epoch)?;
+        let side = window(self.side, side_last, side_epoch)?;
+        (last_use < 1 << 62).then_some((Self { applied, side, last_use, ..self }, rest))
+    }
+
+    pub(super) fn discard_index(self) -> Discarded {
+        Discarded::new(self.index)
     }
 }
 

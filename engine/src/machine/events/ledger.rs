@@ -1,10 +1,12 @@
 //! An ordered map that keeps the digest and the size of its items, and can be copied and scrubbed.
 
-use core::ops::RangeBounds;
+use core::ops::{Bound, RangeBounds};
+use core::panic::RefUnwindSafe;
 use std::collections::BTreeMap;
 
-use crate::machine::command::{items, push_item};
-use crate::machine::kv::digest_of_record;
+use crate::machine::command::push_item;
+use crate::machine::kv::{Discarded, digest_of_record};
+use crate::machine::precopy::split_item;
 use crate::machine::table::{Changed, numbers};
 
 const NUMBERS: usize = 7;
@@ -17,7 +19,24 @@ pub(super) struct Fields<'a> {
     pub(super) bytes: [&'a [u8]; 2],
 }
 
-impl Fields<'_> {
+impl<'a> Fields<'a> {
+    /// Reads the fields at the front of `bytes`, and returns the rest too.
+    pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (numbers, rest) = numbers(bytes)?;
+        let (first, rest) = split_item(rest)?;
+        let (second, rest) = split_item(rest)?;
+        Some((Self { numbers, bytes: [first, second] }, rest))
+    }
+
+    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        Self::split(bytes).and_then(|(fields, rest)| rest.is_empty().then_some(fields))
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        push_numbers(out, &self.numbers);
+        self.bytes.iter().for_each(|bytes| push_item(out, bytes));
+    }
+
     fn head(&self, key: u128) -> [u8; HEAD_BYTES] {
         let mut head = [0; HEAD_BYTES];
         head[..16].copy_from_slice(&key.to_le_bytes());
@@ -33,7 +52,7 @@ impl Fields<'_> {
     }
 }
 
-pub(super) trait Item: Sized {
+pub(super) trait Item: Sized + Send + Sync + RefUnwindSafe + 'static {
     fn fields(&self) -> Fields<'_>;
 
     /// Reads untrusted fields.
@@ -48,42 +67,41 @@ pub(super) struct Ledger<V> {
     items: BTreeMap<u128, (V, u64)>,
     digest: u64,
     bytes: usize,
+    /// See [`AnyLedger::begin_journal`].
+    journal: Option<Vec<(u128, usize)>>,
 }
 
 impl<V> Default for Ledger<V> {
     fn default() -> Self {
-        Self { items: BTreeMap::new(), digest: 0, bytes: 0 }
+        Self { items: BTreeMap::new(), digest: 0, bytes: 0, journal: None }
     }
 }
 
 impl<V: Item> Ledger<V> {
-    /// Reads what [`AnyLedger::encode`] wrote.
-    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut ledger = Self::default();
-        while let Some((key, rest)) = bytes.split_first_chunk() {
-            let (numbers, rest) = numbers(rest)?;
-            let mut list = items(rest);
-            let (first, second) = (list.next()?, list.next()?);
-            ledger.insert(u128::from_le_bytes(*key), V::from_fields(Fields { numbers, bytes: [first, second] })?);
-            bytes = &rest[8 + first.len() + second.len()..];
+    /// Writes or removes an item of a snapshot. `None` if it is malformed.
+    pub(super) fn install(&mut self, key: u128, fields: Option<Fields<'_>>) -> Option<()> {
+        match fields {
+            Some(fields) => self.insert(key, V::from_fields(fields)?),
+            None => drop(self.remove(key)),
         }
-        bytes.is_empty().then_some(ledger)
+        Some(())
     }
 
     pub(super) fn insert(&mut self, key: u128, item: V) {
         let digest = item.fields().digest(key);
         self.digest = self.digest.wrapping_add(digest);
         self.bytes += item.size();
+        self.record(key, item.size());
         let replaced = self.items.insert(key, (item, digest));
-        replaced.map(|replaced| self.subtract(replaced));
+        replaced.map(|replaced| self.subtract(key, replaced));
     }
 
     pub(super) fn remove(&mut self, key: u128) -> Option<V> {
-        self.items.remove(&key).map(|removed| self.subtract(removed))
+        self.items.remove(&key).map(|removed| self.subtract(key, removed))
     }
 
     pub(super) fn pop_first(&mut self) -> Option<(u128, V)> {
-        self.items.pop_first().map(|(key, removed)| (key, self.subtract(removed)))
+        self.items.pop_first().map(|(key, removed)| (key, self.subtract(key, removed)))
     }
 
     pub(super) fn get(&self, key: u128) -> Option<&V> {
@@ -110,7 +128,14 @@ impl<V: Item> Ledger<V> {
         self.bytes
     }
 
-    fn subtract(&mut self, (item, digest): (V, u64)) -> V {
+    fn record(&mut self, key: u128, size: usize) {
+        if let Some(journal) = &mut self.journal {
+            journal.push((key, size));
+        }
+    }
+
+    fn subtract(&mut self, key: u128, (item, digest): (V, u64)) -> V {
+        self.record(key, 0);
         self.digest = self.digest.wrapping_sub(digest);
         self.bytes -= item.size();
         item
@@ -121,7 +146,21 @@ impl<V: Item> Ledger<V> {
 pub(super) trait AnyLedger {
     fn digest(&self) -> u64;
 
+    /// Appends the key and the fields of each item.
     fn encode(&self, out: &mut Vec<u8>);
+
+    fn first_key(&self, from: Bound<u128>) -> Option<u128>;
+
+    /// Verifies an item and appends its fields; returns whether it exists.
+    fn encode_item(&self, key: u128, out: &mut Vec<u8>) -> Result<bool, Changed>;
+
+    /// Records the key and the new size of each item that changes, until [`AnyLedger::take_journal`].
+    fn begin_journal(&mut self);
+
+    fn take_journal(&mut self) -> Vec<(u128, usize)>;
+
+    /// Empties the ledger.
+    fn discard(&mut self) -> Discarded;
 
     /// Verifies items from the key `from` on, one unit of `budget` each. Returns where to resume, or `None` at the end.
     fn scrub(&self, from: u128, budget: &mut i64) -> Result<Option<u128>, Changed>;
@@ -134,10 +173,32 @@ impl<V: Item> AnyLedger for Ledger<V> {
 
     fn encode(&self, out: &mut Vec<u8>) {
         for (key, item) in self.range(..) {
-            let fields = item.fields();
-            out.extend_from_slice(&fields.head(key));
-            fields.bytes.iter().for_each(|bytes| push_item(out, bytes));
+            out.extend_from_slice(&key.to_le_bytes());
+            item.fields().encode(out);
         }
+    }
+
+    fn first_key(&self, from: Bound<u128>) -> Option<u128> {
+        self.range((from, Bound::Unbounded)).next().map(|(key, _)| key)
+    }
+
+    fn encode_item(&self, key: u128, out: &mut Vec<u8>) -> Result<bool, Changed> {
+        let Some((item, digest)) = self.items.get(&key) else { return Ok(false) };
+        let fields = item.fields();
+        fields.encode(out);
+        if fields.digest(key) == *digest { Ok(true) } else { Err(Changed) }
+    }
+
+    fn begin_journal(&mut self) {
+        self.journal = Some(Vec::new());
+    }
+
+    fn take_journal(&mut self) -> Vec<(u128, usize)> {
+        self.journal.take().unwrap_or_default()
+    }
+
+    fn discard(&mut self) -> Discarded {
+        Discarded::new(core::mem::take(self).items)
     }
 
     fn scrub(&self, from: u128, budget: &mut i64) -> Result<Option<u128>, Changed> {

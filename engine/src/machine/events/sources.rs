@@ -264,6 +264,10 @@ impl Sources {
         [&self.early, &self.skipped]
     }
 
+    pub(super) fn ledgers_mut(&mut self) -> [&mut dyn AnyLedger; 2] {
+        [&mut self.early, &mut self.skipped]
+    }
+
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         push_numbers(out, &[self.watermark()]);
         for (state, input) in self.states.iter().zip(self.valve.inputs()) {
@@ -271,8 +275,17 @@ impl Sources {
         }
     }
 
-    /// Reads the head of `len` sources and their ledgers; returns the rest of `head` too.
-    pub(super) fn decode<'a>(len: usize, head: &'a [u8], [early, skipped]: [&[u8]; 2]) -> Option<(Self, &'a [u8])> {
+    /// Writes or removes an item of the ledger with this index. `None` if it is malformed.
+    pub(super) fn install_item(&mut self, ledger: u8, key: u128, fields: Option<Fields<'_>>) -> Option<()> {
+        match ledger {
+            0 if split(key).1 / 2 > SEQUENCE_MAX => None,
+            0 => self.early.install(key, fields),
+            _ => self.skipped.install(key, fields),
+        }
+    }
+
+    /// Completes the installed items with the head of `len` sources; returns the rest of `head` too.
+    pub(super) fn with_head(self, len: usize, head: &[u8]) -> Option<(Self, &[u8])> {
         let ([watermark], mut rest) = numbers(head)?;
         let (mut states, mut inputs) = (Vec::new(), Vec::new());
         for _ in 0..len {
@@ -281,10 +294,8 @@ impl Sources {
             inputs.push(Input { mark, is_active: is_active == 1 });
             rest = behind;
         }
-        let (early, skipped) = (Ledger::<Early>::decode(early)?, Ledger::decode(skipped)?);
-        let is_valid = watermark <= TIMESTAMP_MAX + 1
-            && states.iter().all(|state| state.through <= SEQUENCE_MAX)
-            && early.range(..).all(|(key, _)| split(key).1 / 2 <= SEQUENCE_MAX);
+        let Self { early, skipped, .. } = self;
+        let is_valid = watermark <= TIMESTAMP_MAX + 1 && states.iter().all(|state| state.through <= SEQUENCE_MAX);
         is_valid.then(|| (Self { valve: Valve::new(watermark, inputs), states, early, skipped }, rest))
     }
 }

@@ -4,7 +4,7 @@ use super::buffer::{Buffer, sort_key};
 use super::command::{self, Heartbeat, List, NewEvent};
 use super::event::{Event, Gap, Reason};
 use super::history::{Finished, History, result_of};
-use super::ledger::{AnyLedger, Item, push_numbers};
+use super::ledger::{AnyLedger, Fields, Item, push_numbers};
 use super::options::{LatePolicy, MissingPolicy, Options, StreamOptions};
 use super::reply::Admission;
 use super::sources::{Origin, Seen, Sources};
@@ -14,6 +14,7 @@ use crate::ids::{Epoch, LogIndex};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, items, push_item};
 use crate::machine::extension::Encoded;
+use crate::machine::kv::Garbage;
 use crate::machine::lease::{At, shown};
 use crate::machine::module::Context;
 use crate::machine::table::numbers;
@@ -29,6 +30,9 @@ const IDS: usize = 13;
 const SKIPPED: usize = 3;
 
 pub(super) const LEDGERS: usize = 8;
+/// The indexes of the first ledger of the buffer, and of the history, which is the applied list.
+const BUFFER_LEDGER: u8 = 2;
+const HISTORY_LEDGER: u8 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Stream {
@@ -424,6 +428,18 @@ impl Stream {
         [a, b, c, d, e, f, g, h]
     }
 
+    pub(super) fn ledgers_mut(&mut self) -> [&mut dyn AnyLedger; LEDGERS] {
+        let ([a, b], [c, d, e], [f, g, h]) =
+            (self.sources.ledgers_mut(), self.buffer.ledgers_mut(), self.history.ledgers_mut());
+        [a, b, c, d, e, f, g, h]
+    }
+
+    pub(super) fn discard(mut self, garbage: &mut Garbage) {
+        let ledgers = self.ledgers_mut().map(AnyLedger::discard);
+        let indexes = self.buffer.discard_indexes().into_iter().chain([self.history.discard_index()]);
+        indexes.chain(ledgers).for_each(|collection| garbage.push(collection));
+    }
+
     /// Writes everything but the ledgers.
     pub(super) fn encode_head(&self, out: &mut Vec<u8>) {
         let (Self { created, received, side, rejected, .. }, Clock { now, epoch, resumed, behind }) =
@@ -449,13 +465,46 @@ impl Stream {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let [head, a, b, c, d, e, f, g, h] = items(bytes).take(LEDGERS + 2).collect::<Vec<_>>()[..] else {
-            return None;
-        };
+        let [head, ledgers @ ..]: [&[u8]; LEDGERS + 1] =
+            items(bytes).take(LEDGERS + 2).collect::<Vec<_>>().try_into().ok()?;
+        let mut stream = Self::default();
+        for (ledger, mut rest) in (0..).zip(ledgers) {
+            while !rest.is_empty() {
+                let (key, item) = rest.split_first_chunk()?;
+                let (fields, next) = Fields::split(item)?;
+                stream.install_item((ledger, u128::from_le_bytes(*key)), Some(fields))?;
+                rest = next;
+            }
+        }
+        stream.with_head(head)
+    }
+
+    /// Writes or removes an item of a stream that has no head yet. `None` if it is malformed.
+    pub(super) fn install_item(&mut self, (ledger, key): (u8, u128), fields: Option<Fields<'_>>) -> Option<()> {
+        match ledger {
+            _ if usize::from(ledger) >= LEDGERS => None,
+            ..BUFFER_LEDGER => self.sources.install_item(ledger, key, fields),
+            BUFFER_LEDGER..HISTORY_LEDGER => self.buffer.install_item(ledger - BUFFER_LEDGER, key, fields),
+            HISTORY_LEDGER.. => self.history.install_item(ledger - HISTORY_LEDGER, key, fields),
+        }
+    }
+
+    /// Corrects the result of a write that ran before its key was installed; returns whether that changed anything.
+    pub(super) fn correct_item(&mut self, (ledger, key): (u8, u128), fields: Fields<'_>) -> bool {
+        ledger == HISTORY_LEDGER && self.history.correct_result(key, fields)
+    }
+
+    /// Returns the entry that created the stream with this head.
+    pub(super) fn created_in(head: &[u8]) -> Option<LogIndex> {
+        numbers(head).map(|([created], _)| LogIndex(created))
+    }
+
+    /// Completes the installed items with the head. `None` if that is malformed or contradicts them.
+    pub(super) fn with_head(self, head: &[u8]) -> Option<Self> {
         let ([created, now, epoch, resumed, received, side, rejected, source_count, behind], head) = numbers(head)?;
-        let (sources, head) = Sources::decode(usize::try_from(source_count).ok()?, head, [a, b])?;
-        let (mut buffer, head) = Buffer::decode(head, [c, d, e])?;
-        let (history, head) = History::decode(head, [f, g, h])?;
+        let (sources, head) = self.sources.with_head(usize::try_from(source_count).ok()?, head)?;
+        let (mut buffer, head) = self.buffer.with_head(head)?;
+        let (history, head) = self.history.with_head(head)?;
         let options = Options::default().with(StreamOptions::decode(head)?).ok()?;
         buffer.pass(sources.watermark());
         let clock = Clock { now: LogTime(now), epoch: Epoch(epoch), resumed: LogTime(resumed), behind };

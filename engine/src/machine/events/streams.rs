@@ -1,9 +1,12 @@
-//! All streams of a group, as the state of a module. A snapshot carries each stream as one record.
+//! All streams of a group, as the state of a module. A snapshot carries each stream as one record, or in [`parts`].
 
+mod parts;
+
+use core::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::command::{List, Logged, Query};
-use super::ledger::push_numbers;
+use super::ledger::{AnyLedger, push_numbers};
 use super::stream::{Entry, LEDGERS, Refused, Stream};
 use super::{TIMESTAMP_MAX, answers};
 use crate::ids::Slot;
@@ -11,10 +14,11 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::extension::{Extension, UNKNOWN};
 use crate::machine::key::Key;
-use crate::machine::kv::digest_of_record;
+use crate::machine::kv::{Garbage, digest_of_record};
 use crate::machine::module::{Append, Context, ModuleState};
-use crate::machine::table::{AnyTable, Changed, Push, SLOT_BYTES_MAX, Totals};
-use crate::slots::slot_of;
+use crate::machine::precopy::Trackers;
+use crate::machine::table::{AnyTable, Changed, Divisible, Part, Push, SLOT_BYTES_MAX, Totals};
+use crate::slots::{SlotRange, slot_of};
 use crate::time::LogTime;
 
 const KIND: u8 = 16;
@@ -70,6 +74,8 @@ pub(crate) struct Streams {
     /// The stream, ledger and key at which the scrub resumes.
     scrubbed: Option<(Name, usize, u128)>,
     scratch: Vec<u8>,
+    trackers: Trackers<Part, Slot>,
+    incoming: BTreeMap<Name, parts::Incoming>,
 }
 
 type Name = (Slot, Key);
@@ -98,6 +104,12 @@ struct Sums {
     slot_bytes: BTreeMap<Slot, usize>,
     due: BTreeSet<(LogTime, Name)>,
     counts: EventCounts,
+}
+
+impl Row {
+    fn verify_head(&self, name: &Name, scratch: &mut Vec<u8>) -> Result<(), Changed> {
+        if Summary::of(name, &self.stream, scratch).digest == self.summary.digest { Ok(()) } else { Err(Changed) }
+    }
 }
 
 impl Summary {
@@ -155,8 +167,8 @@ impl Streams {
         self.rows.insert(name, Row { stream: Box::new(stream), summary });
     }
 
-    fn remove(&mut self, name: &Name) -> bool {
-        self.rows.remove(name).map(|row| self.sums.replace(name, &row.summary, &Summary::default())).is_some()
+    fn remove(&mut self, name: &Name) -> Option<Row> {
+        self.rows.remove(name).inspect(|row| self.sums.replace(name, &row.summary, &Summary::default()))
     }
 
     /// Applies a command, creating the stream unless the command is refused.
@@ -167,7 +179,13 @@ impl Streams {
         logged: Logged<'_>,
         answer: &mut AnswerSink<'_>,
     ) -> Result<(), Refused> {
+        let begin_journal = |stream: &mut Stream| {
+            if self.trackers.is_tracking(name.0) {
+                stream.ledgers_mut().into_iter().for_each(AnyLedger::begin_journal);
+            }
+        };
         if let Some(row) = self.rows.get_mut(&name) {
+            begin_journal(&mut row.stream);
             // A refused event can still count as activity of its source.
             let result = execute(&mut row.stream, entry, logged, answer);
             let summary = Summary::of(&name, &row.stream, &mut self.scratch);
@@ -181,6 +199,7 @@ impl Streams {
             return Err(Refused::NoStream);
         } else if entry.has_room {
             let mut stream = Stream::new(entry.context.at);
+            begin_journal(&mut stream);
             execute(&mut stream, entry, logged, answer)?;
             self.insert(name, stream);
         } else {
@@ -229,11 +248,11 @@ fn execute(
 }
 
 impl ModuleState for Streams {
-    fn table(&self) -> &dyn AnyTable {
+    fn table(&self) -> &dyn Divisible {
         self
     }
 
-    fn table_mut(&mut self) -> &mut dyn AnyTable {
+    fn table_mut(&mut self) -> &mut dyn Divisible {
         self
     }
 
@@ -243,12 +262,31 @@ impl ModuleState for Streams {
         Totals { digest: *digest, used_bytes: *used_bytes, running, next_due }
     }
 
+    fn discard(&mut self, garbage: &mut Garbage) {
+        let Self { rows, incoming, .. } = core::mem::take(self);
+        rows.into_values().for_each(|row| row.stream.discard(garbage));
+        incoming.into_values().for_each(|incoming| incoming.stream.discard(garbage));
+    }
+
+    fn inherit(&mut self, source: &mut dyn Any, slots: SlotRange, delay_ns: u64) -> Result<(), Changed> {
+        let Self { rows, sums, .. } = source.downcast_mut().expect("the state of the same module");
+        for (name, mut row) in rows.extract_if(.., |name, _| slots.contains(name.0)) {
+            sums.replace(&name, &row.summary, &Summary::default());
+            // The head is digested anew, which would hide damage. Items keep their digests.
+            row.verify_head(&name, &mut self.scratch)?;
+            row.stream.delay(delay_ns);
+            self.insert(name, *row.stream);
+        }
+        Ok(())
+    }
+
     fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let name = (context.at.slot, Key::new(command.key));
         match Logged::of(command) {
             None => answer.error(UNKNOWN),
             Some(Logged::Drop) => {
-                answer.int(self.remove(&name).into());
+                let dropped = self.remove(&name).map(|row| row.stream.discard(context.keys.kv.garbage_mut()));
+                answer.int(dropped.is_some().into());
                 context.wake(command.key, None);
             }
             Some(logged) => {
@@ -260,6 +298,9 @@ impl ModuleState for Streams {
                     answer.error_with(|| refused.to_string());
                 }
             }
+        }
+        if self.trackers.is_tracking(context.at.slot) {
+            self.report_changes(&(context.at.slot, Key::new(command.key)));
         }
     }
 
@@ -301,10 +342,8 @@ impl AnyTable for Streams {
 
     fn take(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed> {
         let mut bytes = Vec::new();
-        for (name, Row { stream, summary }) in self.in_slot(slot) {
-            if Summary::of(name, stream, &mut bytes).digest != summary.digest {
-                return Err(Changed);
-            }
+        for (name, row @ Row { stream, .. }) in self.in_slot(slot) {
+            row.verify_head(name, &mut bytes)?;
             stream.ledgers().into_iter().try_for_each(|ledger| ledger.scrub(0, &mut { i64::MAX }).map(drop))?;
             bytes.clear();
             stream.encode(&mut bytes);
@@ -334,7 +373,7 @@ impl AnyTable for Streams {
 
     fn scrub(&mut self, budget: &mut i64) -> Result<bool, Changed> {
         let (first, first_ledger, first_key) = self.scrubbed.take().unwrap_or(((Slot(0), Key::new(b"")), 0, 0));
-        for (name, Row { stream, summary }) in self.rows.range(&first..) {
+        for (name, row @ Row { stream, .. }) in self.rows.range(&first..) {
             let (mut ledger, mut key) = if *name == first { (first_ledger, first_key) } else { (0, 0) };
             while ledger < LEDGERS && *budget > 0 {
                 (ledger, key) =
@@ -345,9 +384,7 @@ impl AnyTable for Streams {
                 return Ok(false);
             }
             *budget -= 1;
-            if Summary::of(name, stream, &mut self.scratch).digest != summary.digest {
-                return Err(Changed);
-            }
+            row.verify_head(name, &mut self.scratch)?;
         }
         Ok(true)
     }

@@ -1,6 +1,7 @@
 //! The fields of a hash, sorted by name: packed into one buffer while they are few, in pages otherwise.
 
-use super::paged::{Discarded, Paged, Size};
+use super::garbage::Discarded;
+use super::paged::{Paged, Size};
 use super::scan::{self, Buckets, Step};
 use super::{FIELD_OVERHEAD_BYTES, digest_of_field};
 use crate::machine::command::{items, push_item};

@@ -1,15 +1,17 @@
-//! Flushed keys and removed large hashes, which are freed a slice at a time. Freeing millions in one turn would keep a leader
+//! Flushed keys and removed large collections, which are freed a slice at a time. Freeing millions in one turn would keep a leader
 //! from answering for longer than its lease.
 
-use super::paged::Discarded;
+use core::fmt;
+use core::panic::{RefUnwindSafe, UnwindSafe};
+
 use super::{Deadlines, Item, SlotKeys};
 use crate::lazy_box::LazyBox;
 
 /// A slice is at least so many items, or this fraction of all: freeing outpaces any rate of writes and flushes.
 const SLICE_LEN_MIN: usize = 1024;
 const SLICES: usize = 512;
-/// More hashes than this are freed at once, which bounds the garbage of a store that nobody collects.
-const HASHES_MAX: usize = 256;
+/// More collections than this are freed at once, which bounds the garbage of a store that nobody collects.
+const COLLECTIONS_MAX: usize = 256;
 /// A hash with no more pages is freed at once.
 const PAGES_AT_ONCE: usize = 256;
 
@@ -17,8 +19,8 @@ const PAGES_AT_ONCE: usize = 256;
 pub(crate) struct Garbage {
     tables: LazyBox<Vec<SlotKeys>>,
     deadlines: LazyBox<Vec<Deadlines>>,
-    hashes: LazyBox<Vec<Discarded>>,
-    /// Keys, deadlines and pages of hashes.
+    collections: LazyBox<Vec<Discarded>>,
+    /// Keys, deadlines and elements of collections.
     len: usize,
 }
 
@@ -39,7 +41,7 @@ impl Garbage {
     /// Takes the fields of an item that is removed or overwritten, if they are too many to free at once.
     #[inline]
     pub(super) fn take_fields(&mut self, item: &mut Item) {
-        if self.hashes.len() < HASHES_MAX {
+        if self.collections.len() < COLLECTIONS_MAX {
             self.take_pages_over(item, PAGES_AT_ONCE);
         }
     }
@@ -47,8 +49,16 @@ impl Garbage {
     #[inline]
     fn take_pages_over(&mut self, item: &mut Item, count: usize) {
         if let Some(pages) = item.take_pages_over(count) {
-            self.len += pages.page_count();
-            self.hashes.push(pages);
+            self.len += pages.0.len();
+            self.collections.push(pages);
+        }
+    }
+
+    /// Takes a collection, unless it is small enough to free at once.
+    pub(crate) fn push(&mut self, collection: Discarded) {
+        if collection.0.len() > PAGES_AT_ONCE && self.collections.len() < COLLECTIONS_MAX {
+            self.len += collection.0.len();
+            self.collections.push(collection);
         }
     }
 
@@ -59,7 +69,7 @@ impl Garbage {
         }
         self.tables.append(&mut other.tables);
         self.deadlines.append(&mut other.deadlines);
-        self.hashes.append(&mut other.hashes);
+        self.collections.append(&mut other.collections);
         self.len += core::mem::take(&mut other.len);
     }
 
@@ -82,9 +92,9 @@ impl Garbage {
 
     /// Frees one small table, or one element of a tree. Returns how many elements that were.
     fn free_next(&mut self) -> usize {
-        if let Some(pages) = self.hashes.last_mut() {
-            let freed = pages.free_page();
-            self.hashes.pop_if(|pages| pages.page_count() == 0);
+        if let Some(collection) = self.collections.last_mut() {
+            let freed = collection.0.next().is_some();
+            self.collections.pop_if(|collection| collection.0.len() == 0);
             return usize::from(freed);
         }
         match (self.tables.last_mut(), self.deadlines.last_mut()) {
@@ -108,5 +118,23 @@ impl Garbage {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
+    }
+}
+
+/// A removed collection, whose elements are freed one by one.
+pub(crate) struct Discarded(Box<dyn ExactSizeIterator<Item = ()> + Send + Sync + UnwindSafe + RefUnwindSafe>);
+
+impl Discarded {
+    pub(crate) fn new<C>(collection: C) -> Self
+    where
+        C: IntoIterator<IntoIter: ExactSizeIterator + Send + Sync + UnwindSafe + RefUnwindSafe> + 'static,
+    {
+        Self(Box::new(collection.into_iter().map(drop)))
+    }
+}
+
+impl fmt::Debug for Discarded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Discarded").field(&self.0.len()).finish()
     }
 }

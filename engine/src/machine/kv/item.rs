@@ -10,8 +10,8 @@
 //! This layout is private to a process; snapshots and digests do not depend on it.
 
 use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
+use super::garbage::Discarded;
 use super::overwrite;
-use super::paged::Discarded;
 use crate::ids::LogIndex;
 use crate::sync::hardware::touch;
 use crate::sync::thin::{Pointee, Thin};

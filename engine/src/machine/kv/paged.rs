@@ -1,7 +1,7 @@
 //! The fields of a large hash: sorted by name, in pages of about a kilobyte.
 //!
-//! Some work on a hash cannot be sliced, since it must see one state: listing it, and sending it to a replica. In pages that is a
-//! sequential read, and a field takes no allocation of its own. Page boundaries depend on the order of writes, so nothing outside
+//! In pages, listing or copying a hash is a sequential read, and a field takes no allocation of its own. A clone shares the bytes
+//! of each page until one side writes it. Page boundaries depend on the order of writes, so nothing outside
 //! this module may depend on them.
 //!
 //! # Invariants
@@ -9,13 +9,16 @@
 //! I2. A page longer than [`PAGE_BYTES_MAX`] holds one field.
 //! I3. A page's digest changes by differences only, so that no split or merge hides damaged bytes from the scrub.
 
+mod copy;
 mod page;
 
 use core::ops::Bound::{Excluded, Included, Unbounded};
 use std::collections::BTreeMap;
 
+use super::garbage::Discarded;
 use super::scan::Buckets;
 use crate::machine::key::Key;
+use crate::machine::precopy::Trackers;
 use page::{BucketSet, Page, encoded_len, pairs};
 
 const PAGE_BYTES_MAX: usize = 1024;
@@ -28,6 +31,7 @@ pub(crate) struct Paged {
     size: Size,
     /// Wrapping sum of the digests of all fields.
     digest: u64,
+    trackers: Trackers<Key>,
 }
 
 /// How much a hash holds.
@@ -46,21 +50,6 @@ impl Size {
     }
 }
 
-/// The pages of a removed hash, to be freed one by one.
-#[derive(Debug)]
-pub(super) struct Discarded(BTreeMap<Key, Page>);
-
-impl Discarded {
-    pub(super) fn page_count(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Frees a page; returns whether there was one.
-    pub(super) fn free_page(&mut self) -> bool {
-        self.0.pop_last().is_some()
-    }
-}
-
 /// How far [`Paged::verify`] has come.
 #[derive(Debug)]
 pub(crate) enum Verified {
@@ -72,7 +61,8 @@ pub(crate) enum Verified {
 
 impl Default for Paged {
     fn default() -> Self {
-        Self { pages: BTreeMap::from([(Key::new(b""), Page::default())]), size: Size::default(), digest: 0 }
+        let pages = BTreeMap::from([(Key::new(b""), Page::default())]);
+        Self { pages, size: Size::default(), digest: 0, trackers: Trackers::new() }
     }
 }
 
@@ -96,11 +86,14 @@ impl Paged {
         }
         pages.push((Key::new(key), Page::from_encoded(&bytes[start..end])));
         let digest = sum_of_digests(pages.iter().map(|(_, page)| page));
-        (size.fields == count).then(|| (Self { pages: pages.into_iter().collect(), size, digest }, &bytes[end..]))
+        (size.fields == count).then(|| {
+            (Self { pages: pages.into_iter().collect(), size, digest, trackers: Trackers::new() }, &bytes[end..])
+        })
     }
 
     /// Sets a field; returns whether it is new.
     pub(super) fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
+        self.trackers.record((), name.len() + value.len(), || Key::new(name));
         loop {
             let (_, page) = page_mut(&mut self.pages, name);
             let old = page.locate(name);
@@ -134,6 +127,7 @@ impl Paged {
         let (key, page) = page_mut(&mut self.pages, name);
         let old = page.locate(name);
         let Some(value) = page.value_in(old.clone()) else { return false };
+        self.trackers.record((), name.len(), || Key::new(name));
         self.size.fields -= 1;
         self.size.name_bytes -= name.len();
         self.size.value_bytes -= value.len();
@@ -170,7 +164,7 @@ impl Paged {
 
     /// Empties the hash.
     pub(super) fn discard(&mut self) -> Discarded {
-        Discarded(core::mem::take(self).pages)
+        Discarded::new(core::mem::take(self).pages)
     }
 
     pub(super) fn page_count(&self) -> usize {

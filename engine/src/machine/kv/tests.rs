@@ -437,7 +437,9 @@ fn a_large_hash_is_scrubbed_in_steps_while_it_is_written() {
         kv.item_mut(b"h").unwrap().edit(|value| {
             let OwnedValue::Hash(OwnedFields::Paged(paged)) = value else { panic!("a large hash") };
             paged.corrupt(name);
+            assert!(crate::machine::precopy::Precopy::new(0).step(&*paged, usize::MAX, &mut Vec::new()).is_err());
         });
+        assert!(kv.capture(b"h", Default::default()).unwrap().unwrap().into_stored().is_err());
         assert_eq!(scrub(&mut kv, 100).0, Scrubbed::Damaged);
     }
 }
@@ -446,7 +448,7 @@ fn a_large_hash_is_scrubbed_in_steps_while_it_is_written() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of write")]
 fn every_layout_holds_what_a_plain_map_does() {
-    use super::super::stored::StoredValue;
+    use super::super::stored::{Stored, StoredValue};
     type Model = BTreeMap<Vec<u8>, Result<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>>;
     let (mut kv, mut model, mut state) = (empty(), Model::new(), 7_u64);
     let mut below = |end: usize| {
@@ -506,7 +508,7 @@ fn every_layout_holds_what_a_plain_map_does() {
         let expected = model.get(&key).cloned().map(|value| {
             value.map_or_else(|fields| StoredValue::Hash(fields.into_iter().collect()), StoredValue::Text)
         });
-        assert_eq!(kv.stored(&key).unwrap().map(|stored| stored.value), expected, "step {step}");
+        assert_eq!(kv.item(&key).map(|item| Stored::of(item, None).unwrap().value), expected, "step {step}");
         if step % 1000 == 999 {
             kv.check();
             let (table, after) = (kv.table(slot_of(b"t")), &b"{t}5"[..]);

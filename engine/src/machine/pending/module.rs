@@ -7,7 +7,7 @@ use crate::machine::command::{Command, Flags, Op, items};
 use crate::machine::kv::KEY_OVERHEAD_BYTES;
 use crate::machine::lease::NAME_BYTES_MAX;
 use crate::machine::module::{Access, Append, Context, Module, ModuleState};
-use crate::machine::table::{AnyTable, RECORD_OVERHEAD_BYTES, Record as _, Table, Totals};
+use crate::machine::table::{Divisible, RECORD_OVERHEAD_BYTES, Record as _, Table, Totals};
 use crate::slots::slot_of;
 use crate::time::LogTime;
 
@@ -44,11 +44,11 @@ impl Module for WaitingList {
 }
 
 impl ModuleState for Table<Pending> {
-    fn table(&self) -> &dyn AnyTable {
+    fn table(&self) -> &dyn Divisible {
         self
     }
 
-    fn table_mut(&mut self) -> &mut dyn AnyTable {
+    fn table_mut(&mut self) -> &mut dyn Divisible {
         self
     }
 

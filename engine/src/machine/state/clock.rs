@@ -31,10 +31,4 @@ impl State {
             self.key_clock = self.key_clock.anchored(LogTime(0), origin_ns);
         }
     }
-
-    /// Returns the Unix time at which a key expires by the key clock. Native and deferred writes state none themselves.
-    pub(super) fn unix_deadline(&self, key: &[u8]) -> Option<i64> {
-        self.kv.next_deadline()?;
-        self.key_clock.unix_ns(self.kv.item(key)?.deadline()?)
-    }
 }

@@ -6,8 +6,9 @@ use super::super::command::{Flags, push_item};
 use super::super::lease::LEASE_TTL_MIN;
 use super::super::pending::{Said, Terms};
 use super::super::request::SESSION_NS;
-use super::super::snapshot::{Damaged, SnapshotCursor};
+use super::super::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
 use super::*;
+use crate::feature::FeatureVersion;
 use crate::ids::{Epoch, GroupId, LogIndex};
 use crate::slots::{SlotMap, hash_tag};
 use crate::time::nanos;
@@ -269,6 +270,7 @@ proptest! {
         during in prop::collection::vec(any_write(), 0..60),
         chunk_bytes in 1_usize..200,
         writes_per_chunk in 0_usize..5,
+        chunks_before_upgrade in prop_oneof![Just(0_usize), 0_usize..10, Just(usize::MAX)],
     ) {
         let mut source = empty();
         let mut index = 0;
@@ -289,9 +291,9 @@ proptest! {
         }
         source.check();
         let mut copy = State::uncovered(source.slots());
-        let mut cursor = SnapshotCursor::start();
+        let mut sender = SnapshotSender::start();
         let mut during = during.iter();
-        loop {
+        for sent in 0.. {
             for bytes in during.by_ref().take(writes_per_chunk) {
                 run(&mut [&mut source, &mut copy], bytes);
                 // Whatever is written while the scrub goes on, it finds nothing.
@@ -299,7 +301,8 @@ proptest! {
                 prop_assert_ne!(copy.scrub(&mut 2), Scrubbed::Damaged);
             }
             let mut chunk = Vec::new();
-            let is_last = cursor.take(&source, chunk_bytes, &mut chunk).expect("nothing is damaged");
+            let version = if sent < chunks_before_upgrade { FeatureVersion::V2 } else { FeatureVersion::V3 };
+            let is_last = sender.take(&mut source, (chunk_bytes, version), &mut chunk).expect("no damage").is_last;
             prop_assert_eq!(copy.install(&chunk, is_last), Ok(()));
             copy.check();
             if is_last {

@@ -17,7 +17,7 @@ use crate::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::module::{Context, ModuleState};
-use crate::machine::table::{self, AnyTable, Table, Totals};
+use crate::machine::table::{self, AnyTable as _, Divisible, Table, Totals};
 use crate::time::LogTime;
 
 /// The pub/sub channel that gets `key stored-vector write-vector` for each conflict.
@@ -156,11 +156,11 @@ impl Store {
 }
 
 impl ModuleState for Store {
-    fn table(&self) -> &dyn AnyTable {
+    fn table(&self) -> &dyn Divisible {
         &self.table
     }
 
-    fn table_mut(&mut self) -> &mut dyn AnyTable {
+    fn table_mut(&mut self) -> &mut dyn Divisible {
         &mut self.table
     }
 

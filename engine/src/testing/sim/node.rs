@@ -385,6 +385,9 @@ impl Performer<'_> {
         if engine.has_buffered() {
             self.sent.push(Sent::Note(BUFFERED));
         }
+        if engine.is_receiving_value() {
+            self.sent.push(Sent::Note(super::transactor::PRECOPIED));
+        }
         if engine.is_witness() {
             self.sent.push(Sent::Note(WITNESSED));
         }

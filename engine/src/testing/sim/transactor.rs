@@ -7,7 +7,8 @@
 //! - an expired key is gone: once one key of a batch has expired, every other one has too, for reads and writes;
 //! - a counter that was started on an expired key is not swept away.
 //!
-//! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot.
+//! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot. For that they also
+//! write, delete and expire hashes that take many chunks.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::config::EXPIRIES_PER_TURN;
 use crate::ids::EntryId;
 use crate::machine::answer::Answer;
 use crate::machine::carried::Carried;
-use crate::machine::command::{Command, Flags, Op};
+use crate::machine::command::{Command, Flags, Op, push_item};
 use crate::machine::extension::conditional::Condition;
 use crate::machine::extension::transaction::Transaction;
 
@@ -29,7 +30,8 @@ const COUNTERS: [&[u8]; 3] = [b"{x}a", b"{x}m", b"{x}z"];
 const BATCH_LEN: usize = 2 * EXPIRIES_PER_TURN + 8;
 
 /// What enough seeds must reach together.
-pub(super) const SOMETIMES: [&str; 3] = [COMMITTED, ABORTED, RESTARTED];
+pub(super) const SOMETIMES: [&str; 4] = [COMMITTED, ABORTED, RESTARTED, PRECOPIED];
+pub(super) const PRECOPIED: &str = "a hash was copied in steps";
 const COMMITTED: &str = "a transaction committed";
 const ABORTED: &str = "a transaction was aborted by a watched key";
 const RESTARTED: &str = "a counter outlived a mass expiry";
@@ -49,6 +51,9 @@ enum Step {
     Commit {
         value: i64,
         seen: EntryId,
+    },
+    WriteHash {
+        seed: u64,
     },
     Fill {
         ttl_ns: u64,
@@ -96,6 +101,7 @@ impl Transactor {
                     transaction.push(&Command { flags: Flags::TTL, time: ttl_ns.cast_signed(), ..set });
                 }
             }
+            Step::WriteHash { seed } => write_hash(&mut transaction, &mut Rng::with_seed(seed)),
             Step::AwaitExpiry => return self.encode(Command::new(Op::Get, first.as_bytes())),
             Step::ReadExpired => return self.encode(Command::new(Op::Get, late.as_bytes())),
             Step::IncrementExpired => return self.encode(increment(last.as_bytes())),
@@ -123,7 +129,8 @@ impl Transactor {
                 let text = if let Answer::Bulk(text) = members[0] { text } else { b"0" };
                 (Step::Commit { value: String::from_utf8_lossy(text).parse().expect("a counter"), seen: id }, None)
             }
-            (Step::Commit { .. }, Answer::Nil) => (Step::Read, Some(ABORTED)),
+            (Step::Commit { .. }, Answer::Nil) => (Step::WriteHash { seed: self.rng.u64(..) }, Some(ABORTED)),
+            (Step::WriteHash { .. }, Answer::Array { .. }) => (Step::Read, None),
             (Step::Commit { value, .. }, Answer::Array { .. }) => {
                 let next = Answer::Int(value + 1);
                 assert_eq!(members, [next, Answer::Ok, Answer::Int(0), next], "a watched key changed before {id}");
@@ -143,5 +150,34 @@ impl Transactor {
         };
         (self.step, self.steps_done) = (next, self.steps_done + 1);
         reached
+    }
+}
+
+/// Adds random writes to a hash that lies between the counters.
+fn write_hash(transaction: &mut Transaction, rng: &mut Rng) {
+    let key = if rng.bool() { b"{x}g" } else { b"{x}h" };
+    for _ in 0..rng.u8(1..=2) {
+        let (first, mut value) = (rng.u8(..30), Vec::new());
+        let mut push = |item: &[u8]| push_item(&mut value, item);
+        let command = match rng.u8(..16) {
+            0 => {
+                push(key);
+                Command::new(Op::Delete, b"")
+            }
+            1 => Command { time: rng.u64(1..50 * MS).cast_signed(), ..Command::new(Op::Expire, key) },
+            2..5 => {
+                (first..first + rng.u8(1..40)).for_each(|field| push(&[field]));
+                Command::new(Op::HashDelete, key)
+            }
+            5..10 => {
+                (first..first + rng.u8(1..40)).flat_map(|field| [field, b'1']).for_each(|byte| push(&[byte]));
+                Command::new(Op::HashSet, key)
+            }
+            _ => {
+                value.push(first);
+                Command { number: 1, ..Command::new(Op::HashIncrement, key) }
+            }
+        };
+        transaction.push(&Command { value: &value, ..command });
     }
 }

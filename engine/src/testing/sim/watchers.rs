@@ -66,7 +66,8 @@ fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool 
             copy.insert(key, (before + number(detail("by").expect("a number"))).to_string().into_bytes());
         }
         "del" | "expired" => _ = copy.remove(&key),
-        "expire" | "persist" => {}
+        // Only strings are compared.
+        "expire" | "persist" | "hset" | "hdel" | "hincrby" => {}
         event => panic!("nobody does {event} here"),
     }
     true

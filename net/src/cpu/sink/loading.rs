@@ -57,8 +57,8 @@ struct Load {
     before: Option<Row>,
     /// The last row that it gave.
     last: Option<Row>,
-    /// Writes that are to be sent.
-    writes: VecDeque<Vec<u8>>,
+    /// Rows that are to be written.
+    rows: VecDeque<Writes>,
     under_way: usize,
     /// Why not all can be loaded.
     halt: Option<Halt>,
@@ -140,7 +140,7 @@ impl Cpu {
             }
             return;
         }
-        load.last = rows.last().cloned();
+        load.last = rows.last().map(|row| Row { slot: row.slot, key: row.key.clone(), stored: None });
         for Row { key, stored, .. } in rows {
             let Some(stored) = stored else {
                 let why = format!("the stored value of key {} is unreadable; correct or delete it", key.escape_ascii());
@@ -148,7 +148,7 @@ impl Cpu {
                 return;
             };
             if !is_over(&stored) {
-                load.writes.extend(writes(&key, &stored));
+                load.rows.push_back(Writes::new(key, stored));
             }
         }
     }
@@ -159,11 +159,13 @@ impl Cpu {
             while let Some(load) = self.front.loading.groups.get_mut(&group)
                 && load.halt.is_none()
                 && load.under_way < UNDER_WAY_MAX
-                && let Some(mut write) = load.writes.pop_front()
+                && let Some(row) = load.rows.front_mut()
             {
+                let Some(write) = row.next() else {
+                    load.rows.pop_front();
+                    continue;
+                };
                 load.under_way += 1;
-                // Not earlier: the time that it has waited counts, and a late piece must not revive a hash.
-                resolve_absolute(&mut write, i64::try_from(clock::wall_clock_ns()).unwrap_or(i64::MAX));
                 self.write_loaded(group, &write);
             }
             let Some(load) = self.front.loading.groups.get_mut(&group) else { continue };
@@ -237,30 +239,53 @@ fn is_over(stored: &Stored) -> bool {
     stored.ends_at_ns.is_some_and(|at| at <= i64::try_from(clock::wall_clock_ns()).unwrap_or(i64::MAX))
 }
 
-/// Returns the commands that write what is stored under a key, as far as that is not there.
-fn writes(key: &[u8], stored: &Stored) -> Vec<Vec<u8>> {
-    let mut all = Vec::new();
-    // What somebody has written since does not get the end of what was there before.
-    let flags = if stored.ends_at_ns.is_some() { Flags::IF_ABSENT.with(Flags::ABSOLUTE) } else { Flags::IF_ABSENT };
-    let time = stored.ends_at_ns.unwrap_or_default();
-    let mut push = |op: Op, value: &[u8]| {
-        let mut bytes = Vec::new();
-        Command { flags, time, value, ..Command::new(op, key) }.encode_into(&mut bytes);
-        all.push(bytes);
-    };
-    match &stored.value {
-        StoredValue::Text(text) => push(Op::Set, text),
-        StoredValue::Hash(pairs) => {
-            let mut fields = Vec::new();
-            for (place, (field, value)) in pairs.iter().enumerate() {
-                push_item(&mut fields, field);
-                push_item(&mut fields, value);
-                if fields.len() >= PIECE_BYTES || place + 1 == pairs.len() {
-                    push(Op::HashSet, &fields);
-                    fields.clear();
-                }
-            }
-        }
+/// The commands that write what is stored under a key, as far as that is not there. Each is encoded when it is due, which
+/// spreads a large hash over many turns.
+#[derive(Debug)]
+struct Writes {
+    key: Vec<u8>,
+    ends_at_ns: Option<i64>,
+    rest: Rest,
+}
+
+#[derive(Debug)]
+enum Rest {
+    Text(Option<Vec<u8>>),
+    Fields(std::vec::IntoIter<(Vec<u8>, Vec<u8>)>),
+}
+
+impl Writes {
+    fn new(key: Vec<u8>, Stored { value, ends_at_ns }: Stored) -> Self {
+        let rest = match value {
+            StoredValue::Text(text) => Rest::Text(Some(text)),
+            StoredValue::Hash(fields) => Rest::Fields(fields.into_iter()),
+        };
+        Self { key, ends_at_ns, rest }
     }
-    all
+}
+
+impl Iterator for Writes {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        let (op, value) = match &mut self.rest {
+            Rest::Text(text) => (Op::Set, text.take()?),
+            Rest::Fields(fields) => {
+                let mut piece = Vec::new();
+                while piece.len() < PIECE_BYTES
+                    && let Some((field, value)) = fields.next()
+                {
+                    push_item(&mut piece, &field);
+                    push_item(&mut piece, &value);
+                }
+                (Op::HashSet, Some(piece).filter(|piece| !piece.is_empty())?)
+            }
+        };
+        // A key that was written since does not get the deadline of the stored one.
+        let flags = if self.ends_at_ns.is_some() { Flags::IF_ABSENT.with(Flags::ABSOLUTE) } else { Flags::IF_ABSENT };
+        let (time, mut bytes) = (self.ends_at_ns.unwrap_or_default(), Vec::new());
+        Command { flags, time, value: &value, ..Command::new(op, &self.key) }.encode_into(&mut bytes);
+        resolve_absolute(&mut bytes, i64::try_from(clock::wall_clock_ns()).unwrap_or(i64::MAX));
+        Some(bytes)
+    }
 }

@@ -2,6 +2,7 @@
 
 use core::cmp::Ordering;
 use core::ops::Range;
+use std::sync::Arc;
 
 use crate::machine::command::items;
 use crate::machine::kv::scan::{BUCKETS, bucket_of};
@@ -11,7 +12,9 @@ const LEN_BYTES: usize = size_of::<u32>();
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
-    bytes: Vec<u8>,
+    /// The fields and spare capacity. Shared with clones, and copied on write.
+    buffer: Arc<[u8]>,
+    len: usize,
     /// Wrapping sum of the digests of the fields.
     digest: u64,
     /// The scan buckets of the names.
@@ -56,17 +59,18 @@ fn buckets_of(bytes: &[u8]) -> BucketSet {
 
 impl Page {
     pub(super) fn from_encoded(bytes: &[u8]) -> Self {
-        Self { bytes: bytes.to_vec(), digest: digest_of_all(bytes), buckets: buckets_of(bytes) }
+        Self { buffer: bytes.into(), len: bytes.len(), digest: digest_of_all(bytes), buckets: buckets_of(bytes) }
     }
 
     /// Writes a field in place of the bytes that [`Page::locate`] has returned for its name.
     pub(super) fn write(&mut self, old: Range<usize>, name: &[u8], value: &[u8]) {
         let mut at = old.start;
         self.resize_range(old, encoded_len(name, value));
+        let buffer = Arc::make_mut(&mut self.buffer);
         for item in [name, value] {
             let len = u32::try_from(item.len()).expect("limits keep items below 4 GiB");
-            self.bytes[at..][..LEN_BYTES].copy_from_slice(&len.to_le_bytes());
-            self.bytes[at + LEN_BYTES..][..item.len()].copy_from_slice(item);
+            buffer[at..][..LEN_BYTES].copy_from_slice(&len.to_le_bytes());
+            buffer[at + LEN_BYTES..][..item.len()].copy_from_slice(item);
             at += LEN_BYTES + item.len();
         }
         self.digest = self.digest.wrapping_add(digest_of_field(name, value));
@@ -75,48 +79,49 @@ impl Page {
 
     pub(super) fn remove(&mut self, old: Range<usize>) {
         self.resize_range(old, 0);
-        self.buckets = buckets_of(&self.bytes);
+        self.buckets = buckets_of(self.encoded());
     }
 
     /// Takes the fields in `old` out of the digest, and leaves `len` unspecified bytes in their place.
     fn resize_range(&mut self, old: Range<usize>, len: usize) {
-        self.digest = self.digest.wrapping_sub(digest_of_all(&self.bytes[old.clone()]));
+        self.digest = self.digest.wrapping_sub(digest_of_all(&self.encoded()[old.clone()]));
         if len == old.len() {
             return;
         }
-        let (before, after) = (self.bytes.len(), self.bytes.len() - old.len() + len);
-        if after > self.bytes.capacity() {
-            self.bytes.reserve_exact(after - before + SPARE_BYTES_MAX);
+        let (before, after, capacity) = (self.len, self.len - old.len() + len, self.buffer.len());
+        if (after..=after + after / 2 + SPARE_BYTES_MAX).contains(&capacity) {
+            Arc::make_mut(&mut self.buffer).copy_within(old.end..before, old.start + len);
+        } else {
+            let spare = if after > capacity { SPARE_BYTES_MAX } else { 0 };
+            let former = core::mem::replace(&mut self.buffer, core::iter::repeat_n(0, after + spare).collect());
+            let buffer = Arc::make_mut(&mut self.buffer);
+            buffer[..old.start].copy_from_slice(&former[..old.start]);
+            buffer[old.start + len..after].copy_from_slice(&former[old.end..before]);
         }
-        self.bytes.resize(before.max(after), 0);
-        self.bytes.copy_within(old.end..before, old.start + len);
-        self.bytes.truncate(after);
-        if self.bytes.capacity() > after + after / 2 + SPARE_BYTES_MAX {
-            // An allocator may keep the whole block of a buffer that is only shrunk.
-            self.bytes = self.bytes.to_vec();
-        }
+        self.len = after;
     }
 
     /// Moves the later half of the fields to a new page; `None` if there is only one.
     pub(super) fn split_off(&mut self) -> Option<Self> {
-        let kept = pairs(&self.bytes).take(pairs(&self.bytes).count() / 2);
+        let kept = pairs(self.encoded()).take(pairs(self.encoded()).count() / 2);
         let at = Some(kept.map(|(name, value)| encoded_len(name, value)).sum()).filter(|at| *at > 0)?;
-        let upper = Self::from_encoded(&self.bytes[at..]);
-        self.remove(at..self.bytes.len());
+        let upper = Self::from_encoded(&self.encoded()[at..]);
+        self.remove(at..self.len);
         Some(upper)
     }
 
     /// Adds the fields of the next page.
     pub(super) fn append(&mut self, next: &Self) {
-        self.bytes = [self.bytes.as_slice(), &next.bytes].concat();
+        self.buffer = [self.encoded(), next.encoded()].concat().into();
+        self.len += next.len;
         self.digest = self.digest.wrapping_add(next.digest);
-        self.buckets = buckets_of(&self.bytes);
+        self.buckets = buckets_of(self.encoded());
     }
 
     /// Returns the bytes that a field takes, or the empty range where it belongs.
     pub(super) fn locate(&self, name: &[u8]) -> Range<usize> {
         let mut start = 0;
-        for (other, value) in pairs(&self.bytes) {
+        for (other, value) in pairs(self.encoded()) {
             match other.cmp(name) {
                 Ordering::Less => start += encoded_len(other, value),
                 Ordering::Equal => return start..start + encoded_len(other, value),
@@ -127,11 +132,11 @@ impl Page {
     }
 
     pub(super) fn value_in(&self, field: Range<usize>) -> Option<&[u8]> {
-        pairs(&self.bytes[field]).next().map(|(_, value)| value)
+        pairs(&self.encoded()[field]).next().map(|(_, value)| value)
     }
 
     pub(super) fn first_name(&self) -> &[u8] {
-        items(&self.bytes).next().unwrap_or_default()
+        items(self.encoded()).next().unwrap_or_default()
     }
 
     pub(super) fn has_any(&self, buckets: BucketSet) -> bool {
@@ -139,11 +144,11 @@ impl Page {
     }
 
     pub(super) fn encoded(&self) -> &[u8] {
-        &self.bytes
+        &self.buffer[..self.len]
     }
 
     pub(super) fn len_bytes(&self) -> usize {
-        self.bytes.len()
+        self.len
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -152,16 +157,16 @@ impl Page {
 
     /// Returns the number of fields, if the bytes still have the digest.
     pub(super) fn checked_len(&self) -> Option<usize> {
-        (digest_of_all(&self.bytes) == self.digest).then(|| pairs(&self.bytes).count())
+        (digest_of_all(self.encoded()) == self.digest).then(|| pairs(self.encoded()).count())
     }
 
     #[cfg(test)]
     pub(super) fn corrupt(&mut self, at: usize) {
-        self.bytes[at] ^= 1;
+        Arc::make_mut(&mut self.buffer)[at] ^= 1;
     }
 
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
-        self.bytes.capacity()
+        self.buffer.len()
     }
 }

@@ -1,0 +1,57 @@
+//! The tables of a state, as a snapshot that sends a slot's records in parts needs them.
+
+use super::State;
+use crate::ids::Slot;
+use crate::machine::precopy::{Precopy, Step};
+use crate::machine::table::{AnyTable as _, Changed, Divisible, Part, Push};
+
+impl State {
+    /// Iterates over all tables but that of the host's machine, which gives out a slot only as a whole.
+    pub(in crate::machine) fn divisible_tables(&self) -> impl Iterator<Item = &dyn Divisible> {
+        let own: [&dyn Divisible; DIVISIBLE] =
+            [&*self.leases, &*self.staged, &*self.answered, &*self.machines, &*self.proposed, &*self.brought];
+        own.into_iter().chain(self.modules.tables())
+    }
+
+    fn edit_divisible_tables<R>(&mut self, edit: impl FnOnce(&mut [&mut dyn Divisible]) -> R) -> R {
+        let Self { leases, staged, answered, machines, proposed, brought, modules, .. } = self;
+        modules.edit(|states| {
+            let own: [&mut dyn Divisible; DIVISIBLE] =
+                [&mut **leases, &mut **staged, &mut **answered, &mut **machines, &mut **proposed, &mut **brought];
+            let mut tables = Vec::from(own);
+            for state in states {
+                tables.push(state.table_mut());
+            }
+            edit(&mut tables)
+        })
+    }
+
+    pub(in crate::machine) fn take_indivisible_records(&self, slot: Slot, push: &mut Push<'_>) -> Result<(), Changed> {
+        self.hosted.take(slot, push)
+    }
+
+    pub(in crate::machine) fn track_records(&mut self, slot: Slot, copy: &Precopy<Part>) {
+        self.edit_divisible_tables(|tables| tables.iter_mut().for_each(|table| table.track(slot, copy)));
+    }
+
+    /// Returns `None` if the step is malformed.
+    pub(in crate::machine) fn install_parts(&mut self, slot: Slot, step: Step<'_>) -> Option<()> {
+        let is_reached = self.kv.coverage().reaches(slot);
+        self.edit_divisible_tables(|tables| {
+            step.try_each(|name, bytes| {
+                let part = Part::decode(name)?;
+                let table = tables.iter_mut().find(|table| table.kind() == part.kind)?;
+                if is_reached { table.correct_part(slot, &part, bytes) } else { table.install_part(slot, &part, bytes) }
+            })
+        })
+    }
+
+    /// Puts the installed parts to use, and makes room for the indivisible records.
+    pub(in crate::machine) fn finish_parts(&mut self, slot: Slot) -> Option<()> {
+        self.hosted.clear(slot);
+        self.edit_divisible_tables(|tables| tables.iter_mut().try_for_each(|table| table.finish_parts()))
+    }
+}
+
+/// All but the modules and the host's machine.
+const DIVISIBLE: usize = super::TABLES - 2;
