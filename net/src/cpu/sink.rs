@@ -1,14 +1,15 @@
-//! What this CPU has the database told, and who waits for it.
+//! Feeds this CPU's changes to the database sink, and holds the replies that wait for it.
 //!
-//! A node writes what it leads. A write that is to be in the database before it is acknowledged is executed like any other; its answer is
-//! kept back until the database has its entry. One that the database has to agree to is proposed, and settled by another entry: the answer to
-//! that is the answer to the write.
+//! A node writes the groups that it leads, or all that it holds if each node has its own database. A write that must
+//! reach the database before it is acknowledged runs as usual, and its reply is held until the database has the entry.
+//! A write that the database may refuse is first proposed, then settled by a second entry, whose answer goes to the
+//! client.
 //!
 //! # Time and units
-//! This node's monotonic clock. An answer is kept back for as long as a request may take, from when its entry was committed.
+//! A reply is held for at most `limits.request_timeout` after its entry commits, on this node's monotonic clock.
 //!
 //! # Bounds
-//! As many answers are kept back as requests may wait; one more write is refused before it is executed.
+//! At most as many replies are held as requests may wait. Further writes are refused before they execute.
 
 mod commands;
 mod keyspaces;
@@ -47,15 +48,15 @@ use keyspaces::{Keyspaces, Mixed};
 pub(super) use loading::Loading;
 pub(super) use progress::SinkProgress;
 
-/// The channel on which refused rows are told.
+/// The channel on which refused rows are published.
 const REFUSED_CHANNEL: &[u8] = b"sink:refused";
 const NO_DATABASE: &str = "ERR no database is configured on this node; set sink.database";
-/// Rows that are read from the state in one turn, but for one batch: who has sent a request meanwhile waits for that.
+/// Rows read per turn, which one batch may exceed. This bounds the delay for client requests.
 const ROWS_PER_TURN: usize = 512;
 /// Well within the time after which the core cancels a cutover.
 const CUTOVER_WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// See the module.
+/// The database sink state of one CPU.
 #[derive(Debug)]
 pub(super) struct Outflow {
     sink: Sink,
@@ -193,7 +194,7 @@ impl Front {
         is_held
     }
 
-    /// Keeps an answer back; what has failed is told at once.
+    /// Holds a reply until the database has confirmed the write. Failures are delivered at once.
     #[cold]
     pub(super) fn hold_back(&mut self, key: Token, (until, keys): Expected, in_flight: InFlight, ending: &Ending<'_>) {
         let Ending::Done { about, loss_gen, index, answer } = ending else {
@@ -221,7 +222,7 @@ impl Front {
         }
     }
 
-    /// The database does not take a row that was read at an entry: whoever has waited for it is told.
+    /// Fails the held writes, through entry `at`, to a row that the database has refused.
     fn refuse_written(&mut self, (group, at): (GroupId, LogIndex), row: &Refused) {
         let has_key = |held: &Held| held.keys.iter().any(|key| **key == *row.key);
         for held in self.awaiting.written.release(group, LogIndex(0)..=at, has_key) {
@@ -230,10 +231,10 @@ impl Front {
         }
     }
 
-    /// Answers whoever has sent a write that is settled now.
+    /// Replies to the client whose proposed write has been settled.
     pub(super) fn answer_settled(&mut self, group: GroupId, index: LogIndex, ending: &Ending<'_>) {
         if matches!(ending, Ending::Failed(Failed { certainty: Certainty::Never, .. })) {
-            // It is said again.
+            // The settlement will be retried.
             return;
         }
         for held in self.awaiting.settled.release(group, index..=index, |_| true) {
@@ -241,7 +242,7 @@ impl Front {
         }
     }
 
-    /// Gives up on the database for those who have waited too long, and for all of a group that is led from elsewhere.
+    /// Fails the held replies that have timed out, and all of group `left`, which is no longer led here.
     fn give_up_writing(&mut self, left: Option<GroupId>) {
         let why = |front: &Self| match (left, &front.shared.outlet) {
             (Some(_), _) | (_, None) => String::from("this node is no longer the leader"),
@@ -267,7 +268,7 @@ impl Front {
         }
     }
 
-    /// Tells whoever listens that the database has refused a row.
+    /// Publishes that the database has refused a row.
     fn publish_refused(&mut self, key: &[u8], why: &str) {
         let payload = [key, b" ", why.as_bytes()].concat();
         let publish = Publish { audience: Audience::Channel, channel: REFUSED_CHANNEL, payload: &payload };
@@ -370,12 +371,12 @@ impl Cpu {
     fn settle(&mut self, settled: &Settled) {
         let Settled { group, slot, id, ref command } = *settled;
         let origin = Origin::Settled { group, index: id.index };
-        // Whoever has sent it may have wanted that.
+        // The client may have requested a coherent write.
         self.write_here(origin, (group, slot), command, Level::Coherent);
     }
 
-    /// Has a group that is led here execute a write of this CPU's own. It does not go by the way of clients' writes: those may wait for the very
-    /// database that this one is about.
+    /// Executes an internal write in a group that is led here. It bypasses the client path, which may wait for the
+    /// database.
     fn write_here(&mut self, origin: Origin, (group, slot): (GroupId, Slot), command: &[u8], level: Level) {
         let in_flight = InFlight { origin, executor: Executor::Here, effect: Effect::Write, group };
         let Some(key) = self.front.add_request(in_flight) else { return };
@@ -385,7 +386,7 @@ impl Cpu {
         }
     }
 
-    /// Whether the database still lacks something that is led here, and can be told.
+    /// Whether the database is writable and still lacks changes from this CPU.
     pub(super) fn has_unwritten(&self) -> bool {
         let is_stuck = self.front.shared.outlet.as_ref().is_some_and(Outlet::is_stuck);
         let is_waiting = |outflow: &Outflow| outflow.sink.progress().any(|progress| is_behind(&progress));
@@ -401,7 +402,7 @@ impl Cpu {
         has_unwritten && backlog.iter().any(|one| sink.through(one.group).is_some_and(|through| through < one.seen))
     }
 
-    /// The database has answered, or an operator has said something about it.
+    /// Handles database responses and operator commands.
     pub(super) fn hear_database(&mut self, words: Vec<FromDatabase>) {
         for word in words {
             let Self { outflow: Some(Outflow { sink, rewritten, .. }), engine, front, .. } = self else { return };
@@ -454,7 +455,7 @@ impl Cpu {
         if let Some(outlet) = &front.shared.outlet {
             let claimed = sink.progress().filter(|one| matches!(one.state, State::Following | State::Copying));
             let claimed: BTreeSet<GroupId> = claimed.map(|one| one.group).collect();
-            // Until a claim succeeds, nobody knows what the database holds. Every new epoch starts with a claim.
+            // Until a claim succeeds, the contents of the database are unknown. Every new epoch starts with a claim.
             let unrestored = groups.into_iter().filter(|group| match front.router.table().route(*group) {
                 Route::Unformed | Route::Lost(_) => true,
                 Route::Led(_) if claimed.contains(group) => false,

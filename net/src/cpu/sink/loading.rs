@@ -1,12 +1,12 @@
-//! Takes back from the database what the cluster has lost, or never had.
+//! Loads data from the database that the cluster has lost or never had.
 //!
-//! Whoever writes a group reads the rows of its slots, a page at a time, and writes those whose keys are not there: what has been written since
-//! counts. When all are in the log, the database is written to as before. Where each node has a database of its own, the one with the newest rows
-//! brings them to whoever leads.
+//! The node that writes a group to the database reads the rows of its slots, a page at a time. It restores only absent
+//! keys, so newer writes win. The sink resumes once all rows are in the log. If each node has its own database, the
+//! node with the newest rows sends them to the leader.
 //!
 //! # Bounds
-//! One page of each group is in memory, and [`UNDER_WAY_MAX`] writes are under way. A row that cannot be read ends the loading: else it would be
-//! deleted in the end.
+//! Each group has one page in memory and up to [`UNDER_WAY_MAX`] writes in flight. An unreadable row stops the load,
+//! since the sink would later delete a skipped row.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -28,18 +28,18 @@ use crate::cpu::{Cpu, Task};
 use crate::sink::{Halt, Page};
 use crate::wire::RefusalCode;
 
-/// Writes of one group that are under way.
+/// Maximum number of writes in flight per group.
 const UNDER_WAY_MAX: usize = 32;
-/// Others are not told more often than that: an operator may ask again and again.
+/// Minimum interval between announcements that there is nothing to load, since an operator may repeat the command.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of fields that are written at once, with the one that takes it over that.
 const PIECE_BYTES: usize = 4 << 10;
 
-/// See the module.
+/// The running and suspended loads of one CPU.
 #[derive(Debug, Default)]
 pub(in crate::cpu) struct Loading {
     groups: BTreeMap<GroupId, Load>,
-    /// Groups of which this node has nothing to load, and when others were told that last.
+    /// Groups for which this node has nothing to load, and when it last announced that.
     told: BTreeMap<GroupId, Instant>,
     /// Loads that `SINK LOAD` resumes at the page where they stopped.
     suspended: BTreeMap<GroupId, Load>,
@@ -200,7 +200,8 @@ impl Cpu {
         }
     }
 
-    /// Writes one row, or a piece of it, where its key belongs: somebody may have edited the table.
+    /// Writes a row, or a piece of one, to its key's group. The slot is recomputed, since the table may have been
+    /// edited.
     fn write_loaded(&mut self, loading: GroupId, command: &[u8]) {
         let write = Command::decode(command).expect("made below");
         let slot = slot_of(write.routing_key());
