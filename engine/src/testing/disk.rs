@@ -8,7 +8,7 @@ use fastrand::Rng;
 use crate::wal::tail::SECTOR_BYTES;
 use crate::wal::{BLOCK_BYTES, Disk};
 
-/// See the module.
+/// An in-memory disk with injectable faults.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     files: BTreeMap<u64, File>,
