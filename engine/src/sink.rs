@@ -1,7 +1,7 @@
-//! What a database still lacks of the groups of one CPU, and in which pieces it gets that.
+//! Tracks what a database is missing from the groups of one CPU, and builds the batches that bring it up to date.
 //!
-//! The log says which keys have changed; what is written is what they hold by then. So a key that changes a thousand times between
-//! two batches is written once, and whoever writes needs no more memory than the names of what has changed take.
+//! The log identifies changed keys, and a batch carries their current values. A key that changes many times between
+//! batches is written once, and only the names of changed keys are buffered.
 //!
 //! ```text
 //!  log ──▶ changed: keys, or whole slots ──▶ round ──▶ batch, one at a time ──▶ database: rows and mark in one transaction
@@ -9,28 +9,27 @@
 //!                    └───────────────────────────────────┘
 //! ```
 //!
-//! A *round* is what has changed through one entry. When its last batch is written, the database has everything through that entry,
-//! and its *mark* says so. A small round is one batch: then the database goes from the state at one entry to that at a later one.
-//! Where too many names would have to be kept, or the log does not reach back to the mark, whole slots are written, and what else the
-//! database has of them is deleted.
+//! A *round* covers all changes through one entry. Its last batch advances the database's *mark* to that entry. A small
+//! round is a single batch, which moves the database atomically between two states of the group. If too many keys
+//! changed, or the log no longer reaches the mark, whole slots are rewritten and their stale rows deleted.
 //!
-//! Whoever writes a group *claims* it first, in its epoch, and learns the mark. The database counts the claims. Each batch names
-//! the claim it belongs to, so nothing counts any more that comes from a leader that was deposed, or over a connection that was given up.
+//! A writer first *claims* the group in its epoch, and learns the mark. The database numbers the claims and each batch
+//! names its own, which fences deposed leaders and abandoned connections.
 //!
 //! A database can lose commits: it is restored from a backup, or fails over to a standby that lags. Each batch therefore
 //! has a [`Guard`] with the mark that it builds on, and [`Sink::verify`] covers idle groups. On a mismatch the group is
 //! claimed again, and everything after the database's mark is rewritten.
 //!
 //! # Invariants
-//! I1. What has changed behind `since` is in the database as it is now, or named in `changed` or in the round.
-//! I2. One question about a group is under way at a time.
+//! - I1. Every key changed after `since` is either current in the database, or listed in `changed` or in the round.
+//! - I2. At most one request per group is in flight.
 //!
 //! # Time and units
 //! The host's monotonic clock. A round begins `interval` after its first change was seen, or later.
 //!
 //! # Bounds
-//! `changed_bytes_max` of names for each group; beyond that, the slots they lie in. A batch ends behind the row that takes it over its
-//! size, so that no turn takes long.
+//! `changed_bytes_max` of key names per group, beyond which only their slots are tracked. A batch ends with the row
+//! that exceeds its size limit, which keeps turns short.
 
 mod changed;
 mod guard;
@@ -60,21 +59,21 @@ use stream::{Next, Stream};
 #[doc(hidden)]
 pub use succession::{Overlap, claim_among, covering};
 
-/// How a database is written to.
+/// The configuration of a database sink.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Which keys it gets.
     pub wanted: Wanted,
     /// How long changes are collected before they are written.
     pub interval: Duration,
-    /// Bytes of names that are kept for a group.
+    /// The limit on buffered key names per group, in bytes.
     pub changed_bytes_max: usize,
-    /// Rows of a batch.
+    /// The row limit of a batch.
     pub batch_rows_max: usize,
     /// Bytes of keys and values after which a batch ends.
     pub batch_bytes_max: usize,
-    /// While the database has so many rows to write, no group asks for more: their changes collect meanwhile. Few groups with many rows each
-    /// are written three times as fast as many groups with few, as the rows of one lie together.
+    /// The number of rows in flight at which no more batches start, so that changes accumulate. A few large batches are
+    /// written three times as fast as many small ones, because a group's rows are adjacent.
     pub rows_under_way_max: usize,
 }
 
@@ -91,14 +90,14 @@ impl Default for Settings {
     }
 }
 
-/// Says of a key whether the database gets it.
+/// A filter that selects the keys to write to the database.
 #[derive(Clone)]
 pub struct Wanted(Arc<IsWanted>);
 
 type IsWanted = dyn Fn(&[u8]) -> bool + Send + Sync;
 
 impl Wanted {
-    /// Wants what `is_wanted` says; it must say the same of a key each time.
+    /// Creates a filter from a predicate, which must always give the same result for a key.
     pub fn new(is_wanted: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(is_wanted))
     }
@@ -122,7 +121,7 @@ impl fmt::Debug for Wanted {
     }
 }
 
-/// By what right a group is written from here.
+/// This replica's authority to write a group to the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Right {
     /// The epoch that is active.
@@ -133,14 +132,14 @@ pub struct Right {
     pub is_leader: bool,
 }
 
-/// What a database is asked. Each question is answered once, by [`Sink::hear`].
+/// A request to the database. Pass its answer to [`Sink::hear`] exactly once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ask {
     /// Which group it is about.
     pub group: GroupId,
     /// Comes back with the answer.
     pub number: u64,
-    /// The epoch in which whoever asks writes the group.
+    /// The writer's epoch.
     pub epoch: Epoch,
     /// How often acknowledged writes of the group were lost.
     pub loss_gen: u64,
@@ -156,10 +155,10 @@ impl Ask {
     }
 }
 
-/// See [`Ask`].
+/// The operation in an [`Ask`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// Whoever asks writes this group from now on, and nobody who has claimed it before.
+    /// Makes the sender the group's writer, and fences all earlier claims.
     Claim {
         /// The slots of the group.
         slots: SlotRange,
@@ -198,23 +197,23 @@ pub struct Row {
     pub stored: Option<Stored>,
 }
 
-/// What a database says.
+/// The database's reply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The group is claimed.
     Claimed {
         /// Which claim it is.
         term: u64,
-        /// How far the database is; `None`: it has never had all of the group.
+        /// The database's mark, or `None` if it has never had a complete copy of the group.
         mark: Option<Mark>,
     },
-    /// The batch is there.
+    /// The batch was committed.
     Written,
     /// There was a later claim; nothing was written.
     Fenced,
     /// The database has something that the cluster has lost, or that is not of this cluster; nothing was written.
     Foreign,
-    /// Nobody knows whether it was done.
+    /// The outcome is unknown.
     Failed,
 }
 
@@ -223,11 +222,11 @@ pub enum Answer {
 pub struct Refused {
     /// Its key.
     pub key: Vec<u8>,
-    /// Why, in the words of the database.
+    /// The database's error message.
     pub why: String,
 }
 
-/// How far a database is with a group.
+/// The log position that a group's rows in the database reflect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// It has everything through this entry.
@@ -236,7 +235,7 @@ pub struct Mark {
     pub latest: LogIndex,
 }
 
-/// How far the database is with a group, as whoever writes it sees that.
+/// The writer's view of the database's progress with a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Which group.
@@ -251,20 +250,20 @@ pub struct Progress {
     pub waiting: usize,
 }
 
-/// See [`Progress`].
+/// The phase of a group's [`Progress`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// The database has not said yet how far it is.
+    /// Waiting for the database to accept a claim.
     Claiming,
-    /// It has what has changed, or gets it.
+    /// Writing changed keys, or up to date.
     Following,
-    /// It gets whole slots.
+    /// Rewriting whole slots.
     Copying,
-    /// It has what the cluster has not: an operator has to say what is to become of that.
+    /// The database has data that the cluster lacks. An operator must decide whether to overwrite it.
     Foreign,
 }
 
-/// See the module.
+/// Turns the changes of one CPU's groups into database requests, which the host executes.
 #[derive(Debug)]
 pub struct Sink {
     settings: Settings,
@@ -279,11 +278,11 @@ pub struct Sink {
     finished: BTreeMap<GroupId, Mark>,
 }
 
-/// When a group is looked after again that somebody else has claimed, or whose state cannot be read, if it is still written from here
-/// then.
+/// The retry delay for a group that another writer has claimed, or whose state cannot be read.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// When it is looked again whether all who read agree on what is to be written. They do as soon as they hear of it, or their leases have run out.
+/// How often to check whether all readers have seen a held batch's changes. That happens once they are notified or
+/// their leases expire.
 const AGREED_WITHIN: Duration = Duration::from_millis(1);
 
 impl Sink {
@@ -302,7 +301,7 @@ impl Sink {
         }
     }
 
-    /// Has a group written from here until [`Sink::leave`]; nothing changes if it is already.
+    /// Starts writing a group until [`Sink::leave`]. Does nothing if it is already written with this `right`.
     pub fn take(&mut self, now: Instant, engine: &Engine, group: GroupId, right: Right) {
         let is_known = self.streams.get(&group).is_some_and(|stream| stream.is_by(right));
         let Some(applied) = engine.applied(group).filter(|_| !is_known) else { return };
@@ -333,7 +332,7 @@ impl Sink {
         self.leave(group);
     }
 
-    /// Has a group written from here no more.
+    /// Stops writing a group.
     pub fn leave(&mut self, group: GroupId) {
         let Some(stream) = self.streams.remove(&group) else { return };
         self.rows_under_way -= stream.rows_under_way();
@@ -342,7 +341,7 @@ impl Sink {
         }
     }
 
-    /// Looks at what has been applied of a group since the last time.
+    /// Collects a group's changes since the last call.
     pub fn look(&mut self, now: Instant, engine: &Engine, group: GroupId) {
         self.leave_if_retired(engine, group);
         let Some(stream) = self.streams.get_mut(&group) else { return };
@@ -355,7 +354,7 @@ impl Sink {
         }
     }
 
-    /// Returns what the database is to be asked now, if anything. There may be more: see [`Sink::wakes_at`].
+    /// Returns the next database request that is due, if any. See [`Sink::wakes_at`] for further ones.
     pub fn next(&mut self, now: Instant, engine: &Engine) -> Option<Ask> {
         loop {
             let (mut ask, large) = self.next_unfilled(now, engine)?;
@@ -389,8 +388,8 @@ impl Sink {
             self.last_ask += 1;
             let ask = stream.ask(&self.settings, engine, (self.last_ask, now), &mut self.settled);
             if stream.is_stuck() {
-                // Nobody gets a state that is wrong; it will be another one, or led by somebody else. What the log has not taken up is said
-                // again.
+                // A corrupt state is never exported, so wait for a repair or a new leader. Unlogged settlements are
+                // retried too.
                 self.look_at(now.saturating_add(RETRY), group);
             }
             if let Some((ask, large)) = ask {
@@ -432,8 +431,8 @@ impl Sink {
         self.rows_under_way < self.settings.rows_under_way_max
     }
 
-    /// Takes the answer to a question; one to a question that does not count any more is dropped.
-    /// `refused`: rows of the batch that are not written.
+    /// Handles the answer to a request, ignoring it if the request is obsolete. `refused` lists the rows that the
+    /// database rejected.
     pub fn hear(
         &mut self,
         now: Instant,
@@ -462,12 +461,13 @@ impl Sink {
         self.streams.values().any(|stream| stream.is_crowded(proposals_max))
     }
 
-    /// Takes what is to be written to the log: the outcome of writes that the database has decided on. What does not get there comes again.
+    /// Takes the database's decisions on proposed writes, for the host to log. Any that do not reach the log are
+    /// returned again.
     pub fn take_settled(&mut self) -> Vec<Settled> {
         core::mem::take(&mut self.settled)
     }
 
-    /// Has the database get all that one group has, or all of them, and nothing else; also where it holds what the cluster does not.
+    /// Rewrites one group in the database, or all for `None`, deleting rows that the cluster does not have.
     pub fn overwrite(&mut self, now: Instant, engine: &Engine, group: Option<GroupId>) {
         let wanted = self.streams.iter_mut().filter(|(of, _)| group.is_none_or(|group| group == **of));
         let wanted: Vec<GroupId> = wanted

@@ -30,7 +30,7 @@ fn fields<'a>(kv: &'a Kv, key: &[u8]) -> Result<Option<Fields<'a>>, &'static str
 ///
 /// Cost: a look at the lengths, as long as the hash is far from full.
 fn has_room_for<'a>(kv: &Kv, key: &[u8], pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> bool {
-    // What is no hash is refused for that.
+    // A key of another type is refused later, with `WRONGTYPE`.
     let Ok(fields) = fields(kv, key).map(Option::unwrap_or_default) else { return true };
     let len_of = |field: &[u8], value: &[u8]| 2 * size_of::<u32>() + field.len() + value.len();
     let len = fields.len_bytes() - (FIELD_OVERHEAD_BYTES - 2 * size_of::<u32>()) * fields.len();
@@ -69,7 +69,7 @@ fn answer_count(count: Result<usize, &'static str>, answer: &mut AnswerSink<'_>)
     }
 }
 
-/// Whether there is a hash, and this is true of it. What changes nothing must not count as a change: others are told of those.
+/// Whether `key` is a hash that satisfies `is_true`. Used to skip no-op writes, which must not be reported as changes.
 fn holds(kv: &Kv, key: &[u8], is_true: impl Fn(Fields<'_>) -> bool) -> bool {
     matches!(fields(kv, key), Ok(Some(fields)) if is_true(fields))
 }

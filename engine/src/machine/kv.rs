@@ -12,8 +12,8 @@
 //! I3. No key has an empty hash.
 //!
 //! # Time and units
-//! Deadlines are logged time. Nothing here expires by itself: the leader appends [`Op::Expired`]. The *name* of a deadline is
-//! what it is in Unix time by the clock of whoever set it, in nanoseconds; it is told to whoever asks, and never compared.
+//! Deadlines are log time. Keys expire only when the leader appends [`Op::Expired`]. A deadline's *name* is its Unix
+//! time in nanoseconds by the writer's clock, which is reported to clients but never compared.
 //!
 //! # Bounds
 //! Memory is limited by the leader before it appends; applying never refuses for lack of it. The length of a string is
@@ -102,13 +102,13 @@ pub struct Kv {
 /// How a test damages a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// A byte flips, and nothing that is kept about it: what memory does that fails.
+    /// Flips a bit without updating the digest, as failing memory would.
     Byte,
-    /// A value is another one, and all that is kept about it fits: what a machine does that is not the same everywhere.
+    /// Changes a value and its digest, as a nondeterministic state machine would.
     Value,
 }
 
-/// Where a command is applied: everything about the moment that is not in the command itself.
+/// The context in which a command is applied.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     /// Logged time of the entry.
@@ -163,7 +163,7 @@ impl Kv {
         self.digest
     }
 
-    /// Returns a number that is another one once a key was written, be it to what it was.
+    /// Returns a counter that changes with every write to a key, even of the same value.
     pub(super) fn change_count(&self) -> u64 {
         self.changes
     }
@@ -313,7 +313,7 @@ impl Kv {
         true
     }
 
-    /// Whether each key is what it was written to be.
+    /// Whether every key matches its digest.
     #[cfg(feature = "testing")]
     pub(crate) fn is_sound(&self) -> bool {
         self.tables.iter().flat_map(SlotKeys::iter).all(|item| item.checked_digest().is_some())
@@ -409,7 +409,7 @@ impl Kv {
         result
     }
 
-    /// Notes that what a key adds to the digest is another number by `change`, wrapping.
+    /// Adds the wrapping change in a key's digest to the total.
     fn add_to_digest(&mut self, position: usize, key: &[u8], change: u64) {
         self.digest = self.digest.wrapping_add(change);
         self.changes = self.changes.wrapping_add(1);

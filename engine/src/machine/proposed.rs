@@ -1,13 +1,13 @@
-//! Writes that take effect when somebody outside has agreed to them: a database that keeps what is kept here, and may refuse it.
+//! Writes that take effect only after an external database accepts them.
 //!
-//! One entry proposes a write, and nobody sees anything of it. A later one settles it: then it is executed, or forgotten with the reason. What
-//! is proposed is part of the state, so that whoever leads next knows what there is to be settled.
+//! One entry proposes a write, without any visible effect. A later entry settles it, either executing it or dropping it
+//! with a reason. Proposals are replicated state, so a new leader knows which ones are unsettled.
 //!
 //! # Time and units
-//! Logged time. A time to live runs from when the write is executed.
+//! Log time. A time to live counts from when the write is executed.
 //!
 //! # Bounds
-//! The memory that such writes will take counts as used from when they come; a slot has an end as all tables have one.
+//! A write's eventual memory is reserved when it is proposed. The per-slot limit of all tables applies.
 
 use core::ops::Bound;
 

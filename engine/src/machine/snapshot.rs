@@ -1,14 +1,13 @@
 //! Taking and installing the state of a group in chunks, in ascending (slot, key) order, while writes go on.
 //!
-//! The sender encodes the state of some keys right after it applied an entry; the receiver has by then applied the same
-//! entries, to the keys it already covers. What is not covered yet is skipped by `Kv::covers`, because the chunk that
-//! will bring it is taken later and has it inside. So nothing has to be kept for the receiver, and it converges at any
-//! rate of writes. What is sent is checked against its digest as it is encoded: a replica whose memory is damaged gives that
-//! to nobody.
+//! The sender encodes some keys right after applying an entry. By then the receiver has applied the same entries to the
+//! keys that it already covers. `Kv::covers` skips writes to other keys, because a later chunk will include them. So
+//! nothing is buffered for the receiver, and it converges at any write rate. Data is checked against its digest as it
+//! is encoded, so corruption does not spread.
 //!
-//! What a slot holds beside its keys, its *records*, is sent with the first keys of the slot, so that the writes that come while the
-//! others are sent are judged alike; and once more, in place of all before, with the last ones: what a request was answered is kept
-//! with its id, and may depend on a key that was not covered then.
+//! A slot's *records* (everything but its keys) are sent with its first keys, so that both replicas decide alike on
+//! writes during the transfer. They are sent again with its last keys, replacing the first copy, because a stored reply
+//! may depend on a key that was not yet covered.
 //!
 //! From feature version 3, what is larger than a chunk is [pre-copied](super::precopy) over many. A large value counts as
 //! not covered until its last step. Large records come before the first key of their slot, and instead of the second copy,

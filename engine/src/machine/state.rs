@@ -1,7 +1,7 @@
-//! All that a group holds: its keys, and the records that say who may write them, what was answered, and what waits.
+//! The replicated state of a group: its keys, leases, stored replies, pending requests and other records.
 //!
-//! Every module is a table of its own and knows nothing of the others; what they have to do with each other is decided here. A
-//! write is checked against the leases of its keys, and a request that has an id is executed once.
+//! Each kind of record has an independent table, and this module coordinates them: it checks writes against leases, and
+//! executes a request with an id only once.
 //!
 //! # Invariants
 //! I6. See [`lease`]. I1. `digest`, `used_bytes` and deadlines are those of all tables together.
@@ -57,7 +57,7 @@ const SCRATCH_BYTES_MAX: usize = 64 << 10;
 const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
     MULTI, and LEASE.RELEASE applies them atomically";
 
-/// See the module.
+/// The state machine of one replica: the group's keys and all its other records.
 #[derive(Debug)]
 pub struct State {
     kv: Kv,
@@ -75,22 +75,22 @@ pub struct State {
     scrubbed: usize,
     /// Where other threads read the keys, if any do.
     lines: Option<Box<LineWriter>>,
-    /// What those who wait have to know of the entries applied last.
+    /// Notifications from the most recently applied entries.
     news: Vec<News>,
     notices: Vec<Notice>,
     scratch: LazyBox<Vec<u8>>,
 }
 
-/// What has happened to something that others may wait for.
+/// A notification for blocked clients and subscribers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
-    /// A lease is another one.
+    /// A lease changed.
     Lease(LeaseNews),
     /// A state machine has taken a step.
     Moved {
         /// Its name.
         machine: Vec<u8>,
-        /// From where, to where, at what, and what it says.
+        /// The transition: source state, target state, event and action.
         step: Vec<u8>,
     },
     /// A business request has ended. Kept for compatibility: the engine does not produce it.
@@ -138,7 +138,7 @@ impl State {
         }
     }
 
-    /// Has a state machine of the host's own stand beside the keys, if there is one.
+    /// Adds the application's state machine, if there is one.
     #[must_use]
     pub(crate) fn hosting(self, maker: Option<&Maker>) -> Self {
         Self { hosted: Hosted::new(maker), ..self }
@@ -155,7 +155,7 @@ impl State {
         records.into_iter().chain(others).fold(0, u64::wrapping_add)
     }
 
-    /// Returns a number that is another one once an entry has changed a key.
+    /// Returns a counter that changes whenever an entry writes a key.
     #[inline]
     pub(crate) fn change_count(&self) -> u64 {
         self.kv.change_count()
@@ -186,7 +186,7 @@ impl State {
         self.kv.slots()
     }
 
-    /// Returns how many leases somebody holds.
+    /// Returns the number of held leases.
     #[must_use]
     pub fn lease_count(&self) -> usize {
         self.leases.running()
@@ -201,8 +201,8 @@ impl State {
         earlier(earlier(of_keys, self.modules.totals().next_due), of_records)
     }
 
-    /// Returns for how long the log may be silent about the time. What a successor does not know of that, everything that runs is
-    /// given once more: leases and business requests little, keys a little more.
+    /// Returns the longest allowed interval between logged timestamps, if any. A failover can extend deadlines by that
+    /// much, so it is shorter for leases and pending requests than for keys.
     #[must_use]
     pub fn tick(&self) -> Option<Duration> {
         if self.lease_count() + self.modules.totals().running > 0 {
@@ -254,18 +254,18 @@ impl State {
         garbage
     }
 
-    /// Forgets what nobody has taken.
+    /// Drops undelivered notifications.
     pub fn forget_news(&mut self) {
         self.news.clear();
         self.notices.clear();
     }
 
-    /// Returns whether the lease that `command` asks for is that of whoever asks; `None` if nobody has it.
+    /// Returns whether the holder named in `command` already has the lease, or `None` if the lease is free.
     pub(crate) fn is_leased_to_asker(&self, slot: Slot, command: &Command<'_>) -> Option<bool> {
         lease::is_held_by_asker(&self.leases, slot, command)
     }
 
-    /// Refuses a lease to somebody who has waited for it in vain.
+    /// Refuses a lease to a client whose wait has ended without a grant.
     pub(crate) fn refuse_lease(&self, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         lease::refuse(&self.leases, slot, command.key, answer);
     }
@@ -291,7 +291,7 @@ impl State {
         Some((number, count))
     }
 
-    /// Forgets when those were heard of who have no lease any more: their last one may have ended while they were.
+    /// Drops the renewals of holders without leases. A holder's last lease may have ended during a renewal.
     pub(crate) fn forget_idle_holders(&mut self) {
         self.renewals.retain(|holder| self.leases.owned_by(holder).next().is_some());
     }
@@ -321,7 +321,7 @@ impl State {
         let changes = self.kv.change_count();
         self.kv.history_mut().begin_entry(id.index);
         if command.op == Op::Flush {
-            // Who brings a feed again wants its keys back.
+            // Reset deduplication, so that replaying a feed restores its keys.
             self.brought.existing_mut().into_iter().for_each(Table::flush);
         }
         // By far the most writes. Of keys that a snapshot has not reached yet, `kv` knows itself.
@@ -402,7 +402,7 @@ impl State {
         }
     }
 
-    /// Executes what a source has brought, unless it was there before.
+    /// Executes a numbered message from a source, unless it is a duplicate.
     fn execute_message(
         &mut self,
         (at, turn): (At, Turn),
@@ -537,7 +537,7 @@ impl State {
         self.apply_covered(at, Turn::Settled, &write, answer);
     }
 
-    /// Has what is known of renewals follow a change of a lease, whose holder was `before`.
+    /// Updates the renewals after a change to a lease whose holder was `before`.
     fn note_owners(&mut self, At { slot, time, .. }: At, resource: &[u8], before: Option<Vec<u8>>) {
         let now = self.leases.owner_of(slot, resource);
         [&before, &now].into_iter().flatten().for_each(|holder| self.renewals.forget_count(holder));
@@ -546,8 +546,7 @@ impl State {
         }
     }
 
-    /// Has what was staged under a lease take effect if its holder has released that, forgets it if it has ended otherwise, and answers
-    /// a holder who has given one back.
+    /// Applies a lease's staged writes on release, or drops them if it ended otherwise. Answers a release or discard.
     fn end_staging(&mut self, at: At, command: &Command<'_>, what: &mut LeaseChange, answer: &mut AnswerSink<'_>) {
         if let LeaseChange::Transferred(_) = what {
             return;

@@ -1,7 +1,7 @@
-//! What is kept under a key, for whoever keeps a copy of it outside of the cluster.
+//! Exports the contents of keys, for copies outside the cluster.
 //!
 //! # Time and units
-//! The end of a key's time is told in Unix time, by the clock of whoever set it.
+//! Deadlines are reported in Unix time, by the writer's clock.
 
 use super::key_clock::KeyClock;
 use super::kv::{Item, Kv, Value};
@@ -11,16 +11,16 @@ use crate::ids::{EntryId, Slot};
 use crate::slots::slot_of;
 use crate::sync::lines::LineWriter;
 
-/// See the module.
+/// An owned copy of a key's value and deadline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     /// The value.
     pub value: StoredValue,
-    /// When it ends, in nanoseconds since the Unix epoch; `None`: it does not, or nobody has named the moment.
+    /// The deadline in nanoseconds since the Unix epoch, or `None` if there is none or its Unix time was not given.
     pub ends_at_ns: Option<i64>,
 }
 
-/// A value of one of the types there are.
+/// A string or a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredValue {
     /// A string.

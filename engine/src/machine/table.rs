@@ -1,21 +1,20 @@
-//! A table of records of one kind, kept by slot: leases, writes that wait for the end of one, business requests, answers.
+//! A table of records of one kind, such as leases, staged writes, pending requests or stored replies.
 //!
-//! Every record has a name, belongs to a slot, and is written in one way only: [`Record::encode`] gives the bytes that a snapshot
-//! carries, that the digest of the state is computed from and that count against the limit on memory. So a new kind of record has
-//! to say what it is once, and snapshots, comparison between replicas, scrubbing, and ending in time come with it.
+//! Each record has a slot, a name and one canonical encoding. [`Record::encode`] provides the bytes for snapshots,
+//! digests and memory accounting, so a new kind of record gets those, scrubbing and expiry by implementing one trait.
 //!
-//! The rows lie in a slab, and everything else names them by their number there: a row is larger than all that is kept to find it, and a
-//! tree is a third empty. Numbers depend on what there was before, so they differ between replicas, and nothing that those must agree on
-//! goes by them.
+//! Rows live in a slab, and the indexes hold only row numbers, because rows are large and B-tree nodes are a third
+//! empty. Row numbers differ between replicas, so replicated behaviour must not depend on them.
 //!
 //! # Invariants
-//! I1. `digest` is the wrapping sum of the digests of all records, `used_bytes` that of their sizes.
-//! I2. A record is in `due` iff it says that it is due, at that time.
-//! I3. A slot without records is not in `slots`; `bytes` of one are those of its names and records. Every row is in its slot, by name.
-//! I4. `running` records say that they run. I5. A record is in `owned` iff it says whose it is, under that.
+//! - I1. `digest` is the wrapping sum of all records' digests, and `used_bytes` the sum of their sizes.
+//! - I2. A record is in `due` iff it has a due time, under that time.
+//! - I3. `slots` has no empty slot, and indexes every row by name. A slot's `bytes` counts its names and records.
+//! - I4. `running` counts the records for which `is_running` holds.
+//! - I5. A record is in `owned` iff it has an owner, under that owner.
 //!
 //! # Time and units
-//! Logged time. Nothing is done here when it comes: the leader appends a command then.
+//! Log time. The table does nothing when a record is due; the leader appends a command.
 
 mod parts;
 
@@ -45,7 +44,7 @@ pub(super) trait Record: Sized {
     /// Tells this kind from others in snapshots and digests.
     const KIND: u8;
 
-    /// Appends all that it is: equal records have equal bytes.
+    /// Appends the canonical encoding: equal records have equal bytes.
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Reads what [`Record::encode`] has written; `None` for anything else.
@@ -54,18 +53,18 @@ pub(super) trait Record: Sized {
     /// When the leader has to do something about it.
     fn due(&self) -> Option<LogTime>;
 
-    /// Has it be due at another time; that is no part of its bytes. Records that nobody postpones need not know of it.
+    /// Changes the due time without changing the encoding. Needed only for records that can be postponed.
     fn postpone(&mut self, _due: LogTime) {}
 
     /// Moves its times `ns` later, because the clock of its group jumps ahead by that much.
     fn delay(&mut self, _ns: u64) {}
 
-    /// Whether somebody outside counts on that time, so that a successor of the leader has to know it well.
+    /// Whether a client relies on the due time, so that it must stay accurate across a failover.
     fn is_running(&self) -> bool {
         false
     }
 
-    /// Whose it is, if all of somebody's records are looked for together.
+    /// The owner under which the record is indexed, if any.
     fn owner(&self) -> Option<&[u8]> {
         None
     }
@@ -143,13 +142,13 @@ pub(super) fn numbers<const N: usize>(bytes: &[u8]) -> Option<([u64; N], &[u8])>
     Some((core::array::from_fn(|n| u64::from_le_bytes(numbers[n])), rest))
 }
 
-/// See the module.
+/// Records of one kind, indexed by slot and name, by due time and by owner.
 #[derive(Debug)]
 pub(super) struct Table<R> {
     rows: Slab<Row<R>>,
     slots: BTreeMap<Slot, Rows>,
     due: BTreeSet<(LogTime, u32)>,
-    /// By a hash of the owner, which takes less room than his name.
+    /// Keyed by a hash of the owner, which is smaller than the name.
     owned: BTreeSet<(u32, u32)>,
     digest: u64,
     used_bytes: usize,
@@ -322,7 +321,7 @@ impl<R: Record> Table<R> {
         })
     }
 
-    /// Has `change` make a record of what is there under a name, which may be nothing, as may what it leaves there.
+    /// Lets `change` insert, update or remove the record with this name.
     ///
     /// Cost: two look-ups, and the digest of the record.
     pub(super) fn change<T>(&mut self, slot: Slot, name: &[u8], change: impl FnOnce(&mut Option<R>) -> T) -> T {

@@ -1,4 +1,4 @@
-//! Writes that take effect when the database has agreed, in the order of their keys.
+//! Orders the writes that take effect only once the database accepts them.
 //!
 //! ```text
 //!  proposed ──▶ ready: first in the line of each of its keys ──▶ sent with a batch ──▶ settled: an entry of the log says how
@@ -6,9 +6,9 @@
 //!                  └──────────────────────────────────────────────────┘
 //! ```
 //!
-//! Other writes to the same keys wait behind it, as do those that the same source has numbered later: one that takes effect first would make them
-//! look like repetitions. Nothing else is written about these keys meanwhile: the database may be ahead of what the group shows, by what has been
-//! agreed and is not settled yet.
+//! A write waits for earlier ones to the same keys. It also waits for earlier ones from the same source, which would
+//! look like duplicates if it overtook them. No other rows are written for these keys meanwhile, because the database
+//! may be ahead of the group by writes that are accepted but not yet settled.
 //!
 //! # Bounds
 //! As many as the state of the group has.
@@ -24,7 +24,7 @@ use crate::machine::proposed::settling;
 use crate::machine::source::source_in;
 use crate::time::Instant;
 
-/// See the module.
+/// A group's unsettled writes, queued by key and by source.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     waiting: BTreeMap<LogIndex, Proposal>,
@@ -123,7 +123,7 @@ impl Proposals {
         self.look_at(id.index);
     }
 
-    /// Has one be ready if it is the first in all its lines.
+    /// Marks a write as ready if it is first in all its queues.
     fn look_at(&mut self, index: LogIndex) {
         let Some(Proposal { keys, source, .. }) = self.waiting.get(&index) else { return };
         let is_first = |line: Option<&VecDeque<LogIndex>>| line.and_then(VecDeque::front) == Some(&index);
@@ -180,7 +180,7 @@ impl Proposals {
             let proposal = self.waiting.get_mut(&index).expect("it waits until it is settled");
             let Some((write, mut effects)) = engine.capture_preview(group, proposal.slot, proposal.id) else {
                 if engine.applied(group).is_none() {
-                    // The state is wrong, and going to be another one.
+                    // The state is corrupt and will be replaced.
                     self.ready.insert(index);
                     return;
                 }
@@ -213,7 +213,7 @@ impl Proposals {
         }
     }
 
-    /// Nobody knows what has become of the batch.
+    /// Requeues the writes of a batch whose outcome is unknown.
     pub(super) fn on_failed(&mut self) {
         self.ready.extend(core::mem::take(&mut self.sent));
     }
@@ -232,7 +232,7 @@ impl Proposals {
         self.settling.insert(index);
     }
 
-    /// Says once more what the log has not taken up since `before`.
+    /// Repeats the settlements that were last issued by `before` and are still not logged.
     pub(super) fn repeat(&mut self, group: GroupId, before: Instant, now: Instant, settled: &mut Vec<Settled>) {
         for index in &self.settling {
             let proposal = self.waiting.get_mut(index).expect("it waits until it is settled");
@@ -244,7 +244,7 @@ impl Proposals {
     }
 }
 
-/// Takes one out of a line; returns who is first in it then.
+/// Removes a write from a queue, and returns the new head.
 fn leave<N: Ord>(lines: &mut BTreeMap<N, VecDeque<LogIndex>>, name: &N, index: LogIndex) -> Option<LogIndex> {
     let line = lines.get_mut(name)?;
     line.retain(|other| *other != index);

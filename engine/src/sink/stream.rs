@@ -1,4 +1,4 @@
-//! One group on its way into the database.
+//! Streams one group's changes to the database.
 
 use core::ops::ControlFlow;
 use std::collections::BTreeSet;
@@ -18,9 +18,9 @@ use crate::planted;
 use crate::slots::{SlotRange, slot_of};
 use crate::time::{Instant, nanos};
 
-/// Behind so many entries without a change the mark is moved all the same, so that the log reaches back to it.
+/// The mark advances after this many entries even without changes, so that it stays within the log.
 const MARK_EVERY: u64 = 8192;
-/// Slots and keys after which a batch ends that has no more rows yet: of those that are there the database may want few.
+/// The most slots and keys visited for one batch, since the filter may match few of them.
 const LOOKED_AT_MAX: usize = 2048;
 /// Whole slots in one batch: all old rows of them are deleted in one transaction.
 const WHOLE_SLOTS_MAX: usize = 64;
@@ -29,7 +29,7 @@ const EMPTY_COPY_BATCHES_MAX: usize = 16;
 /// Bytes of keys whose writes wait for the database.
 const PROPOSED_BYTES_MAX: usize = 64 << 20;
 
-/// See the module.
+/// The claim, dirty keys and request in flight of one group.
 #[derive(Debug)]
 pub(super) struct Stream {
     group: GroupId,
@@ -48,13 +48,13 @@ pub(super) struct Stream {
     proposals: Proposals,
     stage: Stage,
     asked: Option<Asked>,
-    /// The question under way, if it has not left yet.
+    /// The current request, while it is held back.
     pub(super) held: Option<(Ask, LargeValues)>,
     /// When it is looked after next.
     pub(super) due: Option<Instant>,
 }
 
-/// The question that waits for its answer.
+/// The request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     number: u64,
@@ -67,7 +67,7 @@ struct Asked {
 
 #[derive(Debug)]
 enum Stage {
-    /// Nobody has said how far the database is.
+    /// The database's mark is not yet known.
     Unclaimed { may_overwrite: bool },
     /// It has everything through `since`.
     Claimed { term: u64, round: Option<Box<Round>> },
@@ -120,8 +120,8 @@ impl Stream {
         }
     }
 
-    /// Whether a batch that is to leave has something on which not all who read agree: whoever finds it in the database could read what was before
-    /// it somewhere.
+    /// Whether the held batch has changes that some readers have not seen. Writing it now would let a client read a new
+    /// value from the database and then the old one from the cluster.
     pub(super) fn is_early(&self, engine: &Engine) -> bool {
         let Some((Ask { what: Question::Write(batch), .. }, _)) = &self.held else { return false };
         engine.told(self.group).is_some_and(|told| told < batch.at)
@@ -157,7 +157,7 @@ impl Stream {
         self.asked.filter(|_| self.held.is_none()).map_or(0, |asked| asked.row_count)
     }
 
-    /// Whether something is half written or half settled, and nobody works on it.
+    /// Whether a retry is needed: a settlement is not yet logged, or unfinished work has no request in flight.
     pub(super) fn is_stuck(&self) -> bool {
         let is_half_written = !matches!(self.stage, Stage::Claimed { round: None, .. } | Stage::Foreign);
         self.proposals.is_settling() || (self.asked.is_none() && is_half_written)
@@ -206,7 +206,7 @@ impl Stream {
     /// Looks at what has been applied since the last time.
     pub(super) fn look(&mut self, settings: &Settings, engine: &Engine) {
         let Some(applied) = engine.applied(self.group) else {
-            // What it held may have been wrong, and is going to be another state without an entry that says so.
+            // The state may have been corrupt, and will be replaced without a log entry.
             return self.changed.add_range(self.slots(engine));
         };
         if applied.index < self.seen {
@@ -242,7 +242,7 @@ impl Stream {
                         wanted.for_each(|key| changed.add_key(settings, key));
                         return ControlFlow::Continue(());
                     }
-                    // Whoever led before has settled it, and had written it to the database, whether it has changed anything here or not.
+                    // A previous leader settled it and wrote it to the database, even if it changed nothing here.
                     (None, Outcome::Accepted) => has_changed = true,
                     (None, Outcome::Refused) => changed.add_slot(entry.slot()),
                 },
@@ -378,7 +378,7 @@ impl Stream {
         let mark =
             self.inherited.filter(|(known, _)| *known == mark).map_or(mark, |(_, through)| Mark { through, ..mark });
         if mark.latest.max(mark.through) > self.seen {
-            // This replica is to come to that yet.
+            // This replica is behind the database, so wait for it to catch up.
             return Next::Later;
         }
         // Only what the mark covers is certain to be there.
@@ -406,7 +406,7 @@ impl Stream {
         Next::AtOnce
     }
 
-    /// What was to be written, and perhaps is, has changed as if it had done so just now.
+    /// Abandons the round, and marks its unwritten and unconfirmed keys dirty again.
     fn put_back(&mut self, settings: &Settings) {
         if let Stage::Claimed { round, .. } = &mut self.stage
             && let Some(Round { left, sent, .. }) = round.take().map(|round| *round)

@@ -1,6 +1,6 @@
-//! One node of the simulated cluster: what has arrived, and its turns.
+//! A simulated node and its input queue.
 //!
-//! A turn handles some of what has arrived at the time that the node's clock shows then, and puts what comes of it on its way.
+//! Each turn handles some queued inputs at the node's local time and dispatches the outputs.
 
 use std::collections::{BTreeMap, VecDeque};
 

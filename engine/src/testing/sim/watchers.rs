@@ -1,8 +1,10 @@
-//! Readers of changes: each keeps a copy of the strings of one group by being told what has changed, by one replica after another.
+//! Change stream readers, each of which mirrors one group's strings while switching between replicas.
 //!
-//! At the end the copy is the state. So nothing was left out, told twice, or told though it had changed nothing, whatever was lost meanwhile.
+//! At the end each mirror must equal the state. This checks that no change is missed, duplicated or spurious, even
+//! across losses.
 //!
-//! They draw numbers of their own and read between the turns of the nodes, so that a cluster does with them what it would do without.
+//! Readers have their own random generator and run between the nodes' turns, so they do not change the cluster's
+//! schedule.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,7 @@ use crate::engine::Engine;
 use crate::ids::{GroupId, NodeId};
 use crate::machine::stored::StoredValue;
 
-/// See the module.
+/// A change stream reader and its mirror of one group.
 pub(super) struct Watcher {
     group: GroupId,
     after: ChangeId,
