@@ -15,6 +15,8 @@ pub mod operation;
 pub mod planner;
 pub mod rates;
 pub mod record;
+#[doc(hidden)]
+pub mod retries;
 pub mod roster;
 pub mod state;
 pub mod upgrade;

@@ -226,6 +226,11 @@ pub mod coherence {
     ];
 }
 
+/// Nothing limits the control work of a recovery: no window, retry budget, batches, back-off or priority for heartbeats. The simulator
+/// finds the takeover storm (`tests/planted.rs`).
+#[doc(hidden)]
+pub const UNDAMPED_RECOVERY: u32 = 1501;
+
 /// Bugs of [version vectors](crate::versions).
 pub(crate) mod versions {
     /// A restarted node is the same actor, so it reuses dots.
@@ -353,6 +358,7 @@ pub fn is(bug: u32) -> bool {
         [
             &ALL[..],
             ADDED,
+            &[UNDAMPED_RECOVERY],
             &rule::ALL,
             &coherence::ALL,
             &ordering::ALL,

@@ -19,7 +19,9 @@ use quorate_engine::config::Config;
 use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::lease::LeaseVerb;
-use quorate_engine::planted::{ADDED, ALL, choose, coherence, durability, moves, quorum, resuming, router};
+use quorate_engine::planted::{
+    ADDED, ALL, UNDAMPED_RECOVERY, choose, coherence, durability, moves, quorum, resuming, router,
+};
 use quorate_engine::sync::lines::LineWriter;
 use quorate_engine::sync::lines::leased::LeasedWriter;
 use quorate_engine::testing::cluster::Cluster;
@@ -405,6 +407,7 @@ fn each_planted_bug_is_found_and_nothing_else_is() {
         .chain(ROUTER)
         .chain(MOVES)
         .chain(WAL_FOUND)
+        .chain([(UNDAMPED_RECOVERY, 15_000_000)])
     {
         choose(bug);
         let found = (first..first + SEEDS).find(|seed| fails_with(*seed));

@@ -23,6 +23,9 @@
 //! What one node of the core says to another goes over one connection, and nothing of an earlier connection counts once
 //! there is a new one: consensus rests on that, and on both ends being told when something may have been lost.
 //!
+//! Heartbeats go first. Their connections are read in every turn, ahead of configuration updates and events, and they are sent and
+//! read between any two messages of the core's log.
+//!
 //! # Bounds
 //! `VISITORS_MAX` connections from others; one more is closed. A link or visitor that does not read is closed when its
 //! buffer is full; both are told everything anew when they come back.
@@ -45,6 +48,7 @@ mod standing;
 pub mod store;
 mod suspension;
 mod telling;
+mod updates;
 mod upgrade;
 mod users;
 mod visitors;
@@ -54,6 +58,7 @@ mod words;
 use std::sync::Arc;
 
 use quorate_engine::control::core::{Core, CoreInput};
+use quorate_engine::control::retries::Retries;
 use quorate_engine::control::state::Resumption;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
@@ -108,6 +113,7 @@ pub(crate) struct Control {
     run: Option<ReplicaId>,
     identity: Identity,
     known: Known,
+    retries: Retries,
     links: Vec<Link>,
     visitors: Vec<Visitor>,
     probes: Vec<Probe>,
@@ -177,6 +183,7 @@ impl Control {
             manifest: None,
             backup_keys: backup_keys::BackupKeys::default(),
             run: None,
+            retries: Retries::default(),
             visitors: Vec::new(),
             probes: Vec::new(),
             register_at: Instant(0),
@@ -204,7 +211,15 @@ impl Control {
         while !self.shared.exchange.is_over() {
             self.now = clock::now();
             self.do_what_is_due();
-            let wait = Wait::Until(Some(self.wake_at()));
+            let mut wait = Wait::Until(Some(self.wake_at()));
+            if self.core().is_some_and(Core::has_backlog) {
+                wait = Wait::No;
+                transport.turn(&mut self, wait);
+                if let Part::Core(core, _) = &mut self.part {
+                    core.handle_backlog(clock::now());
+                }
+                self.perform();
+            }
             transport.turn(&mut self, wait);
         }
         self.manifest
@@ -258,6 +273,7 @@ impl Control {
         if has_news || self.shared.exchange.declines.is_unsent() || self.beat_due() <= now {
             self.beat_at = now.saturating_add(self.facts.settings.replication().suspicion / 4);
             self.beat();
+            self.read_clocks();
             self.close_late_handshakes();
         }
         self.report_load();
@@ -289,7 +305,7 @@ impl Control {
 
     fn input(&mut self, input: CoreInput) {
         if let Part::Core(core, _) = &mut self.part {
-            core.handle(self.now, input);
+            core.enqueue(self.now, input);
             self.suspend_if_store_failed();
         }
     }
@@ -347,6 +363,7 @@ impl Handler for Control {
         self.visitors.push(Visitor {
             conn,
             came_at: self.now,
+            pinged_at: self.now,
             node: None,
             next_event: None,
             run: None,

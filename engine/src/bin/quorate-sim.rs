@@ -79,9 +79,12 @@ fn main() -> ExitCode {
 /// Switches a planted bug on.
 #[cfg(planted)]
 fn plant(bug: u32) -> Result<(), String> {
-    use quorate_engine::planted::{ALL, choose, coherence};
-    if !ALL.contains(&bug) && !coherence::ALL.contains(&bug) {
-        return Err(format!("unknown planted bug {bug}; choose from {ALL:?} and {:?}", coherence::ALL));
+    use quorate_engine::planted::{ALL, UNDAMPED_RECOVERY, choose, coherence};
+    if !ALL.contains(&bug) && !coherence::ALL.contains(&bug) && bug != UNDAMPED_RECOVERY {
+        return Err(format!(
+            "unknown planted bug {bug}; choose from {ALL:?}, {:?} and {UNDAMPED_RECOVERY}",
+            coherence::ALL
+        ));
     }
     choose(bug);
     Ok(())

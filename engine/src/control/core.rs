@@ -24,7 +24,7 @@
 //! The host's monotonic clock. Elections go in rounds; after a pause at most one of them is caught up on. A round is ended together
 //! with that of another core node if it would soon end anyway, and the leader looks after groups when a round ends, a node falls
 //! silent, or something has changed: while nothing does, core nodes wake as rarely as that allows. When the process that led is known to
-//! be over, the next rounds are short.
+//! be over, the next rounds are short. While many groups change at once, all other timeouts are longer (`backoff`).
 //!
 //! # Bounds
 //! The log is replaced by an image every 1,024 entries. What lies undecided in it is bounded by what nodes register and
@@ -38,6 +38,8 @@
 //! heartbeats are passed to it like all others. Who connects anew is told what there is to know, from [`Core::state`].
 
 mod agreed;
+mod backlog;
+mod backoff;
 mod clipped;
 mod consensus;
 mod entry;
@@ -52,6 +54,8 @@ use core::fmt;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use self::backlog::Backlog;
+use self::backoff::Backoff;
 use self::consensus::Consensus;
 pub use self::entry::{Entry, Image};
 pub use self::era::{Era, EraId, EraStore, Pledge, ReplaceError};
@@ -63,9 +67,10 @@ pub use self::words::{CoreInput, CoreOutput};
 use crate::control::balance::Balancer;
 use crate::control::detector::Detector;
 use crate::control::operation::Operation;
+use crate::control::rates::RoundTrip;
 use crate::control::state::{Birth, Command, State};
 use crate::feature::FeatureVersion;
-use crate::ids::NodeId;
+use crate::ids::{NodeId, ReplicaId};
 use crate::time::{Instant, nanos};
 
 /// So often a leader looks at most after groups in a round.
@@ -92,6 +97,8 @@ pub struct Core<S: EraStore> {
     applied: usize,
     detector: Detector,
     balancer: Balancer,
+    backlog: Backlog,
+    backoff: Backoff,
     role: Role,
     /// When this round of the election began, and when it ends.
     round_began: Instant,
@@ -184,6 +191,8 @@ impl<S: EraStore> Core<S> {
             strangers: BTreeMap::new(),
             detector: Detector::new(*suspicion, others),
             balancer: Balancer::default(),
+            backlog: Backlog::default(),
+            backoff: Backoff::new(*suspicion),
             round_began: now,
             next_round: now.saturating_add(*round),
             short_rounds: 0,
@@ -197,6 +206,9 @@ impl<S: EraStore> Core<S> {
             outputs: VecDeque::new(),
         };
         core.advance(now);
+        // Replaying the stored log is no recovery.
+        core.backoff = Backoff::new(core.settings.suspicion);
+        core.detector.set_backoff(1, now);
         core
     }
 
@@ -226,7 +238,10 @@ impl<S: EraStore> Core<S> {
             CoreInput::Register { node, nonce, is_cache } => {
                 self.handle_registration(now, (node, nonce), is_cache, None)
             }
-            CoreInput::Ask { from, group, ask } => self.handle_ask(now, from, group, ask),
+            CoreInput::Ask { from, group, ask } => {
+                self.record_ask(now, from, group, ask);
+                self.begin_activations(now);
+            }
             CoreInput::Operate { from, number, operation } => self.handle_operation(now, from, number, operation),
             // A run that is not known here yet says it again.
             CoreInput::Heartbeat(heartbeat) => {
@@ -240,6 +255,38 @@ impl<S: EraStore> Core<S> {
             }
         }
         self.advance(now);
+    }
+
+    /// As [`Self::handle`], but leaves log messages and activations to [`Self::handle_backlog`]. A host uses one or the other.
+    #[doc(hidden)]
+    pub fn enqueue(&mut self, now: Instant, input: CoreInput) {
+        if let CoreInput::Ask { from, group, ask } = input {
+            return self.record_ask(now, from, group, ask);
+        }
+        self.backlog.push(input).into_iter().for_each(|input| self.handle(now, input));
+    }
+
+    /// Handles one queued log message, and proposes the queued activations in one entry.
+    #[doc(hidden)]
+    pub fn handle_backlog(&mut self, now: Instant) {
+        if let Some(input) = self.backlog.pop() {
+            self.handle(now, input);
+        }
+        self.begin_activations(now);
+        self.advance(now);
+    }
+
+    /// Whether [`Self::handle_backlog`] has work to do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty() || matches!(&self.role, Role::Leader(leadership) if leadership.can_activate())
+    }
+
+    /// Records a reading of a node's clock.
+    #[doc(hidden)]
+    pub fn record_round_trip(&mut self, from: ReplicaId, trip: RoundTrip) {
+        self.detector.record_round_trip(from, trip);
     }
 
     /// Says what the wall clock shows, in milliseconds since the Unix epoch; events carry it.
@@ -258,7 +305,8 @@ impl<S: EraStore> Core<S> {
         }
         if now >= self.next_round {
             let round = nanos(self.settings.round);
-            if self.short_rounds > 0 {
+            let is_short = self.short_rounds > 0;
+            if is_short {
                 self.short_rounds -= 1;
                 self.next_round = now.saturating_add(self.settings.round / SHORT_ROUNDS_PER_ROUND);
             } else {
@@ -267,7 +315,13 @@ impl<S: EraStore> Core<S> {
             }
             self.round_began = now;
             // Nobody was heard during a pause: the rounds that would have ended in it say nothing.
-            self.consensus.end_round();
+            if is_short {
+                self.consensus.end_round(now);
+            } else if self.consensus.may_end_round(now) {
+                // A round that begins late must still leave time for the replies of healthy nodes.
+                let length_min = self.settings.round * self.backoff.factor(now) - self.settings.round / 2;
+                self.consensus.end_round(now.saturating_add(length_min));
+            }
             self.note_learners();
         }
         self.advance(now);

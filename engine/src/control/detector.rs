@@ -10,7 +10,7 @@
 //! # Time and units
 //! The core node's monotonic clock, counted from when a heartbeat was received. A run that was never heard counts from when
 //! the detector first knew of it, so that a new leader of the core suspects nobody at once, and every run from when this core node
-//! went on after it had stood still.
+//! went on after it had stood still. During the core's back-off, nodes that are not suspected yet have longer.
 //!
 //! # Bounds
 //! One entry a node.
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::control::rates::{self, Rate};
+use crate::control::rates::{self, Rate, RoundTrip};
 use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::time::Instant;
 
@@ -46,6 +46,8 @@ pub struct Heartbeat {
 #[derive(Debug)]
 pub struct Detector {
     suspicion: Duration,
+    /// The factor by which timeouts are lengthened.
+    backoff: u32,
     /// The other core nodes.
     witnesses: Vec<NodeId>,
     nodes: BTreeMap<NodeId, Heard>,
@@ -55,22 +57,49 @@ pub struct Detector {
 struct Heard {
     incarnation: Incarnation,
     at: Instant,
+    /// How long it may be silent, or one of its CPUs stalled.
+    timeout: Duration,
     /// Whether a heartbeat has come, ever.
     is_known: bool,
     /// When its machine said that the process is over; it was not heard since.
     gone_at: Option<Instant>,
     /// By CPU: the count, and when it was first seen.
     turns: Vec<(u64, Instant)>,
+    /// Ascending.
     without_quorum: Vec<GroupId>,
     silent: Vec<NodeId>,
     rate: Rate,
+}
+
+impl Heard {
+    /// Returns from when on it counts as silent if it is not heard any more.
+    fn silent_at(&self) -> Instant {
+        let late_at = self.at.saturating_add(self.timeout + Duration::from_nanos(1));
+        self.gone_at.map_or(late_at, |at| at.min(late_at))
+    }
+
+    fn is_silent(&self, now: Instant) -> bool {
+        now >= self.silent_at()
+    }
+
+    /// Whether one of its CPUs makes no progress. Counted between heartbeats: what a silent node does is not known.
+    fn is_stalled(&self) -> bool {
+        self.turns.iter().any(|(_, at)| self.at.since(*at) > self.timeout)
+    }
+
+    /// Changes the timeout unless it has expired: a failed node must not look healthy again.
+    fn set_timeout(&mut self, timeout: Duration, now: Instant) {
+        if !self.is_silent(now) && !self.is_stalled() {
+            self.timeout = timeout;
+        }
+    }
 }
 
 impl Detector {
     /// Creates a detector that knows nobody. `witnesses` are the core nodes but the one it is for.
     #[must_use]
     pub fn new(suspicion: Duration, witnesses: Vec<NodeId>) -> Self {
-        Self { suspicion, witnesses, nodes: BTreeMap::new() }
+        Self { suspicion, backoff: 1, witnesses, nodes: BTreeMap::new() }
     }
 
     /// Knows of a run from now on, heard or not. An earlier run of its node is forgotten.
@@ -79,8 +108,8 @@ impl Detector {
             let ReplicaId { node, incarnation } = run;
             let (turns, without_quorum, silent) = (Vec::new(), Vec::new(), Vec::new());
             let rate = Rate::default();
-            let (is_known, gone_at) = (false, None);
-            let heard = Heard { incarnation, at: now, is_known, gone_at, turns, without_quorum, silent, rate };
+            let (is_known, gone_at, timeout) = (false, None, self.suspicion.saturating_mul(self.backoff));
+            let heard = Heard { incarnation, at: now, timeout, is_known, gone_at, turns, without_quorum, silent, rate };
             self.nodes.insert(node, heard);
         }
     }
@@ -104,12 +133,14 @@ impl Detector {
     pub fn hear(&mut self, heartbeat: &Heartbeat, now: Instant) -> bool {
         let Heartbeat { from, turns, without_quorum, silent, clock_ns } = heartbeat;
         self.expect(*from, now);
-        let was_silent = self.nodes.get(&from.node).is_some_and(|heard| self.is_silent(heard, now));
+        let was_silent = self.nodes.get(&from.node).is_some_and(|heard| heard.is_silent(now));
         let heard = self.nodes.get_mut(&from.node).expect("it is expected");
         if heard.incarnation != from.incarnation {
             return false;
         }
-        let has_news = was_silent || heard.without_quorum != *without_quorum || heard.silent != *silent;
+        let mut without_quorum = without_quorum.clone();
+        without_quorum.sort_unstable();
+        let has_news = was_silent || heard.without_quorum != without_quorum || heard.silent != *silent;
         let before = core::mem::take(&mut heard.turns);
         let seen = |(cpu, count): (usize, &u64)| match before.get(cpu) {
             Some((known, at)) if known == count => (*count, *at),
@@ -117,10 +148,33 @@ impl Detector {
         };
         heard.turns = turns.iter().enumerate().map(seen).collect();
         (heard.at, heard.is_known, heard.gone_at) = (now, true, None);
-        heard.rate.note(Instant(*clock_ns), now);
-        heard.without_quorum.clone_from(without_quorum);
+        heard.set_timeout(self.suspicion.saturating_mul(self.backoff), now);
+        // During a back-off the heartbeat may have waited in a queue.
+        if self.backoff == 1 {
+            heard.rate.note(Instant(*clock_ns), now);
+        }
+        heard.without_quorum = without_quorum;
         heard.silent.clone_from(silent);
         has_news
+    }
+
+    /// Records a reading of a node's clock. From then on its heartbeats no longer count as readings.
+    pub(crate) fn record_round_trip(&mut self, from: ReplicaId, trip: RoundTrip) {
+        if let Some(heard) = self.nodes.get_mut(&from.node).filter(|heard| heard.incarnation == from.incarnation) {
+            heard.rate.record_round_trip(trip);
+        }
+    }
+
+    /// Sets the factor by which timeouts are lengthened.
+    pub(crate) fn set_backoff(&mut self, factor: u32, now: Instant) {
+        if core::mem::replace(&mut self.backoff, factor) != factor {
+            let timeout = self.suspicion.saturating_mul(factor);
+            self.nodes.values_mut().for_each(|heard| heard.set_timeout(timeout, now));
+        }
+    }
+
+    pub(crate) fn backoff(&self) -> u32 {
+        self.backoff
     }
 
     /// Counts anew how long nobody was heard: this core node has stood still itself, and what it has not heard meanwhile says
@@ -134,19 +188,19 @@ impl Detector {
 
     /// Returns the nodes that were not heard for the suspicion time, or are over, whatever others say.
     pub fn silent(&self, now: Instant) -> impl Iterator<Item = NodeId> {
-        self.nodes.iter().filter(move |(_, heard)| self.is_silent(heard, now)).map(|(node, _)| *node)
+        self.nodes.iter().filter(move |(_, heard)| heard.is_silent(now)).map(|(node, _)| *node)
     }
 
     /// Returns when the next node is silent, of those that were not at `looked_at`.
     #[must_use]
     pub fn next_silence(&self, looked_at: Instant) -> Option<Instant> {
-        self.nodes.values().map(|heard| self.silent_at(heard)).filter(|at| *at > looked_at).min()
+        self.nodes.values().map(Heard::silent_at).filter(|at| *at > looked_at).min()
     }
 
     /// Whether a node was heard within the suspicion time.
     #[must_use]
     pub fn is_heard(&self, node: NodeId, now: Instant) -> bool {
-        self.nodes.get(&node).is_some_and(|heard| !self.is_silent(heard, now))
+        self.nodes.get(&node).is_some_and(|heard| !heard.is_silent(now))
     }
 
     /// Whether a run is to be taken for dead, or stuck.
@@ -156,15 +210,14 @@ impl Detector {
             // Another run of its node has been heard since, or nobody has ever spoken of it.
             return true;
         };
-        // Counted between heartbeats: what a silent node does is not known.
-        if heard.turns.iter().any(|(_, at)| self.is_late(*at, heard.at)) {
+        if heard.is_stalled() {
             return true;
         }
-        if !self.is_silent(heard, now) {
+        if !heard.is_silent(now) {
             return false;
         }
         let heard = self.witnesses.iter().filter(|node| **node != run.node).filter_map(|node| self.nodes.get(node));
-        let heard: Vec<&Heard> = heard.filter(|witness| !self.is_silent(witness, now)).collect();
+        let heard: Vec<&Heard> = heard.filter(|witness| !witness.is_silent(now)).collect();
         let agreeing = heard.iter().filter(|witness| witness.silent.contains(&run.node)).count();
         // The core node that asks is one of those who say so.
         2 * (agreeing + 1) > heard.len() + 1
@@ -191,33 +244,19 @@ impl Detector {
     #[must_use]
     pub fn is_unable(&self, leader: ReplicaId, group: GroupId, off: &BTreeMap<ReplicaId, i64>) -> bool {
         let heard = self.nodes.get(&leader.node).filter(|heard| heard.incarnation == leader.incarnation);
-        heard.is_some_and(|heard| heard.without_quorum.contains(&group)) || off.contains_key(&leader)
+        heard.is_some_and(|heard| heard.without_quorum.binary_search(&group).is_ok()) || off.contains_key(&leader)
     }
 
     /// Returns the runs whose clocks go too fast or too slow, and by how much, in parts per million of the clock here.
     #[must_use]
     pub fn clocks_off(&self, now: Instant) -> BTreeMap<ReplicaId, i64> {
-        let heard = self.nodes.iter().filter(|(_, heard)| !self.is_silent(heard, now));
+        let heard = self.nodes.iter().filter(|(_, heard)| !heard.is_silent(now));
         let rates = heard.filter_map(|(node, heard)| {
             let run = ReplicaId { node: *node, incarnation: heard.incarnation };
             Some((run, heard.rate.ppm()?))
         });
         let rates: Vec<_> = rates.collect();
         rates::off(&rates).collect()
-    }
-
-    /// Returns from when on a run counts as silent if it is not heard any more.
-    fn silent_at(&self, heard: &Heard) -> Instant {
-        let late_at = heard.at.saturating_add(self.suspicion + Duration::from_nanos(1));
-        heard.gone_at.map_or(late_at, |at| at.min(late_at))
-    }
-
-    fn is_silent(&self, heard: &Heard, now: Instant) -> bool {
-        now >= self.silent_at(heard)
-    }
-
-    fn is_late(&self, at: Instant, now: Instant) -> bool {
-        now.since(at) > self.suspicion
     }
 }
 
@@ -320,6 +359,21 @@ mod tests {
         detector.expect(ReplicaId { incarnation: Incarnation(2), ..run(4) }, ms(13));
         detector.gone(run(4), ms(14));
         assert_eq!(detector.silent(ms(14)).count(), 0, "that was the run before");
+    }
+
+    #[test]
+    fn a_backoff_lengthens_the_timeout_of_healthy_nodes_only() {
+        let mut detector = Detector::new(SUSPICION, Vec::new());
+        // Node 1 falls silent, node 2 stalls, and node 3 exits.
+        for (node, at) in [(1, 0), (2, 0), (2, 200), (3, 200), (4, 200)] {
+            detector.hear(&beat(node, 0, &[]), ms(at));
+        }
+        detector.set_backoff(4, ms(200));
+        detector.gone(run(3), ms(201));
+        assert!([1, 2, 3].iter().all(|node| detector.is_suspected(run(*node), ms(201))));
+        assert!(!detector.is_suspected(run(4), ms(800)) && detector.is_suspected(run(4), ms(801)));
+        detector.set_backoff(1, ms(300));
+        assert!(detector.is_suspected(run(4), ms(351)));
     }
 
     #[test]

@@ -23,17 +23,26 @@
 //! planner first saw it; twice as long if one before it, from the same active configuration, was late, and so on. A change
 //! is never superseded by its like: that would only have it begin anew. While its leader reports that it is sending a snapshot to a
 //! member, the time does not run. After a slow change, the new leader has the same time again before a report of no quorum counts.
+//! The core's back-off lengthens the patience, and a new leader of the core inherits its doublings.
+//!
+//! # Bounds
+//! A `window` bounds the changes in flight. Groups without a healthy leader go first, and of those the ones that changed longest ago.
+//! A change gives up its slot after the undoubled patience, so that groups which cannot recover do not block those which can.
+
+mod window;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use self::window::Window;
 use crate::config::{GroupConfig, MEMBERS_MAX, Member};
 use crate::control::detector::Detector;
 use crate::control::record::{Ask, Change, ChangeKind, Record};
 use crate::control::state::{Planned, State};
 use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::planted;
 use crate::replication::quorum::seal_quorum;
 use crate::time::Instant;
 
@@ -51,6 +60,8 @@ pub struct Planner {
     behind: BTreeMap<(GroupId, NodeId), Behind>,
     /// Until when no member of a group is removed, after a takeover.
     lingers_until: BTreeMap<GroupId, Instant>,
+    /// When it last saw the cluster without groups.
+    unformed_at: Option<Instant>,
 }
 
 /// Somebody who is behind has to copy the whole state, and each attempt to take over ends that.
@@ -87,6 +98,24 @@ struct Seen {
     late_count: u32,
 }
 
+impl Seen {
+    fn new(record: &Record, epoch: Epoch, now: Instant, late_count: u32) -> Self {
+        let active = record.active().epoch;
+        Self { active, epoch, first_at: now, last_at: now, at: now, is_late: false, lacks_quorum: false, late_count }
+    }
+}
+
+/// A change that needs a slot in the window.
+struct Wanted {
+    planned: Planned,
+    has_leader: bool,
+    /// The request behind a membership change. It is kept until the change is decided, so that the next plan wants it too.
+    asked: Option<(ReplicaId, Ask)>,
+}
+
+/// How many doublings a new leader of the core inherits at most. It cannot tell late changes from those whose leader failed.
+const INHERITED_DOUBLINGS_MAX: u32 = 4;
+
 /// How often patience doubles at most.
 ///
 /// Whoever takes over may have to copy a whole state to another member first, which takes minutes: if it were replaced before, nobody would
@@ -103,6 +132,28 @@ impl Planner {
             asked: BTreeMap::new(),
             behind: BTreeMap::new(),
             lingers_until: BTreeMap::new(),
+            unformed_at: None,
+        }
+    }
+
+    /// Continues the back-off of earlier leaders of the core: each epoch between the active and the pending one was a failed attempt.
+    pub(crate) fn inherit(&mut self, state: Option<&State>, now: Instant) {
+        let Some(state) = state.filter(|state| state.is_formed()) else {
+            self.unformed_at = Some(now);
+            return;
+        };
+        for record in state.groups().filter(|_| !planted::is(planted::UNDAMPED_RECOVERY)) {
+            let Some(Change { config, .. }) = record.pending() else { continue };
+            let failed_count = u32::try_from(config.epoch.0 - record.active().epoch.0 - 1).unwrap_or(u32::MAX);
+            self.seen
+                .insert(config.group, Seen::new(record, config.epoch, now, failed_count.min(INHERITED_DOUBLINGS_MAX)));
+        }
+    }
+
+    /// Records that the change to `epoch` waits only for the core to activate it, so that it is not late.
+    pub(crate) fn record_ready(&mut self, group: GroupId, epoch: Epoch, now: Instant) {
+        if let Some(seen) = self.seen.get_mut(&group).filter(|seen| seen.epoch == epoch) {
+            seen.at = now;
         }
     }
 
@@ -115,10 +166,48 @@ impl Planner {
     ///
     /// Cost: O(groups × members).
     pub fn plan(&mut self, state: &State, detector: &Detector, now: Instant) -> Vec<Planned> {
-        let is_well = |run: ReplicaId| state.is_current(run) && !detector.is_suspected(run, now);
-        let off = detector.clocks_off(now);
-        let mut load = Load::of(state);
+        self.plan_except(state, detector, now, |_| false)
+    }
+
+    /// As [`Planner::plan`], without the changes that are proposed but undecided. They count as in flight.
+    pub(crate) fn plan_except(
+        &mut self,
+        state: &State,
+        detector: &Detector,
+        now: Instant,
+        is_proposed: impl Fn(&Planned) -> bool,
+    ) -> Vec<Planned> {
+        if !state.is_formed() {
+            self.unformed_at = Some(now);
+        }
+        let mut wanted = self.wanted(state, detector, now);
+        let mut window = Window::new(state.groups().len());
+        let patience = self.patience(detector);
+        for Change { config, kind } in state.groups().filter_map(Record::pending) {
+            let is_recent = self.seen.get(&config.group).is_some_and(|seen| now.since(seen.first_at) <= patience);
+            if is_recent && wanted.binary_search_by_key(&config.group, |it| it.planned.group).is_err() {
+                window.try_take(*kind);
+            }
+        }
+        let changed_at = |group| self.seen.get(&group).map(|seen| seen.first_at);
+        wanted.sort_by_cached_key(|it| (!is_proposed(&it.planned), it.has_leader, changed_at(it.planned.group)));
         let mut plan = Vec::new();
+        for Wanted { planned, asked, .. } in wanted {
+            let is_new = !is_proposed(&planned);
+            let has_slot = window.try_take(planned.kind);
+            self.asked.extend(asked.map(|asked| (planned.group, asked)));
+            plan.extend((has_slot && is_new).then_some(planned));
+        }
+        plan.sort_unstable_by_key(|planned| planned.group);
+        plan
+    }
+
+    /// Returns the changes that groups need, by ascending group.
+    fn wanted(&mut self, state: &State, detector: &Detector, now: Instant) -> Vec<Wanted> {
+        let well: Vec<ReplicaId> = state.runs().filter(|run| !detector.is_suspected(*run, now)).collect();
+        let is_well = |run: ReplicaId| well.contains(&run);
+        let off = detector.clocks_off(now);
+        let (mut load, mut plan) = (Load::of(state), Vec::new());
         for record in state.groups() {
             let group = record.active().group;
             let asked = self.asked.remove(&group);
@@ -134,7 +223,7 @@ impl Planner {
             }
             let lingers = self.lingers_until.get(&group).is_some_and(|until| now < *until);
             self.record_quorum_report(record, detector);
-            let is_settling = self.is_settling(record, now);
+            let is_settling = self.is_settling(record, detector, now);
             let is_unable = |run: ReplicaId| {
                 if is_settling { off.contains_key(&run) } else { detector.is_unable(run, group, &off) }
             };
@@ -143,9 +232,9 @@ impl Planner {
             if let Some(seen) = self.seen.get_mut(&group).filter(|_| view.is_copying(asked)) {
                 seen.at = now;
             }
-            let is_stuck = record
-                .pending()
-                .is_some_and(|change| self.is_late(record, change.config.epoch, now) || view.is_doomed(change));
+            let is_stuck = record.pending().is_some_and(|change| {
+                self.is_late(record, change.config.epoch, detector, now) || view.is_doomed(change)
+            });
             let leader = record.active().leader_replica();
             let leads_well = leader.is_some_and(|leader| is_well(leader) && !is_unable(leader));
             let has_quorum = |run: ReplicaId| !detector.is_unable(run, group, &BTreeMap::new());
@@ -183,7 +272,8 @@ impl Planner {
             });
             if let Some(planned) = planned.filter(|planned| !view.is_pending(planned)) {
                 load.add(planned.leader);
-                plan.push(planned);
+                let asked = asked.filter(|(_, ask)| view.may_keep(*ask));
+                plan.push(Wanted { planned, has_leader: leads_well, asked });
             }
         }
         plan
@@ -225,6 +315,10 @@ impl Planner {
         }
     }
 
+    fn patience(&self, detector: &Detector) -> Duration {
+        self.patience.saturating_mul(detector.backoff())
+    }
+
     fn note_behind(&mut self, group: GroupId, node: NodeId, now: Instant) {
         let behind = self.behind.entry((group, node)).or_insert(Behind { until: now, count: 0 });
         behind.until = now.saturating_add(COPYING.saturating_mul(1 << behind.count.min(DOUBLINGS_MAX)));
@@ -244,33 +338,28 @@ impl Planner {
             (takeover.is_some() || seen.lacks_quorum) && config.leader_replica().is_some_and(is_reported);
     }
 
-    /// Whether a change has just become active, and a report of no quorum may date from when it was pending.
-    fn is_settling(&self, record: &Record, now: Instant) -> bool {
+    /// Whether a change has just become active, and a report of no quorum may date from when it was pending. Or many groups
+    /// have just been formed, and their nodes may still be connecting.
+    fn is_settling(&self, record: &Record, detector: &Detector, now: Instant) -> bool {
+        if detector.backoff() > 1 && self.unformed_at.is_some_and(|at| now.since(at) <= self.patience(detector)) {
+            return true;
+        }
         self.seen.get(&record.active().group).is_some_and(|seen| {
             let was_slow = seen.last_at.since(seen.first_at) > self.patience / 3;
             seen.epoch == record.active().epoch
                 && (was_slow || seen.lacks_quorum)
-                && now.since(seen.last_at) <= self.patience
+                && now.since(seen.last_at) <= self.patience(detector)
         })
     }
 
     /// Whether the change to `epoch`, which is pending, has had its time. It is noted when it is first seen.
-    fn is_late(&mut self, record: &Record, epoch: Epoch, now: Instant) -> bool {
+    fn is_late(&mut self, record: &Record, epoch: Epoch, detector: &Detector, now: Instant) -> bool {
         let GroupConfig { group, epoch: active, .. } = *record.active();
         let before = self.seen.get(&group).copied().filter(|seen| seen.active == active);
         let late_count = before.map_or(0, |seen| seen.late_count + u32::from(seen.is_late));
-        let first = Seen {
-            active,
-            epoch,
-            first_at: now,
-            last_at: now,
-            at: now,
-            is_late: false,
-            lacks_quorum: false,
-            late_count,
-        };
+        let first = Seen::new(record, epoch, now, late_count);
         let mut seen = before.filter(|seen| seen.epoch == epoch).unwrap_or(first);
-        let patience = self.patience.saturating_mul(1 << seen.late_count.min(DOUBLINGS_MAX));
+        let patience = self.patience(detector).saturating_mul(1 << seen.late_count.min(DOUBLINGS_MAX));
         seen.is_late = now.since(seen.at) > patience;
         seen.last_at = now;
         self.seen.insert(group, seen);
@@ -510,6 +599,15 @@ impl View<'_> {
         }
         let is_whole = self.awaited() == 0 && staying.len() >= self.write_quorum();
         if is_whole { self.change_live(staying) } else { None }
+    }
+
+    /// Whether a request can still be granted by a later plan.
+    fn may_keep(&self, ask: Ask) -> bool {
+        match ask {
+            Ask::Renew { .. } => self.record.pending().is_none(),
+            Ask::Promote { learner, .. } => self.record.pending().is_none() && (self.is_well)(learner),
+            Ask::Activate { .. } | Ask::HandOver { .. } => false,
+        }
     }
 
     /// Does what the leader asks for.

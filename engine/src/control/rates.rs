@@ -1,14 +1,16 @@
 //! Whose clock goes too fast or too slow: leases rest on clocks whose rates differ by less than a bound.
 //!
-//! Each heartbeat says what its sender's clock showed when it left. How far that lies behind the receiver's clock is the difference
-//! of the two clocks and the time that the heartbeat took; the least of some seconds has taken next to none. If that least changes
-//! from window to window, one of the clocks is faster than the other. A run whose clock fewer than half of the others agree with,
-//! itself among them, is *off*: with two clocks that differ nobody can say which is right, and both are.
+//! A core node reads each node's clock by a round trip, which gives the offset of the two clocks to within half its duration. If the
+//! offset changes from window to window by more than that error, one clock is faster than the other. A backlog only widens the error.
+//! A node is *off* if at most half of the clocks, its own included, agree with it: of two clocks that differ, both are.
+//!
+//! Below feature version 3 there are no round trips. The quickest heartbeat of each window is used instead, and assumed not to have
+//! waited in a queue.
 //!
 //! # Time and units
-//! Windows of [`WINDOW`] on the receiver's clock, counted from the first heartbeat in each. Rates in parts per million, relative to
-//! the receiver's clock. Two clocks disagree if they differ by more than [`CLOCK_DRIFT_PPM`] and by [`JITTER`] over the time in
-//! which they were compared: the least may have taken so long after all.
+//! Windows of [`WINDOW`] on the receiver's clock, counted from the first reading in each. Rates in parts per million, relative to
+//! the receiver's clock. Two clocks disagree if they differ by more than [`CLOCK_DRIFT_PPM`] and by the error of the readings,
+//! at least [`JITTER`], over the time in which they were compared.
 //!
 //! # Bounds
 //! Six windows of each node.
@@ -19,7 +21,7 @@ use std::collections::VecDeque;
 use crate::config::CLOCK_DRIFT_PPM;
 use crate::time::{Instant, nanos};
 
-/// How long the least is looked for.
+/// How long the best reading is looked for.
 pub const WINDOW: Duration = Duration::from_secs(2);
 /// Over how many windows rates are compared at most.
 const WINDOWS_MAX: usize = 6;
@@ -33,26 +35,59 @@ pub const JITTER: Duration = Duration::from_millis(50);
 pub(super) struct Rate {
     /// The last one is not over.
     windows: VecDeque<Window>,
+    has_round_trips: bool,
+}
+
+/// A reading of another node's clock.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct RoundTrip {
+    /// When the request left, on the local clock.
+    pub sent: Instant,
+    /// What the other clock showed when it was answered.
+    pub remote: Instant,
+    /// When the reply arrived, on the local clock.
+    pub received: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Window {
     since: Instant,
-    /// The least that the other clock lay behind, and when.
-    least_ns: i64,
+    best: Reading,
+}
+
+/// Ordered from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Reading {
+    error: Duration,
+    /// How far the other clock lay behind, and when.
+    behind_ns: i64,
     at: Instant,
 }
 
 impl Rate {
     /// Takes what the other clock showed when something left that is received now.
     pub(super) fn note(&mut self, theirs: Instant, mine: Instant) {
+        if !self.has_round_trips {
+            self.record(theirs, mine, Duration::ZERO);
+        }
+    }
+
+    pub(super) fn record_round_trip(&mut self, RoundTrip { sent, remote, received }: RoundTrip) {
+        if !core::mem::replace(&mut self.has_round_trips, true) {
+            self.windows.clear();
+        }
+        let error = received.since(sent) / 2;
+        self.record(remote, sent.min(received).saturating_add(error), error);
+    }
+
+    fn record(&mut self, theirs: Instant, mine: Instant, error: Duration) {
         let signed = |at: Instant| i64::try_from(at.0).unwrap_or(i64::MAX);
-        let behind = signed(mine).saturating_sub(signed(theirs));
+        let reading = Reading { error, behind_ns: signed(mine).saturating_sub(signed(theirs)), at: mine };
         match self.windows.back_mut().filter(|window| mine.since(window.since) < WINDOW) {
-            Some(window) if behind < window.least_ns => (window.least_ns, window.at) = (behind, mine),
-            Some(_) => {}
+            Some(window) => window.best = window.best.min(reading),
             None => {
-                self.windows.push_back(Window { since: mine, least_ns: behind, at: mine });
+                self.windows.push_back(Window { since: mine, best: reading });
                 if self.windows.len() > WINDOWS_MAX + 1 {
                     self.windows.pop_front();
                 }
@@ -64,11 +99,11 @@ impl Rate {
     /// until they were compared for long enough.
     pub(super) fn ppm(&self) -> Option<(i64, i64)> {
         let over = self.windows.len().checked_sub(1).filter(|over| *over >= WINDOWS_MIN)?;
-        let (first, last) = (self.windows.front()?, self.windows.get(over - 1)?);
+        let (first, last) = (self.windows.front()?.best, self.windows.get(over - 1)?.best);
         let span = i64::try_from(last.at.since(first.at).as_nanos()).ok().filter(|span| *span > 0)?;
         let ppm = |ns: i64| i64::try_from(i128::from(ns) * 1_000_000 / i128::from(span)).unwrap_or(i64::MAX);
-        let jitter = i64::try_from(nanos(JITTER)).expect("a small constant");
-        Some((ppm(first.least_ns.saturating_sub(last.least_ns)), ppm(jitter)))
+        let error = i64::try_from(nanos(JITTER.max(first.error + last.error))).unwrap_or(i64::MAX);
+        Some((ppm(first.behind_ns.saturating_sub(last.behind_ns)), ppm(error)))
     }
 }
 
@@ -121,6 +156,37 @@ mod tests {
         }
         let rates = [(1, (0, 0)), (2, (0, 0)), (3, rate.ppm().expect("known"))];
         assert_eq!(off(&rates).count(), 0);
+    }
+
+    /// Reads a clock that is faster by `ppm` four times a second, each with the given delays of request and reply in milliseconds.
+    /// Returns how many readings it took to find the clock off.
+    fn readings_until_off(ppm: i64, mut delays: impl FnMut(u64) -> (u64, u64)) -> Option<u64> {
+        let mut rate = Rate::default();
+        (0..160).find(|number| {
+            let (sent, (there, back)) = (250 * number, delays(*number));
+            let remote = Instant((sent + there) * 1_000_000_u64.wrapping_add_signed(ppm));
+            let received = Instant((sent + there + back) * 1_000_000);
+            rate.note(remote, received);
+            rate.record_round_trip(RoundTrip { sent: Instant(sent * 1_000_000), remote, received });
+            rate.ppm().is_some_and(|rate| !agree(rate, (0, 0)))
+        })
+    }
+
+    #[test]
+    fn a_backlog_that_grows_or_drains_in_either_direction_is_not_drift() {
+        for growth in [5, 14, 60, 200] {
+            let delay = |number: u64| growth * number.min(160 - number);
+            assert_eq!(readings_until_off(0, |number| (0, delay(number))), None);
+            assert_eq!(readings_until_off(0, |number| (delay(number), 0)), None);
+        }
+    }
+
+    #[test]
+    fn drift_is_detected_within_ten_seconds_though_most_round_trips_are_slow() {
+        for ppm in [-50_000, 50_000] {
+            let found = readings_until_off(ppm, |number| (1, if number % 4 == 0 { 1 } else { 200 }));
+            assert!(found.is_some_and(|count| count <= 40), "{ppm}: {found:?}");
+        }
     }
 
     #[test]

@@ -45,6 +45,7 @@ mod quorums;
 mod routing;
 mod sink;
 mod stops;
+mod storms;
 mod transactor;
 mod versions;
 mod wal;
@@ -85,6 +86,7 @@ pub use moves::MOVE_SEEDS;
 pub use pipelines::ROUTER_SEEDS;
 pub use quorums::QUORUM_SEEDS;
 pub use stops::STOP_SEEDS;
+pub use storms::STORM_SEEDS;
 pub use wal::WAL_SEEDS;
 
 /// The seeds whose clients also run transactions and let many keys expire together.
@@ -138,6 +140,9 @@ pub enum Mode {
 /// If an invariant does not hold, clients saw what no single copy shows, or a group does not serve after all was healed.
 #[must_use]
 pub fn run(seed: u64, mode: Mode) -> Report {
+    if mode == Mode::Core && STORM_SEEDS.contains(&seed) {
+        return storms::run(seed);
+    }
     let mut sim = Sim::new(seed, mode);
     sim.run();
     sim.finish()

@@ -2,7 +2,8 @@
 //! never reached.
 
 use quorate_engine::testing::sim::{
-    CUTOVER_SEEDS, EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, STOP_SEEDS, TRANSACTION_SEEDS, WAL_SEEDS, run,
+    CUTOVER_SEEDS, EVENT_SEEDS, MOVE_SEEDS, Mode, ROUTER_SEEDS, STOP_SEEDS, STORM_SEEDS, TRANSACTION_SEEDS, WAL_SEEDS,
+    run,
 };
 
 /// Seeds in each of the tests, so that they run side by side.
@@ -130,6 +131,13 @@ fn seeds_with_rebalancing_pass() {
         "a move was taken back",
     ] {
         assert!(reached.contains(&what), "never reached: {what}");
+    }
+}
+
+#[test]
+fn seeds_in_which_control_work_takes_time_pass() {
+    for seed in STORM_SEEDS.take(4) {
+        assert_eq!(run(seed, Mode::Core).faults, 5, "each node is paused");
     }
 }
 

@@ -271,9 +271,9 @@ impl Exchange {
         self.post(|mail| mail.quorum_policy = Some(policy.clone()));
     }
 
-    /// Tells all CPUs what the core says about a group. The caller sees to it that news only get newer.
-    pub(crate) fn post_news(&self, group: GroupId, news: &GroupNews) {
-        self.post(|mail| drop(mail.groups.insert(group, news.clone())));
+    /// Tells all CPUs what the core says about groups. The caller sees to it that news only get newer.
+    pub(crate) fn post_news(&self, updates: &[GroupNews]) {
+        self.post(|mail| mail.groups.extend(updates.iter().map(|update| (update.news.active.group, update.clone()))));
     }
 
     fn post(&self, put: impl Fn(&mut Mail)) {

@@ -9,6 +9,7 @@ use quorate_engine::time::Instant;
 
 use super::words::{FromCore, StoreInfo, ToCore};
 use super::{Control, Next};
+use crate::clock;
 use crate::context::greeting;
 use crate::transport::{Close, ConnId};
 use crate::wire::{Body, BodyLimits, Frame, FrameReader, Reject, Stage};
@@ -111,7 +112,7 @@ impl Control {
             Body::Control(control) => match serde_json::from_str(control.json) {
                 Ok(words) => {
                     let is_unwanted = matches!(words, FromCore::Occupied);
-                    self.handle_from_core(node, words);
+                    self.handle_from_core(node, conn, words);
                     if is_unwanted { Next::Close } else { Next::Stay }
                 }
                 Err(error) => {
@@ -131,7 +132,7 @@ impl Control {
         }
     }
 
-    fn handle_from_core(&mut self, from: NodeId, words: FromCore) {
+    fn handle_from_core(&mut self, from: NodeId, conn: ConnId, words: FromCore) {
         match words {
             FromCore::Store(StoreInfo { founding: Some(core), is_foreign, .. }) => {
                 self.handle_founding(from, core, is_foreign)
@@ -162,12 +163,13 @@ impl Control {
                 }
                 self.hear_roster(version, &doors, &removed);
             }
-            FromCore::News { group, news, missing, is_closing, map } => {
-                self.hear_news(
-                    group,
-                    &GroupNews { news: news.into(), missing: missing.into(), is_closing, map: map.map(Into::into) },
-                );
+            FromCore::News { news, missing, is_closing, map, .. } => {
+                let update =
+                    GroupNews { news: news.into(), missing: missing.into(), is_closing, map: map.map(Into::into) };
+                self.handle_updates(vec![update]);
             }
+            FromCore::Updates(batch) => self.handle_updates(batch.0),
+            FromCore::Ping { sent_ns } => self.send(conn, &ToCore::Pong { sent_ns, clock_ns: clock::now().0 }),
         }
     }
 }

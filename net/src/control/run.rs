@@ -8,20 +8,25 @@ use std::time::Duration;
 use quorate_engine::control::core::CoreInput;
 use quorate_engine::control::detector::Heartbeat;
 use quorate_engine::control::journal::{Event, Recorded};
+use quorate_engine::control::rates::RoundTrip;
 use quorate_engine::control::roster::{Doors, Unwelcome};
 use quorate_engine::control::state::Resumption;
-use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::router::GroupNews;
+use quorate_engine::time::Instant;
 
 use super::Control;
 use super::standing::Part;
-use super::words::{LogStanding, ToCore};
+use super::words::{FromCore, LogStanding, ToCore};
 use crate::clock;
 use crate::context::Counters;
 use crate::context::members::Members;
 
 /// How long a registration may stay unanswered before it is said again.
 pub(super) const REGISTER_EVERY: Duration = Duration::from_millis(100);
+/// How often a core node reads the clock of each node.
+const PING_EVERY: Duration = Duration::from_millis(250);
 
 impl Control {
     /// Whether this run is to be registered. One that may have lost its disk first finds out whether it is who it says.
@@ -60,9 +65,35 @@ impl Control {
         self.input(CoreInput::Heartbeat(heartbeat));
     }
 
+    /// Pings the nodes whose clocks are due to be read, if this is a core node.
+    pub(super) fn read_clocks(&mut self) {
+        if self.core().is_none() || self.shared.feature_version() < FeatureVersion::V3 {
+            return;
+        }
+        let now = clock::now();
+        for index in 0..self.visitors.len() {
+            let visitor = &mut self.visitors[index];
+            if visitor.run.is_some() && now.since(visitor.pinged_at) >= PING_EVERY {
+                visitor.pinged_at = now;
+                let conn = visitor.conn;
+                self.send(conn, &FromCore::Ping { sent_ns: now.0 });
+            }
+        }
+        self.run.into_iter().for_each(|own| self.record_pong(own, [now.0; 2]));
+    }
+
+    pub(super) fn record_pong(&mut self, from: ReplicaId, [sent_ns, clock_ns]: [u64; 2]) {
+        if let Part::Core(core, _) = &mut self.part {
+            core.record_round_trip(
+                from,
+                RoundTrip { sent: Instant(sent_ns), remote: Instant(clock_ns), received: clock::now() },
+            );
+        }
+    }
+
     pub(super) fn pass_on_asks(&mut self) {
         let Some(from) = self.run else { return };
-        for (group, ask) in self.shared.exchange.take_asks() {
+        for (group, ask) in self.retries.admit(self.now, self.shared.exchange.take_asks()) {
             self.say_to_core(&ToCore::Ask { from, group, ask });
             self.input(CoreInput::Ask { from, group, ask });
         }
@@ -143,14 +174,17 @@ impl Control {
         }
     }
 
-    pub(super) fn hear_news(&mut self, group: GroupId, update: &GroupNews) {
-        self.is_formed = true;
+    /// Passes the configuration updates that are new to the CPUs, all at once.
+    pub(super) fn handle_updates(&mut self, mut updates: Vec<GroupNews>) {
+        self.is_formed |= !updates.is_empty();
         self.try_admit();
-        if self.known.record(group, update) {
-            if update.map.is_some() {
-                self.record_maps();
-            }
-            self.shared.exchange.post_news(group, update);
+        updates.retain(|update| self.known.record(update.news.active.group, update));
+        if updates.iter().any(|update| update.map.is_some()) {
+            self.record_maps();
+        }
+        updates.iter().for_each(|update| self.retries.record_update(update.news.active.group));
+        if !updates.is_empty() {
+            self.shared.exchange.post_news(&updates);
         }
     }
 }

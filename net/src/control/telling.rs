@@ -5,17 +5,18 @@ use std::time::Duration;
 use omnipaxos::messages::Message;
 use quorate_engine::control::core::{Core, CoreOutput};
 use quorate_engine::control::journal::{Journal, Recorded};
+use quorate_engine::control::record::News;
 use quorate_engine::control::roster::Unwelcome;
 use quorate_engine::control::state::State;
 use quorate_engine::ids::NodeId;
 use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
-use super::Control;
 use super::standing::Part;
 use super::users::rules_of;
 use super::visitors::Visitor;
 use super::words::{FromCore, LogStanding, ToCore, encode};
+use super::{Control, updates};
 use crate::transport::ConnId;
 
 /// Events in one frame.
@@ -38,7 +39,8 @@ impl Control {
         let mut outputs: Vec<CoreOutput> = core.drain_outputs().collect();
         // A node learns its groups before its incarnation, or it would look ready with nothing to copy.
         outputs.sort_by_key(|output| matches!(output, CoreOutput::Registered { .. }));
-        for output in outputs {
+        let mut outputs = outputs.into_iter().peekable();
+        while let Some(output) = outputs.next() {
             match output {
                 CoreOutput::Send { to, era, message } => {
                     match *message {
@@ -80,16 +82,24 @@ impl Control {
                     let removed: Vec<NodeId> = roster.removed().iter().copied().collect();
                     self.hear_roster(roster.version(), roster.doors(), &removed);
                 }
-                CoreOutput::News { group, news } => {
-                    let Some(update) = self.core().and_then(Core::state).map(|state| GroupNews::of(state, news)) else {
-                        continue;
-                    };
-                    self.say_to_all(&(&update).into());
-                    self.hear_news(group, &update);
+                CoreOutput::News { news, .. } => {
+                    let mut batch = vec![news];
+                    let is_update = |output: &CoreOutput| matches!(output, CoreOutput::News { .. });
+                    while let Some(CoreOutput::News { news, .. }) = outputs.next_if(is_update) {
+                        batch.push(news);
+                    }
+                    self.send_updates(batch);
                 }
             }
         }
         self.tell_events();
+    }
+
+    fn send_updates(&mut self, batch: Vec<News>) {
+        let Some(state) = self.core().and_then(Core::state) else { return };
+        let batch: Vec<GroupNews> = batch.into_iter().map(|news| GroupNews::of(state, news)).collect();
+        updates::messages(&batch, self.shared.feature_version()).iter().for_each(|message| self.say_to_all(message));
+        self.handle_updates(batch);
     }
 
     /// Says something to all nodes that are connected to this one.
@@ -157,6 +167,7 @@ impl Control {
         let current = state.latest(node).map(|run| FromCore::Current { run });
         let roster = [roster_words(state)];
         let news = state.groups().filter_map(|record| state.news(record.active().group));
+        // Not batched: an outdated build must get as far as registering, to learn why it is refused.
         let news = news.map(|news| FromCore::from(&GroupNews::of(state, news)));
         let words: Vec<FromCore> = unwelcome.into_iter().chain(current).chain(roster).chain(news).collect();
         self.said.news += words.len() as u64;

@@ -25,6 +25,7 @@ pub(super) const VISITORS_MAX: usize = 256;
 pub(super) struct Visitor {
     pub(super) conn: ConnId,
     pub(super) came_at: Instant,
+    pub(super) pinged_at: Instant,
     /// Who, once it has said so.
     pub(super) node: Option<NodeId>,
     /// The first event it was not told, once it wants to be told any.
@@ -116,6 +117,8 @@ impl Control {
                 let visitor = &mut self.visitors[index];
                 let run = ReplicaId { node: hello.node, incarnation: hello.incarnation };
                 (visitor.node, visitor.run) = (Some(hello.node), (run.incarnation != Incarnation(0)).then_some(run));
+                // It carries heartbeats.
+                self.outbox.prefer(conn);
                 visitor.was_registered = visitor.run.is_some();
                 self.show_founding(index);
                 if !self.visitors[index].is_rival {
@@ -170,6 +173,9 @@ impl Control {
             }
             ToCore::Ask { from: run, group, ask } if run.node == from => {
                 self.input(CoreInput::Ask { from: run, group, ask });
+            }
+            ToCore::Pong { sent_ns, clock_ns } => {
+                self.visitors[index].run.into_iter().for_each(|run| self.record_pong(run, [sent_ns, clock_ns]));
             }
             ToCore::Events { next, founding } => {
                 self.visitors[index].founding = founding;

@@ -24,6 +24,7 @@ use quorate_engine::quorum::QuorumPolicy;
 use quorate_engine::router::GroupNews;
 use serde::{Deserialize, Serialize};
 
+use super::updates::Batch;
 use crate::wire::Control;
 
 /// From a node to one of the core.
@@ -42,6 +43,13 @@ pub(super) enum ToCore {
     },
     /// It lives.
     Heartbeat(Heartbeat),
+    /// Answers [`FromCore::Ping`].
+    Pong {
+        /// As in the ping.
+        sent_ns: u64,
+        /// Its own monotonic clock.
+        clock_ns: u64,
+    },
     /// A replica of it asks for a decision about its group.
     Ask {
         /// The replica.
@@ -154,6 +162,13 @@ pub(super) enum FromCore {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         users: Option<(u64, Vec<(String, String)>)>,
     },
+    /// Requests a reading of the node's clock. Needs feature version 3.
+    Ping {
+        /// The core node's monotonic clock.
+        sent_ns: u64,
+    },
+    /// Many [`FromCore::News`] at once. Needs feature version 3.
+    Updates(Batch),
     /// What is known about a group.
     News {
         /// The group.

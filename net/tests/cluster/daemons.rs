@@ -174,7 +174,7 @@ impl Shape {
     }
 
     /// Nodes that are there in the beginning.
-    fn founder_count(&self) -> u16 {
+    pub(crate) fn founder_count(&self) -> u16 {
         self.node_count() - self.joiners
     }
 }

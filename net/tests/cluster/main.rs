@@ -57,6 +57,7 @@ mod sink;
 mod starting;
 mod status;
 mod stopping;
+mod storms;
 mod streams;
 mod takeover;
 mod tracking;

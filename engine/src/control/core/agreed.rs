@@ -19,6 +19,8 @@ impl<S: EraStore> Core<S> {
         if matches!(self.role, Role::Replaced) {
             return;
         }
+        self.backoff.record_round(now, self.consensus.round());
+        self.detector.set_backoff(self.backoff.factor(now), now);
         let required = self.state.as_ref().map(State::required_version).unwrap_or_default();
         if required > self.store_version {
             self.store.require(required);
@@ -77,7 +79,7 @@ impl<S: EraStore> Core<S> {
             Entry::Command { command: Command::Activate(activations), .. } => {
                 // What has not changed may not have been heard.
                 let unchanged = activations.iter().map(|activation| activation.group);
-                let unchanged: Vec<GroupId> = unchanged.filter(|group| !told.contains(group)).collect();
+                let unchanged: Vec<GroupId> = unchanged.filter(|group| told.binary_search(group).is_err()).collect();
                 told.extend(unchanged);
                 vec![Proposal::Activations]
             }
@@ -105,9 +107,11 @@ impl<S: EraStore> Core<S> {
         }
         self.outputs.extend(applied.buried.into_iter().map(|latest| CoreOutput::Buried { latest }));
         if let Role::Leader(leadership) = &mut self.role {
-            leadership.proposed.retain(|proposal| !decided.contains(proposal));
+            for proposal in &decided {
+                leadership.proposed.remove(proposal);
+            }
         }
-        self.tell(told);
+        self.tell(told, now);
         self.begin_activations(now);
     }
 
@@ -127,11 +131,12 @@ impl<S: EraStore> Core<S> {
         if is_roster_new {
             self.outputs.push_back(CoreOutput::Roster);
         }
-        self.tell(changed);
+        self.tell(changed, now);
     }
 
-    fn tell(&mut self, groups: Vec<GroupId>) {
+    fn tell(&mut self, groups: Vec<GroupId>, now: Instant) {
         let Some(state) = &self.state else { return };
+        self.backoff.record_changes(now, state, groups.len());
         let news = groups.into_iter().filter_map(|group| Some((group, state.news(group)?)));
         self.outputs.extend(news.map(|(group, news)| CoreOutput::News { group, news }));
     }

@@ -18,6 +18,7 @@ use omnipaxos::{ClusterConfig, OmniPaxos, OmniPaxosConfig, ServerConfig};
 use super::clipped::Clipped;
 use super::entry::{Entry, Image};
 use crate::ids::NodeId;
+use crate::time::Instant;
 
 /// See the module.
 pub(super) enum Consensus<S: Storage<Entry>> {
@@ -54,7 +55,13 @@ impl<S: Storage<Entry>> Consensus<S> {
         };
         let config = OmniPaxosConfig { cluster_config, server_config };
         let node = config.build(Clipped(store)).expect("at least two nodes, this one among them, and no zero");
-        Self::Paxos(Box::new(Paxos { node, node_count, leaderless_rounds: 0, heard: BTreeSet::new() }))
+        Self::Paxos(Box::new(Paxos {
+            node,
+            node_count,
+            round_until: Instant(0),
+            leaderless_rounds: 0,
+            heard: BTreeSet::new(),
+        }))
     }
 
     /// Proposes an entry. Only whoever leads may.
@@ -80,11 +87,18 @@ impl<S: Storage<Entry>> Consensus<S> {
         }
     }
 
-    /// Ends a round of the election: whoever was not heard in it is looked after in the next two.
-    pub(super) fn end_round(&mut self) {
+    /// Ends a round of the election: whoever was not heard in it is looked after in the next two. The next round lasts at least
+    /// until `next_until`.
+    pub(super) fn end_round(&mut self, next_until: Instant) {
         if let Self::Paxos(paxos) = self {
+            paxos.round_until = next_until;
             paxos.end_round();
         }
+    }
+
+    /// Whether the current round of the election has had its minimum length.
+    pub(super) fn may_end_round(&self, now: Instant) -> bool {
+        matches!(self, Self::Paxos(paxos) if now >= paxos.round_until)
     }
 
     /// Puts an image in the place of the entries that are decided, if they have become many.
@@ -169,6 +183,7 @@ impl From<LogEntry<Entry>> for Decided {
 pub(super) struct Paxos<S: Storage<Entry>> {
     node: OmniPaxos<Entry, Clipped<S>>,
     node_count: usize,
+    round_until: Instant,
     /// For so many rounds it has followed nobody, and who was heard meanwhile.
     leaderless_rounds: u64,
     heard: BTreeSet<u64>,

@@ -7,7 +7,7 @@ use super::{Core, CoreSettings, Entry, EraStore, Role};
 use crate::control::detector::Detector;
 use crate::control::planner::Planner;
 use crate::control::record::Ask;
-use crate::control::state::{Activation, Command, State};
+use crate::control::state::{Activation, Command, Planned, State};
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
 
@@ -24,6 +24,13 @@ pub(super) struct Leadership {
     pub(super) activations: BTreeMap<GroupId, Activation>,
     /// Reads that wait for the barrier in the log, and those that came after it was proposed.
     pub(super) reads: [Vec<Read>; 2],
+}
+
+impl Leadership {
+    /// Whether activations wait, and none are undecided (K2).
+    pub(super) fn can_activate(&self) -> bool {
+        !self.activations.is_empty() && !self.proposed.contains(&Proposal::Activations)
+    }
 }
 
 /// By what two proposals are known to be the same.
@@ -47,7 +54,8 @@ impl<S: EraStore> Core<S> {
     }
 
     fn become_leader(&mut self, round: u32, now: Instant) {
-        let planner = Planner::new(self.settings.patience);
+        let mut planner = Planner::new(self.settings.patience);
+        planner.inherit(self.state.as_ref(), now);
         self.wants_look = true;
         self.balancer.restart();
         let (proposed, learners, activations) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
@@ -80,8 +88,9 @@ impl<S: EraStore> Core<S> {
         if let Some(observed) = observed.filter(|_| proposed.insert(Proposal::Observation)) {
             self.consensus.propose(self.wall.stamp(now, observed));
         }
-        let mut plan = planner.plan(state, &self.detector, now);
-        plan.retain(|planned| proposed.insert(Proposal::Change(planned.group, planned.version)));
+        let is_proposed = |planned: &Planned| proposed.contains(&Proposal::Change(planned.group, planned.version));
+        let plan = planner.plan_except(state, &self.detector, now, is_proposed);
+        proposed.extend(plan.iter().map(|planned| Proposal::Change(planned.group, planned.version)));
         if !plan.is_empty() {
             self.consensus.propose(self.wall.stamp(now, Command::Change(plan)));
         }

@@ -59,30 +59,29 @@ impl<S: EraStore> Core<S> {
         }
     }
 
-    pub(super) fn handle_ask(&mut self, now: Instant, from: ReplicaId, group: GroupId, ask: Ask) {
+    /// Records a request for the next entry of activations, or for the next plan.
+    pub(super) fn record_ask(&mut self, now: Instant, from: ReplicaId, group: GroupId, ask: Ask) {
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
         if state.group(group).is_none() {
             return;
         }
         if let Ask::Activate { epoch } = ask {
             leadership.activations.insert(group, Activation { group, epoch, caller: from });
-            return self.begin_activations(now);
+            return leadership.planner.record_ready(group, epoch, now);
         }
         if let Ask::Promote { .. } = ask {
             leadership.learners.insert(group, (from, ask));
             return;
         }
         leadership.planner.note(from, group, ask);
-        // While some change lies in the log, more come: they are planned together, with the next look.
-        if !leadership.proposed.iter().any(|proposal| matches!(proposal, Proposal::Change(..))) {
-            self.look_after_groups(now);
-        }
+        // A plan visits every group, so one serves many requests.
+        self.wants_look = true;
     }
 
     /// Proposes the activations that wait, if there are none in the log.
     pub(super) fn begin_activations(&mut self, now: Instant) {
         let (Role::Leader(leadership), Some(state)) = (&mut self.role, &self.state) else { return };
-        if leadership.activations.is_empty() || leadership.proposed.contains(&Proposal::Activations) {
+        if !leadership.can_activate() {
             return;
         }
         let waiting = core::mem::take(&mut leadership.activations).into_values();

@@ -416,6 +416,71 @@ fn groups_of_a_dead_node_are_divided_among_the_others() {
     assert_eq!((led(2), led(3)), (2, 2), "of the four that node 1 has led");
 }
 
+/// Node 1 leads 300 of 900 groups and has just fallen silent.
+fn mass_failover() -> Stage {
+    let (mut stage, slots) = (Stage::new(), SlotMap::new(900).expect("in range"));
+    stage.state = State::new(Birth { slots, ..stage.state.birth().clone() });
+    (1..=3).for_each(|node| stage.start(node));
+    stage.pass(151, &[2, 3]);
+    stage
+}
+
+fn pending_count(stage: &Stage) -> usize {
+    stage.state.groups().filter_map(Record::pending).count()
+}
+
+#[test]
+fn a_takeover_beyond_the_window_begins_when_another_ends() {
+    let mut stage = mass_failover();
+    stage.pass(10, &[2, 3]);
+    assert_eq!(pending_count(&stage), 128);
+    stage.activate();
+    let Stage { planner, state, detector, now } = &mut stage;
+    let [next] = &planner.plan(state, detector, *now)[..] else { panic!("one slot is free") };
+    assert_eq!(planner.plan_except(state, detector, *now, |planned| planned == next), [], "undecided, it has the slot");
+}
+
+#[test]
+fn takeovers_that_never_end_do_not_block_the_other_groups() {
+    let mut stage = mass_failover();
+    (0..10).for_each(|_| drop(stage.pass(100, &[2, 3])));
+    assert_eq!(pending_count(&stage), 300);
+}
+
+#[test]
+fn a_new_leader_of_the_core_keeps_the_doubled_patience() {
+    let mut stage = Stage::new();
+    for _ in 0..3 {
+        while stage.pass(50, &[2, 3]).is_none() {}
+    }
+    stage.planner = Planner::new(PATIENCE);
+    stage.planner.inherit(Some(&stage.state), stage.now);
+    assert_eq!(stage.pass(1_200, &[2, 3]), None);
+    assert!(stage.pass(1, &[2, 3]).is_some());
+}
+
+#[test]
+fn the_first_leaders_of_many_groups_have_time_to_connect() {
+    let mut stage = Stage::new();
+    stage.planner.inherit(None, stage.now);
+    stage.detector.set_backoff(4, stage.now);
+    let is_deposed = |_: &u32| {
+        stage.hear(1, vec![G]);
+        stage.pass(100, &[2, 3]).is_some()
+    };
+    assert_eq!((1..20).find(is_deposed), Some(13));
+}
+
+#[test]
+fn a_takeover_that_waits_for_its_activation_is_not_late() {
+    let mut stage = Stage::new();
+    stage.pass(151, &[2, 3]);
+    for _ in 0..10 {
+        assert_eq!(stage.pass(100, &[2, 3]), None);
+        stage.planner.record_ready(G, Epoch(2), stage.now);
+    }
+}
+
 /// Node 2 takes over from node 1, and reports for 11 s that it is sending node 3 a snapshot.
 fn copying_takeover() -> Stage {
     let mut stage = Stage::new();

@@ -1,0 +1,160 @@
+//! Simulates clusters of many groups in which work takes time, to find recoveries that feed themselves.
+//!
+//! The other seeds assume a core that never fails and works for free. Here every node has a control thread, with a real
+//! [`Core`](crate::control::core::Core) on core nodes, and a data thread with a real [`Engine`](crate::engine::Engine). Each message,
+//! plan and disk sync keeps its thread busy, so a backlog delays heartbeats and elections as it does in the daemon.
+//!
+//! After the first start, and again after each node has been paused in turn, the cluster must be healthy within [`RECOVERY_MAX_NS`] and
+//! stay so. All nodes share one clock, so none may be blamed for drift.
+//!
+//! # Time and units
+//! True time in nanoseconds, in steps of [`TICK_NS`].
+
+mod control;
+mod data;
+mod thread;
+
+use fastrand::Rng;
+
+use self::control::{ControlMessage, ControlThread};
+use self::data::{DataMessage, DataThread};
+use self::thread::{Sent, Thread, Turn};
+use super::Report;
+use super::plan::MS;
+use crate::control::record::Record;
+use crate::control::state::{Birth, State};
+use crate::ids::NodeId;
+use crate::slots::SlotMap;
+
+/// The seeds in which control work has a cost, if there is a consistent core.
+pub const STORM_SEEDS: core::ops::Range<u64> = 15_000_000..16_000_000;
+
+const NODE_COUNT: u16 = 5;
+const TICK_NS: u64 = MS / 4;
+const RECOVERY_MAX_NS: u64 = 5_000 * MS;
+/// Longer than the core's first and second back-off, whose ends must not start another recovery.
+const STABLE_NS: [u64; 2] = [1_500 * MS, 5_500 * MS];
+
+/// What a seed stands for.
+#[derive(Debug)]
+struct Plan {
+    birth: Birth,
+    core_count: u16,
+    /// How many times longer work takes than on a CPU of its own.
+    slowdown: u64,
+    sync_ns: u64,
+    pause_ns: u64,
+}
+
+struct Node {
+    control: (Thread<ControlMessage>, ControlThread),
+    data: (Thread<DataMessage>, DataThread),
+}
+
+struct Cluster {
+    plan: Plan,
+    rng: Rng,
+    now: u64,
+    nodes: Vec<Node>,
+    report: Report,
+}
+
+/// Runs one seed.
+pub(super) fn run(seed: u64) -> Report {
+    let mut rng = Rng::with_seed(seed);
+    let plan = Plan::draw(&mut rng);
+    let node = |id: &NodeId| Node {
+        control: (Thread::new(), ControlThread::new(*id, &plan)),
+        data: (Thread::new(), DataThread::new(*id, plan.birth.slots)),
+    };
+    let nodes = plan.birth.nodes.iter().map(node).collect();
+    let mut cluster = Cluster { plan, rng, now: 0, nodes, report: Report::default() };
+    cluster.await_health("the first start", STABLE_NS[0]);
+    for index in 0..cluster.nodes.len() {
+        let (node, pause_ns) = (&mut cluster.nodes[index], cluster.plan.pause_ns);
+        node.control.0.pause_until(cluster.now + pause_ns);
+        node.data.0.pause_until(cluster.now + pause_ns);
+        cluster.report.faults += 1;
+        cluster.run_for(pause_ns);
+    }
+    cluster.await_health("the last pause", STABLE_NS[1]);
+    assert!(cluster.epoch_count() > 0, "no pause caused a takeover: {:?}", cluster.plan);
+    Report { simulated_ns: cluster.now, ..cluster.report }
+}
+
+impl Plan {
+    fn draw(rng: &mut Rng) -> Self {
+        let (core_count, replicas) = [(5, 5), (5, 5), (5, 3), (3, 3)][rng.usize(..4)];
+        let slots = SlotMap::new(if rng.u8(..4) == 0 { rng.u32(64..1024) } else { 1024 }).expect("in range");
+        let birth =
+            Birth { slots, nodes: (1..=NODE_COUNT).map(NodeId).collect(), replicas, write_quorum: replicas / 2 + 1 };
+        let pause_ns = MS * if rng.bool() { 300 } else { rng.u64(250..1_000) };
+        Self { birth, core_count, slowdown: rng.u64(2..=12), sync_ns: rng.u64(MS..8 * MS), pause_ns }
+    }
+}
+
+impl Cluster {
+    fn await_health(&mut self, cause: &str, stable_ns: u64) {
+        let (began, epochs_before) = (self.now, self.epoch_count());
+        let mut unhealthy_at = began;
+        while self.now < unhealthy_at + stable_ns {
+            self.run_for(50 * MS);
+            assert!(self.states().all(|state| state.off().is_empty()), "a clock is blamed: {:?}", self.plan);
+            if !self.is_healthy() {
+                unhealthy_at = self.now;
+            }
+            assert!(
+                unhealthy_at < began + RECOVERY_MAX_NS,
+                "unhealthy {} ms and {} epochs after {cause}: {:?}",
+                (self.now - began) / MS,
+                self.epoch_count() - epochs_before,
+                self.plan
+            );
+        }
+    }
+
+    /// Whether every group is served by its leader, has all its members and is not changing.
+    fn is_healthy(&self) -> bool {
+        let is_served = |record: &Record| {
+            let leader = &self.nodes[usize::from(record.active().leader.0) - 1].data.1;
+            record.pending().is_none() && record.learners().is_empty() && leader.serves(record)
+        };
+        let is_healthy = |state: &&State| state.is_formed() && state.down().is_empty() && state.groups().all(is_served);
+        self.states().filter(is_healthy).count() == usize::from(self.plan.core_count)
+    }
+
+    fn states(&self) -> impl Iterator<Item = &State> {
+        self.nodes.iter().filter_map(|node| node.control.1.state())
+    }
+
+    /// Returns how many changes have begun.
+    fn epoch_count(&self) -> u64 {
+        let count = |record: &Record| record.pending().map_or(record.active(), |change| &change.config).epoch.0 - 1;
+        self.states().map(|state| state.groups().map(count).sum()).max().unwrap_or(0)
+    }
+
+    fn run_for(&mut self, length_ns: u64) {
+        for _ in 0..length_ns / TICK_NS {
+            self.now += TICK_NS;
+            (0..self.nodes.len()).for_each(|index| self.step(index));
+        }
+    }
+
+    /// Gives a turn to each thread of a node that is free and has work.
+    fn step(&mut self, index: usize) {
+        let Node { control, data } = &mut self.nodes[index];
+        let mut begin = || Turn::new(self.now, self.rng.u64(1..2 * self.plan.slowdown));
+        let turns = [
+            data.0.run(data.1.wake_at(), begin(), |turn, inbox| data.1.turn(turn, inbox)),
+            control.0.run(control.1.wake_at(), begin(), |turn, inbox| control.1.turn(turn, inbox, &data.1)),
+        ];
+        for (at, sent) in turns.into_iter().flatten() {
+            self.report.events += 1;
+            self.report.trace = self.report.trace.rotate_left(7) ^ at;
+            match sent {
+                Sent::Control(to, message) => self.nodes[usize::from(to.0) - 1].control.0.deliver(at, message),
+                Sent::Data(to, message) => self.nodes[usize::from(to.0) - 1].data.0.deliver(at, message),
+            }
+        }
+    }
+}

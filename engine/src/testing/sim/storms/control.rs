@@ -1,0 +1,197 @@
+//! A simulated control thread, and what its work costs. The costs are estimates for an optimised build on a CPU of its own.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::data::{DataMessage, DataThread};
+use super::thread::{Sent, Turn};
+use super::{NODE_COUNT, Plan};
+use crate::control::core::{Core, CoreInput, CoreOutput, CoreSettings, Era, EraStore as _};
+use crate::control::detector::Heartbeat;
+use crate::control::rates::RoundTrip;
+use crate::control::record::Ask;
+use crate::control::retries::Retries;
+use crate::control::state::State;
+use crate::feature::FeatureVersion;
+use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::planted;
+use crate::router::GroupNews;
+use crate::testing::store::MemoryStore;
+use crate::time::Instant;
+
+const SUSPICION: Duration = Duration::from_millis(150);
+/// Sending or receiving a small frame.
+const FRAME_NS: u64 = 1_000;
+/// Encoding or decoding one byte of a consensus message.
+const JSON_BYTE_NS: u64 = 6;
+/// Encoding or decoding one configuration update with its events, in a batch and as a frame of JSON.
+const UPDATE_NS: [u64; 2] = [2_000, 6_000];
+/// Visiting one group, for a plan or to apply an entry.
+const GROUP_NS: u64 = 200;
+
+pub(super) enum ControlMessage {
+    /// With the size of a consensus message in bytes.
+    Input(Box<CoreInput>, usize),
+    /// From the node's own data thread.
+    Ask(GroupId, Ask),
+    Registered(ReplicaId),
+    Updates(Vec<GroupNews>),
+    Ping(NodeId, Instant),
+    Pong {
+        from: ReplicaId,
+        sent: Instant,
+        remote: Instant,
+    },
+}
+
+pub(super) struct ControlThread {
+    node: NodeId,
+    me: Option<ReplicaId>,
+    core: Option<Core<MemoryStore>>,
+    store: MemoryStore,
+    core_count: u16,
+    sync_ns: u64,
+    retries: Retries,
+    asks: BTreeMap<GroupId, Ask>,
+    versions: BTreeMap<GroupId, u64>,
+    beat_at: Instant,
+    reported_silent: Vec<NodeId>,
+}
+
+impl ControlThread {
+    pub(super) fn new(node: NodeId, plan: &Plan) -> Self {
+        let Plan { core_count, sync_ns, .. } = *plan;
+        let mut store = MemoryStore::default();
+        let core = (node.0 <= core_count).then(|| {
+            let era = Era::first((1..=core_count).map(|node| (NodeId(node), u64::from(node))).collect());
+            store.begin_era(&era);
+            Core::new(CoreSettings::new(node, era, plan.birth.clone(), SUSPICION), store.clone(), Instant(0))
+        });
+        let (retries, asks, versions, beat_at, reported_silent) = Default::default();
+        Self { node, me: None, core, store, core_count, sync_ns, retries, asks, versions, beat_at, reported_silent }
+    }
+
+    pub(super) fn turn(&mut self, turn: &mut Turn, inbox: Vec<ControlMessage>, data: &DataThread) {
+        inbox.into_iter().for_each(|message| self.handle(turn, message));
+        let now = turn.now();
+        let silent = self.core.as_ref().map(|core| core.silent(now)).unwrap_or_default();
+        if now >= self.beat_at || silent != self.reported_silent {
+            (self.beat_at, self.reported_silent) = (now.saturating_add(SUSPICION / 4), silent);
+            self.beat(turn, data);
+        }
+        if let Some(from) = self.me {
+            for (group, ask) in self.retries.admit(now, core::mem::take(&mut self.asks)) {
+                self.send_to_core(turn, &CoreInput::Ask { from, group, ask });
+            }
+        }
+        if let Some(core) = self.core.as_ref().filter(|core| core.wake_at() <= now) {
+            turn.compute(if core.is_leader() { self.versions.len() } else { 0 }, GROUP_NS);
+            self.drive(turn, Core::on_alarm);
+        }
+        self.drive(turn, Core::handle_backlog);
+    }
+
+    pub(super) fn wake_at(&self) -> Instant {
+        let core_at = self.core.as_ref().map(|core| if core.has_backlog() { Instant(0) } else { core.wake_at() });
+        core_at.map_or(self.beat_at, |at| at.min(self.beat_at))
+    }
+
+    pub(super) fn state(&self) -> Option<&State> {
+        self.core.as_ref()?.state()
+    }
+
+    fn handle(&mut self, turn: &mut Turn, message: ControlMessage) {
+        turn.compute(usize::from(!matches!(message, ControlMessage::Ask(..))), FRAME_NS);
+        match message {
+            ControlMessage::Input(input, size_bytes) => {
+                turn.compute(size_bytes, JSON_BYTE_NS);
+                self.drive(turn, |core, now| core.enqueue(now, *input));
+            }
+            ControlMessage::Ask(group, ask) => drop(self.asks.insert(group, ask)),
+            ControlMessage::Registered(me) => {
+                if self.me.replace(me).is_none() {
+                    turn.send(Sent::Data(self.node, DataMessage::Registered(me)));
+                }
+            }
+            ControlMessage::Updates(mut updates) => {
+                turn.compute(updates.len(), update_ns());
+                updates.retain(|GroupNews { news, .. }| {
+                    let known = self.versions.entry(news.active.group).or_default();
+                    core::mem::replace(known, news.version.max(*known)) < news.version
+                });
+                updates.iter().for_each(|update| self.retries.record_update(update.news.active.group));
+                turn.send(Sent::Data(self.node, DataMessage::Updates(updates)));
+            }
+            ControlMessage::Ping(core_node, sent) => {
+                let Some(from) = self.me else { return };
+                turn.send(Sent::Control(core_node, ControlMessage::Pong { from, sent, remote: turn.now() }));
+            }
+            ControlMessage::Pong { from, sent, remote } => {
+                self.drive(turn, |core, received| core.record_round_trip(from, RoundTrip { sent, remote, received }));
+            }
+        }
+    }
+
+    fn beat(&mut self, turn: &mut Turn, data: &DataThread) {
+        let (node, now) = (self.node, turn.now());
+        let Some(from) = self.me else {
+            let nonce = FeatureVersion::LATEST.nonce(1);
+            return self.send_to_core(turn, &CoreInput::Register { node, nonce, is_cache: false });
+        };
+        let ((turns, without_quorum), silent) = (data.report(), self.reported_silent.clone());
+        self.send_to_core(
+            turn,
+            &CoreInput::Heartbeat(Heartbeat { from, turns, without_quorum, silent, clock_ns: now.0 }),
+        );
+        turn.send(Sent::Data(node, DataMessage::Wake));
+        if self.core.is_some() {
+            (1..=NODE_COUNT).for_each(|to| turn.send(Sent::Control(NodeId(to), ControlMessage::Ping(node, now))));
+        }
+    }
+
+    fn send_to_core(&mut self, turn: &mut Turn, input: &CoreInput) {
+        for to in (1..=self.core_count).map(NodeId).filter(|to| *to != self.node) {
+            turn.compute(1, FRAME_NS);
+            turn.send(Sent::Control(to, ControlMessage::Input(Box::new(input.clone()), 0)));
+        }
+        self.drive(turn, |core, now| core.enqueue(now, input.clone()));
+    }
+
+    /// Calls the core, pays for what it has written and applied, and performs its outputs.
+    fn drive(&mut self, turn: &mut Turn, call: impl FnOnce(&mut Core<MemoryStore>, Instant)) {
+        let Some(core) = &mut self.core else { return };
+        let (writes, applied) = (self.store.writes(), core.applied());
+        call(core, turn.now());
+        turn.block((self.store.writes() - writes) * self.sync_ns);
+        turn.compute((core.applied() - applied) * self.versions.len(), GROUP_NS);
+        let mut updates = Vec::new();
+        for output in core.drain_outputs().collect::<Vec<_>>() {
+            match output {
+                CoreOutput::Send { to, era, message } => {
+                    let size_bytes = serde_json::to_vec(&message).expect("plain data").len();
+                    turn.compute(size_bytes, JSON_BYTE_NS);
+                    let input = CoreInput::Message { from: self.node, era, message };
+                    turn.send(Sent::Control(to, ControlMessage::Input(Box::new(input), size_bytes)));
+                }
+                CoreOutput::Registered { run, .. } => {
+                    turn.send(Sent::Control(run.node, ControlMessage::Registered(run)))
+                }
+                CoreOutput::News { news, .. } => updates.extend(core.state().map(|state| GroupNews::of(state, news))),
+                CoreOutput::Roster
+                | CoreOutput::ShowEra { .. }
+                | CoreOutput::Replaced
+                | CoreOutput::Buried { .. }
+                | CoreOutput::Operated { .. }
+                | CoreOutput::Unwelcome { .. } => {}
+            }
+        }
+        turn.compute(updates.len(), update_ns());
+        for to in (1..=NODE_COUNT).filter(|_| !updates.is_empty()) {
+            turn.send(Sent::Control(NodeId(to), ControlMessage::Updates(updates.clone())));
+        }
+    }
+}
+
+fn update_ns() -> u64 {
+    UPDATE_NS[usize::from(planted::is(planted::UNDAMPED_RECOVERY))]
+}
