@@ -1,7 +1,7 @@
-//! The consistent core: who holds and leads each group, decided once for all nodes.
+//! The consistent core, which decides the members and leader of every group.
 //!
-//! Replicas agree on entries by counting acknowledgements, and on who may count by asking here. What the core keeps for a
-//! group is a [`record::Record`]; what it tells the nodes is [`record::News`].
+//! Replicas commit entries by counting acknowledgements, and the core decides whose acknowledgements count. It keeps a
+//! [`record::Record`] per group and sends configuration updates to the nodes as [`record::News`].
 
 #[doc(hidden)]
 pub mod balance;

@@ -1,4 +1,4 @@
-//! All groups of one CPU behind one door: inputs go in with the time at which they were received, outputs come out.
+//! The replication engine for the groups of one CPU: timestamped inputs go in, and outputs come out.
 //!
 //! The host drives it like this:
 //!
@@ -9,15 +9,15 @@
 //! sleep until an input comes, or engine.wake_at()
 //! ```
 //!
-//! Same state, same input, same `now`: same outputs. The engine routes and owns no rules; those are in
+//! The same state, input and `now` always produce the same outputs. This module only dispatches; the protocol is in
 //! [`crate::replication`] and in the groups.
 //!
 //! # Time and units
 //! `now` is the host's monotonic clock, read after the input was received. It must not run backwards.
 //!
 //! # Bounds
-//! Waiters, bytes of values and the log are limited for all groups together ([`crate::config::Config`]); full is a
-//! refusal. When the log is full, the oldest applied segment of any group goes.
+//! All groups share the limits on waiters, data and log memory ([`crate::config::Config`]). Requests beyond them are
+//! refused. When the log is full, the oldest applied segment of any group is freed.
 
 mod alarms;
 mod bundles;
@@ -76,7 +76,7 @@ pub use prefetch::Upcoming;
 /// When a request that found the log full may be tried again.
 const LOG_RETRY_AFTER: core::time::Duration = core::time::Duration::from_millis(1);
 
-/// What comes in.
+/// An event that the host passes to the engine.
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
     /// A request of a client.
@@ -92,11 +92,11 @@ pub enum Input<'a> {
     PeerBusy(ReplicaId),
     /// It takes bytes again.
     PeerReady(ReplicaId),
-    /// What the consistent core says about a group.
+    /// A configuration update from the consistent core.
     News {
         /// The group.
         group: GroupId,
-        /// What it says; older news than the last are dropped.
+        /// The update. It is ignored unless it is newer than the last one.
         news: &'a News,
     },
 }
@@ -123,7 +123,10 @@ pub enum LogReadError {
     },
 }
 
-/// See the module.
+/// The replicas of one CPU, as a deterministic state machine without I/O.
+///
+/// The host passes each input to `handle`, calls `end_turn`, performs the outputs of both, and sleeps until `wake_at`
+/// or the next input.
 #[derive(Debug)]
 pub struct Engine {
     shared: Shared,
@@ -145,7 +148,7 @@ pub struct Engine {
     scrub: Scrub,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
     cache: Option<Cache>,
-    /// Groups that have ended a turn since they were asked for, if anybody asks.
+    /// Groups that have ended a turn since the last `take_followed`, if tracking is enabled.
     followed: Option<Vec<usize>>,
     /// The same for the write-ahead log.
     turned: Option<Vec<usize>>,
@@ -153,7 +156,7 @@ pub struct Engine {
     offers: Vec<Offers>,
 }
 
-/// When and where keys are gone through next, to find bytes that nobody wrote.
+/// Schedule and position of the background scan for memory corruption.
 #[derive(Debug, Default)]
 struct Scrub {
     /// When the next step is due; `None` while there is no key.
@@ -254,11 +257,11 @@ impl Engine {
 
     // ---- inputs ----
 
-    /// Says which run of its node this is, once the core has registered it. Until then the engine is created with incarnation
-    /// 0, holds only groups that are undecided ([`GroupConfig::undecided`]), and must be given no message and no news.
+    /// Sets this node's incarnation once the core has registered it. Until then the engine has incarnation 0, holds
+    /// only [`GroupConfig::undecided`] groups, and must receive no messages or configuration updates.
     ///
     /// # Panics
-    /// If it was said before, or for another node.
+    /// If the incarnation is already set, or `run` names another node.
     pub fn register(&mut self, run: ReplicaId) {
         let me = self.shared.me;
         assert!(me.node == run.node && me.incarnation == Incarnation(0), "{me:?} cannot become {run:?}");
@@ -299,8 +302,7 @@ impl Engine {
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
-    /// Sends what peers wait for, before anything else is done at the end of the turn: acknowledgements. A host that
-    /// performs these before it calls [`Engine::end_turn`] makes commits faster; one that does not call this loses nothing.
+    /// Emits pending acknowledgements early. Optional: sending them before [`Engine::end_turn`] lowers commit latency.
     pub fn flush(&mut self) -> Outputs<'_> {
         self.shared.outputs.recycle();
         for &position in &self.dirty {
@@ -309,10 +311,10 @@ impl Engine {
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
-    /// Ends a turn: what all its inputs have in common is sent now. Also does what the time asks for.
+    /// Ends a turn: runs due timers, and emits the messages batched from the turn's inputs.
     ///
-    /// What few turns do is not inlined here. A processor that other processes use between two turns has forgotten its code, and each page
-    /// that a turn touches costs anew: with all of it in between, a write took up to a tenth longer.
+    /// Rare work is kept out of line. On a shared processor the code is evicted from the caches between turns, and
+    /// inlining it all made writes up to 10% slower.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
         self.shared.batching.record_waiters(now, self.shared.waiter_count);
@@ -359,8 +361,8 @@ impl Engine {
         wake_at
     }
 
-    /// Returns when something is due that more may follow from soon, and [`Engine::wake_at`]. They differ by the scrub: a host that
-    /// stays awake for a while after it has had work to do need not do so for that.
+    /// Returns the next deadline excluding the scrub, and [`Engine::wake_at`]. A host that busy-polls after doing work
+    /// need not do so for the scrub.
     #[must_use]
     pub fn wakes_at(&self) -> (Option<Instant>, Option<Instant>) {
         let of_groups = self.next_alarm();
@@ -369,7 +371,7 @@ impl Engine {
         (alarm_at, earlier(alarm_at, self.scrub.at))
     }
 
-    /// Whether a turn has something to end.
+    /// Whether `end_turn` has work to do.
     #[must_use]
     pub fn has_work(&self) -> bool {
         !self.dirty.is_empty()
@@ -379,12 +381,12 @@ impl Engine {
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
 
-    /// Refuses all who wait for something else than the log: a host that ends would have to wait as long as they do.
+    /// Refuses all blocked lease requests and blocking reads, so that they do not delay shutdown.
     pub fn refuse_lines(&mut self) {
         self.groups.iter_mut().for_each(|group| group.refuse_lines(&mut self.shared));
     }
 
-    /// Whether any request still waits for its end.
+    /// Whether any request is still unanswered.
     #[must_use]
     pub fn has_waiters(&self) -> bool {
         self.shared.waiter_count + self.shared.parked_count > 0
@@ -397,16 +399,15 @@ impl Engine {
         self.shared.waiter_count
     }
 
-    /// Whether a group that is led here has peers that were not told yet how far it is committed; they will be, within
-    /// the time of a notice.
+    /// Whether a group led here has yet to send a peer its commit index. It will within the commit notice delay.
     #[must_use]
     pub fn owes_notices(&self) -> bool {
         self.shared.batching.holds_back() || self.groups.iter().any(Group::owes_notice)
     }
 
-    /// Returns the groups that the core believes to be led from here, and that are not: their leader was deposed, or has had
-    /// no quorum for the length of a read lease though something waits for it: requests, or members it cannot reach. And those
-    /// that cannot be led from here, whoever does, as the state of their replica is wrong or the disk has stalled.
+    /// Returns the groups that this node cannot lead. Either the core believes that it leads them, but it was deposed
+    /// or has lacked a quorum for a read lease while requests wait or members are unreachable; or, in any role, its
+    /// replica has diverged or its disk has stalled.
     pub fn unled(&self, now: Instant) -> impl Iterator<Item = GroupId> {
         self.groups.iter().filter(move |group| group.is_unled(&self.shared, now)).map(Group::id)
     }
@@ -420,7 +421,7 @@ impl Engine {
     /// Whether a node that has this replica of a group may serve the group.
     ///
     /// # Errors
-    /// [`Refusal::Diverged`]: its state is wrong, or may be, and nobody repairs it.
+    /// [`Refusal::Diverged`]: the replica is or may be corrupt, and needs an operator.
     pub fn check_sound(&self, group: GroupId) -> Result<(), Refusal> {
         let position = self.position(group).filter(|position| self.may_be_stuck[*position]);
         position.map_or(Ok(()), |position| self.groups[position].refuse_if_stuck())
@@ -474,7 +475,7 @@ impl Engine {
         self.groups.iter().filter(|group| !group.is_retired())
     }
 
-    /// Has other threads answer with nothing that an input has made doubtful, before anybody hears of that input.
+    /// Withdraws the published answers that an input invalidates, before its outputs are performed.
     fn review_offers(&mut self, now: Instant, input: &Input<'_>) {
         let positions = match input {
             Input::Request(Request { group, .. })
@@ -537,7 +538,7 @@ impl Engine {
         self.review_tail(position);
     }
 
-    /// Has the cache hear a message, if it is for that. Returns whether it was.
+    /// Passes a message to the cache if it is meant for it. Returns whether it was.
     #[inline]
     fn is_for_cache(&mut self, now: Instant, position: usize, envelope: &Envelope<'_>) -> bool {
         let Some(cache) = &mut self.cache else { return false };
@@ -628,7 +629,7 @@ impl Engine {
         earlier(self.alarms.next_at(), self.shared.batching.next_at())
     }
 
-    /// Has the groups whose alarms or batches are due do what the time asks for.
+    /// Runs the alarms and batches that are due.
     #[inline(never)]
     fn ring_due(&mut self, now: Instant) {
         self.visit_due(
@@ -656,7 +657,7 @@ impl Engine {
         }
     }
 
-    /// Asks peers that no group has heard for a while, each through one group that is led here.
+    /// Probes peers that have been quiet, each through one group led here.
     #[inline(never)]
     fn ask_peers(&mut self, now: Instant) {
         while let Some(node) = self.shared.links.take_due(&self.shared.settings, &self.shared.busy, now) {
@@ -720,7 +721,7 @@ impl Engine {
         let owner_of = |can_release: fn(&Group) -> bool| {
             self.shared.pool.oldest_owners().map(|owner| owner as usize).find(|owner| can_release(&self.groups[*owner]))
         };
-        // The end of a log is what a replica lacks that was away for a moment: it goes only where nothing else can.
+        // Free a log's tail only as a last resort: briefly disconnected replicas need it to catch up.
         if let Some(owner) = owner_of(Group::can_release) {
             self.groups[owner].release_oldest(&mut self.shared.pool);
         } else if let Some(owner) = owner_of(Group::is_all_applied) {

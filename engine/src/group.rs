@@ -1,8 +1,8 @@
 //! One group on one node: a replica, its role in the group's epoch, and the requests that wait for it.
 //!
-//! This file routes; what a leader does is in `leader`, what it does with requests in `requests` and `admission`, what it
-//! sends in `sending`, what it asks of the core in `change`, what a candidate does in `candidate`, a follower in `follower`, and
-//! what becomes of a replica whose state is wrong in `divergence`.
+//! This file dispatches to the roles: `leader`, `candidate` and `follower`. A leader handles client requests in
+//! `requests` and `admission`, replicates in `sending`, and talks to the core in `change`. `divergence` repairs corrupt
+//! replicas.
 
 mod admission;
 mod applying;
@@ -93,10 +93,9 @@ pub(crate) struct Shared {
     pub(crate) wall_clock: Option<WallClock>,
     pub(crate) pool: Pool,
     pub(crate) outputs: OutputQueue,
-    /// Waiters of all groups, but for those in lines.
+    /// Waiters of all groups, except those in wait queues.
     pub(crate) waiter_count: usize,
-    /// Who waits in lines, for something else than the log. They have a limit of their own, so that there is always room for the
-    /// writes that they wait for.
+    /// Requests in wait queues. They have a separate limit, so that they cannot crowd out the writes that unblock them.
     pub(crate) parked_count: usize,
     /// Bytes of keys and values of all groups.
     pub(crate) used_bytes: usize,
@@ -133,7 +132,7 @@ pub(crate) struct Shared {
 pub(crate) enum Timer {
     /// A request to a group has waited long enough for followers.
     Acks(GroupId, AckPlace),
-    /// One has waited long enough for a lease, or for the end of a business request: the one of this number.
+    /// The queued request with this number has timed out.
     Line(GroupId, u64),
     /// The next chunk of a snapshot may leave.
     Chunk(GroupId),
@@ -147,7 +146,7 @@ impl Shared {
         self.used_bytes = (self.used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
     }
 
-    /// Returns which run of `node` is connected.
+    /// Returns the connected incarnation of `node`.
     pub(crate) fn connected(&self, node: NodeId) -> Option<Incarnation> {
         self.connected.iter().find(|peer| peer.node == node).map(|peer| peer.incarnation)
     }
@@ -164,12 +163,12 @@ pub enum Level {
     Accepted,
     /// W replicas hold it, and it was executed.
     Commit,
-    /// Besides, nobody answers with anything older any more: see [`Engine::read`](crate::engine::Engine::read). A read that is to agree with
-    /// those has this level too.
+    /// As `Commit`, and no replica or cache serves an older value any more: see
+    /// [`Engine::read`](crate::engine::Engine::read). Reads at the leader use this level to be consistent with those.
     Coherent,
     /// As `Commit`; the host keeps the answer back until a database has it: see [`sink`](crate::sink).
     Sink,
-    /// As `Commit`, for what a database gives back: the host waits for none.
+    /// As `Commit`, for data restored from a database. The host does not wait for a sink.
     Restored,
     /// As `Commit`, but it takes effect only when a database has agreed, and is answered that it waits: see
     /// [`proposed`](crate::machine::proposed).
@@ -215,7 +214,7 @@ pub(crate) struct Group {
     promise: Epoch,
     /// When the read leases that this replica has granted, to whichever leader, have run out on its own clock.
     granted_until: Instant,
-    /// What the core has said last.
+    /// The core's latest configuration update.
     news: LatestNews,
     /// The loss generation of the last active leader whose log this one is known to hold as far as it is committed.
     loss_gen: u64,
@@ -229,25 +228,25 @@ pub(crate) struct Group {
     is_dirty: bool,
     /// Whether the leader drains for its pending change, which is a cutover or a handover.
     is_closing: bool,
-    /// Whether the news ask for something that was not done yet.
+    /// Whether that update has yet to be acted on.
     has_news: bool,
     /// See [`Config::tells_agreed`](crate::config::Config::tells_agreed).
     tells_agreed: bool,
     tenure: Tenure,
     replica: Replica,
-    /// Who may answer reads because it has said so as a leader.
+    /// The reader leases that it has granted as leader.
     readers: Readers,
     /// Unanswered writes that it appended as leader.
     left: LeftWrites,
-    /// When the news are looked at again, because the log had no room, a handover was awaited, or they do not name its copy.
+    /// When to process the update again, because the log was full, a handover was pending, or it omits this replica.
     news_retry_at: Option<Instant>,
     handover: handover::Handover,
     /// The index behind which the group's log begins, if this replica was seeded from the group's sources or a backup.
     seeded_at: Option<LogIndex>,
     /// The last epoch that this replica has begun to take over, or to lead: it never begins one twice.
     begun: Epoch,
-    /// How many snapshots this run has begun to send. Each has a number of its own, whatever the epoch: the receiver of half
-    /// a snapshot knows it by that and by who sends it, and may hear of nobody else before this run leads again.
+    /// Snapshots started by this incarnation. Stream ids must be unique across epochs, because a receiver identifies a
+    /// partial snapshot by sender and stream, and may keep it until this replica leads again.
     snapshot_count: u64,
     /// What was applied when it last had a leader's state put in the place of one that was wrong.
     repaired: LogIndex,
@@ -267,7 +266,7 @@ enum Role {
 impl Group {
     pub(crate) fn new(config: GroupConfig, position: usize, me: NodeId, settings: &Settings) -> Self {
         let owner = u32::try_from(position).expect("far fewer groups than 2^32");
-        // Where a core assigns the runs that count, its news say who leads.
+        // With a core, a configuration update appoints the leader.
         let role = if config.leader == me && !config.is_assigned() {
             Role::Leader(Box::new(Leader::new(&config, me)))
         } else {
@@ -473,7 +472,7 @@ impl Group {
         self.granted_until.max(readers)
     }
 
-    /// Promises an epoch to whoever leads it, or is to: nothing of a lower one is accepted, acknowledged or led any more.
+    /// Promises an epoch to its leader or candidate. Lower epochs are no longer accepted, acknowledged or led.
     fn promise_to(&mut self, shared: &mut Shared, epoch: Epoch, leader: ReplicaId) {
         assert!(epoch > self.promise, "epoch {epoch} promised after {}", self.promise);
         self.promise = epoch;
@@ -508,8 +507,7 @@ impl Group {
         self.give_up_left(shared);
     }
 
-    /// Waits no longer for what was appended while this replica led, if it may be the last to hear of it: a greater loss
-    /// generation is named, or its own state is wrong.
+    /// Ends a deposed leader's writes as unknown if the loss generation has risen or this replica has diverged.
     fn give_up_left(&mut self, shared: &mut Shared) {
         let is_lost = self.news.get().is_some_and(|News { active, pending, .. }| {
             let pending = pending.as_ref().map(|change| &change.config);
@@ -525,13 +523,13 @@ impl Group {
         if let Role::Follower(follower) = &self.role { follower.reading().asked() } else { None }
     }
 
-    /// Returns the configuration that is active, if the core has said so, and this run is not to hold the group.
+    /// Returns the active configuration if the core has sent one and assigns no replica to `me`.
     pub(crate) fn held_by_others(&self, me: ReplicaId) -> Option<&GroupConfig> {
         self.news.get().map(|news| &news.active).filter(|_| !self.is_named(me))
     }
 
-    /// Whether the core has said that this run holds the group, or is to: what others ask for is not promised. One that the
-    /// news do not name yet asks again, and is named by then.
+    /// Whether the core lists this incarnation as a member, proposed member or learner. Others get no promise; they
+    /// retry until the update arrives here.
     fn is_named(&self, run: ReplicaId) -> bool {
         self.news.get().is_some_and(|news| {
             let pending = news.pending.as_ref().is_some_and(|change| change.config.counts(run));
@@ -558,8 +556,8 @@ impl Group {
         }
     }
 
-    /// Acknowledges new entries in place of [`Group::end_turn`], if this follower has earlier ones to apply and nobody waits for
-    /// that. Returns whether it did; the caller then ends a later turn of the group.
+    /// Acknowledges new entries in place of [`Group::end_turn`], if this follower has entries to apply that no request
+    /// waits for. Returns whether it did; the caller must then end a later turn of the group.
     #[inline]
     pub(crate) fn try_defer(&mut self, shared: &mut Shared, now: Instant) -> bool {
         let Role::Follower(follower) = &mut self.role else { return false };
@@ -580,7 +578,7 @@ impl Group {
         self.is_dirty = false;
         let position = self.position;
         if let Role::Candidate(_) = self.role {
-            // Appending its first entry may have found no room. If nobody else is to be asked, it leads at once.
+            // Retries an adoption that found the log full. A candidate that needs no other promise leads at once.
             let _ = self.on_candidate_alarm(shared, now);
         }
         if let Some(mut leading) = self.leading() {
@@ -598,8 +596,8 @@ impl Group {
         self.review_steady(shared, now);
     }
 
-    /// Applies what is committed, if it follows: it answers no one, so that can wait until acknowledgements are sent. A
-    /// leader has applied it when it was committed, and has answered whoever waited.
+    /// Applies committed entries, unless this replica leads or has diverged. A follower can put this off until it has
+    /// sent its acknowledgements; a leader applies on commit.
     pub(crate) fn apply_committed(&mut self, shared: &mut Shared) {
         if matches!(self.role, Role::Leader(_)) || self.diverged.is_some() {
             return;
@@ -612,7 +610,7 @@ impl Group {
     /// # Errors
     /// The log is full: the caller makes room and calls again, or leaves it for a moment.
     pub(crate) fn on_alarm(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        // Whatever else finds no room: the news may say that it is not needed any more.
+        // This goes first: the update may cancel other work that is blocked on a full log.
         let followed = self.follow_news(shared, now);
         self.left.end_late(shared, now);
         self.tell_diverged(shared, now);
@@ -636,12 +634,12 @@ impl Group {
 
     // ---- queries ----
 
-    /// Returns when time next asks for something. If that is not before `set`, it may be a lower bound.
+    /// Returns the next deadline. A result at or after `set` may be a lower bound.
     pub(crate) fn next_alarm(&self, settings: &Settings, set: Option<Instant>) -> Option<Instant> {
         let alarm = match &self.role {
             Role::Leader(leader) => {
                 let alarm = leader.next_alarm(&self.config, &self.replica, settings, set);
-                // Somebody may wait to be told what readers have not agreed on.
+                // A change feed may be waiting for entries to become coherent.
                 let is_untold = self.tells_agreed && leader.coherence.through() < self.replica.commit;
                 earlier(
                     alarm,
@@ -718,7 +716,7 @@ impl Group {
         self.config.slots
     }
 
-    /// Asks its members for an answer, if it can ask this one. Returns whether it can.
+    /// Probes the members if this group can probe `node`. Returns whether it can.
     pub(crate) fn ask_members(&mut self, node: NodeId) -> bool {
         match &mut self.role {
             Role::Leader(leader) => leader.ask_members(node, self.replica.commit),
@@ -780,7 +778,7 @@ impl Group {
         }
     }
 
-    /// Refuses all who stand in lines here, as nobody will be there when their turn comes.
+    /// Refuses all requests in wait queues, for shutdown.
     pub(crate) fn refuse_lines(&mut self, shared: &mut Shared) {
         let refusal = Refusal::NotLeader { group: self.config.group, leader: self.config.leader };
         if let Role::Leader(leader) = &mut self.role {
@@ -807,7 +805,7 @@ impl Group {
     }
 }
 
-/// A leader at work: its group's configuration and replica beside it.
+/// A leader, borrowed together with its group's configuration and replica.
 struct Leading<'a> {
     config: &'a mut GroupConfig,
     replica: &'a mut Replica,

@@ -1,7 +1,6 @@
-//! Bugs that systems like this one really had, planted where they would be, to show that the tests find them.
+//! Planted bugs: faults known from similar systems, injected to show that the tests detect them.
 //!
-//! They exist in builds with `RUSTFLAGS='--cfg planted'` only, and there one at a time is switched on by its number. No other build
-//! has any of them.
+//! They exist only in builds with `RUSTFLAGS='--cfg planted'`, where one at a time is enabled by its number.
 //!
 //! The simulator finds most of them; `tests/planted.rs` records a seed for each:
 //!
@@ -27,8 +26,8 @@
 //! | 21 | a move leaves orphans behind | a removed replica is never freed | simulator |
 //! | 23 | a holder whose lease has passed on writes | any token that was ever granted will do | simulator |
 //! | 24 | an old leader ends a lease that was renewed | what ends a lease does not say which one | simulator |
-//! | 25 | changes of the leader renew a lease for ever | whoever takes over takes every holder for heard of a day later | a story of ten takeovers |
-//! | 26 | a change of the leader alone ends leases | the clock of the group jumps when somebody takes over | simulator |
+//! | 25 | changes of the leader renew a lease for ever | a takeover dates every renewal a day later | a story of ten takeovers |
+//! | 26 | a change of the leader alone ends leases | the group's clock jumps at a takeover | simulator |
 //! | 28 | each replica ends leases by itself | the leader executes by its own clock | simulator |
 //! | 29 | a long delay ends a round of the wheel early | all timers of a list are due together | the model of the wheel |
 //! | 30 | the watermark is stuck behind an idle source | an idle source still counts | simulator |
@@ -41,8 +40,8 @@
 //! | 37 | the database is written to out of order | after a batch that failed the group is not claimed anew | simulator |
 //! | 39 | an actor is reused after a restart | a version vector's actor ignores the incarnation | simulator |
 //! | 40 | a late put undoes a delete | a delete keeps no tombstone for a put that has not arrived | simulator |
-//! | 41 | an answer overtaken by news is kept | a cache keeps whatever the leader has answered | simulator |
-//! | 42 | a cache that misses news is stale for ever | a cache needs no lease | simulator |
+//! | 41 | an answer overtaken by an invalidation is kept | a cache keeps every answer of the leader | simulator |
+//! | 42 | a cache that misses an invalidation is stale for ever | a cache needs no lease | simulator |
 //! | 43 | a gap over a reconnection | a reader of changes goes on from any id | simulator |
 //! | 44 | a mark ahead of what was told | a reader whose page ends within an entry goes on behind that | a story of two pages |
 //! | 45 | who never reads takes all memory | what is queued for a connection has no limit | a test of the transport (`quorate::transport`) |
@@ -64,7 +63,7 @@
 //! | 203 | `pending_old` | simulator |
 //! | 204 | `from_receipt` | simulator |
 //! | 205 | `no_upto` | simulator |
-//! | 206 | `no_cap` | a story of a leader that hears nobody |
+//! | 206 | `no_cap` | a story of an isolated leader |
 //! | 207 | `no_report` | a story of a takeover beside one |
 //! | 208 | `forget` | simulator |
 //! | 209 | `valid_commit` | simulator |
@@ -129,7 +128,7 @@ pub mod rule {
     pub const MEMBERS_COUNT: u32 = 112;
     /// Leases that were granted are waited for.
     pub const WAIT_FOR_LEASES: u32 = 113;
-    /// Whoever is sealed says how long its grants run, to the end.
+    /// A sealed replica reports the full remaining time of its grants.
     pub const WHOLE_GRANT: u32 = 114;
     /// That wait comes before the activation.
     pub const WAIT_BEFORE_ACTIVE: u32 = 115;
@@ -157,7 +156,7 @@ pub mod rule {
 /// Rules of reads at followers that can be taken away. The simulator or a scenario detects each
 /// removal (`tests/planted.rs`).
 pub mod coherence {
-    /// Whoever writes is answered when all readers hold it (`ack_commit`).
+    /// A write is answered only when all readers hold it (`ack_commit`).
     pub const WRITERS_WAIT: u32 = 201;
     /// The leader shows nothing either before that (`leader_commit`).
     pub const LEADER_WAITS: u32 = 202;
@@ -169,7 +168,7 @@ pub mod coherence {
     pub const UPTO: u32 = 205;
     /// It ends before that of the leader (`no_cap`).
     pub const CAPPED: u32 = 206;
-    /// Whoever seals a leader is told of it (`no_report`).
+    /// A sealed leader reports its reader leases (`no_report`).
     pub const REPORTED: u32 = 207;
     /// It is waited for even when its reader is gone (`forget`).
     pub const KEPT: u32 = 208;
@@ -185,7 +184,7 @@ pub mod coherence {
     pub const EACH_LEASE: u32 = 213;
     /// So does the successor of a leader that has handed over (`solo_nowait`).
     pub const REPORTED_BY_LEADER: u32 = 214;
-    /// Nobody grants leases who may not lead yet (`grant_early`).
+    /// A leader grants no leases before its epoch is active (`grant_early`).
     pub const ACTIVE_FIRST: u32 = 215;
     /// In a change of members, leases end before what the new ones have granted the leader (`live_cap_old`).
     pub const CAPPED_BY_NEXT: u32 = 216;
@@ -346,7 +345,7 @@ static CHOSEN: AtomicU32 = AtomicU32::new(0);
 /// Switches one bug on, or one rule off, and nothing else; 0 for none.
 #[cfg(planted)]
 pub fn choose(bug: u32) {
-    // Relaxed: whoever runs a seed has chosen before, on the same thread or on one it has started since.
+    // Relaxed: seeds run later on this thread, or on threads that it then spawns.
     CHOSEN.store(bug, Ordering::Relaxed);
 }
 

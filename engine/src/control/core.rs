@@ -1,4 +1,4 @@
-//! A core node: agrees with the others on what nodes and groups there are, and, while it leads them, decides what changes.
+//! A core node, which replicates the cluster's configuration and, while it leads the core, proposes changes.
 //!
 //! ```text
 //! nodes ── register, ask, heartbeat ──▶ every core node ── proposes, if it leads ──▶ log ── decided ──▶ every core node
@@ -6,19 +6,20 @@
 //!   └────────────────────────────── registered, news ◀── apply ─────────────────────────────────────────────┘
 //! ```
 //!
-//! What nodes say goes to all core nodes; the one that leads proposes, the others drop it: whoever gets no answer says it again.
-//! So nothing is forwarded, and nobody waits for a core node that has failed. All of them tell what has been decided to
-//! whomever they are connected to. All hear the heartbeats too, so that a new leader of the core knows at once who is silent.
+//! Nodes send requests to all core nodes and retry until answered. The leader proposes them and the others drop them,
+//! so nothing is forwarded and no request waits on a failed core node. Every core node announces decisions to its
+//! connected nodes. All receive heartbeats, so a new leader immediately knows which nodes are silent.
 //!
-//! A core node is known by its store. One that has lost it is replaced by another one, in the next `era` of the core ([`Era`]).
-//! If most have lost theirs, the core can be restored from what one node knows ([`Restoration`]).
+//! A core node is identified by its store. A lost store is replaced in the next core configuration ([`Era`]). If a
+//! majority is lost, the core can be restored from one surviving store ([`Restoration`]).
 //!
 //! # Invariants
-//! K1. Only what is decided is told. K2. The leader does not propose a thing again that lies undecided in its log; a new
-//! leader knows nothing of that and may, which is harmless: runs are told apart by their nonces, changes by the version
-//! they start from, activations by their epochs. Of activations one entry lies undecided at a time, with all that waited
-//! for the one before it. K3. The first entry of the log is the birth, proposed by whoever leads an
-//! empty log. K4. In steady state nothing is proposed.
+//! - K1. Only decided entries are announced.
+//! - K2. A leader does not repeat a proposal that is undecided in its log. A new leader may, which is harmless:
+//!   registrations are deduplicated by nonce, changes by base version, and activations by epoch. At most one entry of
+//!   activations is undecided, batching those that waited for the previous one.
+//! - K3. The first entry bootstraps the cluster, and is proposed by the leader of an empty log.
+//! - K4. Nothing is proposed in steady state.
 //!
 //! # Time and units
 //! The host's monotonic clock. Elections go in rounds; after a pause at most one of them is caught up on. A round is ended together
@@ -27,15 +28,16 @@
 //! be over, the next rounds are short. While many groups change at once, all other timeouts are longer (`backoff`).
 //!
 //! # Bounds
-//! The log is replaced by an image every 1,024 entries. What lies undecided in it is bounded by what nodes register and
-//! groups want meanwhile: one thing once (K2).
+//! The log is compacted into a snapshot every 1,024 entries. Undecided entries are bounded by the distinct requests of
+//! nodes and groups (K2).
 //!
-//! # What it expects of its host
-//! Messages between two core nodes come in the order in which they were sent. If some may be lost, those behind them do
-//! not come either, until both sides have been told that they are connected anew; nothing of an older connection comes
-//! after that. Core nodes that are connected show each other in which era their stores are, anew when that changes. A core
-//! node that has lost its store is none until an era names its new one: what it promised is forgotten. Its own node's
-//! heartbeats are passed to it like all others. Who connects anew is told what there is to know, from [`Core::state`].
+//! # Requirements on the host
+//! - Deliver messages between two core nodes in order. After a possible loss, deliver nothing until both ends have been
+//!   notified of a new connection, and nothing from the old connection after that.
+//! - Exchange the stores' eras on connect and whenever they change.
+//! - Keep a node that lost its store, and thus its promises, out of the core until an era includes its new store.
+//! - Pass in the local node's heartbeats like all others.
+//! - Bring each newly connected node up to date from [`Core::state`].
 
 mod agreed;
 mod backlog;
@@ -73,23 +75,23 @@ use crate::feature::FeatureVersion;
 use crate::ids::{NodeId, ReplicaId};
 use crate::time::{Instant, nanos};
 
-/// So often a leader looks at most after groups in a round.
+/// The maximum number of planning passes per round.
 const LOOKS_PER_ROUND: u32 = 4;
-/// So many rounds pass until another core node leads: the one in which the last one was still heard, one without it, one in which
-/// others stand for election, and one more as their rounds do not end together.
+/// Rounds needed to replace a leader: the last with its heartbeat, one without, one for the election, and one more
+/// because the nodes' rounds are not aligned.
 const ELECTION_ROUNDS: u32 = 4;
-/// So much shorter they are when the last leader is known to be over. If others cannot answer in that time, the next rounds, which are
-/// as long as ever, decide.
+/// The factor by which rounds are shortened after the leader has exited. If peers cannot reply that fast, the normal
+/// rounds that follow decide the election.
 const SHORT_ROUNDS_PER_ROUND: u32 = 8;
 
-/// See the module.
+/// One member of the consistent core, driven by its host through inputs, alarms and outputs.
 pub struct Core<S: EraStore> {
     settings: CoreSettings,
     store: S,
     /// The version last passed to [`EraStore::require`].
     store_version: FeatureVersion,
     era: Era,
-    /// Stores that core nodes have shown last and that the era does not name.
+    /// Stores that peers have announced but that are not in this era.
     strangers: BTreeMap<NodeId, u64>,
     consensus: Consensus<S>,
     /// What the first `applied` entries of the log of this era have led to.
@@ -103,7 +105,7 @@ pub struct Core<S: EraStore> {
     /// When this round of the election began, and when it ends.
     round_began: Instant,
     next_round: Instant,
-    /// So many of them are short, as whoever led the core is over.
+    /// Remaining short rounds after the leader's exit.
     short_rounds: u32,
     /// When it looked last at who is silent and, if it leads, at what is to be done.
     looked_at: Instant,
@@ -113,7 +115,7 @@ pub struct Core<S: EraStore> {
     outputs: VecDeque<CoreOutput>,
 }
 
-/// What a core node is told when it starts.
+/// The configuration of a core node.
 #[derive(Clone, Debug)]
 pub struct CoreSettings {
     /// Its node; 1 and up.
@@ -122,7 +124,7 @@ pub struct CoreSettings {
     pub nodes: Vec<NodeId>,
     /// The era in which its store is.
     pub era: Era,
-    /// What it makes of the cluster if it is the first to lead: the same at all core nodes.
+    /// The bootstrap parameters, used if this node is the first leader. Must be equal on all core nodes.
     pub birth: Birth,
     /// How long a node is silent before it is suspected.
     pub suspicion: Duration,
@@ -132,7 +134,7 @@ pub struct CoreSettings {
     pub round: Duration,
 }
 
-/// What the wall clock shows, as far as the host has said; nothing is decided by it.
+/// The host's wall clock, used only to timestamp events.
 #[derive(Clone, Copy, Debug)]
 struct WallClock {
     /// How far it is ahead of the host's monotonic clock.
@@ -166,7 +168,7 @@ impl CoreSettings {
 }
 
 impl<S: EraStore> Core<S> {
-    /// Goes on with what is in the store.
+    /// Starts a core node from the contents of its store.
     ///
     /// # Panics
     /// If the core nodes are not 1, 3 or 5 with this one among them, the era has no store for one of them, a round is of no
@@ -243,7 +245,7 @@ impl<S: EraStore> Core<S> {
                 self.begin_activations(now);
             }
             CoreInput::Operate { from, number, operation } => self.handle_operation(now, from, number, operation),
-            // A run that is not known here yet says it again.
+            // Heartbeats of an incarnation that is not yet known here can be dropped, since more will follow.
             CoreInput::Heartbeat(heartbeat) => {
                 let Some(state) = &self.state else { return };
                 if state.is_current(heartbeat.from) {
@@ -289,7 +291,7 @@ impl<S: EraStore> Core<S> {
         self.detector.record_round_trip(from, trip);
     }
 
-    /// Says what the wall clock shows, in milliseconds since the Unix epoch; events carry it.
+    /// Sets the wall clock that timestamps events, in milliseconds since the Unix epoch.
     pub fn set_wall_clock(&mut self, now: Instant, wall_ms: u64) {
         let now_ms = i64::try_from(now.0 / 1_000_000).unwrap_or(i64::MAX);
         self.wall.ahead_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub(now_ms);
@@ -314,7 +316,7 @@ impl<S: EraStore> Core<S> {
                 self.next_round = Instant(self.next_round.0.saturating_add(passed.saturating_mul(round)));
             }
             self.round_began = now;
-            // Nobody was heard during a pause: the rounds that would have ended in it say nothing.
+            // Skip the rounds missed during a pause, in which no peer could be heard.
             if is_short {
                 self.consensus.end_round(now);
             } else if self.consensus.may_end_round(now) {
@@ -357,20 +359,20 @@ impl<S: EraStore> Core<S> {
         look_at.min(silent_at).min(self.next_round)
     }
 
-    /// Returns when this core node next says something to the others because it is time.
+    /// Returns when the next election round begins, which is when this node next sends periodic messages.
     #[must_use]
     pub fn next_round(&self) -> Instant {
         self.next_round
     }
 
-    /// Takes what is to be done, in this order.
+    /// Drains the outputs, which the host must perform in order.
     pub fn drain_outputs(&mut self) -> impl Iterator<Item = CoreOutput> {
         self.outputs.drain(..)
     }
 
     // ---- queries ----
 
-    /// Returns what has been agreed on, once there is a cluster.
+    /// Returns the decided state, or `None` before bootstrap.
     #[must_use]
     pub fn state(&self) -> Option<&State> {
         self.state.as_ref()
@@ -414,7 +416,7 @@ impl<S: EraStore> Core<S> {
         self.consensus.round()
     }
 
-    /// Whether the run of a node that was registered last was heard here within the suspicion time.
+    /// Whether a node's latest incarnation was heard from within the suspicion time.
     #[must_use]
     pub fn is_heard(&self, node: NodeId, now: Instant) -> bool {
         self.detector.is_heard(node, now)
@@ -435,7 +437,7 @@ impl<S: EraStore> Core<S> {
         }
     }
 
-    /// Whether what is due is so late that this core node cannot have heard what others said meanwhile.
+    /// Whether the alarm is so late that this node must have been paused.
     fn has_stood_still(&self, now: Instant) -> bool {
         now.since(self.next_round) > self.settings.suspicion / 2
     }

@@ -1,11 +1,12 @@
-//! Who is suspected: nodes that are silent, and leaders that have no quorum.
+//! The failure detector.
 //!
-//! Every node tells every core node once an interval that it lives ([`Heartbeat`]), whatever the number of its groups. The
-//! leader of the core suspects a run it has not heard for the suspicion time, if more than half of the core nodes that it does
-//! hear say the same: one bad link is no reason. A run whose machine says that the process is over counts as silent from then on,
-//! and is heard again if that was said by something in between. A run that is heard but has not turned one of its CPUs for as long is
-//! suspected too, and so is, for one group, a leader that says itself that it has had no quorum, and for all of them one whose clock
-//! goes too fast or too slow ([`rates`]).
+//! Every node sends one [`Heartbeat`] per interval to every core node, however many groups it has. The core's leader
+//! suspects an incarnation that has been silent for the suspicion time if a majority of the core nodes that it can hear
+//! agree, so one bad link is not enough. A refused connection counts as silence immediately, until a later heartbeat
+//! disproves it.
+//!
+//! An incarnation is also suspected if one of its CPUs makes no progress for the suspicion time. It is unfit to lead a
+//! group for which it reports no quorum, and any group if its clock drifts ([`rates`]).
 //!
 //! # Time and units
 //! The core node's monotonic clock, counted from when a heartbeat was received. A run that was never heard counts from when
@@ -24,25 +25,25 @@ use crate::control::rates::{self, Rate, RoundTrip};
 use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::time::Instant;
 
-/// How long after it was last heard a run is still expected to be heard again.
+/// How long a silent incarnation is still expected to return.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
-/// What a node says once an interval.
+/// A node's periodic liveness report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Who says it.
+    /// The sender.
     pub from: ReplicaId,
     /// For each of its CPUs, a count that grows with every turn, and with progress within a long one.
     pub turns: Vec<u64>,
     /// Groups that it leads and for which it has had no quorum for the length of a read lease.
     pub without_quorum: Vec<GroupId>,
-    /// Nodes that it has not heard for the suspicion time, or knows to be over; said by core nodes.
+    /// Nodes that the sender finds silent or knows to have exited. Set only by core nodes.
     pub silent: Vec<NodeId>,
-    /// What its monotonic clock shows, in nanoseconds; only how fast it goes means anything to others.
+    /// The sender's monotonic clock, in nanoseconds. Only its rate is meaningful to others.
     pub clock_ns: u64,
 }
 
-/// See the module.
+/// Tracks heartbeats and decides which incarnations are suspected.
 #[derive(Debug)]
 pub struct Detector {
     suspicion: Duration,
@@ -61,7 +62,7 @@ struct Heard {
     timeout: Duration,
     /// Whether a heartbeat has come, ever.
     is_known: bool,
-    /// When its machine said that the process is over; it was not heard since.
+    /// When the process was reported to have exited, if no heartbeat has arrived since.
     gone_at: Option<Instant>,
     /// By CPU: the count, and when it was first seen.
     turns: Vec<(u64, Instant)>,
@@ -96,13 +97,13 @@ impl Heard {
 }
 
 impl Detector {
-    /// Creates a detector that knows nobody. `witnesses` are the core nodes but the one it is for.
+    /// Creates an empty detector. `witnesses` are the other core nodes.
     #[must_use]
     pub fn new(suspicion: Duration, witnesses: Vec<NodeId>) -> Self {
         Self { suspicion, backoff: 1, witnesses, nodes: BTreeMap::new() }
     }
 
-    /// Knows of a run from now on, heard or not. An earlier run of its node is forgotten.
+    /// Starts tracking an incarnation, replacing any earlier one of its node.
     pub fn expect(&mut self, run: ReplicaId, now: Instant) {
         if self.nodes.get(&run.node).is_none_or(|heard| heard.incarnation < run.incarnation) {
             let ReplicaId { node, incarnation } = run;
@@ -122,14 +123,14 @@ impl Detector {
         self.expect(run, now);
     }
 
-    /// Hears that the process of a run is over: its machine has ended a connection of it, and says that nobody listens there any more.
+    /// Records that a process has exited: its host closed the connection and refuses new ones.
     pub fn gone(&mut self, run: ReplicaId, now: Instant) {
         if let Some(heard) = self.nodes.get_mut(&run.node).filter(|heard| heard.incarnation == run.incarnation) {
             heard.gone_at.get_or_insert(now);
         }
     }
 
-    /// Takes a heartbeat. Those of earlier runs are dropped. Returns whether it says something that changes who is suspected.
+    /// Records a heartbeat, unless its incarnation is superseded. Returns whether suspicions may have changed.
     pub fn hear(&mut self, heartbeat: &Heartbeat, now: Instant) -> bool {
         let Heartbeat { from, turns, without_quorum, silent, clock_ns } = heartbeat;
         self.expect(*from, now);
@@ -177,8 +178,7 @@ impl Detector {
         self.backoff
     }
 
-    /// Counts anew how long nobody was heard: this core node has stood still itself, and what it has not heard meanwhile says
-    /// nothing.
+    /// Restarts all timers after this core node was paused, since silence during the pause proves nothing.
     pub fn stood_still(&mut self, now: Instant) {
         for heard in self.nodes.values_mut() {
             heard.at = now;
@@ -203,11 +203,11 @@ impl Detector {
         self.nodes.get(&node).is_some_and(|heard| !heard.is_silent(now))
     }
 
-    /// Whether a run is to be taken for dead, or stuck.
+    /// Whether an incarnation is considered dead or stalled.
     #[must_use]
     pub fn is_suspected(&self, run: ReplicaId, now: Instant) -> bool {
         let Some(heard) = self.nodes.get(&run.node).filter(|heard| heard.incarnation == run.incarnation) else {
-            // Another run of its node has been heard since, or nobody has ever spoken of it.
+            // The incarnation is superseded or unknown.
             return true;
         };
         if heard.is_stalled() {
@@ -219,19 +219,18 @@ impl Detector {
         let heard = self.witnesses.iter().filter(|node| **node != run.node).filter_map(|node| self.nodes.get(node));
         let heard: Vec<&Heard> = heard.filter(|witness| !witness.is_silent(now)).collect();
         let agreeing = heard.iter().filter(|witness| witness.silent.contains(&run.node)).count();
-        // The core node that asks is one of those who say so.
+        // This core node counts as one of those that agree.
         2 * (agreeing + 1) > heard.len() + 1
     }
 
-    /// Whether a run was heard a short while ago: a node that is started anew, or was cut off for a moment, is.
+    /// Whether an incarnation was heard from recently enough that it may return, as after a restart or brief partition.
     #[must_use]
     pub fn is_expected(&self, run: ReplicaId, now: Instant) -> bool {
         let heard = self.nodes.get(&run.node).filter(|heard| heard.incarnation == run.incarnation);
         heard.is_some_and(|heard| now.since(heard.at) <= ABSENCE_MAX)
     }
 
-    /// Whether each of these runs has said something since this core node listens, or is suspected. Until then it is well only as
-    /// nothing is known of it.
+    /// Whether each incarnation has either sent a heartbeat or is suspected. Until then it is only presumed healthy.
     #[must_use]
     pub fn knows_all(&self, mut runs: impl Iterator<Item = ReplicaId>, now: Instant) -> bool {
         let is_known = |run: ReplicaId| {
@@ -240,14 +239,14 @@ impl Detector {
         runs.all(|run| is_known(run) || self.is_suspected(run, now))
     }
 
-    /// Whether a run cannot lead a group: it says itself that it has no quorum, or its clock is `off`.
+    /// Whether an incarnation is unfit to lead a group: it reports no quorum, or its clock is in `off`.
     #[must_use]
     pub fn is_unable(&self, leader: ReplicaId, group: GroupId, off: &BTreeMap<ReplicaId, i64>) -> bool {
         let heard = self.nodes.get(&leader.node).filter(|heard| heard.incarnation == leader.incarnation);
         heard.is_some_and(|heard| heard.without_quorum.binary_search(&group).is_ok()) || off.contains_key(&leader)
     }
 
-    /// Returns the runs whose clocks go too fast or too slow, and by how much, in parts per million of the clock here.
+    /// Returns the incarnations with excessive clock drift, in parts per million relative to the local clock.
     #[must_use]
     pub fn clocks_off(&self, now: Instant) -> BTreeMap<ReplicaId, i64> {
         let heard = self.nodes.iter().filter(|(_, heard)| !heard.is_silent(now));

@@ -1,28 +1,29 @@
-//! What the leader of the core does about groups: who takes over, who is counted, what is given up.
+//! Plans failovers and membership changes on the leader of the core.
 //!
-//! For each group, by what the state says, who is suspected and what the replicas have asked for:
+//! Each group's next change follows from the core's state, the failure detector and the replicas' requests:
 //!
-//! | a change is pending | the active leader is well | then |
+//! | Pending change | Active leader healthy | Action |
 //! |---|---|---|
-//! | no | yes | a learner is counted, or the epoch renewed, if the leader asks for that; the preferred leader takes over; a member that is not to hold the group any more goes once those hold it that are to come, and if that is the leader, another one takes over first; then the group gets the configured W |
-//! | no | no | a member that is well takes over |
-//! | yes, and its leader is well and in time | | wait |
-//! | yes, but not in time, or its leader is suspected | yes | the active leader goes on in a new epoch |
-//! | yes, but not in time, or its leader is suspected | no | another member takes over |
-//! | of a loss that was accepted | | wait: what else is given up is for an operator to say |
-//! | no, and the core was restored | | wait for an operator: who leads it and holds it is uncertain |
+//! | none | yes | Promote a learner or renew the epoch on request; hand over to the preferred leader; remove leaving members once their replacements have joined, moving the leadership first; then apply the configured W |
+//! | none | no | A healthy member takes over |
+//! | on time, with a healthy leader | | Wait |
+//! | late, or its leader is suspected | yes | The active leader continues in a new epoch |
+//! | late, or its leader is suspected | no | Another member takes over |
+//! | an accepted loss | | Wait: only an operator can accept further loss |
+//! | none, after a restore of the core | | Wait for an operator: leader and members are uncertain |
 //!
-//! Whoever leads the fewest groups takes over, of those that do not say that they cannot lead it: one whose copy is wrong does
-//! ([`Engine::unled`](crate::engine::Engine::unled)), and is chosen only if there is nobody else. The new members are the active ones that are well, as they hold the log; other
-//! nodes that shall hold the group copy it as learners, and come in when they do. Only if fewer members are well than the
-//! write quorum needs, the runs that are well of those nodes are members at once. If even they are not enough, the members
-//! stay as they are, and nothing is written before some come back.
+//! The member that leads the fewest groups takes over. One that reports being unable to lead, such as a diverged
+//! replica ([`Engine::unled`](crate::engine::Engine::unled)), is a last resort.
+//!
+//! The new members are the healthy active ones, since they hold the log. Other assigned nodes catch up as learners, and
+//! become members immediately only if the write quorum needs them. If even that is not enough, membership stays
+//! unchanged and writes wait for nodes to return.
 //!
 //! # Time and units
-//! The core node's monotonic clock. A change is in time for as long as the planner's patience says, counted from when this
-//! planner first saw it; twice as long if one before it, from the same active configuration, was late, and so on. A change
-//! is never superseded by its like: that would only have it begin anew. While its leader reports that it is sending a snapshot to a
-//! member, the time does not run. After a slow change, the new leader has the same time again before a report of no quorum counts.
+//! The core node's monotonic clock. A change is late once `patience` has passed since this planner first saw it. That
+//! timeout doubles for each earlier late change from the same active configuration, and is suspended while the change's
+//! leader reports sending a snapshot. A change is never superseded by an identical one, which would only restart it.
+//! After a slow change, reports of no quorum are ignored for another `patience`.
 //! The core's back-off lengthens the patience, and a new leader of the core inherits its doublings.
 //!
 //! # Bounds
@@ -46,7 +47,7 @@ use crate::planted;
 use crate::replication::quorum::seal_quorum;
 use crate::time::Instant;
 
-/// See the module.
+/// Decides the next configuration change of each group.
 #[derive(Debug)]
 pub struct Planner {
     /// How long a change may take before it is superseded. Longer than two read leases: the leases of a leader that was never
@@ -64,10 +65,10 @@ pub struct Planner {
     unformed_at: Option<Instant>,
 }
 
-/// Somebody who is behind has to copy the whole state, and each attempt to take over ends that.
+/// Backoff for a lagging member. It needs a full snapshot, which each takeover attempt would interrupt.
 #[derive(Clone, Copy, Debug)]
 struct Behind {
-    /// Nobody who leads well goes for it before.
+    /// No healthy leader hands over to it before this time.
     until: Instant,
     /// How often it was behind.
     count: u32,
@@ -116,10 +117,10 @@ struct Wanted {
 /// How many doublings a new leader of the core inherits at most. It cannot tell late changes from those whose leader failed.
 const INHERITED_DOUBLINGS_MAX: u32 = 4;
 
-/// How often patience doubles at most.
+/// The maximum number of times that the timeout doubles.
 ///
-/// Whoever takes over may have to copy a whole state to another member first, which takes minutes: if it were replaced before, nobody would
-/// ever lead.
+/// A new leader may first have to send a snapshot, which can take minutes. If it were always replaced sooner, no
+/// takeover would finish.
 const DOUBLINGS_MAX: u32 = 12;
 
 impl Planner {
@@ -157,7 +158,7 @@ impl Planner {
         }
     }
 
-    /// Notes what a replica asks; it is looked at with the next plan. Activation is no matter of planning.
+    /// Records a replica's request for the next plan. Activations are handled elsewhere.
     pub fn note(&mut self, from: ReplicaId, group: GroupId, ask: Ask) {
         self.asked.insert(group, (from, ask));
     }
@@ -241,7 +242,7 @@ impl Planner {
             let leads_by_bad_clock = !leads_well && leader.is_some_and(|leader| is_well(leader) && has_quorum(leader));
             let deposed = record.active().leader;
             let is_able = |node| state.current(node).is_some_and(|run| !is_unable(run));
-            // Of clocks that differ nobody may know which is wrong: then no other node would be better, and the leader goes on.
+            // If clocks disagree and none is known to be right, no other node would be better, so the leader stays.
             let successor = if leads_by_bad_clock && record.pending().is_none() {
                 view.take_over(|node| node != deposed && is_able(node), &load)
             } else {
@@ -279,9 +280,8 @@ impl Planner {
         plan
     }
 
-    /// Returns what an operator accepts who declares dead whoever is not well of a group that cannot be led without them. The
-    /// members that are left go on; if they are fewer than the write quorum, other nodes that shall hold the group come in with
-    /// what they have, which may be nothing.
+    /// Plans the recovery of a lost group, for an operator who declares its unhealthy members dead. The survivors
+    /// continue. If they are fewer than the write quorum, other assigned nodes join with whatever data they have.
     ///
     /// # Errors
     /// There is no such group, it is not lost, or too few nodes are well to hold a write.
@@ -374,22 +374,22 @@ pub enum NotLost {
     /// There is no such group.
     #[error("ERR there is no group {group}; `quorate status` lists them")]
     Unknown {
-        /// What was asked for.
+        /// The requested group.
         group: GroupId,
     },
-    /// It can go on without that.
+    /// The group can recover without a loss.
     #[error("ERR group {group} is not lost: its leader or enough of its members are up; nothing was changed")]
     Led {
-        /// Which one.
+        /// The group.
         group: GroupId,
     },
-    /// Nothing can be written after it either.
+    /// Too few nodes are up to form a write quorum.
     #[error(
         "UNAVAILABLE group {group} needs {need} nodes for a write quorum but has {have} up; start more nodes first; \
          nothing was changed"
     )]
     TooFew {
-        /// Which one.
+        /// The group.
         group: GroupId,
         /// Nodes that are up.
         have: usize,
@@ -424,9 +424,9 @@ struct View<'a> {
     state: &'a State,
     record: &'a Record,
     is_well: &'a dyn Fn(ReplicaId) -> bool,
-    /// Whether a run says that it does not lead the group though it should, or cannot.
+    /// Whether an incarnation is unfit to lead the group.
     is_unable: &'a dyn Fn(ReplicaId) -> bool,
-    /// Whether a run is well, or may be again in a moment.
+    /// Whether an incarnation is healthy or expected back soon.
     is_expected: &'a dyn Fn(ReplicaId) -> bool,
 }
 
@@ -436,7 +436,7 @@ impl View<'_> {
         self.state.nodes_of(self.record.active().group).contains(&node)
     }
 
-    /// Returns the active members that are well: they hold the log, and nobody else does for certain.
+    /// Returns the healthy active members, the only replicas that are certain to hold the log.
     fn well(&self) -> Vec<Member> {
         let is_well = |member: &Member| member.replica().is_some_and(self.is_well);
         self.record.active().members.iter().copied().filter(is_well).collect()
@@ -447,11 +447,11 @@ impl View<'_> {
         let active = self.record.active();
         let is_enough = |members: &[Member]| members.len() >= self.write_quorum();
         let mut members = self.well();
-        // Whoever leads is told by the next leader what became of its last writes: it goes afterwards.
+        // The old leader stays for now, to learn the outcome of its last writes from the new one.
         let stays =
             |member: &&Member| self.is_placed(member.node) || (member.node == active.leader && active.leader != leader);
         let staying: Vec<Member> = members.iter().filter(stays).copied().collect();
-        // Whoever is to go stays until those are here that are to come.
+        // Leaving members stay until their replacements have joined.
         if self.awaited() == 0 && is_enough(&staying) && staying.iter().any(|member| member.node == leader) {
             return staying;
         }
@@ -463,17 +463,17 @@ impl View<'_> {
         if is_enough(&members) { members } else { active.members.clone() }
     }
 
-    /// Returns the runs that are well of the nodes that shall hold the group and are no members.
+    /// Returns the healthy incarnations that are assigned the group but are not members.
     fn others(&self) -> Vec<Member> {
         self.coming().filter(|run| (self.is_well)(*run)).map(Member::from).collect()
     }
 
-    /// Returns how many runs shall hold the group and are no members yet, though they may be silent just now.
+    /// Counts the incarnations that are expected to join, including briefly silent ones.
     fn awaited(&self) -> usize {
         self.coming().filter(|run| (self.is_expected)(*run)).count()
     }
 
-    /// Returns the runs that shall hold the group and are no members yet.
+    /// Returns the incarnations that are assigned the group but are not yet members.
     fn coming(&self) -> impl Iterator<Item = ReplicaId> {
         let active = self.record.active();
         let runs = self.state.nodes_of(active.group).iter().filter_map(|node| self.state.current(*node));
@@ -538,7 +538,7 @@ impl View<'_> {
         }
         match kind {
             ChangeKind::Takeover | ChangeKind::Live => self.take_over(|node| node == to, load),
-            // With the same members: nobody else is given up.
+            // Keep the members, so that no further loss is accepted.
             ChangeKind::Loss | ChangeKind::Salvage if config.has_node(to) => {
                 Some(self.planned(*kind, to, config.members.clone()))
             }
@@ -546,7 +546,7 @@ impl View<'_> {
         }
     }
 
-    /// Returns a number that is the smaller the sooner a node shall lead.
+    /// Ranks a candidate for leadership. Lower is better.
     fn rank(&self, node: NodeId, load: &Load) -> (bool, bool, usize, NodeId) {
         let is_unable = self.state.current(node).is_some_and(self.is_unable);
         (is_unable, !self.is_placed(node), load.get(node), node)
@@ -623,8 +623,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns what an operator accepts after the core was restored: all that are well go on with the best that any of them holds,
-    /// as each may hold the group by what is lost; who shall not hold it leaves then. Whoever leads it as far as is known leads on, if it can.
+    /// Plans a recovery after a restore of the core. All healthy nodes take part, because a lost decision may have
+    /// placed the group on any of them; surplus members leave afterwards. The last known leader is preferred.
     fn salvage(&self) -> Result<Planned, NotLost> {
         let active = self.record.active();
         let mut members = self.well();

@@ -27,10 +27,10 @@ pub const WINDOW: Duration = Duration::from_secs(2);
 const WINDOWS_MAX: usize = 6;
 /// Over how many windows they are compared at least.
 const WINDOWS_MIN: usize = 4;
-/// What the quickest heartbeat of a window may have taken longer than that of another.
+/// How much the minimum network delay may vary between windows.
 pub const JITTER: Duration = Duration::from_millis(50);
 
-/// How the clock of one run goes, as the receiver sees it.
+/// Estimates one incarnation's clock rate relative to the receiver's.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rate {
     /// The last one is not over.
@@ -66,7 +66,7 @@ struct Reading {
 }
 
 impl Rate {
-    /// Takes what the other clock showed when something left that is received now.
+    /// Records a heartbeat's send and receive times.
     pub(super) fn note(&mut self, theirs: Instant, mine: Instant) {
         if !self.has_round_trips {
             self.record(theirs, mine, Duration::ZERO);

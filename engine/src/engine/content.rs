@@ -1,4 +1,4 @@
-//! What the groups of this CPU hold, for the host: it reads for clients, tells what has changed, and has a database follow.
+//! The host's access to group data: local reads, change feeds and exports to database sinks.
 
 use core::ops::ControlFlow;
 
@@ -30,13 +30,15 @@ impl Engine {
         self.position(group).map(|position| self.groups[position].peek(command, answer))
     }
 
-    /// Answers a read from what this replica holds, if it follows and is sure that nobody has been told anything newer; or from copies,
-    /// if others hold the group and there is memory for [some](crate::config::Config::cache_bytes). It must have seen the entry at `after`.
-    /// Whoever reads like this, or asks the leader at [`Level::Coherent`](crate::group::Level::Coherent), sees what was written at that level
-    /// as if there were one copy only. Returns an entry that the answer has seen; `None`: ask the leader. The first read in a while brings
-    /// about that later ones are answered here. The turn must be ended as if there had been an input.
+    /// Serves a coherent read locally, from a follower or from the [cache](crate::config::Config::cache_bytes). The
+    /// answer reflects at least the entry at `after`. Returns an entry that it reflects, or `None` if the read must go
+    /// to the leader.
     ///
-    /// Cost: a look at the entries that are under way, at most 256.
+    /// These reads are linearizable with the leader's reads and writes at
+    /// [`Level::Coherent`](crate::group::Level::Coherent). The first read after a pause requests the lease for later
+    /// ones. End the turn afterwards, as for any input.
+    ///
+    /// Cost: scans at most 256 in-flight entries.
     pub fn read(
         &mut self,
         now: Instant,
@@ -77,10 +79,11 @@ impl Engine {
         self.groups.iter().zip(&self.offers).map(|(group, offers)| (group.id(), offers.reader())).collect()
     }
 
-    /// Has other threads answer for a key by themselves, until it is about to change or the lease of this replica is about to end. Does nothing
-    /// unless this replica could answer at once, with a short string or that there is none. It renews no lease: the read that it follows does.
+    /// Publishes a key's value to other threads, until it is about to change or the replica's lease is about to end.
+    /// Does nothing unless the replica can answer at once, with a short string or nil. It does not renew the lease; the
+    /// preceding read does.
     ///
-    /// Cost: as [`Engine::read`]; from then on a hash for each key that is written in the group, until nobody has read there for a second.
+    /// Cost: as [`Engine::read`], then one hash per key written in the group until it has had no reads for a second.
     pub fn offer(&mut self, now: Instant, group: GroupId, key: &[u8]) {
         self.apply_acknowledged(group);
         if let Some(position) = self.position(group)
@@ -90,15 +93,15 @@ impl Engine {
         }
     }
 
-    /// Keeps a copy of what the leader of a group has answered at [`Level::Coherent`](crate::group::Level::Coherent), if there is memory for
-    /// copies and others hold the group: [`Engine::read`] answers with it for as long as it is right.
+    /// Caches the leader's answer to a read at [`Level::Coherent`](crate::group::Level::Coherent), if the cache is
+    /// enabled and the group has no replica here. [`Engine::read`] serves it until it is invalidated.
     pub fn keep(&mut self, group: GroupId, command: &Command<'_>, id: EntryId, answer: &[u8]) {
         if let Some(cache) = &mut self.cache {
             cache.keep(group, command, id, answer);
         }
     }
 
-    /// Has the engine note from now on, or no more, which groups may have committed something. What it has noted already stays.
+    /// Enables or disables tracking of the groups that may have committed entries. Enabling it again keeps the list.
     pub fn follow(&mut self, is_wanted: bool) {
         self.drain_all_buffers();
         self.followed = is_wanted.then(|| self.followed.take().unwrap_or_default());
@@ -113,8 +116,8 @@ impl Engine {
         positions.into_iter().map(|position| self.groups[position].id()).collect()
     }
 
-    /// Whether an entry of a group may have changed a key. It has not if a condition was not met, if a lease was somebody else's, or if
-    /// it is about something else; where that is not known here, it may have.
+    /// Whether an entry may have changed a key. False only if it is known to have changed none, for example because its
+    /// condition failed.
     #[must_use]
     pub fn may_have_changed(&self, group: GroupId, index: LogIndex) -> bool {
         self.log_position(group).is_none_or(|position| self.groups[position].may_have_changed(index))
@@ -128,22 +131,21 @@ impl Engine {
         }
     }
 
-    /// Returns the last entry of a group of which others may be told: the last one applied here, or, with
-    /// [`tells_agreed`](crate::config::Config::tells_agreed), the last one up to which all who read agree, as far as this replica has heard.
+    /// Returns the last index whose changes may be reported: the applied index, capped at the known coherent index if
+    /// [`tells_agreed`](crate::config::Config::tells_agreed) is set.
     #[must_use]
     pub fn told(&self, group: GroupId) -> Option<LogIndex> {
         self.log_position(group).map(|position| self.groups[position].told())
     }
 
-    /// Whether this replica will apply what its group commits from now on as soon as it hears of it: a leader reaches a write quorum, so that
-    /// nobody leads in its place, and a follower is not busy with copying a state. Whether a follower is connected to its leader the caller
-    /// knows.
+    /// Whether this replica keeps up with its group's commits: a leader must reach a write quorum, and a follower must
+    /// not be copying the state. The caller checks whether a follower is connected to its leader.
     #[must_use]
     pub fn hears(&self, group: GroupId) -> bool {
         self.position(group).is_some_and(|position| self.groups[position].hears(&self.shared))
     }
 
-    /// Calls `visit` for the changes of a group that are wanted, in the order of the log, and returns how far that goes.
+    /// Calls `visit` for each matching change of a group, in log order, and returns where to resume.
     ///
     /// Cost: a look at each entry, and what `visit` does for each change; see [`changes`] for how many at most.
     ///
@@ -196,10 +198,10 @@ impl Engine {
         self.groups[self.position(group)?].serves()
     }
 
-    /// Has other threads read the keys of a group from now on, as this replica has applied them: up to `lines_max` keys, and short strings
-    /// only. Whoever is told of a write afterwards finds it there. `None` if the group lives elsewhere.
+    /// Starts publishing a group's applied values to other threads: short strings of up to `lines_max` keys. A write is
+    /// visible there before it is answered. `None` if the group lives elsewhere.
     ///
-    /// If the replica gives its state up for another one, readers are told to look elsewhere.
+    /// If the replica's state is replaced, readers are told to ask the owner instead.
     pub fn share(&mut self, group: GroupId, lines_max: usize) -> Option<LineReader> {
         self.apply_acknowledged(group);
         self.position(group).map(|position| self.groups[position].share(lines_max))
@@ -214,7 +216,7 @@ impl Engine {
     /// Returns what is kept under a key of a group, as far as it is applied here, to be copied out of the cluster.
     ///
     /// # Errors
-    /// The state here is not whole, or wrong: somebody else has to be asked, or later.
+    /// The local state is incomplete or corrupt. Retry later or on another replica.
     pub fn stored(&self, group: GroupId, key: &[u8]) -> Result<Option<Stored>, Damaged> {
         let (state, _) = self.whole_state(group).ok_or(Damaged)?;
         state.stored(key)
@@ -251,7 +253,7 @@ impl Engine {
         state.preview(slot, self.groups[self.position(group)?].time(), id)
     }
 
-    /// Returns up to `max` keys of a slot of a group, in their order, from the first one behind `after` on.
+    /// Returns up to `max` keys of a slot that follow `after`, in order.
     #[must_use]
     pub fn names_behind(&self, group: GroupId, slot: Slot, after: Option<&[u8]>, max: usize) -> Vec<Box<[u8]>> {
         self.whole_state(group).map_or(Vec::new(), |(state, _)| state.names_behind(slot, after, max))

@@ -1,17 +1,17 @@
-//! What a follower does: it takes appends from the one leader it knows, acknowledges the prefix it shares with it, and
-//! installs snapshots beside its own log.
+//! The follower role: accepts appends from one leader, acknowledges the matching prefix, and installs snapshots beside
+//! the live log.
 //!
 //! # Invariants
-//! I3. Nothing is acknowledged to a leader other than the one this replica is bound to.
+//! I3. A replica acknowledges only the leader that it is bound to.
 //!
 //! # After a loss
-//! Who leads after a loss that an operator has accepted may not have what is committed here. Then a replica copies what that one
-//! leads, and gives up what it holds once the copy is whole: until then it may be all that is left, if the next one is lost too. It
-//! does so only where the core has named a greater loss generation than that
-//! of its own log, and where the two contradict each other, or cannot be compared because the beginning of its own has been
-//! released; against any other leader a committed entry stands. As long as the core has not told it of an epoch, it says nothing
-//! to a leader of that which contradicts it. The generation of its log is that of the leader's only once that is active: an
-//! operator may accept another loss instead.
+//! After an accepted loss, the leader may lack entries that are committed here. The replica then takes a snapshot from
+//! it, but keeps its own data until the snapshot is complete, in case that leader is lost too. This requires a higher
+//! loss generation from the core, and logs that conflict or cannot be compared because this one is trimmed. Otherwise
+//! committed entries are never discarded.
+//!
+//! A conflicting leader gets no response until the core has announced its epoch. The log adopts the leader's loss
+//! generation only once that is active, because an operator may accept a different loss instead.
 //!
 //! # Source
 //! `docs/replication.md`, "Followers" and "Accepted loss". `replication::founding` decides which incarnation of a
@@ -57,8 +57,8 @@ struct OwedAck {
     stream: StreamId,
     matched: LogIndex,
     sent: Instant,
-    /// Whether entries came: somebody may wait for them to be held. If not, it is sent when what was committed is applied, so
-    /// that it tells the state at the last entry.
+    /// Whether it covers new entries, so that a client may be waiting. Otherwise it is sent after applying, to carry
+    /// the latest digest.
     is_urgent: bool,
 }
 
@@ -90,7 +90,7 @@ impl Follower {
         Self { leader, ..Self::default() }
     }
 
-    /// Follows a leader, or nobody: nothing is known of what it holds, and nothing is owed to the one before.
+    /// Sets the leader, and resets all progress and pending acknowledgements.
     pub(super) fn follow(&mut self, leader: Option<ReplicaId>) {
         (self.leader, self.matched, self.contradicted, self.renewals, self.ack) = (leader, LogIndex(0), None, 0, None);
         self.reading = Reading::default();
@@ -133,8 +133,7 @@ impl Follower {
         &mut self.reading
     }
 
-    /// Notes that its leader tells it of the renewals behind `after` through `through`; returns the last one that it knows then, or 0 if
-    /// it does not know all before them.
+    /// Records the renewals in `(after, through]`. Returns the last one known, or 0 if there is a gap.
     pub(super) fn hear_renewals(&mut self, after: u64, through: u64) -> u64 {
         self.renewals = if after > self.renewals { 0 } else { self.renewals.max(through) };
         self.renewals
@@ -167,22 +166,22 @@ impl Follower {
     pub(super) fn flush_ack(&mut self, shared: &mut Shared, group: GroupId, replica: &Replica, is_all: bool) {
         if let Some(owed) = self.ack.take_if(|ack| ack.is_urgent || is_all) {
             let OwedAck { to, epoch, stream, matched, sent, is_urgent: _ } = owed;
-            // Behind what it shares with the leader lies another log, after a loss that it has not heard of.
+            // After a loss that it has not learned of, entries past `matched` may belong to another history.
             let state = Some(replica.state_to_tell()).filter(|note| note.applied <= matched).unwrap_or_default();
             let ack = Ack { stream, matched, sent, state };
             shared.outputs.small(to, group, epoch, SmallMessage::Ack(ack));
-            // Nothing else may come that it would tell the state at the last entry with.
+            // Acknowledge again after applying: no further append may come to collect the final digest.
             let is_to_tell = !is_all && replica.applied.index < replica.commit && replica.commit == replica.log.last();
             self.ack = is_to_tell.then_some(OwedAck { is_urgent: false, ..owed });
         }
     }
 
-    /// Nothing is acknowledged of what was received.
+    /// Drops the pending acknowledgement.
     pub(super) fn owe_nothing(&mut self) {
         self.ack = None;
     }
 
-    /// Whether `from` may lead this replica; if it is a new run of the leader, and nothing binds to the old one, it may.
+    /// Whether `from` may lead this replica. A new incarnation of the leader is accepted only while the log is empty.
     fn accepts(&mut self, from: ReplicaId, leader: NodeId, has_entries: bool) -> bool {
         if from.node != leader {
             return false;

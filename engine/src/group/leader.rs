@@ -1,8 +1,10 @@
-//! What the leader of a group does: it appends, counts acknowledgements, commits, answers, and keeps every peer going.
+//! The leader role: appends entries, tracks each peer's acknowledgements, commits, and answers requests.
 //!
 //! # Invariants
-//! I1. `applied <= commit <= last`.  I3. Only acknowledgements of voters count.  I5. A read is answered only under a
-//! read lease, by a leader whose own epoch is committed (`commit >= view`).  I8. A waiter completes exactly once.
+//! - I1. `applied <= commit <= last`.
+//! - I3. Only acknowledgements of voters count.
+//! - I5. A read is answered only under a read lease, by a leader whose own epoch is committed (`commit >= view`).
+//! - I8. A waiter completes exactly once.
 //!
 //! # Time and units
 //! All times are the leader's monotonic clock. The read lease ends at the W-th newest echoed send time + L(1 − ρ), its
@@ -55,7 +57,7 @@ pub(super) struct Leader {
     pub(super) peers: Vec<Peer>,
     pub(super) status: Status,
     pub(super) waiting: WaitingList,
-    /// Who waits for leases and business requests.
+    /// Wait queues for leases and blocking reads.
     pub(super) lines: LazyBox<Lines>,
     pub(super) quorums: LazyBox<QuorumRequests>,
     pub(super) uncommitted: Uncommitted,
@@ -119,12 +121,12 @@ impl Synced {
     }
 }
 
-/// How far a leader is.
+/// A leader's stage on the way to serving.
 #[derive(Debug, Hash)]
 pub(super) enum Status {
-    /// Asking the other members whether they follow an earlier run of this node.
+    /// Asking the members whether they follow an earlier incarnation of this node.
     Founding(Founding),
-    /// Its first entry, at this index, is not committed yet; members may have turned to another run of this node meanwhile.
+    /// Its first entry, at `view`, is not committed yet. Members may still turn to another incarnation.
     Proposing { view: LogIndex, founding: Founding },
     /// Its epoch is not active yet. W members must hold its first entry, at this index, and all read leases of earlier
     /// leaders must have run out, or the one that is `awaited`, who led last, must have promised; then it asks for activation.
@@ -135,7 +137,7 @@ pub(super) enum Status {
 }
 
 impl Leader {
-    /// Creates the leader of a group whose members find out by themselves which runs count.
+    /// Creates the leader of a static configuration, which bootstraps without a core.
     pub(super) fn new(config: &GroupConfig, me: NodeId) -> Self {
         let mut leader = Self::with_status(Status::Founding(Founding::default()), false);
         let others = config.members.iter().map(|member| member.node).filter(|node| *node != me);
@@ -188,7 +190,7 @@ impl Leader {
         }
     }
 
-    /// Entries that were lost are missed by acknowledgements; that the commit index was, nobody would notice.
+    /// Resends what backpressure may have dropped. Acknowledgements reveal lost entries, but not a lost commit index.
     pub(super) fn on_peer_ready(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == node) {
             (peer.told_commit, peer.told_coherent) = (LogIndex(0), LogIndex(0));
@@ -196,7 +198,7 @@ impl Leader {
         }
     }
 
-    /// Refuses all that waits for something else than what was appended.
+    /// Fails all waiting requests, except writes that await their commit.
     pub(super) fn refuse_all(&mut self, shared: &mut Shared, group: GroupId, leader: NodeId) {
         let never = Instant(u64::MAX);
         let refusal = Refusal::NotLeader { group, leader };
@@ -204,7 +206,7 @@ impl Leader {
             shared.waiter_count -= 1;
             shared.outputs.reply(read.token, Ended::Refused(refusal));
         }
-        // It may have been heard of, but whoever asks again, at the next leader, does no harm.
+        // The renewal may have taken effect, but a retry at the next leader is harmless.
         while let Some(renewal) = self.waiting.take_late_renewal(never) {
             shared.waiter_count -= 1;
             shared.outputs.reply(renewal.token, Ended::Refused(refusal));
@@ -225,7 +227,7 @@ impl Leader {
         }
     }
 
-    /// Refuses all who stand in lines.
+    /// Refuses all requests in wait queues.
     pub(super) fn refuse_lines(&mut self, shared: &mut Shared, refusal: Refusal) {
         for (token, timer) in self.lines.drain() {
             timer.map(|timer| shared.timers.cancel(timer));
@@ -242,7 +244,7 @@ impl Leader {
         }
     }
 
-    /// Returns whether it may serve, as far as other runs of this node are concerned.
+    /// Returns whether the bootstrap allows this incarnation to serve.
     #[inline]
     pub(super) fn verdict(&self, links: &Links, config: &GroupConfig) -> Verdict {
         let (count, write_quorum) = (config.members.len(), config.write_quorum);
@@ -278,8 +280,8 @@ impl Leader {
         self.waits_since = self.waits_since.or(Some(now)).filter(|_| is_waiting);
     }
 
-    /// Whether something has been waited for, and that without a lease, for as long as one lasts; not while members may be about to answer:
-    /// whoever led instead would wait for the same.
+    /// Whether it has been waiting without a lease for a whole lease length. False while a probe is outstanding,
+    /// because another leader would wait for the same members.
     pub(super) fn is_stuck(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> bool {
         let is_asking = matches!(self.hearing, Hearing::Asked { .. });
         let Some(since) = self.waits_since.filter(|_| !is_asking) else { return false };
@@ -319,7 +321,7 @@ impl Leader {
         self.stamped.max(LogTime(time))
     }
 
-    /// Returns when the log next has to say what time it is. All groups of a node do so at one time, which wakes it once.
+    /// Returns when to log the next clock tick. Ticks are aligned across groups, so that the node wakes only once.
     pub(super) fn next_tick(&self, replica: &Replica) -> Option<Instant> {
         let (tick, said_at) = (nanos(replica.state.tick()?), self.instant_of(self.stamped)?);
         Some(Instant((said_at.0 / tick + 1).saturating_mul(tick)))
@@ -331,7 +333,7 @@ impl Leader {
         Some(Instant(began.0.saturating_add(time.0.saturating_sub(base.0))))
     }
 
-    /// Has as many peers as there are other nodes in the configurations at work, connected or not.
+    /// Keeps one peer for every other member, proposed member and learner, connected or not.
     pub(super) fn set_peers(
         &mut self,
         config: &GroupConfig,
@@ -387,7 +389,7 @@ impl Leader {
         }
         let is_expiring =
             self.expiring > replica.applied.index || self.is_closing || matches!(self.status, Status::Adopted { .. });
-        // Where nothing is due, nobody wants to know the time either.
+        // Without deadlines, no ticks are needed either.
         let due = replica.state.next_deadline().filter(|_| !is_expiring);
         let expiry = due.and_then(|at| earlier(self.instant_of(at), self.next_tick(replica)));
         let expiry = expiry.map(|at| at.max(self.expire_from));
@@ -420,7 +422,7 @@ impl Leading<'_> {
             Status::Founding(founding) => return founding.forget(replica.node),
             Status::Proposing { founding, view } => {
                 founding.forget(replica.node);
-                // Until it is known to hold the first entry, it may be any run.
+                // Until the peer has acknowledged the first entry, any incarnation may become the voter.
                 if peer.voted < *view {
                     peer.count(replica.incarnation);
                 }
@@ -451,7 +453,7 @@ impl Leading<'_> {
             Some(_) | None => return,
         };
         match envelope.message {
-            // The epoch of the change has asked for itself.
+            // The change's epoch sends its own probe.
             Message::Mismatch(_) if tally == Tally::Before => {}
             Message::Ack(ack) => self.handle_ack(shared, now, position, tally, ack),
             Message::Mismatch(mismatch) => self.handle_mismatch(shared, now, position, mismatch),
@@ -473,7 +475,7 @@ impl Leading<'_> {
             | Message::Fetched(_)
             | Message::Unfetchable => {}
         }
-        // What it answers was sent before it was asked, or is no echo.
+        // Probe again if this response did not answer the quorum probe.
         self.leader.wants_lease |= self.leader.is_still_asked(&self.leader.peers[position]);
     }
 
@@ -630,7 +632,7 @@ impl Leading<'_> {
         }
     }
 
-    /// Begins to lead if enough members accept this run of the node.
+    /// Begins to lead if enough members accept this incarnation.
     ///
     /// # Errors
     /// The log has no room for the first entry: an alarm tries again, when the caller can make some.
@@ -720,7 +722,7 @@ impl Leading<'_> {
 
     // ---- the end of a turn ----
 
-    /// Whether anybody reads at a follower, or wants to know what those who do agree on.
+    /// Whether the coherent index is needed, for readers or for change feeds.
     #[inline]
     pub(super) fn has_readers(&self, shared: &Shared) -> bool {
         !self.readers.is_empty() || self.leader.coherence.has_wishes() || shared.settings.tells_agreed
@@ -737,7 +739,7 @@ impl Leading<'_> {
         }
         self.note_echoes(now);
         self.call_freed(shared, now);
-        // Whoever was called now has nobody else to wait for either.
+        // Commit the lease requests that were just appended.
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }
@@ -762,7 +764,7 @@ impl Leading<'_> {
         } else if self.leader.notice_due.is_none() && !is_deferred {
             self.leader.notice_due = Some(shared.notices.schedule(now));
         }
-        // A leader that reaches too few members refuses what it is asked, and yet is waited for.
+        // A leader without a quorum has no waiters, as it refuses requests, but must still count as waiting.
         let is_waiting = self.replica.commit < self.replica.log.last()
             || self.leader.waiting.has_reads()
             || awaits_confirmation

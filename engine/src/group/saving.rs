@@ -1,6 +1,7 @@
 //! What a group writes to the [write-ahead log](crate::wal), and how it resumes from there.
 //!
-//! The role is not saved. A leader or candidate resumes as the follower of nobody, and never begins its epoch again.
+//! The role is not saved. A leader or candidate resumes as a follower without a leader, and never begins its epoch
+//! again.
 
 use core::time::Duration;
 
@@ -22,12 +23,12 @@ use crate::wal::record::{Beginning, Head};
 use crate::wal::replay::Replayed;
 use crate::wal::{Batch, Heir, WalError};
 
-/// What a group must remember beside its replica and the core's news.
+/// A group's persistent state, besides its replica and the latest configuration update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Terms {
     is_closing: bool,
     is_released: bool,
-    /// Not set for the only member: it has nobody to copy from, and its checkpoint may be sound.
+    /// Never set for a sole member: it has no peer to copy from, and its checkpoint may be sound.
     is_corrupt: bool,
     promise: Epoch,
     /// To whom the epoch was promised, unless that was this replica.
@@ -48,7 +49,7 @@ pub(crate) struct Description {
 /// Tells whether a group has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marks {
-    /// With the version of the news, and whether it leads.
+    /// With the version of the configuration update, and whether it leads.
     terms: (Terms, Option<u64>, bool),
     /// The last renewal of leases that it knows of its leader.
     renewals: u64,
@@ -91,7 +92,7 @@ impl Description {
 }
 
 impl Marks {
-    /// Whether anything but the commit index differs. Nobody relies on that one being saved.
+    /// Whether anything differs except the commit index, which need not be durable.
     pub(crate) fn is_ahead_of(self, saved: Self) -> bool {
         Self { commit: saved.commit, ..self } != saved
     }

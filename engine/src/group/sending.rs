@@ -1,5 +1,4 @@
-//! What a leader sends its peers at the end of a turn: entries, or what it takes to find out which ones they need, or the
-//! state as it is.
+//! The leader's sends at the end of a turn: entries, probes and snapshot chunks.
 //!
 //! # Source
 //! `docs/replication.md`, "Leaders" and "Snapshots".
@@ -160,7 +159,7 @@ impl Leading<'_> {
     fn send_snapshot(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, to: ReplicaId) {
         let Progress::Snapshot(send) = &self.leader.peers[peer].progress else { return };
         if self.leader.stuck().is_some() {
-            // Whoever copied a state that may be wrong would agree with it.
+            // A copy of a possibly corrupt state would add a vote for it.
             return;
         }
         if let Status::Adopted { .. } = self.leader.status {
@@ -214,7 +213,7 @@ impl Leading<'_> {
             return false;
         }
         peer.heard = owes_since.unwrap_or(now);
-        // Whatever this one was longer than it was to be is paid for with the next.
+        // An oversized chunk delays the next one.
         send.next_at = next_chunk_at(shared, self.config.group, bytes.max(chunk_bytes), now);
         true
     }

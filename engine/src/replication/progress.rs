@@ -1,4 +1,4 @@
-//! What the leader knows of one other member, and what it sends it next.
+//! The leader's replication progress for one peer, which decides what to send it next.
 //!
 //! ```text
 //!            connected              ack                    behind the start of the log
@@ -34,7 +34,7 @@ const SNAPSHOT_PATIENCE: u32 = 15;
 #[repr(C, align(64))]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
-    /// Whether a run of it is a member of the epoch that is led. If not, it is a learner, or a member of a change under way.
+    /// Whether the node is a member in the current epoch, rather than a learner or only a proposed member.
     pub(crate) is_member: bool,
     /// Whether the latest commit came without it. Kept only where [`batching`](super::batching) is enabled.
     pub(crate) is_spare: bool,
@@ -108,7 +108,7 @@ pub(crate) enum Progress {
 pub(crate) struct SnapshotSend {
     pub(crate) stream: StreamId,
     pub(crate) base: crate::ids::EntryId,
-    /// First entry behind the snapshot's base not yet sent.
+    /// First unsent entry after the snapshot's base.
     pub(crate) next: LogIndex,
     pub(crate) cursor: SnapshotSender,
     /// Chunks sent and chunks acknowledged.
@@ -179,8 +179,7 @@ impl Peer {
         self.present.is_some() && self.present == self.voter
     }
 
-    /// Whether the replica at the other end of the connection copies the log without being counted, and another run of its
-    /// node is a voter.
+    /// Whether the connected incarnation is a learner, while another incarnation of its node is the voter.
     pub(crate) fn is_learner_present(&self) -> bool {
         self.present.is_some() && self.voter.is_some() && self.present != self.voter
     }
@@ -196,7 +195,7 @@ impl Peer {
         self.begin_probe(last.next(), now);
     }
 
-    /// Has this incarnation count in quorums, and nothing that another one has said.
+    /// Makes this incarnation the voter, and discards any other's acknowledgements.
     pub(crate) fn count(&mut self, incarnation: Incarnation) {
         if self.voter != Some(incarnation) {
             (self.voter, self.voted) = (Some(incarnation), LogIndex(0));
@@ -226,8 +225,8 @@ impl Peer {
         (self.next_voter, self.next_voted) = (voter, LogIndex(0));
     }
 
-    /// A change begins: nothing is known any more of what it holds, and a probe whose answer would say so is sent again, behind `last`. Where
-    /// it was sent before, the peer may have acknowledged more since, and have released that.
+    /// Resets progress for a configuration change, and restarts any probe at `last`: the peer may since have trimmed
+    /// the position that was probed.
     pub(crate) fn forget_matched(&mut self, last: LogIndex) {
         if !planted::is(coherence::ACKNOWLEDGED_ANEW) {
             self.matched = LogIndex(0);
@@ -238,7 +237,7 @@ impl Peer {
         }
     }
 
-    /// The change is active: what counted for it counts.
+    /// Switches to the voter and acknowledgements of the activated change.
     pub(crate) fn enter_next(&mut self) {
         (self.voter, self.voted) = (self.next_voter, self.next_voted);
         self.begin_next(None);
@@ -254,7 +253,7 @@ impl Peer {
         if voter.is_some() && voter == self.renewals_known_by { self.renewals } else { 0 }
     }
 
-    /// Has it be told again of all renewals that it has not said it knows.
+    /// Rewinds to the last renewal that the peer has acknowledged.
     pub(crate) fn tell_renewals_again(&mut self) {
         self.told_renewals = self.renewals_of(self.present);
     }
@@ -304,7 +303,7 @@ impl Peer {
         }
     }
 
-    /// Is sent what lies behind what it has acknowledged.
+    /// Continues replication after `matched`.
     pub(crate) fn go_on(&mut self, matched: LogIndex, now: Instant) {
         self.heard = now;
         self.shrink_window(matched);
@@ -357,8 +356,8 @@ impl Peer {
         is_waiting.then_some(self.heard)
     }
 
-    /// Returns when it is given up on, if it owes an answer to what it was sent: `probe_after` from then, but far more while it takes a
-    /// snapshot. That would begin anew, and a chunk that holds a large key is long on its way.
+    /// Returns when an outstanding response times out: after `probe_after`, or much later during a snapshot, which is
+    /// costly to restart and may have large chunks.
     pub(crate) fn answers_by(&self, probe_after: Duration) -> Option<Instant> {
         let since = self.owes_since()?;
         Some(match &self.progress {

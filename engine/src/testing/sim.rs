@@ -1,4 +1,4 @@
-//! The simulator: a whole cluster, its network, its clocks and its clients in one thread, decided by one number.
+//! The deterministic simulator: a cluster with its network, clocks and clients, on one thread and driven by one seed.
 //!
 //! ```text
 //!  seed ──▶ plan: nodes, limits, faults            true time, one event after another
@@ -8,11 +8,12 @@
 //!           └─────────┘           └─────────┘
 //! ```
 //!
-//! The engines are the ones that are shipped, unchanged. A node handles what has arrived in one turn, at the time its own
-//! clock shows after that: it may have stood still, and its clock runs faster or slower than others. First faults come as
-//! the plan says (chaos); then all is healed, and every group whose leader kept its memory must serve again, all replicas
-//! must come to the same state, and what was acknowledged must be there; behind a loss that an operator has accepted, what
-//! was acknowledged since.
+//! It runs the production engine unchanged. Each node handles its inputs in turns, using its own clock, and may pause
+//! or drift.
+//!
+//! A run first injects the planned faults (*chaos*), then heals them all. Every group whose leader kept its memory must
+//! then serve again, all replicas must converge, and every write acknowledged since the last accepted loss must be
+//! present.
 //!
 //! Same seed, same run: [`Report::trace`] is a digest of every event of it. It changes with the engine, the planner, the
 //! detector and the simulator, and with nothing else.

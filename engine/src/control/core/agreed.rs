@@ -1,4 +1,4 @@
-//! How a core node follows what is agreed on, and tells the nodes (K1).
+//! Applies decided entries and announces their effects to the nodes (K1).
 
 use super::consensus::Decided;
 use super::leading::Proposal;
@@ -10,11 +10,11 @@ use crate::ids::{GroupId, NodeId};
 use crate::time::Instant;
 
 impl<S: EraStore> Core<S> {
-    /// Goes on after something has happened: with what is decided by it, and what is to be sent.
+    /// Applies new decisions, updates the role and queues outgoing messages.
     pub(super) fn advance(&mut self, now: Instant) {
         self.apply_decided(now);
         self.advance_role(now);
-        // Alone, what is proposed is decided.
+        // A single-node core decides its proposals immediately.
         self.apply_decided(now);
         if matches!(self.role, Role::Replaced) {
             return;
@@ -30,7 +30,7 @@ impl<S: EraStore> Core<S> {
         let mut messages = Vec::new();
         self.consensus.take_messages(&mut messages);
         for message in messages {
-            // A number out of a message that was not that of a core node: to be sent to nobody.
+            // The receiver id may come from an invalid message, so drop anything not addressed to a peer.
             let to = u16::try_from(message.get_receiver()).map(NodeId).ok().filter(|to| self.is_peer(*to));
             if let Some(to) = to {
                 self.outputs.push_back(CoreOutput::Send { to, era: self.era.id(), message: Box::new(message) });
@@ -77,7 +77,7 @@ impl<S: EraStore> Core<S> {
                 vec![Proposal::Registration(run.node, nonce)]
             }
             Entry::Command { command: Command::Activate(activations), .. } => {
-                // What has not changed may not have been heard.
+                // Announce unchanged groups too, in case the earlier update was lost.
                 let unchanged = activations.iter().map(|activation| activation.group);
                 let unchanged: Vec<GroupId> = unchanged.filter(|group| told.binary_search(group).is_err()).collect();
                 told.extend(unchanged);
@@ -115,7 +115,7 @@ impl<S: EraStore> Core<S> {
         self.begin_activations(now);
     }
 
-    /// Goes on from an image: this core node is far behind, or has just started.
+    /// Installs a snapshot, at startup or when this node is far behind.
     fn install(&mut self, applied: usize, image: Image, now: Instant) {
         let Image::State(state) = image else { panic!("K3: the log begins with the birth, not with {image:?}") };
         let before = self.state.replace(*state);

@@ -1,12 +1,11 @@
-//! How core nodes agree on a log: by OmniPaxos, or, if there is one core node only, by writing it down.
+//! Consensus on the core's log, using OmniPaxos.
 //!
-//! OmniPaxos wants at least two nodes. With one, what is in the store is decided.
+//! OmniPaxos needs at least two nodes, so a single-node core simply treats every stored entry as decided.
 //!
-//! # Who is left behind
-//! A core node that has promised a later round than the one that the others have agreed to be led in, and has restarted
-//! since, is left behind: the leader does not answer requests from a later round, and elections compare what nodes stand
-//! for, which is nothing after a restart, not what they have promised. So who hears most others and still follows nobody
-//! for 100 ticks begins a round of its own.
+//! # Stranded nodes
+//! A node is stranded if it promised a later round than the current leader's and then restarted. The leader ignores its
+//! requests, and elections compare candidacies, which a restart resets, rather than promises. So a node that hears from
+//! a majority but has no leader for `LEADERLESS_ROUNDS` starts a round of its own.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +19,7 @@ use super::entry::{Entry, Image};
 use crate::ids::NodeId;
 use crate::time::Instant;
 
-/// See the module.
+/// The replicated log of a single-node or multi-node core.
 pub(super) enum Consensus<S: Storage<Entry>> {
     Alone(Alone<S>),
     Paxos(Box<Paxos<S>>),
@@ -64,7 +63,7 @@ impl<S: Storage<Entry>> Consensus<S> {
         }))
     }
 
-    /// Proposes an entry. Only whoever leads may.
+    /// Proposes an entry. Only the leader may call this.
     pub(super) fn propose(&mut self, entry: Entry) {
         match self {
             Self::Alone(alone) => alone.append(entry),
@@ -101,7 +100,7 @@ impl<S: Storage<Entry>> Consensus<S> {
         matches!(self, Self::Paxos(paxos) if now >= paxos.round_until)
     }
 
-    /// Puts an image in the place of the entries that are decided, if they have become many.
+    /// Compacts the decided entries into a snapshot once there are enough.
     pub(super) fn compact(&mut self) {
         match self {
             Self::Alone(alone) => alone.compact(),
@@ -184,7 +183,7 @@ pub(super) struct Paxos<S: Storage<Entry>> {
     node: OmniPaxos<Entry, Clipped<S>>,
     node_count: usize,
     round_until: Instant,
-    /// For so many rounds it has followed nobody, and who was heard meanwhile.
+    /// Consecutive rounds without a leader. `heard` lists the peers heard from in that time.
     leaderless_rounds: u64,
     heard: BTreeSet<u64>,
 }
@@ -210,7 +209,7 @@ impl<S: Storage<Entry>> Paxos<S> {
     }
 }
 
-/// A core node that has nobody to agree with.
+/// The log of a single-node core.
 pub(super) struct Alone<S> {
     store: S,
     /// How many entries there are, and where those that are no part of an image begin.

@@ -1,4 +1,4 @@
-//! What the core node that leads looks after (K2, K3).
+//! The duties of the core's leader (K2, K3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,14 @@ use crate::control::state::{Activation, Command, Planned, State};
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::time::Instant;
 
-/// What a leader knows that nobody else does, and that the next one does not have to.
+/// The leader's volatile state, which its successor does not need.
 pub(super) struct Leadership {
     pub(super) round: u32,
     pub(super) planner: Planner,
     /// What lies undecided in its log (K2).
     pub(super) proposed: BTreeSet<Proposal>,
-    /// What leaders ask who want a learner counted, until the round ends: those of many groups are counted with one change then, as each
-    /// costs a commit of the core, and clients notice many.
+    /// Promotion requests, batched until the round ends. Each proposal costs a commit of the core, and clients notice
+    /// many of them.
     pub(super) learners: BTreeMap<GroupId, (ReplicaId, Ask)>,
     /// Activations that wait for those in the log, so that the many of one takeover are written down together.
     pub(super) activations: BTreeMap<GroupId, Activation>,
@@ -33,7 +33,7 @@ impl Leadership {
     }
 }
 
-/// By what two proposals are known to be the same.
+/// The key by which proposals are deduplicated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Proposal {
     Registration(NodeId, u64),
@@ -69,7 +69,7 @@ impl<S: EraStore> Core<S> {
         }
     }
 
-    /// Has the learners counted that hold their logs by now, if this core node leads.
+    /// Passes the batched promotion requests to the planner, if this node leads.
     pub(super) fn note_learners(&mut self) {
         let Role::Leader(leadership) = &mut self.role else { return };
         for (group, (from, ask)) in core::mem::take(&mut leadership.learners) {
@@ -96,8 +96,8 @@ impl<S: EraStore> Core<S> {
         }
     }
 
-    /// Whether this core node hears more than half of them, itself included. One that was cut off has heard nobody for a
-    /// while, and may lead before it does again.
+    /// Whether this node hears from a majority of the core, itself included. After a partition, a node can become
+    /// leader before it receives heartbeats again.
     #[must_use]
     pub fn hears_majority(&self, now: Instant) -> bool {
         let CoreSettings { me, nodes, .. } = &self.settings;

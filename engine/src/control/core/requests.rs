@@ -1,6 +1,6 @@
-//! What nodes want of the core: names, decisions about groups, operations, reads of what it keeps.
+//! Handles requests from nodes: registrations, group changes, operations and reads.
 //!
-//! The core node that leads decides what is proposed, or answers at once; the others drop it: whoever wants it says it again.
+//! The leader proposes a request or answers it directly. Other core nodes drop it, and the sender retries.
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,7 @@ impl<S: EraStore> Core<S> {
         }
         let waiting = core::mem::take(&mut leadership.activations).into_values();
         let (due, over): (Vec<Activation>, Vec<Activation>) = waiting.partition(|activation| state.is_due(*activation));
-        // What has come of it before may not have been heard.
+        // Resend the outcome, in case the earlier update was lost.
         let news = over.iter().filter_map(|Activation { group, .. }| Some((*group, state.news(*group)?)));
         self.outputs.extend(news.map(|(group, news)| CoreOutput::News { group, news }));
         if !due.is_empty() {
@@ -110,8 +110,8 @@ impl<S: EraStore> Core<S> {
                 }
                 return;
             }
-            // Who is well is not known to one that hears nobody, or has not heard everybody yet; it is said again to whoever leads then.
-            // Whoever was counted for a survivor, and is over, would be waited for until that is given up too.
+            // Drop the request until every node's health is known; the sender retries. A dead node that was counted as
+            // a survivor would block the recovery until another loss is accepted.
             Operation::AcceptLoss(_) if !is_hearing || !self.detector.knows_all(state.runs(), now) => return,
             Operation::AcceptLoss(scope) => accept_loss(state, &self.detector, scope, now).map(Decision::AcceptLoss),
             Operation::Report(events) => Ok(Decision::Report(events)),
@@ -126,7 +126,7 @@ impl<S: EraStore> Core<S> {
                 })
                 .map(|()| Decision::Set { key, value, version }),
             Operation::Delete { key, version } => Ok(Decision::Delete { key, version }),
-            // What is so already is not written down: an operator asks until it is done, and a node says it at each start.
+            // Do not log no-ops: operators poll a drain by repeating it, and nodes announce themselves at every start.
             Operation::Drain { node, is_wanted } if state.is_draining(node) == Some(is_wanted) => {
                 let outcome = Outcome::Draining(state.left(node));
                 return self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });

@@ -41,7 +41,7 @@ pub(super) enum Change {
     None,
     /// Its commit index has advanced.
     Commit,
-    /// Somebody may wait until the next batch is synced.
+    /// A request or peer may be waiting for the next batch to be synced.
     Urgent,
     /// Its replica is new, and needs a checkpoint.
     Replaced,
