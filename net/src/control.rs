@@ -7,31 +7,34 @@
 //!                             └─▶ links ──▶ other nodes of the core, and back
 //! ```
 //!
-//! Every node has one. It registers this run, says once an interval that the node lives, passes on what the engines of the
-//! CPUs ask, and tells them what the core has decided. On a node of the core it also runs [`Core`], with its store on disk.
-//! It has a transport of its own at the base port of the peer door, so that a CPU with a lot to do delays no heartbeat, and
-//! a disk that is slow delays no CPU.
+//! Every node has one. It registers the incarnation, sends heartbeats, forwards the engines' requests, and delivers the
+//! core's decisions to the CPUs. On a core node it also runs [`Core`] and its store. It has its own transport on the
+//! base peer port, so a busy CPU delays no heartbeat and a slow disk delays no CPU. *Links* are outbound connections
+//! and *visitors* are inbound ones.
 //!
 //! # Time and units
-//! The node's monotonic clock. A heartbeat leaves every quarter of the suspicion time, counted from the last one, and at once
-//! from a node of the core when it finds another one silent, or hears it again; what was not registered registers again every
-//! `REGISTER_EVERY`, an operation is said again every `OPERATE_EVERY` for the time of a request, counted from when its turn
-//! came; links are dialled again after `RETRY_EVERY`; nodes are told of events at once, and of the next ones
-//! `LEADER_TELLS_EVERY` later, or `OTHERS_TELL_EVERY` by those that do not lead the core.
+//! The node's monotonic clock.
+//!
+//! - A heartbeat follows the previous one after a quarter of the suspicion timeout. A core node also sends one at once
+//!   when a node goes silent or returns.
+//! - Registration is retried every `REGISTER_EVERY`, and links are redialled after `RETRY_EVERY`.
+//! - An operation is retried every `OPERATE_EVERY` until it times out.
+//! - Events are sent at once, then at most every `LEADER_TELLS_EVERY` by the core's leader and every
+//!   `OTHERS_TELL_EVERY` by its followers.
 //!
 //! # Order
-//! What one node of the core says to another goes over one connection, and nothing of an earlier connection counts once
-//! there is a new one: consensus rests on that, and on both ends being told when something may have been lost.
+//! Messages from one core node to another use one connection, and a new connection invalidates earlier ones. Consensus
+//! relies on this, and on both ends learning when messages may have been lost.
 //!
-//! Heartbeats go first. Their connections are read in every turn, ahead of configuration updates and events, and they are sent and
-//! read between any two messages of the core's log.
+//! Heartbeats go first. Their connections are read in every turn, ahead of configuration updates and events, and they
+//! are sent and read between any two messages of the core's log.
 //!
 //! # Bounds
-//! `VISITORS_MAX` connections from others; one more is closed. A link or visitor that does not read is closed when its
-//! buffer is full; both are told everything anew when they come back.
+//! Inbound connections beyond `VISITORS_MAX` are closed. So is any connection whose send buffer fills; the full state
+//! is sent again after it reconnects.
 //!
 //! # Threads
-//! One, named `control`. It meets the CPUs in the exchange only.
+//! One, named `control`. It communicates with the CPUs only through the exchange.
 
 mod backup_keys;
 mod balance;
@@ -92,7 +95,7 @@ use self::wishes::Wish;
 use self::words::{FromCore, LogStanding, ToCore, encode};
 use crate::context::exchange::{CoreLog, CoreView, Said};
 
-/// See the module.
+/// The state of the control thread.
 pub(crate) struct Control {
     facts: Arc<Facts>,
     shared: Arc<Shared>,
@@ -121,7 +124,7 @@ pub(crate) struct Control {
     beat_at: Instant,
     /// Whom the last heartbeat called silent.
     said_silent: Vec<NodeId>,
-    /// What this node wants of the core just now.
+    /// This node's core operation in flight.
     wish: Option<Wish>,
     wish_count: u64,
     /// Whether the core was told, or is being told, where this node is reached.
@@ -245,7 +248,8 @@ impl Control {
             .expect("there is one")
     }
 
-    /// When the node next says that it lives: with what its core node says, if that is soon, so that others wake once for both.
+    /// Returns when the next heartbeat is due. It is aligned with imminent core traffic, so that peers wake once for
+    /// both.
     fn beat_due(&self) -> Instant {
         let latest = self.beat_at.saturating_add(self.facts.settings.replication().suspicion / 15);
         let core_at = self.core().map(Core::next_round);
@@ -312,20 +316,20 @@ impl Control {
 
     // ---- ways out ----
 
-    /// Says something to all other nodes of the core that are connected.
+    /// Sends a message to all other connected core nodes.
     fn say_to_core(&mut self, words: &ToCore) {
         let conns: Vec<ConnId> = self.links.iter().filter_map(Link::up).collect();
         conns.into_iter().for_each(|conn| self.send(conn, words));
     }
 
-    /// Says something to one node of the core, if it is connected.
+    /// Sends a message to one core node, if it is connected.
     fn say_to(&mut self, node: NodeId, words: &ToCore) {
         if let Some(conn) = self.links.iter().find(|link| link.node == node).and_then(Link::up) {
             self.send(conn, words);
         }
     }
 
-    /// Says something to a node that is connected to this one, if it is.
+    /// Sends a message on a node's inbound connection, if there is one.
     fn say_to_node(&mut self, node: NodeId, words: &FromCore) {
         let conns = self.visitors.iter().filter(|visitor| visitor.node == Some(node)).map(|visitor| visitor.conn);
         let conns: Vec<ConnId> = conns.collect();

@@ -1,17 +1,16 @@
-//! Writes to a database what the CPUs of this node ask for.
+//! The thread that writes to a database on behalf of this node's CPUs.
 //!
-//! What is to be written, and by whom, is decided in [`quorate_engine::sink`]. Here is a thread that does it: a database may take as long
-//! as it likes, and no request waits for it that has not asked to. All that the CPUs have asked by the time that one transaction is over
-//! goes into the next one.
+//! [`quorate_engine::sink`] decides what is written and by which node. A slow database delays only requests that ask to
+//! wait for it. Requests that arrive during one transaction are batched into the next.
 //!
 //! # Time and units
 //! The node's monotonic clock.
 //!
 //! # Bounds
-//! Each group asks one question at a time. A transaction that takes longer than [`WRITE_WITHIN`] is given up.
+//! Each group has one request in flight. A transaction is abandoned after [`WRITE_WITHIN`].
 //!
 //! # Threads
-//! One for the database. CPUs leave questions in a channel and find answers in their mail.
+//! One. CPUs send requests through a channel and receive replies in their mailboxes.
 
 mod copies;
 mod postgres;
@@ -41,13 +40,13 @@ use copies::Age;
 use postgres::Postgres;
 pub(crate) use restore::{Halt, RestoreProgress};
 
-/// How long a look at the database may take before its connection is given up.
+/// The timeout of a query, after which the connection is dropped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// The same for a transaction that writes: where many keys were deleted at once, it has much to do.
 const WRITE_WITHIN: Duration = Duration::from_secs(70);
 /// Rows that are read at once.
 const PAGE_ROWS_MAX: usize = 512;
-/// Questions that are answered in one transaction.
+/// Requests per transaction.
 const ASKS_MAX: usize = 64;
 /// How long after it was refused a row is tried again by itself.
 const TRY_AGAIN_AFTER: [Duration; 4] =
@@ -61,7 +60,7 @@ const HISTORY_KEY: &str = "quorate:sink";
 /// How often the marks are read back, to notice lost commits and a broken connection while groups are idle.
 const VERIFY_EVERY: Duration = Duration::from_secs(1);
 
-/// Where CPUs leave what is to be written, and anybody sees how that goes.
+/// The sink's request queue and shared status.
 #[derive(Debug)]
 pub(crate) struct Outlet {
     wishes: mpsc::Sender<Wish>,
@@ -105,7 +104,7 @@ impl Request {
 /// What a CPU wants of the database.
 #[derive(Debug)]
 pub(crate) enum Wish {
-    /// An answer to this.
+    /// Execute a claim or a batch.
     Ask(Request, LargeValues),
     /// Rows of a group.
     Read(CpuId, Page),
@@ -126,7 +125,7 @@ pub(crate) struct Page {
     pub(crate) members: Vec<NodeId>,
 }
 
-/// How it goes.
+/// The status and counters of the sink.
 #[derive(Clone, Debug)]
 pub(crate) struct Board {
     pub(crate) state: State,
@@ -173,7 +172,8 @@ trait Database {
     /// Connects, and makes what is needed there.
     fn open(&mut self, history: u64, partitions: SlotMap) -> Result<(), String>;
 
-    /// Answers all questions in one transaction. After an error nobody knows what was done, and it has to be opened again.
+    /// Executes all requests in one transaction. After an error the outcome is unknown, and the database must be
+    /// reopened.
     fn answer(&mut self, requests: &[Request]) -> Result<Done, String>;
 
     /// Returns the records of these groups.
@@ -202,7 +202,7 @@ struct Done {
 type RefusedRow = (usize, Vec<u8>, String);
 
 impl Outlet {
-    /// Makes the place where questions are left; they wait there for [`Outlet::run`].
+    /// Creates the outlet and the receiver for the sink thread.
     pub(crate) fn new(cpu_count: u16) -> (Self, mpsc::Receiver<Wish>) {
         let (wishes, wished) = mpsc::channel();
         let board = Board {
@@ -231,18 +231,18 @@ impl Outlet {
         )
     }
 
-    /// Has the database asked.
+    /// Queues a claim or a batch.
     pub(crate) fn ask(&self, cpu: CpuId, (ask, large): (Ask, LargeValues), guard: Guard) {
         // The thread is there for as long as CPUs are.
         let _ = self.wishes.send(Wish::Ask(Request { cpu, ask, guard }, large));
     }
 
-    /// Has rows read.
+    /// Queues a page read.
     pub(crate) fn read(&self, cpu: CpuId, page: Page) {
         let _ = self.wishes.send(Wish::Read(cpu, page));
     }
 
-    /// Returns how it goes.
+    /// Returns the current status.
     pub(crate) fn board(&self) -> Board {
         self.board.lock().clone()
     }
@@ -281,7 +281,7 @@ impl Outlet {
         *self.progress[usize::from(cpu.0)].lock() = progress;
     }
 
-    /// Asks the database nothing, or lets it be asked again.
+    /// Pauses or resumes the sink.
     pub(crate) fn pause(&self, is_paused: bool) {
         self.board.lock().is_paused = is_paused;
         self.changed.notify_all();
@@ -370,8 +370,7 @@ pub(crate) fn start(
     })
 }
 
-/// Has this thread take a processor from others as little as it can be told to: who waits for the database has asked for that, and where there
-/// are few processors, it would keep nodes from hearing each other.
+/// Gives this thread the lowest priority. With few processors it would otherwise delay traffic between nodes.
 fn give_way() {
     // Counted by thread on Linux.
     if let Err(error) = rustix::process::nice(19) {

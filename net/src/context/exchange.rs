@@ -1,15 +1,15 @@
-//! What the control thread and the CPUs of a node leave for each other.
+//! Communication between a node's control thread and its CPUs.
 //!
-//! The core's news go to every CPU: each has to know who leads what. What engines ask of the core, and which groups of
-//! theirs have no quorum, goes the other way.
+//! Configuration updates go to every CPU, because each must know all leaders. Engine requests and reports of groups
+//! without a quorum go the other way.
 //!
 //! # Bounds
-//! One entry a group, and each way the last one counts: news by their version, asks because an engine asks again for what
-//! it still wants. `WANTED_MAX` operations for the core wait; one more is refused. So many events wait to be reported as are
-//! kept; one more is dropped, which the log says.
+//! Each direction keeps only the latest entry per group: updates are versioned, and engines repeat their requests. At
+//! most `WANTED_MAX` core operations wait; further ones are refused. Unreported events are limited to the journal's
+//! capacity; further ones are dropped, which is logged.
 //!
 //! # Threads
-//! Any. A CPU looks at one flag in each turn; the locks are taken when there is something, and held for a few moves.
+//! Any. A CPU checks one flag per turn. Locks are taken only when there is work, and held briefly.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,7 +40,7 @@ use super::tally::{NodeRun, Tally};
 use crate::sink::Halt;
 use crate::transport::Waker;
 
-/// See the module.
+/// The mailboxes and cluster status that the control thread shares with the CPUs.
 #[derive(Debug)]
 pub(crate) struct Exchange {
     cpus: Vec<CachePadded<Desk>>,
@@ -49,7 +49,7 @@ pub(crate) struct Exchange {
     wanted: Mutex<VecDeque<Wanted>>,
     /// What has happened in the cluster, as far as it is known here.
     journal: Mutex<Journal>,
-    /// What that comes to.
+    /// A summary of the journal.
     tally: Mutex<Tally>,
     /// What has happened at this node and the core has not been told yet.
     reports: Mutex<Vec<Event>>,
@@ -63,10 +63,10 @@ pub(crate) struct Exchange {
     is_over: AtomicBool,
 }
 
-/// What a node has to do with the consistent core.
+/// A node's role in the consistent core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum CorePart {
-    /// It belongs to those that listen.
+    /// Not a core node.
     #[default]
     None,
     /// It waits for the other nodes of a core that has agreed on nothing yet.
@@ -121,7 +121,7 @@ pub(crate) struct CoreLog {
     pub(crate) hears_majority: bool,
 }
 
-/// How many messages this process has said as a node of the consistent core.
+/// Counts of the messages that this process has sent as a core node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Said {
     /// To other nodes of the core, about what is in the log.
@@ -154,7 +154,7 @@ impl Desk {
     }
 }
 
-/// What a CPU is told.
+/// The pending messages for one CPU.
 #[derive(Debug, Default)]
 pub(crate) struct Mail {
     /// Which run of the node this is.
@@ -186,7 +186,7 @@ pub(crate) struct Call {
     pub(crate) reply: mpsc::SyncSender<Vec<u8>>,
 }
 
-/// What a CPU is told of the database.
+/// A message about the sink, for a CPU.
 #[derive(Clone, Debug)]
 pub(crate) enum FromDatabase {
     /// It has answered a question of this CPU. `at`: the entry at which refused rows were read.
@@ -203,16 +203,16 @@ pub(crate) enum FromDatabase {
     Records(Arc<BTreeMap<GroupId, Kept>>),
 }
 
-/// What is wanted of the core.
+/// A queued core operation.
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) by: Asker,
     pub(crate) operation: Operation,
-    /// When whoever wants it has given it up, and been told that it is not known what became of it.
+    /// When the caller times out with an unknown outcome.
     pub(crate) until: Instant,
 }
 
-/// Who wants something of the core.
+/// The caller of a core operation.
 #[derive(Debug)]
 pub(crate) enum Asker {
     /// The control thread itself, and it does not need to know how that has ended.
@@ -279,7 +279,7 @@ impl Exchange {
     fn post(&self, put: impl Fn(&mut Mail)) {
         for desk in &self.cpus {
             put(&mut desk.mail.lock());
-            // Release: whoever sees the flag finds the mail; the lock would do as well.
+            // Release: a CPU that sees the flag also sees the mail; the lock would ensure that too.
             desk.has_mail.store(true, Ordering::Release);
         }
         self.wake_cpus();
@@ -305,8 +305,8 @@ impl Exchange {
         core::mem::take(&mut *self.asks.lock())
     }
 
-    /// Takes the operation whose turn it is, and drops those that nobody waits for any more: what an operator has asked for must not happen
-    /// hours later, when the core is there again.
+    /// Takes the next operation and drops expired ones, so that an operator's request does not run hours later when the
+    /// core returns.
     pub(crate) fn take_wanted(&self, now: Instant) -> Option<Wanted> {
         let mut wanted = self.wanted.lock();
         while wanted.pop_front_if(|wanted| wanted.until <= now).is_some() {}

@@ -1,4 +1,4 @@
-//! The ways to the other nodes of the core, dialled by this one.
+//! Outbound connections to core nodes.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use crate::context::greeting;
 use crate::transport::{Close, ConnId};
 use crate::wire::{Body, BodyLimits, Frame, FrameReader, Reject, Stage};
 
-/// How long a link that broke, or could not be dialled, stays alone.
+/// The delay before a failed link is redialled.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
-/// The way to another node of the core.
+/// An outbound connection to a core node.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) node: NodeId,
     pub(super) state: LinkState,
     pub(super) retry_at: Instant,
-    /// Whether it has been said that this node is not let in: once is enough.
+    /// Whether a rejected handshake has been logged.
     pub(super) is_refusal_said: bool,
-    /// The number of the last store of its node of which was said that the core does not know it.
+    /// The number of the peer's store that was last logged as unknown to the core.
     pub(super) stranger_said: Option<u64>,
     /// Whether it has been said that another process of this node is heard there.
     pub(super) is_occupied_said: bool,

@@ -1,5 +1,4 @@
-//! What this run of the node says to the core by itself, and what it hears of itself: its name, that it lives, what its
-//! engines ask, what there is to know about groups.
+//! This incarnation's traffic with the core: registration, heartbeats, engine requests and configuration updates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use crate::clock;
 use crate::context::Counters;
 use crate::context::members::Members;
 
-/// How long a registration may stay unanswered before it is said again.
+/// The retry interval of an unanswered registration.
 pub(super) const REGISTER_EVERY: Duration = Duration::from_millis(100);
 /// How often a core node reads the clock of each node.
 const PING_EVERY: Duration = Duration::from_millis(250);
@@ -49,7 +48,7 @@ impl Control {
         }
     }
 
-    /// Says that the node lives.
+    /// Sends a heartbeat.
     pub(super) fn beat(&mut self) {
         let Some(from) = self.run else { return };
         let turns = self.shared.all_counters().map(Counters::progress).collect();
@@ -124,7 +123,7 @@ impl Control {
         }
     }
 
-    /// Leaves a node of the core alone for a while that hears another process of this node. It closes the connection.
+    /// Backs off from a core node that still sees another process of this node, and closes the connection.
     pub(super) fn hear_occupied(&mut self, by: NodeId) {
         let suspicion = self.facts.settings.replication().suspicion;
         let Some(link) = self.links.iter_mut().find(|link| link.node == by) else { return };

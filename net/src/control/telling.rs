@@ -1,4 +1,4 @@
-//! Performs what the core here wants done, and tells other nodes what it has decided and what has happened.
+//! Performs the local core's outputs, and sends its decisions and events to other nodes.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::transport::ConnId;
 
 /// Events in one frame.
 const EVENTS_PER_FRAME: usize = 128;
-/// In what time the leader of the core tells each node once of events, if there are any: so what is written to the core all the time
-/// costs each node by the clock, and a commit takes no longer the more nodes there are.
+/// How often the core's leader sends pending events to each node. Batching keeps commit latency independent of the node
+/// count.
 const LEADER_TELLS_EVERY: Duration = Duration::from_millis(20);
-/// The same time of another node of the core, which tells the same for those that do not hear the leader.
+/// The same interval on core followers, which cover nodes that cannot reach the leader.
 const OTHERS_TELL_EVERY: Duration = Duration::from_millis(200);
 
 impl Control {
@@ -112,8 +112,8 @@ impl Control {
         conns.into_iter().for_each(|conn| self.send_frame(conn, &frame));
     }
 
-    /// Copies what has happened, and tells the visitor that is furthest behind what it was not told yet, if that is due. One at a
-    /// time: nodes that are all told at once delay the commit that is on its way by the more, the more they are.
+    /// Copies new events and, if due, updates the node that is furthest behind. Updating all nodes at once would delay
+    /// the commit in flight.
     pub(super) fn tell_events(&mut self) {
         let Part::Core(core, _) = &self.part else { return };
         let Some(journal) = core.state().map(State::journal) else { return };
@@ -159,7 +159,7 @@ impl Control {
         std::process::exit(1);
     }
 
-    /// Tells a node that has just connected all there is to know.
+    /// Sends the full state to a node that has just connected.
     pub(super) fn tell_all(&mut self, conn: ConnId, node: NodeId) {
         let Some(state) = self.core().and_then(Core::state) else { return };
         let roster = state.roster();

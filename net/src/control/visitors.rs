@@ -1,4 +1,4 @@
-//! Those who have connected to this node: who they are, and what they say to the core.
+//! Inbound control connections: their handshakes and their messages to the core.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use crate::context::greeting::{self, DoorKind};
 use crate::transport::{Close, ConnId};
 use crate::wire::{AddressList, Body, BodyLimits, Frame, FrameReader, Reject, RejectCode, Stage};
 
-/// How long a visitor may take to say who it is.
+/// The handshake timeout.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 /// Connections from other nodes: several runs of all of them.
 pub(super) const VISITORS_MAX: usize = 256;
 
-/// Someone who has connected to this node.
+/// An inbound connection.
 #[derive(Debug)]
 pub(super) struct Visitor {
     pub(super) conn: ConnId,
     pub(super) came_at: Instant,
     pub(super) pinged_at: Instant,
-    /// Who, once it has said so.
+    /// The peer, known after the handshake.
     pub(super) node: Option<NodeId>,
     /// The first event it was not told, once it wants to be told any.
     pub(super) next_event: Option<u64>,
@@ -55,7 +55,7 @@ impl Control {
         late.into_iter().for_each(|conn| self.outbox.close(conn, Close::Now));
     }
 
-    /// Knows a run that has come without a name by the one that it has been given.
+    /// Records the newly registered incarnation of a connected peer.
     pub(super) fn know_visitor(&mut self, run: ReplicaId) {
         let unnamed = |visitor: &&mut Visitor| visitor.node == Some(run.node) && visitor.run.is_none();
         if let Some(visitor) = self.visitors.iter_mut().find(unnamed) {

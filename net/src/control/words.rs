@@ -1,8 +1,8 @@
-//! What nodes and the consistent core say to each other, as JSON in control frames.
+//! Messages between nodes and the consistent core, as JSON in control frames.
 //!
-//! Every node has a connection to every node of the core, dialled by itself; what it has to say goes out over it, and the
-//! answers come back on it. Between two nodes of the core there are two, one from each side. All of it may be lost with
-//! a connection: registrations, asks and heartbeats are repeated, and whoever connects is told all there is to know.
+//! Every node dials every core node, and uses that connection for its requests and their replies. Two core nodes
+//! therefore share two connections. Any message may be lost with its connection, so registrations, requests and
+//! heartbeats are repeated, and a node receives the full state when it connects.
 
 use std::collections::BTreeMap;
 
