@@ -7,6 +7,7 @@ use super::{Holder, Registered, State};
 use crate::control::journal::Event;
 use crate::control::operation::Left;
 use crate::control::roster::{RosterError, Unwelcome, place};
+use crate::feature::FeatureVersion;
 use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use crate::planted;
 
@@ -88,7 +89,11 @@ impl State {
         if is_wanted {
             let leaving = self.roster.idle().into_iter().chain([node]).collect();
             let need = self.quorum_config().write_quorum();
-            let placed = (0..).map(GroupId).zip(self.placed_without(&leaving));
+            // Version 2 took a group's position for its id, which is wrong after a split, and all core nodes must decide alike.
+            let is_exact = self.feature_version >= FeatureVersion::V3;
+            let ids =
+                (0..).zip(&self.groups).map(|(position, group)| if is_exact { group.id() } else { GroupId(position) });
+            let placed = ids.zip(self.placed_without(&leaving));
             let up = |nodes: &[NodeId]| {
                 nodes.iter().filter(|node| self.current(**node).is_some_and(|run| !self.down.contains(&run))).count()
             };

@@ -249,3 +249,12 @@ fn a_flush_keeps_its_place_in_a_pipeline_through_merges() {
         }
     });
 }
+
+#[test]
+fn a_drain_that_would_leave_a_merged_group_without_a_write_quorum_is_refused() {
+    let cluster = Cluster::start(&one_partition());
+    split_spread_and_merge(&cluster, || {});
+    assert_eq!(verb(&cluster, &["drain", "3", "--wait"], 1).0, 0);
+    let (code, error) = verb(&cluster, &["drain", "2"], 1);
+    assert!(code != 0 && error.contains("group 5"), "{error}");
+}
