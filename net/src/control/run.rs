@@ -123,7 +123,7 @@ impl Control {
         }
     }
 
-    /// Backs off from a core node that still sees another process of this node, and closes the connection.
+    /// Delays redialling a core node that still sees another process of this node.
     pub(super) fn hear_occupied(&mut self, by: NodeId) {
         let suspicion = self.facts.settings.replication().suspicion;
         let Some(link) = self.links.iter_mut().find(|link| link.node == by) else { return };
