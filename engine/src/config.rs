@@ -4,18 +4,18 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::slots::{SlotMap, SlotRange};
+use crate::base::time::nanos;
 use crate::machine::hosted::Maker;
-use crate::slots::{SlotMap, SlotRange};
-use crate::sync::pool::PoolSize;
-use crate::time::nanos;
+use crate::util::sync::pool::PoolSize;
 
 /// Most members a group can have.
 pub const MEMBERS_MAX: usize = 15;
 /// Longest read lease a node can be configured to grant.
 pub const READ_LEASE_MAX: Duration = Duration::from_secs(10);
 /// Largest string value a node can be configured to accept, in bytes; the state machine's own limit is the same.
-pub const VALUE_BYTES_MAX: usize = crate::machine::strings::STRING_BYTES_MAX;
+pub const VALUE_BYTES_MAX: usize = crate::machine::keys::strings::STRING_BYTES_MAX;
 /// Bound on the relative rate of any two clocks, in parts per million: a lease is that much shorter for its holder.
 pub const CLOCK_DRIFT_PPM: u64 = 20_000;
 /// One group's uncommitted entries may use the log memory divided by this.

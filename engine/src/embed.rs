@@ -46,7 +46,7 @@
 //!
 //! # Bounds
 //! Ring sizes, the number of requests in flight and the limits in [`Config`](crate::config::Config). Exceeding one
-//! gives [`SubmitError::Busy`] or a [`Refusal`](crate::output::Refusal).
+//! gives [`SubmitError::Busy`] or a [`Refusal`](crate::group::output::Refusal).
 //!
 //! # Threads
 //! The cluster runs two threads, and [`PollPolicy`] sets their idle behaviour. [`Handle`] and [`Pipeline`] are `Send`;
@@ -69,9 +69,9 @@ mod reader;
 
 use std::sync::Arc;
 
-use crate::ids::NodeId;
+use crate::base::ids::NodeId;
+use crate::base::slots::slot_of;
 use crate::machine::command::Command;
-use crate::slots::slot_of;
 use connect::{Connector, connect};
 use control::{Inbox, Worker};
 
@@ -133,7 +133,7 @@ impl Cluster {
 
     /// Returns a reader that lets any thread read the leader's applied values from shared memory, in about 30 ns.
     ///
-    /// It returns [`Read::Elsewhere`](crate::sync::lines::Read::Elsewhere) for long values and hashes, and for all keys
+    /// It returns [`Read::Elsewhere`](crate::util::sync::lines::Read::Elsewhere) for long values and hashes, and for all keys
     /// unless the cluster was built with [`Builder::lines_max`].
     ///
     /// ```

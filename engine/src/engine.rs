@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The same state, input and `now` always produce the same outputs. This module only dispatches; the protocol is in
-//! [`crate::replication`] and in the groups.
+//! [`crate::group::replication`] and in the groups.
 //!
 //! # Time and units
 //! `now` is the host's monotonic clock, read after the input was received. It must not run backwards.
@@ -40,28 +40,28 @@ mod write_buffers;
 
 use std::collections::BTreeMap;
 
-use crate::cache::Cache;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
+use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
-use crate::feature::FeatureVersion;
+use crate::group::cache::Cache;
+use crate::group::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
+use crate::group::replication::batching::{BUSY_WAITERS, Batching};
+use crate::group::replication::bundle::Bundles;
+use crate::group::replication::links::Links;
+use crate::group::replication::notices::Notices;
+use crate::group::replication::pace::Pace;
+use crate::group::replication::witness::Witness;
+use crate::group::replication::write_buffer::WriteBuffers;
+use crate::group::waiting::earlier;
 use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Timer};
-use crate::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
-use crate::links::Links;
 use crate::machine::command::Command;
-use crate::machine::kv::Garbage;
-use crate::machine::scrub::Scrubbed;
-use crate::message::{Envelope, Message};
-use crate::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
-use crate::replication::batching::{BUSY_WAITERS, Batching};
-use crate::replication::bundle::Bundles;
-use crate::replication::notices::Notices;
-use crate::replication::pace::Pace;
-use crate::replication::witness::Witness;
-use crate::replication::write_buffer::WriteBuffers;
-use crate::sync::pool::Pool;
-use crate::time::Instant;
-use crate::waiting::earlier;
-use crate::wheel::Wheel;
+use crate::machine::copying::scrub::Scrubbed;
+use crate::machine::keys::kv::Garbage;
+use crate::protocol::message::{Envelope, Message};
+use crate::util::sync::pool::Pool;
+use crate::util::wheel::Wheel;
 
 use alarms::Alarms;
 use cutover::Retired;

@@ -4,84 +4,65 @@
 //! `requests` and `admission`, replicates in `sending`, and talks to the core in `change`. `divergence` repairs corrupt
 //! replicas.
 
-mod admission;
-mod applying;
-mod backup;
-mod backup_senders;
-mod batch;
-mod bundle;
-mod caches;
-mod candidate;
-mod change;
+mod batching;
+pub mod cache;
+pub mod changes;
 mod content;
-mod cutover;
 mod divergence;
-mod downtime;
-mod expiry;
+mod durability;
 mod follower;
-mod handover;
-mod hearing;
 mod leader;
-mod leases;
-mod left;
-mod lines;
-mod news;
-mod offers;
+pub mod output;
 mod prefetch;
-mod quorums;
-mod read_index;
-mod readers;
-mod reading;
-mod release;
-mod renewals;
-mod requests;
+mod reads;
+pub mod replication;
 mod retention;
-mod saving;
-mod sending;
 mod status;
-mod steady;
+mod takeover;
 mod versions;
-mod write_buffer;
+pub mod waiting;
 
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
+use crate::base::planted::{self, coherence, rule};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
-use crate::links::Links;
-use crate::log::LogFull;
-use crate::machine::kv::Garbage;
-use crate::message::{Envelope, Message};
-use crate::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
-use crate::planted::{self, coherence, rule};
-use crate::replica::Replica;
-use crate::replication::batching::Batching;
-use crate::replication::bundle::Bundles;
-use crate::replication::pace::Pace;
-use crate::slots::SlotRange;
-use crate::sync::pool::Pool;
-use crate::time::Instant;
-use crate::waiting::{AckPlace, earlier};
-use crate::wheel::Wheel;
+use crate::group::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
+use crate::group::replication::batching::Batching;
+use crate::group::replication::bundle::Bundles;
+use crate::group::replication::links::Links;
+use crate::group::replication::pace::Pace;
+use crate::group::waiting::{AckPlace, earlier};
+use crate::machine::keys::kv::Garbage;
+use crate::protocol::message::{Envelope, Message};
+use crate::storage::log::LogFull;
+use crate::storage::replica::Replica;
+use crate::util::sync::pool::Pool;
+use crate::util::wheel::Wheel;
 
-use candidate::Candidate;
 use divergence::Diverged;
 use follower::Follower;
 use leader::Leader;
-use left::LeftWrites;
-use news::LatestNews;
-use readers::Readers;
-use release::Tenure;
+use reads::readers::Readers;
+use takeover::candidate::Candidate;
+use takeover::config_update::LatestNews;
+use takeover::deposed_writes::LeftWrites;
+use takeover::release::Tenure;
 
-pub(crate) use admission::broken_limit;
-pub(crate) use cutover::Source;
-pub(crate) use downtime::WallClock;
-pub(crate) use offers::Offers;
-pub(crate) use quorums::SharedQuorums;
-pub(crate) use read_index::ReadIndex;
-pub(crate) use reading::Reading;
-pub(crate) use saving::{Description, Marks, SavedGroup};
+pub(crate) use durability::saving::{Description, Marks, SavedGroup};
+pub(crate) use leader::admission::broken_limit;
+pub(crate) use leader::downtime::WallClock;
+pub(crate) use leader::quorums::SharedQuorums;
+pub(crate) use reads::follower::Reading;
+pub(crate) use reads::offers::Offers;
+pub(crate) use reads::read_index::ReadIndex;
+pub(crate) use takeover::cutover::Source;
 
+use durability::backup_senders;
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
+use takeover::handover;
 
 /// What all groups of one CPU share.
 #[derive(Debug)]
@@ -112,7 +93,7 @@ pub(crate) struct Shared {
     /// What is to happen at a time of its own.
     pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
-    pub(crate) notices: crate::replication::notices::Notices,
+    pub(crate) notices: crate::group::replication::notices::Notices,
     pub(crate) batching: Batching,
     pub(crate) bundles: Bundles,
     pub(crate) garbage: Garbage,
@@ -166,7 +147,7 @@ pub enum Level {
     /// As `Commit`, and no replica or cache serves an older value any more: see
     /// [`Engine::read`](crate::engine::Engine::read). Reads at the leader use this level to be consistent with those.
     Coherent,
-    /// As `Commit`; the host keeps the answer back until a database has it: see [`sink`](crate::sink).
+    /// As `Commit`; the host keeps the answer back until a database has it: see [`sink`](crate::shard::sink).
     Sink,
     /// As `Commit`, for data restored from a database. The host does not wait for a sink.
     Restored,
@@ -220,7 +201,7 @@ pub(crate) struct Group {
     loss_gen: u64,
     /// Whether the state of the replica is wrong.
     diverged: Option<Box<Diverged>>,
-    /// See [`steady`].
+    /// See [`batching::steady`].
     steady_until: Instant,
     /// Whether the last request was a plain `SET`. Kept only where batching is enabled.
     was_request_plain: bool,
@@ -731,7 +712,7 @@ impl Group {
 
     /// Returns the commit index, the last entry applied and the digest of the state there.
     #[cfg(feature = "testing")]
-    pub(crate) fn positions(&self) -> (LogIndex, crate::ids::EntryId, u64) {
+    pub(crate) fn positions(&self) -> (LogIndex, crate::base::ids::EntryId, u64) {
         (self.replica.commit, self.replica.applied, self.replica.state.digest())
     }
 
@@ -743,7 +724,7 @@ impl Group {
 
     /// Calls `visit` for each entry in the log, and then for each in that of a snapshot under way.
     #[cfg(feature = "testing")]
-    pub(crate) fn visit_entries(&self, pool: &Pool, mut visit: impl FnMut(&crate::entry::Entry<'_>)) {
+    pub(crate) fn visit_entries(&self, pool: &Pool, mut visit: impl FnMut(&crate::protocol::entry::Entry<'_>)) {
         for replica in [Some(&self.replica), self.installing()].into_iter().flatten() {
             replica.visit_from(pool, replica.log.first(), &mut visit);
         }
@@ -800,7 +781,7 @@ impl Group {
             Role::Leader(_) | Role::Candidate(_) => Some(shared.me),
             Role::Follower(follower) => follower.leader(),
         };
-        let refused = crate::message::Refused { promise: self.promise, leader };
+        let refused = crate::protocol::message::Refused { promise: self.promise, leader };
         shared.outputs.small(to, self.id(), epoch, SmallMessage::Refused(refused));
     }
 }

@@ -6,47 +6,46 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
-pub mod cache;
-pub mod changes;
+mod base;
 pub mod config;
 pub mod control;
-mod delay_queue;
 #[cfg(feature = "embed")]
 pub mod embed;
 pub mod engine;
-pub mod entry;
-pub mod feature;
 mod group;
-pub mod ids;
-mod inline_queue;
-mod lazy_box;
-mod links;
-pub mod log;
 pub mod machine;
-pub mod message;
-pub mod output;
-#[doc(hidden)]
-pub mod partition;
-pub mod planted;
+mod protocol;
 pub mod quorum;
-mod replica;
-pub mod replication;
-#[doc(hidden)]
-pub mod router;
-pub mod sink;
-mod slab;
-pub mod slots;
-pub mod sync;
+mod shard;
+mod storage;
 #[cfg(feature = "testing")]
 pub mod testing;
-pub mod time;
-pub mod versions;
-pub mod waiting;
-#[doc(hidden)]
-pub mod wal;
-pub mod wheel;
+mod util;
 
+pub use base::feature;
+pub use base::ids;
+pub use base::planted;
+pub use base::slots;
+pub use base::time;
+pub use group::cache;
+pub use group::changes;
+pub use group::output;
+pub use group::replication;
+pub use group::waiting;
 pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing};
+pub use protocol::entry;
+pub use protocol::message;
+#[doc(hidden)]
+pub use protocol::partition;
+#[doc(hidden)]
+pub use shard::router;
+pub use shard::sink;
+pub use shard::versions;
+pub use storage::log;
+#[doc(hidden)]
+pub use storage::wal;
+pub use util::sync;
+pub use util::wheel;
 
 /// The example in `docs/embedding.md` is compiled and run with the others.
 #[cfg(all(doctest, feature = "embed"))]

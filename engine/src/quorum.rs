@@ -12,13 +12,12 @@
 //! `docs/quorums.md`. ReadIndex: D. Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.4.
 
 mod advisor;
-mod config;
 pub(crate) mod meter;
 mod policy;
 mod reply;
 
+pub use crate::protocol::quorum_config::{QuorumConfig, QuorumError};
 pub use advisor::{Advice, Advisor, Percentiles};
-pub use config::{QuorumConfig, QuorumError};
 pub use meter::{QuorumCounts, Round};
 pub(crate) use policy::{Copies, Goal};
 pub use policy::{QuorumPolicy, ReadOptions, ReadPlan, ReadQuorum, WriteQuorum};

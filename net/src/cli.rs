@@ -6,35 +6,21 @@
 //!
 //! A verb that is not built is not here, and so not in `--help`.
 
-mod backup;
 mod cert;
+pub(crate) mod cluster;
 pub mod config;
-pub mod core;
+pub(crate) mod data;
 pub mod demo;
 pub mod dev;
-pub mod door;
-pub mod drain;
-pub mod events;
-mod export;
+pub mod endpoint;
 mod generate;
-pub mod happenings;
-pub mod ingest;
+pub mod local_cluster;
 mod login;
 mod nodes;
-mod partition;
-pub mod replay;
-pub mod replay_options;
-mod restore;
-mod safe_to_stop;
 mod secrets;
-mod sink;
 pub mod start;
 pub mod start_flags;
-pub mod status;
-mod stop;
 pub mod terminal;
-mod top;
-mod upgrade;
 pub mod version;
 
 use std::ffi::OsString;
@@ -45,6 +31,24 @@ use clap::{Parser, Subcommand};
 use thiserror::Error;
 
 use crate::config::ConfigErrors;
+pub use cluster::core;
+pub use cluster::drain;
+pub use cluster::event_summary as happenings;
+pub use cluster::events;
+use cluster::partition;
+use cluster::safe_to_stop;
+pub use cluster::status;
+use cluster::stop;
+use cluster::top;
+use cluster::upgrade;
+use data::backup;
+use data::export;
+pub use data::ingest;
+pub use data::replay;
+pub use data::replay_options;
+use data::restore;
+use data::sink;
+pub use endpoint as door;
 use secrets::Secrets;
 use terminal::{Paint, Stream, Tone};
 
@@ -231,7 +235,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     };
     let ended = match cli.verb {
         Verb::Start(arguments) => {
-            crate::local_cluster::follow_parent();
+            crate::cli::local_cluster::follow_parent();
             start::run(&arguments)
         }
         Verb::Stop(arguments) => stop::run(&arguments),

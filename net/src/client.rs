@@ -33,12 +33,12 @@
 //! Single owner; a client is `Send`.
 
 pub mod blocking;
+mod endpoint;
 pub mod polling;
 
 mod backoff;
 mod connection;
 mod copies;
-mod door;
 mod events;
 mod lanes;
 mod once;
@@ -60,11 +60,11 @@ use quorate_engine::machine::extension::Extension;
 use quorate_engine::time::Instant;
 use thiserror::Error;
 
-use crate::wire::{
+use crate::protocol::wire::{
     About, BodyLimits, CLUSTER_BYTES_MAX, DecodeError, Level, PASSWORD_BYTES_MAX, RefusalCode, RejectCode, RequestHead,
 };
 
-pub use crate::security::certificates::TlsError;
+pub use crate::io::security::certificates::TlsError;
 pub use backoff::Backoff;
 pub use copies::{CopyCounts, CopyOptions};
 pub use security::Security;
@@ -459,5 +459,5 @@ pub struct Cluster {
 
 /// Reads the monotonic clock: the one place where a client does.
 fn now() -> Instant {
-    crate::clock::now()
+    crate::io::clock::now()
 }

@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use crate::config::keys::{Fallback, Key, PEERS, SECTIONS};
 use crate::config::registry;
-use crate::cpu::commands::CATALOG;
+use crate::server::cpu::commands::CATALOG;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const REGENERATE: &str = "QUORATE_UPDATE_DOCS=1 cargo test --workspace --lib manual";

@@ -8,30 +8,30 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
+use crate::benchmarks::coherence;
+use crate::benchmarks::core_commits::Trial;
+use crate::benchmarks::embed::EmbedRun;
+use crate::benchmarks::fanout;
+use crate::benchmarks::leases;
+use crate::benchmarks::rejoin;
+use crate::benchmarks::sink;
+use crate::benchmarks::sweep::{self, Sweep};
 use crate::clock::OsClock;
-use crate::coherence;
-use crate::core_commits::Trial;
-use crate::embed::EmbedRun;
-use crate::fanout;
 use crate::faults::clients::Commands;
 use crate::faults::nodes::{Nodes, Shape};
 use crate::faults::plan::Selection;
 use crate::faults::{Limit, Run};
-use crate::floor::{FollowerOptions, LeaderOptions, follow, lead};
-use crate::leases;
 use crate::load::{Arrival, Spacing};
 use crate::machine::Fingerprint;
 use crate::measure::{LimitArgs, LoadArgs, measure};
-use crate::nodes::{CORE_NODES, NODES_MAX};
-use crate::peers::{self, Contest};
 use crate::plot::Chart;
-use crate::process::exec_child;
-use crate::quorum::{DaemonArgs, Protocol, find_daemon};
-use crate::rejoin;
 use crate::report::{Report, Style};
-use crate::sink;
-use crate::sweep::{self, Sweep};
-use crate::system::{Setup, System, Transport};
+use crate::systems::floor::{FollowerOptions, LeaderOptions, follow, lead};
+use crate::systems::nodes::{CORE_NODES, NODES_MAX};
+use crate::systems::peers::{self, Contest};
+use crate::systems::process::exec_child;
+use crate::systems::quorum::{DaemonArgs, Protocol, find_daemon};
+use crate::systems::system::{Setup, System, Transport};
 
 /// Benchmark Quorate and other systems end to end, with real processes and sockets, checking every reply
 #[derive(Debug, Parser)]
@@ -68,11 +68,11 @@ enum Verb {
     /// Compare Quorate, the baseline and each installed system in interleaved rounds
     Peers(PeersArgs),
     /// Compare SET and GET rates and memory per key with Valkey, through redis-benchmark
-    Throughput(crate::throughput::Trial),
+    Throughput(crate::benchmarks::throughput::Trial),
     /// Compare the native client's latency with the floor, and its rate with Valkey SET + WAIT, at the default configuration
-    Latency(crate::latency::Trial),
+    Latency(crate::benchmarks::latency::Trial),
     /// Compare the durability modes with each other, etcd and Valkey with fsync, all on one disk; time the recovery after a crash
-    Durability(crate::durability::Trial),
+    Durability(crate::benchmarks::durability::Trial),
     /// Find a system's saturation rate, then measure latency at 50, 70 and 90 % of it
     Sweep(SweepArgs),
     /// Inject faults into daemons in network namespaces and check linearizability (requires root)
@@ -88,13 +88,13 @@ enum Verb {
     /// Measure a restarted node's catch-up time and its effect on write latency
     Rejoin(RejoinArgs),
     /// Measure the latency of writes at a steady rate during a split and two moves
-    Moves(crate::moves::Trial),
+    Moves(crate::benchmarks::moves::Trial),
     /// Measure how the reads of one key scale from one node to three
-    HotKey(crate::hot_key::Trial),
+    HotKey(crate::benchmarks::hot_key::Trial),
     /// Measure the latency of fenced writes, lease grants and lease notifications
     Leases(LeasesArgs),
     /// Measure the throughput and memory of the delay buffer
-    Events(crate::events::Trial),
+    Events(crate::benchmarks::events::Trial),
     /// Measure QUORUM.GET and QUORUM.SET against SET
     QuorumReads(RoundsArgs),
     /// Measure local reads and coherent writes
@@ -504,7 +504,8 @@ fn run_rejoin(output: &OutputArgs, arguments: &RejoinArgs) -> Result<bool> {
 
 fn run_versions(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
     let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let trial = crate::versions::Trial { requests: arguments.requests, rounds: arguments.rounds, harness, daemon };
+    let trial =
+        crate::benchmarks::versions::Trial { requests: arguments.requests, rounds: arguments.rounds, harness, daemon };
     let mut report = output.begin()?;
     trial.run(&mut report)?;
     report.finish()
@@ -513,7 +514,7 @@ fn run_versions(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
 fn run_quorum_reads(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
     let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
     let mut report = output.begin()?;
-    crate::quorum_reads::run(&mut report, (&harness, &daemon), arguments.rounds, arguments.requests)?;
+    crate::benchmarks::quorum_reads::run(&mut report, (&harness, &daemon), arguments.rounds, arguments.requests)?;
     report.finish()
 }
 
@@ -532,10 +533,10 @@ fn run_trial(output: &OutputArgs, run: impl FnOnce(&Path, &mut Report) -> Result
     report.finish()
 }
 
-fn run_events(output: &OutputArgs, trial: &crate::events::Trial) -> Result<bool> {
+fn run_events(output: &OutputArgs, trial: &crate::benchmarks::events::Trial) -> Result<bool> {
     let (harness, daemon) = find_programs(trial.quorate.as_ref())?;
     let mut report = output.begin()?;
-    trial.run(&crate::nodes::Nodes::start_ready(&harness, &daemon, None)?, &mut report)?;
+    trial.run(&crate::systems::nodes::Nodes::start_ready(&harness, &daemon, None)?, &mut report)?;
     report.finish()
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::clock::OsClock;
 use crate::load::{Arrival, Figures, Generator, Plan, Spacing};
 use crate::report::{ResultLine, Subject};
-use crate::system::Running;
+use crate::systems::system::Running;
 
 /// How to load a system, as given on the command line.
 #[derive(Clone, Debug, clap::Args)]

@@ -7,11 +7,11 @@ use serde_json::json;
 
 use crate::load::{Arrival, Figures, Plan};
 use crate::measure::LimitArgs;
-use crate::nodes::VALUE;
-use crate::peers::ratios::{Ratio, Sample};
-use crate::process::find_program;
-use crate::quorum::find_daemon;
 use crate::report::{Report, ResultLine, Subject};
+use crate::systems::nodes::VALUE;
+use crate::systems::peers::ratios::{Ratio, Sample};
+use crate::systems::process::find_program;
+use crate::systems::quorum::find_daemon;
 
 /// Which rounds there are.
 #[derive(Clone, Copy, Debug)]

@@ -25,10 +25,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::control::operation::Operation;
 use crate::control::state::State;
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::time::Instant;
 
 use layout::{Holder, Placed};
 use load::{Loads, Room};

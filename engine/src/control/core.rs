@@ -66,14 +66,14 @@ use self::leading::Leadership;
 pub(crate) use self::leading::observe;
 pub use self::restoration::{NotRestored, Place, Prospect, Restoration, Standing, known};
 pub use self::words::{CoreInput, CoreOutput};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{NodeId, ReplicaId};
+use crate::base::time::{Instant, nanos};
 use crate::control::balance::Balancer;
 use crate::control::detector::Detector;
 use crate::control::operation::Operation;
 use crate::control::rates::RoundTrip;
 use crate::control::state::{Birth, Command, State};
-use crate::feature::FeatureVersion;
-use crate::ids::{NodeId, ReplicaId};
-use crate::time::{Instant, nanos};
 
 /// The maximum number of planning passes per round.
 const LOOKS_PER_ROUND: u32 = 4;

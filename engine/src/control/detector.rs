@@ -21,9 +21,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::control::rates::{self, Rate, RoundTrip};
-use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
-use crate::time::Instant;
 
 /// How long a silent incarnation is still expected to return.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);

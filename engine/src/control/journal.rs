@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 use crate::control::state::JUMP;
-use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
 
 /// How many events are kept.
 pub const EVENTS_MAX: usize = 4096;

@@ -13,6 +13,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::control::balance::OrderError;
 use crate::control::core::ReplaceError;
 use crate::control::journal::Event;
@@ -21,7 +22,6 @@ use crate::control::planner::NotLost;
 use crate::control::roster::{Doors, RosterError};
 use crate::control::state::Planned;
 use crate::control::users::UserError;
-use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::quorum::QuorumError;
 
 /// A request to the consistent core.

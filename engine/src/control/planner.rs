@@ -38,14 +38,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use self::window::Window;
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::planted;
+use crate::base::time::Instant;
 use crate::config::{GroupConfig, MEMBERS_MAX, Member};
 use crate::control::detector::Detector;
 use crate::control::record::{Ask, Change, ChangeKind, Record};
 use crate::control::state::{Planned, State};
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::planted;
-use crate::replication::quorum::seal_quorum;
-use crate::time::Instant;
+use crate::protocol::quorum::seal_quorum;
 
 /// Decides the next configuration change of each group.
 #[derive(Debug)]

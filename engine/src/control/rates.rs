@@ -18,8 +18,8 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use crate::base::time::{Instant, nanos};
 use crate::config::CLOCK_DRIFT_PPM;
-use crate::time::{Instant, nanos};
 
 /// How long the best reading is looked for.
 pub const WINDOW: Duration = Duration::from_secs(2);

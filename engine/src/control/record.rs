@@ -25,11 +25,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::planted::{self, rule};
+use crate::base::slots::SlotRange;
 use crate::config::{GroupConfig, MEMBERS_MAX, Member};
 use crate::control::state::JUMP;
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::planted::{self, rule};
-use crate::slots::SlotRange;
 
 /// A group's active configuration, pending change and learners.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -379,8 +379,8 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Incarnation;
-    use crate::slots::SlotMap;
+    use crate::base::ids::Incarnation;
+    use crate::base::slots::SlotMap;
 
     fn member(node: u16) -> Member {
         Member { node: NodeId(node), incarnation: Some(Incarnation(1)) }

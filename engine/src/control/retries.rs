@@ -9,10 +9,10 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::ids::GroupId;
+use crate::base::planted;
+use crate::base::time::Instant;
 use crate::control::record::Ask;
-use crate::ids::GroupId;
-use crate::planted;
-use crate::time::Instant;
 
 /// The default of [`Config::ask_again`](crate::config::Config::ask_again).
 const PERIOD: Duration = Duration::from_millis(20);
@@ -67,7 +67,7 @@ impl Retries {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Epoch;
+    use crate::base::ids::Epoch;
 
     fn asks(count: u32, epoch: u64) -> Vec<(GroupId, Ask)> {
         (0..count).map(|group| (GroupId(group), Ask::Activate { epoch: Epoch(epoch) })).collect()

@@ -16,9 +16,9 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::ids::{GroupId, NodeId};
 use crate::config::GroupConfig;
 use crate::control::state::JUMP;
-use crate::ids::{GroupId, NodeId};
 
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 128;

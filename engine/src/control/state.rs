@@ -36,6 +36,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::config::Member;
 use crate::control::balance::Order;
 use crate::control::journal::{Event, Journal};
@@ -45,11 +47,9 @@ use crate::control::record::{ChangeKind, News, Record};
 use crate::control::roster::{NODES_MAX, Roster, Unwelcome};
 use crate::control::upgrade::VERSION_KEY;
 use crate::control::users;
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
-use crate::partition::Origin;
+use crate::protocol::partition::Origin;
+use crate::protocol::quorum::seal_quorum;
 use crate::quorum::QuorumConfig;
-use crate::replication::quorum::seal_quorum;
 
 pub use self::birth::Birth;
 pub(super) use self::founding::RESTORE_KEY;

@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
-use crate::feature::FeatureVersion;
-use crate::ids::NodeId;
 
 /// The progress of an upgrade, as the core has recorded it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,13 +17,13 @@ use super::followers::{self, Follower, Followers};
 use super::idle::{Bed, PollPolicy};
 use super::link::{link, shared_link};
 use super::reader::Reader;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::slots::{SLOT_COUNT, SlotMap};
+use crate::base::time::Instant;
 use crate::config::{Config, ConfigError, GroupConfig, Member, Settings};
 use crate::engine::{Engine, Input};
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, GroupId, Incarnation, NodeId, ReplicaId};
-use crate::slots::{SLOT_COUNT, SlotMap};
-use crate::sync::lines::LineReader;
-use crate::time::Instant;
+use crate::util::sync::lines::LineReader;
 
 /// Short appends keep both threads busy: the leader applies the first entries of a window while the followers copy the rest.
 const APPEND_BYTES_MAX: usize = 16 << 10;

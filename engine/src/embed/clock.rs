@@ -2,7 +2,7 @@
 
 use nix::time::{ClockId, clock_gettime};
 
-use crate::time::Instant;
+use crate::base::time::Instant;
 
 /// Returns nanoseconds since the Unix epoch. Used only for commands that refer to wall-clock time.
 #[cold]

@@ -9,12 +9,12 @@
 //! ```
 
 use super::link::{Full, Outlet};
-use crate::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
-use crate::message::{
+use crate::base::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::time::{Instant, LogTime};
+use crate::protocol::comparison::{Note, Window};
+use crate::protocol::message::{
     Ack, Append, Chunk, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, Renewals, StreamId,
 };
-use crate::replication::comparison::{Note, Window};
-use crate::time::{Instant, LogTime};
 
 const APPEND: u32 = 1;
 const ACK: u32 = 2;

@@ -7,8 +7,8 @@ use super::idle::{Bed, PollPolicy};
 use super::link::link;
 use super::pipeline::{Parts, Pipeline};
 use super::port::{Client, Port, Side};
-use crate::slots::SlotMap;
-use crate::sync::sleeper::Sleeper;
+use crate::base::slots::SlotMap;
+use crate::util::sync::sleeper::Sleeper;
 
 /// Bytes that a completion without a large answer takes in its ring.
 const COMPLETION_BYTES: usize = 64;

@@ -8,9 +8,9 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 
 use super::idle::Bed;
+use crate::base::ids::{EntryId, GroupId, NodeId};
 use crate::engine::Engine;
 use crate::group::GroupStatus;
-use crate::ids::{EntryId, GroupId, NodeId};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::Command;
 

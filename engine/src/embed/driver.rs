@@ -36,13 +36,13 @@ use super::multicast::Multicast;
 use super::pipeline::{Answered, Completion, Pipeline, RequestError, SubmitError, of_now, slot_for, time_left};
 use super::port::{Incoming, Port, Taken, read_requests};
 use super::reader::Reader;
+use crate::base::ids::{NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::engine::{Engine, Input};
-use crate::entry::padded_len;
+use crate::group::output::{Outcome, Output, Outputs, Token};
 use crate::group::{GroupState, Level, Request};
-use crate::ids::{NodeId, ReplicaId};
 use crate::machine::command::Command;
-use crate::output::{Outcome, Output, Outputs, Token};
-use crate::time::Instant;
+use crate::protocol::entry::padded_len;
 
 /// Batches of requests of one port that a turn takes.
 const BATCHES_PER_TURN: usize = 2;

@@ -9,11 +9,11 @@ use super::codec;
 use super::control::{Inbox, NodeStatus, Query};
 use super::idle::Bed;
 use super::link::{Inlet, Outlet};
+use crate::base::ids::{NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::engine::{Engine, Input};
-use crate::ids::{NodeId, ReplicaId};
-use crate::message::{Envelope, Message};
-use crate::output::{Output, Outputs};
-use crate::time::Instant;
+use crate::group::output::{Output, Outputs};
+use crate::protocol::message::{Envelope, Message};
 
 /// Turns between checks of the inbox.
 const TURNS_PER_LOOK: u32 = 64;

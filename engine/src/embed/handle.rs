@@ -26,10 +26,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::idle::PollPolicy;
 use super::pipeline::{Answered, Pipeline, RequestError, SubmitError, time_left};
-use crate::ids::EntryId;
+use crate::base::ids::EntryId;
 use crate::machine::answer::Answer;
 use crate::machine::command::{Command, Op};
-use crate::sync::sleeper::Sleeper;
+use crate::util::sync::sleeper::Sleeper;
 
 /// The longest answer stored inline: a 64-byte value plus its framing.
 const INLINE_MAX: usize = 72;

@@ -11,7 +11,7 @@ use std::thread;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::sync::sleeper::Sleeper;
+use crate::util::sync::sleeper::Sleeper;
 
 /// How idle threads wait for work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

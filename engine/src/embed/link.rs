@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::sync::mailbox::{self, Consumer, Producer};
+use crate::util::sync::mailbox::{self, Consumer, Producer};
 
 /// Most records on the heap at one time.
 const ASIDE_MAX: usize = 64;

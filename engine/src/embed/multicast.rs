@@ -2,8 +2,8 @@
 
 use super::codec::{self, Receivers};
 use super::link::Outlet;
-use crate::ids::{Epoch, GroupId, ReplicaId};
-use crate::message::{Append, Message};
+use crate::base::ids::{Epoch, GroupId, ReplicaId};
+use crate::protocol::message::{Append, Message};
 
 #[derive(Debug)]
 pub(super) struct Multicast {
@@ -96,9 +96,9 @@ fn is_same_append(one: &Message<'_>, other: &Message<'_>) -> bool {
 mod tests {
     use super::super::link::link;
     use super::*;
-    use crate::ids::{EntryId, Incarnation, LogIndex, NodeId};
-    use crate::message::StreamId;
-    use crate::time::Instant;
+    use crate::base::ids::{EntryId, Incarnation, LogIndex, NodeId};
+    use crate::base::time::Instant;
+    use crate::protocol::message::StreamId;
 
     #[test]
     fn only_equal_appends_share_a_record_and_a_loss_is_reported() {

@@ -10,11 +10,11 @@ use super::codec::Words;
 use super::idle::Bed;
 use super::link::{Inlet, Outlet};
 use super::port::{BATCH_BYTES, RequestHead, Side, push_request, read_completion};
-use crate::ids::{EntryId, Slot};
+use crate::base::ids::{EntryId, Slot};
+use crate::base::slots::{SlotMap, slot_of};
+use crate::group::output::Refusal;
 use crate::machine::answer::Answer;
 use crate::machine::command::{Command, CommandError, Flags, Op};
-use crate::output::Refusal;
-use crate::slots::{SlotMap, slot_of};
 
 /// A window of requests from one thread: submit many, poll their completions in bulk, nothing allocated for each.
 ///

@@ -19,10 +19,10 @@ use super::handle::DeskShared;
 use super::idle::Bed;
 use super::link::{Inlet, Outlet};
 use super::pipeline::{Answered, Completion, RequestError};
-use crate::ids::{EntryId, GroupId, LogIndex, Slot};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
+use crate::group::output::{Outcome, Refusal};
 use crate::machine::command::{Command, HEAD_BYTES};
-use crate::output::{Outcome, Refusal};
-use crate::sync::sleeper::Sleeper;
+use crate::util::sync::sleeper::Sleeper;
 
 /// Bytes of requests or completions that are put into one record; one that is longer has a record of its own.
 pub(super) const BATCH_BYTES: usize = 16 << 10;

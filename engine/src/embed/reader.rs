@@ -1,7 +1,7 @@
 //! Reads from any thread of the values that the leader publishes in shared memory.
 
-use crate::slots::{SlotMap, slot_of};
-use crate::sync::lines::{LineReader, Read};
+use crate::base::slots::{SlotMap, slot_of};
+use crate::util::sync::lines::{LineReader, Read};
 
 /// Reads short strings without asking the leader: see [`Cluster::reader`](super::Cluster::reader). Clones are independent, one for each thread.
 #[derive(Clone, Debug)]

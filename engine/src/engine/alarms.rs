@@ -7,8 +7,8 @@ use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 use std::collections::BinaryHeap;
 
-use crate::sync::hardware::touch;
-use crate::time::Instant;
+use crate::base::time::Instant;
+use crate::util::sync::hardware::touch;
 
 #[derive(Debug)]
 pub(super) struct Alarms {

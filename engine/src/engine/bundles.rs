@@ -1,11 +1,11 @@
-//! Handles [bundles](crate::replication::bundle) and their replies, and upholds invariant W2 of the
-//! [witness](crate::replication::witness).
+//! Handles [bundles](crate::group::replication::bundle) and their replies, and upholds invariant W2 of the
+//! [witness](crate::group::replication::witness).
 
 use super::{Engine, Upcoming};
-use crate::ids::{NodeId, ReplicaId};
-use crate::message::{Envelope, Message, StreamId};
-use crate::replication::bundle::{Kind, Record};
-use crate::time::Instant;
+use crate::base::ids::{NodeId, ReplicaId};
+use crate::base::time::Instant;
+use crate::group::replication::bundle::{Kind, Record};
+use crate::protocol::message::{Envelope, Message, StreamId};
 
 impl Engine {
     /// Lets leaders that batch send bundles to a connected node, until it is lost. It must be at feature version 2, and hold the group

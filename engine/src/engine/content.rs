@@ -2,24 +2,24 @@
 
 use core::ops::ControlFlow;
 
-use crate::changes::{self, Change, ChangeId, Progress, Untold, Wanted};
-use crate::entry::Entry;
+use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
+use crate::group::changes::{self, Change, ChangeId, Progress, Untold, Wanted};
 use crate::group::{Offers, Shared};
-use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::copying::snapshot::Damaged;
 use crate::machine::events::EventCounts;
-use crate::machine::key_clock::KeyClock;
-use crate::machine::kv::{Captured, CapturedEffect, Damage, Kv};
+use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::keys::kv::{Captured, CapturedEffect, Damage, Kv};
+use crate::machine::keys::stats::KeyStats;
+use crate::machine::keys::stored::Stored;
 use crate::machine::proposed::Effect;
-use crate::machine::snapshot::Damaged;
 use crate::machine::state::State;
-use crate::machine::stats::KeyStats;
-use crate::machine::stored::Stored;
-use crate::slots::SlotRange;
-use crate::sync::lines::LineReader;
-use crate::sync::lines::leased::LeasedReader;
-use crate::time::Instant;
+use crate::protocol::entry::Entry;
+use crate::util::sync::lines::LineReader;
+use crate::util::sync::lines::leased::LeasedReader;
 
 use super::{Engine, LogReadError};
 

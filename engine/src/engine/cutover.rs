@@ -5,14 +5,14 @@
 //! when its successors are retired too and another group needs a position.
 
 use super::{Engine, Input};
+use crate::base::ids::{Epoch, GroupId, LogIndex};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
 use crate::config::GroupConfig;
+use crate::group::output::Outputs;
 use crate::group::{Group, Source};
-use crate::ids::{Epoch, GroupId, LogIndex};
-use crate::output::Outputs;
-use crate::partition::{Origin, PartitionMap};
-use crate::router::GroupNews;
-use crate::slots::SlotRange;
-use crate::time::Instant;
+use crate::protocol::partition::{Origin, PartitionMap};
+use crate::shard::router::GroupNews;
 
 /// A group that successors have replaced.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::Engine;
-use crate::time::Instant;
+use crate::base::time::Instant;
 
 const DELAY_MAX: Duration = Duration::from_millis(2);
 const GROUPS_PER_IDLE_TURN: usize = 8;

@@ -1,10 +1,10 @@
 //! Shortcuts for the leader of an [embedded cluster](crate::embed), which shares its thread with a client.
 
 use super::Engine;
-use crate::ids::{GroupId, Slot};
+use crate::base::ids::{GroupId, Slot};
+use crate::base::time::Instant;
+use crate::group::output::{Outputs, Token};
 use crate::machine::command::Command;
-use crate::output::{Outputs, Token};
-use crate::time::Instant;
 
 impl Engine {
     /// Appends a plain `SET` straight from the client's key and value, to be answered when it commits. It passes the
@@ -46,12 +46,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::base::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
+    use crate::base::slots::{SlotMap, slot_of};
     use crate::config::{Config, Placement};
     use crate::engine::Input;
     use crate::group::{Level, Request};
-    use crate::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
     use crate::machine::command::{Flags, Op};
-    use crate::slots::{SlotMap, slot_of};
 
     const GROUP: GroupId = GroupId(0);
 

@@ -2,9 +2,9 @@
 
 use core::hash::{Hash, Hasher};
 
-use crate::entry::Entry;
+use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::group::{Group, Shared};
-use crate::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
+use crate::protocol::entry::Entry;
 
 use super::Engine;
 

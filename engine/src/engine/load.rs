@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Engine;
-use crate::ids::{GroupId, LogIndex, Slot};
-use crate::slots::slot_of;
+use crate::base::ids::{GroupId, LogIndex, Slot};
+use crate::base::slots::slot_of;
 
 /// A prime, so that it does not fall into step with a pipeline.
 const SAMPLE_EVERY: u32 = 61;

@@ -2,8 +2,8 @@
 
 use core::num::NonZeroU32;
 
-use crate::ids::GroupId;
-use crate::partition::ByGroup;
+use crate::base::ids::GroupId;
+use crate::protocol::partition::ByGroup;
 
 /// Positions, plus one. Groups that live elsewhere or are retired have none.
 #[derive(Debug)]

@@ -6,11 +6,11 @@
 //! stalls the processor too.
 
 use super::Engine;
+use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::group::Group;
-use crate::ids::{GroupId, LogIndex, Slot};
-use crate::machine::kv::KeyPrefetcher;
-use crate::message::Message;
-use crate::sync::hardware::touch;
+use crate::machine::keys::kv::KeyPrefetcher;
+use crate::protocol::message::Message;
+use crate::util::sync::hardware::touch;
 
 /// A smaller store stays cached.
 const CACHED_BYTES_MAX: usize = 1 << 20;

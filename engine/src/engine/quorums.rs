@@ -1,7 +1,7 @@
 //! What a host exchanges with an engine for [per-request quorums](crate::quorum).
 
 use super::Engine;
-use crate::ids::{EntryId, GroupId};
+use crate::base::ids::{EntryId, GroupId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
 use crate::quorum::{QuorumCounts, QuorumPolicy, Round};

@@ -1,11 +1,11 @@
-//! Reads by read index, for the [router](crate::router).
+//! Reads by read index, for the [router](crate::shard::router).
 
 use super::Engine;
+use crate::base::ids::{EntryId, GroupId, Slot};
+use crate::base::time::Instant;
 use crate::group::ReadIndex;
-use crate::ids::{EntryId, GroupId, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::time::Instant;
 
 impl Engine {
     /// Returns the read index of a group that is led here, if it may answer reads now.

@@ -1,4 +1,4 @@
-//! Turns the changes of an engine into the batches of a [write-ahead log](crate::wal), and tells it what is synced.
+//! Turns the changes of an engine into the batches of a [write-ahead log](crate::storage::wal), and tells it what is synced.
 //!
 //! # Invariants
 //! D1. One batch is in flight at a time, and it has all changes of the groups that it is about.
@@ -18,12 +18,12 @@ use std::io;
 
 use self::track::{Change, Track};
 use super::Engine;
+use crate::base::planted::{self, durability};
+use crate::base::time::Instant;
 use crate::group::Group;
-use crate::planted::{self, durability};
-use crate::time::Instant;
-use crate::versions::Versions;
-use crate::wal::record::Head;
-use crate::wal::{Batch, Disk, End, Log, Mode, Writer};
+use crate::shard::versions::Versions;
+use crate::storage::wal::record::Head;
+use crate::storage::wal::{Batch, Disk, End, Log, Mode, Writer};
 
 /// How long after the last batch an empty one follows, so that damage to acknowledged data does not look like a torn tail.
 const IDLE_AFTER: Duration = Duration::from_millis(100);

@@ -1,13 +1,13 @@
-//! Resumes the groups of a CPU from a [write-ahead log](crate::wal), and gives out and restores [backups](crate::wal::backup).
+//! Resumes the groups of a CPU from a [write-ahead log](crate::storage::wal), and gives out and restores [backups](crate::storage::wal::backup).
 
 use super::Engine;
+use crate::base::ids::{GroupId, ReplicaId};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
 use crate::group::{Group, SavedGroup, WallClock};
-use crate::ids::{GroupId, ReplicaId};
-use crate::slots::SlotRange;
-use crate::sync::pool::Pool;
-use crate::time::Instant;
-use crate::wal::backup::{GroupBackup, PageError};
-use crate::wal::{Batch, Heir, WalError};
+use crate::storage::wal::backup::{GroupBackup, PageError};
+use crate::storage::wal::{Batch, Heir, WalError};
+use crate::util::sync::pool::Pool;
 
 impl Engine {
     /// Records what the wall clock shows at `now`, in nanoseconds since the Unix epoch. Call it regularly, and before the first
@@ -50,7 +50,7 @@ impl Engine {
         self.live_groups().map(|group| (group.id(), group.slots()))
     }
 
-    /// See [`Recovery::fit`](crate::wal::Recovery::fit).
+    /// See [`Recovery::fit`](crate::storage::wal::Recovery::fit).
     pub(crate) fn fit_saved(&self, saved: &mut [SavedGroup]) -> Result<(), WalError> {
         saved.sort_by_key(|group| group.replica.slots().first);
         let mut own: Vec<&Group> = self.groups.iter().collect();
@@ -79,7 +79,7 @@ impl Engine {
         Ok(())
     }
 
-    /// See [`Recovery::resume`](crate::wal::Recovery::resume).
+    /// See [`Recovery::resume`](crate::storage::wal::Recovery::resume).
     pub(crate) fn resume_groups(&mut self, now: Instant, saved: Vec<SavedGroup>, heir: Heir) {
         if saved.is_empty() {
             return;

@@ -1,15 +1,15 @@
-//! What the engine offers to [version vectors](crate::versions).
+//! What the engine offers to [version vectors](crate::shard::versions).
 
 use super::{Engine, Input};
+use crate::base::ids::{EntryId, GroupId, LogIndex};
+use crate::base::slots::slot_of;
+use crate::base::time::Instant;
+use crate::group::output::{Ended, Refusal, Token};
 use crate::group::{Level, Request};
-use crate::ids::{EntryId, GroupId, LogIndex};
 use crate::machine::versions::Kind;
 use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Operation;
-use crate::output::{Ended, Refusal, Token};
-use crate::slots::slot_of;
-use crate::time::Instant;
-use crate::versions::Site;
+use crate::shard::versions::Site;
 
 impl Engine {
     pub(crate) fn site(&self, group: GroupId) -> Option<Site<'_>> {

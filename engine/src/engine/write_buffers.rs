@@ -1,15 +1,15 @@
-//! Takes plain writes into [write buffers](crate::replication::write_buffer), and upholds their invariant B2.
+//! Takes plain writes into [write buffers](crate::group::replication::write_buffer), and upholds their invariant B2.
 
 use super::Engine;
-use crate::entry::padded_len;
+use crate::base::ids::{GroupId, ReplicaId};
+use crate::base::time::Instant;
+use crate::group::replication::bundle::{ENTRY_BYTES_MAX, Record};
+use crate::group::replication::write_buffer::Unconfirmed;
 use crate::group::{Level, Offers, Request, broken_limit};
-use crate::ids::{GroupId, ReplicaId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::growth::growth_max;
-use crate::replication::bundle::{ENTRY_BYTES_MAX, Record};
-use crate::replication::write_buffer::Unconfirmed;
-use crate::time::Instant;
+use crate::protocol::entry::padded_len;
 
 impl Engine {
     /// Has a leader apply every write that it has acknowledged. After [`Engine::allow_bundles`], what takes `&self` may otherwise lack

@@ -2,20 +2,20 @@
 
 use core::ops::ControlFlow;
 
-use crate::changes::{ChangeId, Proof};
+use crate::base::ids::{EntryId, LogIndex};
+use crate::base::time::LogTime;
 use crate::engine::LogReadError;
-use crate::entry::{Entry, EntryKind};
-use crate::ids::{EntryId, LogIndex};
+use crate::group::changes::{ChangeId, Proof};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::events::{EventCounts, Streams};
 use crate::machine::extension::{Extension, for_each_plain};
-use crate::machine::kv::{Damage, Garbage};
+use crate::machine::keys::kv::{Damage, Garbage};
 use crate::machine::state::State;
-use crate::replica::Replica;
-use crate::sync::lines::LineReader;
-use crate::sync::pool::Pool;
-use crate::time::LogTime;
+use crate::protocol::entry::{Entry, EntryKind};
+use crate::storage::replica::Replica;
+use crate::util::sync::lines::LineReader;
+use crate::util::sync::pool::Pool;
 
 use super::{Group, Role, Shared, Tenure};
 
@@ -108,7 +108,7 @@ impl Group {
             .or((told == applied.index).then(|| ChangeId::behind_snapshot(applied)))
     }
 
-    pub(crate) fn key_stats(&self) -> crate::machine::stats::KeyStats {
+    pub(crate) fn key_stats(&self) -> crate::machine::keys::stats::KeyStats {
         self.replica.state.key_stats(self.replica.time)
     }
 

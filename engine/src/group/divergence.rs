@@ -1,7 +1,7 @@
 //! Isolates and repairs a replica whose state has diverged.
 //!
-//! A replica has diverged if the scrub finds corruption ([`crate::machine::scrub`]) or a majority of members agree on a
-//! different state ([`crate::replication::comparison`]). From then on it:
+//! A replica has diverged if the scrub finds corruption ([`crate::machine::copying::scrub`]) or a majority of members agree on a
+//! different state ([`crate::protocol::comparison`]). From then on it:
 //!
 //! - acknowledges nothing, so no commit or lease depends on it;
 //! - steps down and starts no takeover; its node's heartbeats report this, and the core picks another leader;
@@ -18,7 +18,7 @@
 //! fetches, and every seal quorum still intersects every write quorum.
 //!
 //! It cannot supply trimmed entries, which survived only in its state. A candidate that needs them gets
-//! [`Message::Diverged`](crate::message::Message::Diverged) rather than `Unfetchable`, since the holder cannot lead
+//! [`Message::Diverged`](crate::protocol::message::Message::Diverged) rather than `Unfetchable`, since the holder cannot lead
 //! either. The candidate then looks for another seal quorum, as if the holder had died; it never takes the second best
 //! log of the same quorum. Membership does not change, so repair also works while a third member is down, and needs the
 //! core only to choose a leader.
@@ -35,15 +35,15 @@
 //! The replica's monotonic clock. It notifies its leader again after
 //! [`Config::ask_again`](crate::config::Config::ask_again).
 
-use crate::ids::{LogIndex, ReplicaId};
-use crate::log::LogFull;
-use crate::machine::scrub::Scrubbed;
-use crate::message::{Ack, Envelope};
-use crate::output::{Event, Refusal, SmallMessage, Stuck};
-use crate::planted;
-use crate::replication::comparison::{Right, Votes, Window};
-use crate::replication::progress::Progress;
-use crate::time::Instant;
+use crate::base::ids::{LogIndex, ReplicaId};
+use crate::base::planted;
+use crate::base::time::Instant;
+use crate::group::output::{Event, Refusal, SmallMessage, Stuck};
+use crate::group::replication::progress::Progress;
+use crate::machine::copying::scrub::Scrubbed;
+use crate::protocol::comparison::{Right, Votes, Window};
+use crate::protocol::message::{Ack, Envelope};
+use crate::storage::log::LogFull;
 
 use super::{Group, Leading, Role, Shared};
 

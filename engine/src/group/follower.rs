@@ -17,18 +17,18 @@
 //! `docs/replication.md`, "Followers" and "Accepted loss". `replication::founding` decides which incarnation of a
 //! leader is accepted.
 
-use crate::entry::StoredEntries;
-use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
-use crate::log::LogFull;
-use crate::message::{Ack, Append, Chunk, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, StreamId};
-use crate::output::{Event, SmallMessage};
-use crate::planted::{self, rule};
-use crate::replica::{Extended, Replica};
-use crate::replication::comparison::Notes;
-use crate::sync::pool::Pool;
-use crate::time::Instant;
+use crate::base::ids::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
+use crate::base::planted::{self, rule};
+use crate::base::time::Instant;
+use crate::group::output::{Event, SmallMessage};
+use crate::protocol::comparison::Notes;
+use crate::protocol::entry::StoredEntries;
+use crate::protocol::message::{Ack, Append, Chunk, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, StreamId};
+use crate::storage::log::LogFull;
+use crate::storage::replica::{Extended, Replica};
+use crate::util::sync::pool::Pool;
 
-use super::reading::Reading;
+use super::reads::follower::Reading;
 use super::{Group, Role, Shared};
 
 /// The state of a follower beside its replica.

@@ -14,43 +14,53 @@
 //! # Source
 //! `docs/replication.md`, "Leaders".
 
+pub(super) mod admission;
 mod alarm;
 mod append;
+pub(super) mod applying;
+pub(super) mod downtime;
+pub(super) mod expiry;
+pub(super) mod quorum_check;
+pub(super) mod quorums;
+pub(super) mod renewals;
+pub(super) mod requests;
+pub(super) mod sending;
+pub(super) mod wait_queues;
 
+use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::planted::{self, rule};
+use crate::base::time::{Instant, LogTime, nanos};
 use crate::config::{GroupConfig, Settings};
-use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
-use crate::lazy_box::LazyBox;
-use crate::links::Links;
-use crate::log::LogFull;
-use crate::machine::snapshot::SnapshotSender;
-use crate::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, StreamId};
-use crate::output::{Ended, Event, Refusal, Stuck};
-use crate::planted::{self, rule};
-use crate::replica::Replica;
-use crate::replication::batching::BatchTimers;
-use crate::replication::founding::{Founding, Verdict, view_quorum};
-use crate::replication::progress::{Peer, Progress, SnapshotSend, Tally};
-use crate::replication::quorum::nth_largest;
-use crate::time::{Instant, LogTime, nanos};
-use crate::waiting::{WaitingList, earlier, earliest};
+use crate::group::output::{Ended, Event, Refusal, Stuck};
+use crate::group::replication::batching::BatchTimers;
+use crate::group::replication::founding::{Founding, Verdict, view_quorum};
+use crate::group::replication::links::Links;
+use crate::group::replication::progress::{Peer, Progress, SnapshotSend, Tally};
+use crate::group::waiting::{WaitingList, earlier, earliest};
+use crate::machine::copying::snapshot::SnapshotSender;
+use crate::protocol::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, StreamId};
+use crate::protocol::quorum::nth_largest;
+use crate::storage::log::LogFull;
+use crate::storage::replica::Replica;
+use crate::util::lazy_box::LazyBox;
 
-use super::admission::RETRY_AFTER;
-use super::batch::Batch;
-use super::change::LiveChange;
+use super::batching::batch::Batch;
 use super::divergence::{Dispute, OwnFault};
-use super::expiry::Expiry;
-use super::hearing::Hearing;
-use super::lines::Lines;
-use super::quorums::QuorumRequests;
-use super::readers::Coherence;
-use super::renewals::Spread;
-use super::sending::next_chunk_at;
+use super::reads::readers::Coherence;
+use super::takeover::change::LiveChange;
 use super::{Leading, Shared};
+use admission::RETRY_AFTER;
+use expiry::Expiry;
+use quorum_check::Hearing;
+use quorums::QuorumRequests;
+use renewals::Spread;
+use sending::next_chunk_at;
+use wait_queues::Lines;
 
 pub(super) use append::NewEntry;
 use append::Uncommitted;
 
-/// The state of a leader beside its replica. The fields before `notice_due` are all that a [steady](super::steady) one touches.
+/// The state of a leader beside its replica. The fields before `notice_due` are all that a [steady](super::batching::steady) one touches.
 #[derive(Debug, Hash)]
 #[repr(C, align(64))]
 pub(super) struct Leader {
@@ -80,7 +90,7 @@ pub(super) struct Leader {
     pub(super) own_fault: Option<Box<OwnFault>>,
     /// What its own copy counts for. Until its epoch is on disk that is `None`, and it sends nothing.
     pub(super) synced: Option<Synced>,
-    /// Whether the core wants to retire the group: see [`cutover`](super::cutover).
+    /// Whether the core wants to retire the group: see [`cutover`](super::takeover::cutover).
     pub(super) is_closing: bool,
     /// Whether members refuse this leader because they have promised a later epoch.
     pub(super) is_refused: bool,

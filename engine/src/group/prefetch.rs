@@ -1,21 +1,21 @@
 //! What a group is about to touch, for [`Engine`](crate::engine::Engine) to load ahead. Nothing here changes any state.
 //!
 //! Loading a group costs in proportion to its cache lines. So [`Group`], [`Replica`], [`Leader`] and its peers have their fields in the
-//! order of need: first what a [steady](super::steady) group touches to append, then to apply, then the rest.
+//! order of need: first what a [steady](super::batching::steady) group touches to append, then to apply, then the rest.
 
 use core::mem::offset_of;
 
 use super::leader::Leader;
 use super::{Group, Role};
-use crate::entry::StoredEntries;
-use crate::ids::{LogIndex, Slot};
+use crate::base::ids::{LogIndex, Slot};
+use crate::base::time::Instant;
 use crate::machine::command::Command;
-use crate::machine::kv::KeyPrefetcher;
-use crate::replica::Replica;
-use crate::replication::comparison::Note;
-use crate::sync::hardware::{lines_of, touch, touch_all, touch_lines};
-use crate::sync::pool::Pool;
-use crate::time::Instant;
+use crate::machine::keys::kv::KeyPrefetcher;
+use crate::protocol::comparison::Note;
+use crate::protocol::entry::StoredEntries;
+use crate::storage::replica::Replica;
+use crate::util::sync::hardware::{lines_of, touch, touch_all, touch_lines};
+use crate::util::sync::pool::Pool;
 
 /// More entries of one group would evict each other before they are applied.
 const ENTRIES_MAX: u64 = 1024;
@@ -145,7 +145,7 @@ impl Group {
 #[cfg(all(test, target_pointer_width = "64"))]
 mod tests {
     use super::*;
-    use crate::replication::progress::Peer;
+    use crate::group::replication::progress::Peer;
 
     #[test]
     fn a_steady_group_takes_few_cache_lines() {

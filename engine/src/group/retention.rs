@@ -1,7 +1,7 @@
 //! Which segments of its log a group can give back when the pool is full.
 
 use super::{Group, Role};
-use crate::sync::pool::Pool;
+use crate::util::sync::pool::Pool;
 
 impl Group {
     /// Whether its oldest segment can go.

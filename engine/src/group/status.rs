@@ -1,11 +1,11 @@
 //! Status reports of a group, for `status`, `INFO` and tests.
 
-use crate::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
-use crate::links::Links;
-use crate::output::Stuck;
-use crate::replication::founding::Verdict;
-use crate::replication::progress::Progress;
-use crate::slots::SlotRange;
+use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::slots::SlotRange;
+use crate::group::output::Stuck;
+use crate::group::replication::founding::Verdict;
+use crate::group::replication::links::Links;
+use crate::group::replication::progress::Progress;
 
 use super::{Group, Role, Shared};
 

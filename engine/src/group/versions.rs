@@ -1,8 +1,8 @@
-//! What a group shows to [version vectors](crate::versions).
+//! What a group shows to [version vectors](crate::shard::versions).
 
 use super::{Group, Shared};
 use crate::machine::versions::store::Store;
-use crate::versions::Site;
+use crate::shard::versions::Site;
 
 impl Group {
     pub(crate) fn versions_store(&self) -> &Store {

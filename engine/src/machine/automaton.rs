@@ -13,10 +13,10 @@
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, Op, items, push_item};
-use super::lease::{At, shown};
+use super::leases::lease::{At, shown};
 use super::table::{Record, Table, numbers};
-use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::time::LogTime;
+use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
+use crate::base::time::LogTime;
 
 /// Most rules of one machine.
 pub const RULES_MAX: usize = 256;

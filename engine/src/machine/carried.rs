@@ -8,7 +8,7 @@
 //! ```
 
 use super::command::{Command, Flags, Op};
-use crate::ids::{EntryId, Epoch, LogIndex};
+use crate::base::ids::{EntryId, Epoch, LogIndex};
 
 /// The fencing token and request id of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -30,12 +30,12 @@ use core::ops::Range;
 
 use super::answer::AnswerSink;
 use super::command::{Command, Flags, HEAD_BYTES, NUMBER_AT, Op, TIME_AT, count_items, items, limit_at, push_item};
-use super::kv::{Kv, Moment, digest_of_record};
+use super::idempotency::request;
+use super::keys::kv::{Kv, Moment, digest_of_record};
 use super::module::Access;
 use super::registry::{access_of, module_of};
-use super::request;
-use crate::feature::FeatureVersion;
-use crate::ids::Slot;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::Slot;
 
 /// Marks an envelope. Must include neither [`Flags::TTL`] nor [`Flags::ABSOLUTE`].
 pub(super) const ENVELOPE: Flags = Flags(0x80);

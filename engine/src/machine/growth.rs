@@ -7,15 +7,15 @@ use super::automaton::STEP_BYTES_MAX;
 use super::carried::Carried;
 use super::command::{Command, Op, items};
 use super::extension::nested_in;
-use super::kv::{FIELD_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES};
-use super::lease::LeaseVerb;
+use super::idempotency::request::ANSWER_BYTES_MAX;
+use super::keys::kv::{FIELD_OVERHEAD_BYTES, KEY_OVERHEAD_BYTES};
+use super::keys::strings::{FLOAT_TEXT_BYTES_MAX, INTEGER_TEXT_BYTES_MAX};
+use super::leases::lease::LeaseVerb;
+use super::leases::staged;
 use super::registry::module_of;
-use super::request::ANSWER_BYTES_MAX;
-use super::staged;
-use super::strings::{FLOAT_TEXT_BYTES_MAX, INTEGER_TEXT_BYTES_MAX};
 use super::table::RECORD_OVERHEAD_BYTES;
 
-/// Returns the most bytes by which applying `command` can raise [`Kv::used_bytes`](super::kv::Kv::used_bytes).
+/// Returns the most bytes by which applying `command` can raise [`Kv::used_bytes`](super::keys::kv::Kv::used_bytes).
 #[inline(always)]
 pub(crate) fn growth_max(command: &Command<'_>) -> usize {
     if command.op == Op::Set { size_of_text(command) } else { growth_of_any(command) }
@@ -134,11 +134,11 @@ mod tests {
 
     use super::super::answer::AnswerSink;
     use super::super::command::push_item;
-    use super::super::kv::{Kv, Moment};
     use super::*;
-    use crate::ids::GroupId;
-    use crate::slots::SlotMap;
-    use crate::time::LogTime;
+    use crate::base::ids::GroupId;
+    use crate::base::slots::SlotMap;
+    use crate::base::time::LogTime;
+    use crate::machine::keys::kv::{Kv, Moment};
 
     const OPS: [Op; 9] = [
         Op::Set,

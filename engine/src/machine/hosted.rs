@@ -56,12 +56,12 @@ use std::sync::Arc;
 
 use super::answer::AnswerSink;
 use super::command::Command;
-use super::kv::digest_of_record;
-use super::lease::At;
+use super::keys::kv::digest_of_record;
+use super::leases::lease::At;
 use super::table::{AnyTable, Changed, Push};
-use crate::ids::{EntryId, Slot};
-use crate::lazy_box::LazyBox;
-use crate::time::LogTime;
+use crate::base::ids::{EntryId, Slot};
+use crate::base::time::LogTime;
+use crate::util::lazy_box::LazyBox;
 
 /// A deterministic, application-defined state machine whose state is partitioned by slot.
 pub trait StateMachine: Send + Sync {

@@ -14,14 +14,14 @@ use core::panic::{RefUnwindSafe, UnwindSafe};
 
 use super::answer::AnswerSink;
 use super::command::Command;
-use super::key_clock::KeyClock;
-use super::kv::{Garbage, Kv};
-use super::lease::{self, At, Lease};
+use super::keys::key_clock::KeyClock;
+use super::keys::kv::{Garbage, Kv};
+use super::leases::lease::{self, At, Lease};
 use super::table::{Changed, Divisible, Table, Totals};
-use crate::feature::FeatureVersion;
-use crate::ids::Slot;
-use crate::slots::SlotRange;
-use crate::time::LogTime;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::Slot;
+use crate::base::slots::SlotRange;
+use crate::base::time::LogTime;
 
 /// What can be told from the bytes of a family's commands.
 pub(super) trait Module: Sync {

@@ -25,10 +25,10 @@ mod module;
 
 use super::answer::AnswerSink;
 use super::command::{Command, Op, items, push_item};
-use super::lease::{At, NAME_BYTES_MAX, shown};
+use super::leases::lease::{At, NAME_BYTES_MAX, shown};
 use super::table::{Record, Table, numbers};
-use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::time::LogTime;
+use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
+use crate::base::time::LogTime;
 
 pub(super) use module::WaitingList;
 

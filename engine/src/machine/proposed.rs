@@ -14,12 +14,12 @@ use core::ops::Bound;
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Flags, Op};
 use super::growth::growth_max;
-use super::lease::At;
-use super::staged::{QUEUED, can_wait};
-use super::stored::Stored;
+use super::keys::stored::Stored;
+use super::leases::lease::At;
+use super::leases::staged::{QUEUED, can_wait};
 use super::table::{Record, Table};
-use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::time::LogTime;
+use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
+use crate::base::time::LogTime;
 
 /// `Settle`: the write is executed; without it, `value` says why it is not.
 pub const ACCEPTED: Flags = Flags(1);

@@ -8,9 +8,9 @@ use super::command::{Command, Op};
 use super::extension::Extension;
 use super::module::{Access, Append, Context, Module, ModuleState};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
-use crate::ids::Slot;
-use crate::slots::SlotRange;
-use crate::time::LogTime;
+use crate::base::ids::Slot;
+use crate::base::slots::SlotRange;
+use crate::base::time::LogTime;
 
 /// Each module with the id in its envelopes. The waiting list comes first: it has [`Op`]s of its own instead.
 static MODULES: &[(Option<u8>, &dyn Module)] = &[

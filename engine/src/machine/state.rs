@@ -22,30 +22,30 @@ use super::answer::{Answer, AnswerSink};
 use super::automaton::{self, Automaton};
 use super::carried::Carried;
 use super::command::{Change, Command, Op};
+use super::copying::scrub::Scrubbed;
+use super::copying::snapshot::{Coverage, Damaged};
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
-use super::key::Key;
-use super::key_clock::KeyClock;
-use super::kv::{CapturedEffect, Damage, Garbage, Kv, Moment};
-use super::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
+use super::idempotency::request::{self, Answered, Verdict};
+use super::idempotency::source::{self, Brought, Turn};
+use super::keys::key::Key;
+use super::keys::key_clock::KeyClock;
+use super::keys::kv::{CapturedEffect, Damage, Garbage, Kv, Moment};
+use super::keys::stored::Stored;
+use super::keys::strings;
+use super::leases::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
+use super::leases::renewals::Renewals;
+use super::leases::staged::{self, Staged};
 use super::module::{Context, Keys, Notice};
 use super::proposed::{self, ACCEPTED, Proposed};
 use super::registry::Modules;
-use super::renewals::Renewals;
-use super::request::{self, Answered, Verdict};
-use super::scrub::Scrubbed;
-use super::snapshot::{Coverage, Damaged};
-use super::source::{self, Brought, Turn};
-use super::staged::{self, Staged};
-use super::stored::Stored;
-use super::strings;
 use super::table::{AnyTable, Changed, Table};
-use crate::ids::{EntryId, Slot};
-use crate::lazy_box::LazyBox;
-use crate::slots::{SlotRange, slot_of};
-use crate::sync::lines::{LineReader, LineWriter};
-use crate::time::LogTime;
-use crate::waiting::earlier;
+use crate::base::ids::{EntryId, Slot};
+use crate::base::slots::{SlotRange, slot_of};
+use crate::base::time::LogTime;
+use crate::group::waiting::earlier;
+use crate::util::lazy_box::LazyBox;
+use crate::util::sync::lines::{LineReader, LineWriter};
 
 pub(crate) use access::key_end;
 use access::lease_end;
@@ -167,7 +167,7 @@ impl State {
         self.kv.key_count()
     }
 
-    pub(crate) fn key_stats(&self, time: LogTime) -> super::stats::KeyStats {
+    pub(crate) fn key_stats(&self, time: LogTime) -> super::keys::stats::KeyStats {
         self.kv.stats(self.key_clock.key_time(time))
     }
 

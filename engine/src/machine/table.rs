@@ -23,13 +23,13 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::DefaultHasher;
 
-use super::key::Key;
-use super::kv::digest_of_record;
-use super::precopy::Trackers;
-use crate::ids::Slot;
-use crate::lazy_box::{Empty, LazyBox};
-use crate::slab::Slab;
-use crate::time::LogTime;
+use super::copying::precopy::Trackers;
+use super::keys::key::Key;
+use super::keys::kv::digest_of_record;
+use crate::base::ids::Slot;
+use crate::base::time::LogTime;
+use crate::util::lazy_box::{Empty, LazyBox};
+use crate::util::slab::Slab;
 
 pub(super) use parts::{Divisible, Part, SlotRecords};
 

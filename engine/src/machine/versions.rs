@@ -1,4 +1,4 @@
-//! The logged half of [version vectors](crate::versions): what replicas agree on once writes have reached the log.
+//! The logged half of [version vectors](crate::shard::versions): what replicas agree on once writes have reached the log.
 //!
 //! Arguments and records are encoded with postcard, so the order of fields and variants is part of the log format.
 
@@ -16,7 +16,7 @@ use super::command::Command;
 use super::extension::{Encoded, Extension};
 use super::module::{Access, Module, ModuleState};
 use super::table::RECORD_OVERHEAD_BYTES;
-use crate::slots::slot_of;
+use crate::base::slots::slot_of;
 
 use store::Store;
 use write::Operation;

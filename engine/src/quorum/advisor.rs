@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use super::meter::Round;
 use super::reply::{Fields, number, write_number};
+use crate::base::time::Instant;
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::time::Instant;
 
 const ROUNDS_MAX: usize = 4096;
 const WINDOW: Duration = Duration::from_secs(60);

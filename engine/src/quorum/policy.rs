@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::config::{QuorumConfig, QuorumError, check_read, check_write};
+use crate::base::ids::NodeId;
 use crate::config::GroupConfig;
-use crate::ids::NodeId;
+use crate::protocol::quorum_config::{QuorumConfig, QuorumError, check_read, check_write};
 
 /// What the consistent core knows about quorums: the configuration and the zone of each node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use super::config::QuorumConfig;
-use crate::ids::{LogIndex, NodeId};
+use crate::base::ids::{LogIndex, NodeId};
 use crate::machine::answer::{Answer, AnswerSink};
+use crate::protocol::quorum_config::QuorumConfig;
 
 /// The reply to a quorum read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,20 +14,20 @@ mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::slots::{SlotMap, slot_of};
+use crate::base::time::Instant;
 use crate::config::{Config, GroupConfig, Placement};
 use crate::control::record::Ask;
 use crate::control::state::Command::Register;
 use crate::control::state::{Birth, State};
 use crate::engine::{Engine, Input};
-use crate::feature::FeatureVersion;
+use crate::group::output::{Event, Outcome, Output, Outputs, Refusal, Token};
 use crate::group::{GroupStatus, Level, Request};
-use crate::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::machine::answer::{Answer, AnswerSink};
 use crate::machine::command::{Command, Op};
-use crate::message::{Envelope, Message};
-use crate::output::{Event, Outcome, Output, Outputs, Refusal, Token};
-use crate::slots::{SlotMap, slot_of};
-use crate::time::Instant;
+use crate::protocol::message::{Envelope, Message};
 
 use super::parcel::OwnedMessage;
 pub(super) use quorums::configuring;

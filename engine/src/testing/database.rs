@@ -1,13 +1,13 @@
-//! The reference model of a database behind a [`Sink`](crate::sink::Sink), against which real ones are compared.
+//! The reference model of a database behind a [`Sink`](crate::shard::sink::Sink), against which real ones are compared.
 //!
 //! It checks that rows never go back to older versions, and that only the latest claim writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{GroupId, LogIndex, Slot};
-use crate::machine::stored::{Stored, StoredValue};
-use crate::sink::{Answer, Ask, Batch, Guard, Kept, Overlap, Question, Refused, Row, claim_among};
-use crate::slots::SlotRange;
+use crate::base::ids::{GroupId, LogIndex, Slot};
+use crate::base::slots::SlotRange;
+use crate::machine::keys::stored::{Stored, StoredValue};
+use crate::shard::sink::{Answer, Ask, Batch, Guard, Kept, Overlap, Question, Refused, Row, claim_among};
 
 /// An in-memory sink database that checks the writes it receives.
 #[derive(Clone, Debug, Default)]
@@ -98,7 +98,7 @@ impl Database {
         Answer::Written
     }
 
-    /// Returns the record of each group, for [`Sink::verify`](crate::sink::Sink::verify).
+    /// Returns the record of each group, for [`Sink::verify`](crate::shard::sink::Sink::verify).
     #[must_use]
     pub fn records(&self) -> &BTreeMap<GroupId, Kept> {
         &self.groups

@@ -5,8 +5,8 @@ use std::io;
 
 use fastrand::Rng;
 
-use crate::wal::tail::SECTOR_BYTES;
-use crate::wal::{BLOCK_BYTES, Disk};
+use crate::storage::wal::tail::SECTOR_BYTES;
+use crate::storage::wal::{BLOCK_BYTES, Disk};
 
 /// An in-memory disk with injectable faults.
 #[derive(Clone, Debug, Default)]

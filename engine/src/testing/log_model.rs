@@ -10,11 +10,11 @@
 
 use std::ops::RangeInclusive;
 
-use crate::entry::{Entries, Entry, EntryHeader, EntryKind, padded_len};
-use crate::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::log::{EntryStamp, Log, LogFull, LogReader, Read};
-use crate::sync::pool::{Pool, PoolSize};
-use crate::time::LogTime;
+use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
+use crate::base::time::LogTime;
+use crate::protocol::entry::{Entries, Entry, EntryHeader, EntryKind, padded_len};
+use crate::storage::log::{EntryStamp, Log, LogFull, LogReader, Read};
+use crate::util::sync::pool::{Pool, PoolSize};
 
 /// Logs that share the pool.
 const LOGS: u8 = 2;

@@ -61,7 +61,7 @@ use mail::{Mail, Mails};
 use process::{GROUP, Processes};
 use world::Tables;
 
-use crate::router::GroupNews;
+use crate::shard::router::GroupNews;
 
 /// The transition system of one group, for a model checker to explore.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Owned messages, which test harnesses can queue.
 
-use crate::entry::StoredEntries;
-use crate::message::{Append, Chunk, Fetched, Message, Renewals, Sealed, Touched};
+use crate::protocol::entry::StoredEntries;
+use crate::protocol::message::{Append, Chunk, Fetched, Message, Renewals, Sealed, Touched};
 
 /// A message that borrows nothing.
 #[derive(Clone, Debug, Hash)]

@@ -26,31 +26,19 @@
 
 mod client;
 mod control;
-mod counts;
 mod coverage;
-mod cutovers;
 mod faults;
-mod guest;
 mod judge;
 mod key;
 mod loss;
-mod moves;
 mod network;
 mod node;
 mod order;
 mod peace;
-mod pipelines;
 mod plan;
-mod producer;
-mod quorums;
 mod routing;
-mod sink;
-mod stops;
 mod storms;
-mod transactor;
-mod versions;
-mod wal;
-mod watchers;
+mod workloads;
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -58,37 +46,42 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use fastrand::Rng;
 
+use crate::base::ids::{EntryId, GroupId, NodeId, ReplicaId};
+use crate::base::slots::{SlotMap, slot_of};
+use crate::base::time::Instant;
 use crate::config::Placement;
 use crate::control::detector::Heartbeat;
 use crate::control::record::Ask;
 use crate::control::state::Birth;
-use crate::ids::{EntryId, GroupId, NodeId, ReplicaId};
-use crate::output::{Event as Notice, Outcome, Refusal, Token};
-use crate::router::GroupNews;
-use crate::sink::{Answer as DatabaseAnswer, Ask as DatabaseAsk};
-use crate::slots::{SlotMap, slot_of};
-use crate::time::Instant;
+use crate::group::output::{Event as Notice, Outcome, Refusal, Token};
+use crate::shard::router::GroupNews;
+use crate::shard::sink::{Answer as DatabaseAnswer, Ask as DatabaseAsk};
 
 use client::{Client, Histories, Request};
 use control::Core;
 use faults::Fault;
-use guest::GuestBook;
 use judge::Judge;
 use network::{Links, Parcel};
 use node::{Inbound, Node, Sent, client_of};
 use plan::{MS, Plan};
-use sink::Outlet;
-use watchers::Watcher;
+use workloads::leases::GuestBook;
+use workloads::sink::Outlet;
+use workloads::watchers::Watcher;
 
 pub use coverage::sometimes;
-pub use cutovers::CUTOVER_SEEDS;
 pub use key::{Asked, Held, KeyModel, KeyOp, Seen};
-pub use moves::MOVE_SEEDS;
-pub use pipelines::ROUTER_SEEDS;
-pub use quorums::QUORUM_SEEDS;
-pub use stops::STOP_SEEDS;
 pub use storms::STORM_SEEDS;
-pub use wal::WAL_SEEDS;
+pub use workloads::cutovers::CUTOVER_SEEDS;
+use workloads::moves;
+pub use workloads::moves::MOVE_SEEDS;
+use workloads::pipelines;
+pub use workloads::pipelines::ROUTER_SEEDS;
+pub use workloads::quorums::QUORUM_SEEDS;
+use workloads::stops;
+pub use workloads::stops::STOP_SEEDS;
+use workloads::transactions;
+use workloads::versions;
+pub use workloads::wal::WAL_SEEDS;
 
 /// The seeds whose clients also run transactions and let many keys expire together.
 pub const TRANSACTION_SEEDS: core::ops::Range<u64> = 2_000_000..3_000_000;
@@ -163,7 +156,7 @@ struct Sim {
     pipelines: pipelines::Pipelines,
     histories: Histories,
     guests: GuestBook,
-    commits: transactor::Commits,
+    commits: transactions::Commits,
     /// The database, in a third of the seeds.
     outlet: Option<Outlet>,
     versions: Option<versions::Workload>,
@@ -341,7 +334,7 @@ impl Sim {
             pipelines: pipelines::Pipelines::new(plan.pipelines, Rng::with_seed(seed ^ 0x919e_119e)),
             histories: Histories::new(),
             guests: GuestBook::new(plan.faults.losses.is_some()),
-            commits: transactor::Commits::default(),
+            commits: transactions::Commits::default(),
             versions: versions::Workload::of(seed, mode),
             watchers: Watcher::all((0..plan.partitions).map(GroupId)),
             watchers_rng: Rng::with_seed(seed ^ 0x3a7c_4e25),

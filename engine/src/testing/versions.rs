@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster::Cluster;
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::slots::{SlotMap, slot_of};
 use crate::config::Config;
-use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::group::output::Token;
 use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
-use crate::output::Token;
-use crate::slots::{SlotMap, slot_of};
-use crate::versions::{Error, Output, Reading, Request, Stats, Submission, Versions};
+use crate::shard::versions::{Error, Output, Reading, Request, Stats, Submission, Versions};
 
 /// A test cluster whose nodes also run [`Versions`].
 #[derive(Debug)]

@@ -9,8 +9,8 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::time::Instant;
-use crate::wheel::{TimerId, Wheel};
+use crate::base::time::Instant;
+use crate::util::wheel::{TimerId, Wheel};
 
 /// Operations beyond these are not run.
 pub const OPS_MAX: usize = 512;

@@ -21,10 +21,10 @@ use x509_parser::extensions::GeneralName;
 
 use super::terminal::write_output;
 use super::{Exit, Failure};
-use crate::security::certificates::{
+use crate::io::security::certificates::{
     TlsError, check_validity, node_name, parse, read, read_certificates, read_identity,
 };
-use crate::security::tls::explain;
+use crate::io::security::tls::explain;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const CA_DAYS: u32 = 3650;
@@ -167,7 +167,7 @@ fn authority(
         return Ok((issuer, Duration::from_secs(expires_at.cast_unsigned()).saturating_sub(now)));
     }
     // Two authorities in one bundle need different names.
-    let name = format!("Quorate CA {:016x}", crate::control::store::draw()?);
+    let name = format!("Quorate CA {:016x}", crate::server::control::store::draw()?);
     let mut params = parameters(&name, Vec::new(), now..now + DAY * CA_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -9,12 +9,12 @@ use serde_json::json;
 use super::start_flags::StartFlags;
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
-use crate::clock;
 use crate::config::print::{Origins, json_schema, reference, to_json, to_toml};
 use crate::config::{ConfigError, ConfigErrors, Note, Origin, Settings};
-use crate::context::facts::Facts;
-use crate::node::StartError;
-use crate::security::Security;
+use crate::io::clock;
+use crate::io::security::Security;
+use crate::server::context::facts::Facts;
+use crate::server::node::StartError;
 
 /// Arguments of `quorate config`.
 #[derive(Debug, Args)]

@@ -17,7 +17,7 @@ use clap::{Args, Subcommand};
 
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure, dev};
-use crate::local_cluster::{LocalCluster, LocalError, LocalOptions};
+use crate::cli::local_cluster::{LocalCluster, LocalError, LocalOptions};
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, Args)]

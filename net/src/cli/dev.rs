@@ -14,16 +14,16 @@ use serde_json::Value;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::events;
-use super::happenings::{Happenings, Line};
-use super::status::TIMEOUT;
-use super::status::ask::Asker;
+use super::cluster::event_summary::{Happenings, Line};
+use super::cluster::events;
+use super::cluster::status::TIMEOUT;
+use super::cluster::status::ask::Asker;
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
-use crate::clock;
+use crate::cli::local_cluster::{CPUS_MAX, LocalCluster, LocalError, LocalNode, LocalOptions, NODES_MAX, PortBase};
 use crate::config::DatabaseAddress;
-use crate::local_cluster::{CPUS_MAX, LocalCluster, LocalError, LocalNode, LocalOptions, NODES_MAX, PortBase};
-use crate::sink;
+use crate::io::clock;
+use crate::server::sink;
 
 /// Signals that come together are one wish: `timeout` tells a process and then its group, so it hears twice.
 const SAME_WISH: Duration = Duration::from_millis(200);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::door::Door;
-use super::status::ask::{AskError, Asker};
-use super::status::ask_node;
-use crate::report::Report;
+use super::cluster::status::ask::{AskError, Asker};
+use super::cluster::status::ask_node;
+use super::endpoint::Door;
+use crate::protocol::report::Report;
 
 /// How long a node is not asked after it has let a request time out.
 const SKIP_FOR: Duration = Duration::from_secs(10);

@@ -15,8 +15,8 @@ use super::start_flags::StartFlags;
 use super::terminal::{Paint, Stream, escaped};
 use super::{Exit, Failure};
 use crate::config::{KeyId, Origin, Settings};
-use crate::control::store_path;
-use crate::node::{Birth, Node};
+use crate::server::control::store_path;
+use crate::server::node::{Birth, Node};
 
 /// What `start` takes.
 #[derive(Debug, Args)]

@@ -15,7 +15,7 @@ use super::{
     ClientOptions, Completion, ConnectError, CopyCounts, CopyOptions, Outcome, Security, Submission, SubmitError,
     Ticket, Token, UnknownCause, now, polling,
 };
-use crate::wire::{Level, RefusalCode};
+use crate::protocol::wire::{Level, RefusalCode};
 
 /// How long to poll and yield before waiting in the kernel.
 const YIELD_TIME: Duration = Duration::from_micros(200);
@@ -445,7 +445,7 @@ impl Value {
 pub(crate) fn response_of(outcome: Outcome<'_>) -> Result<Response, RequestError> {
     match outcome {
         Outcome::Done { token: _, answer: Answer::Error(text) } => Err(RequestError::Answer {
-            text: String::from_utf8_lossy(&crate::resp::wording::reword(text)).into_owned(),
+            text: String::from_utf8_lossy(&crate::protocol::resp::wording::reword(text)).into_owned(),
         }),
         Outcome::Done { token, answer } => match Value::copy(answer, &[]) {
             Some((value, _)) => Ok(Response { token, value: Some(value) }),

@@ -14,10 +14,10 @@ use std::time::Duration;
 use quorate_engine::time::Instant;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::door::Door;
+use super::endpoint::Door;
 use super::security::Tunnel;
 use super::{ClientOptions, Cluster, ConnectError};
-use crate::wire::{Body, Frame, FrameReader, Hello, RefusalCode, RejectCode, Stage, Welcome};
+use crate::protocol::wire::{Body, Frame, FrameReader, Hello, RefusalCode, RejectCode, Stage, Welcome};
 
 /// Bytes queued above which no further request is encoded.
 pub(super) const OUTPUT_BYTES_MAX: usize = 256 << 10;

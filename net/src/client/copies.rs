@@ -31,7 +31,7 @@ use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 
 use super::{Completion, Outcome, Submission, Ticket, Token, polling};
-use crate::wire::RefusalCode;
+use crate::protocol::wire::RefusalCode;
 
 /// Size and staleness limits of the client-side cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

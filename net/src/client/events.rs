@@ -9,7 +9,7 @@ use quorate_engine::machine::extension::Encoded;
 
 use super::Submission;
 use super::blocking::{Client, RequestError};
-use crate::wire::Level;
+use crate::protocol::wire::Level;
 
 /// One method for each `EVENT.*` command. A `timeout` of zero does not block; keep others below
 /// [`request_timeout`](super::ClientOptions::request_timeout).

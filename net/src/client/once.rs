@@ -22,7 +22,7 @@ use quorate_engine::time::Instant;
 
 use super::blocking::{Client, RequestError, Response, Value};
 use super::{Submission, SubmitError, UnknownCause, now};
-use crate::wire::RefusalCode;
+use crate::protocol::wire::RefusalCode;
 
 /// Sessions of one client.
 #[derive(Debug)]

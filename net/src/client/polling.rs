@@ -11,7 +11,7 @@ use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
 use super::connection::Connection;
-use super::door::Doors;
+use super::endpoint::Doors;
 use super::lanes::Link;
 use super::routes::{CHECK_IDLE_EVERY, QUERY_NUMBER, Routes};
 use super::verdict::Verdict;
@@ -79,7 +79,7 @@ impl Client {
     /// As [`Client::start`].
     pub fn start_with(mut options: ClientOptions, security: &Security) -> Result<Self, ConnectError> {
         if let Some(user) = security.user() {
-            options.password = crate::wire::join_login(user, &options.password);
+            options.password = crate::protocol::wire::join_login(user, &options.password);
         }
         options.check()?;
         Ok(Self {

@@ -14,11 +14,11 @@ use quorate_engine::slots::{SLOT_COUNT, SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
 use super::connection::Connection;
-use super::door::{Door, Doors};
+use super::endpoint::{Door, Doors};
 use super::lanes::{Lane, Lanes, Link};
 use super::window::Next;
 use super::{ClientOptions, Cluster, Outcome};
-use crate::wire::{About, Frame, RequestHead};
+use crate::protocol::wire::{About, Frame, RequestHead};
 
 /// The request number of a query for the map. No ticket is this small.
 pub(super) const QUERY_NUMBER: u64 = 1;

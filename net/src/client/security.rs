@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 
-use crate::security::certificates::{TlsError, client_config, read_roots};
-use crate::security::tls::{Session, explained, server_name};
+use crate::io::security::certificates::{TlsError, client_config, read_roots};
+use crate::io::security::tls::{Session, explained, server_name};
 
 /// How a client secures its connections. The default is plaintext, as the user `default`.
 ///

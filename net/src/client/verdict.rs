@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_engine::machine::answer::Answer;
 
 use super::{Outcome, RefusedBy, Token, UnknownCause};
-use crate::wire::{About, Body, Certainty, Frame, Level, Refusal, RefusalCode, Reply};
+use crate::protocol::wire::{About, Body, Certainty, Frame, Level, Refusal, RefusalCode, Reply};
 
 /// What a frame means for a command.
 pub(crate) enum Verdict<'a> {

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sched::{CloneFlags, setns};
 
-use crate::process::{Program, find_program};
+use crate::systems::process::{Program, find_program};
 
 /// Most nodes of one network.
 pub const NODES_MAX: u16 = 5;

@@ -19,8 +19,8 @@ use quorate::report::Report;
 use serde_json::Value;
 
 use super::network::{Cut, Network, address_of};
-use crate::certificates::Certificates;
-use crate::process::{Process, Program, TempFolder};
+use crate::systems::certificates::Certificates;
+use crate::systems::process::{Process, Program, TempFolder};
 
 /// How long a process may take to stand still.
 const STOP_MAX: Duration = Duration::from_secs(10);

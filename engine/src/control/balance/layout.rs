@@ -17,7 +17,7 @@ use core::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::order::{Move, Transfer};
-use crate::ids::{GroupId, NodeId};
+use crate::base::ids::{GroupId, NodeId};
 
 /// How many groups of a node are compared to choose the one that moves.
 const CANDIDATES_MAX: usize = 64;

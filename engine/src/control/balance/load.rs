@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{Holder, crowding};
 use super::{BalanceSettings, Cause, Decision, Move, OrderError, Reshape, TRANSFERS_MAX, Transfer};
+use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
+use crate::base::time::Instant;
 use crate::control::state::State;
 use crate::engine::{CpuLoad, GroupLoad};
-use crate::ids::{GroupId, NodeId, ReplicaId, Slot};
-use crate::time::Instant;
 
 /// Fewer samples say too little about where the load of a part is.
 const PART_SAMPLES_MIN: usize = 8;

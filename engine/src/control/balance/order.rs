@@ -8,11 +8,11 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::base::ids::{GroupId, NodeId, Slot};
+use crate::base::slots::SlotRange;
 use crate::control::journal::Event;
 use crate::control::operation::Operation;
-use crate::ids::{GroupId, NodeId, Slot};
-use crate::partition::{GROUPS_MAX, PartitionMap};
-use crate::slots::SlotRange;
+use crate::protocol::partition::{GROUPS_MAX, PartitionMap};
 
 const ORDER_KEY: &str = "quorate:partition:order";
 const EVENT_PREFIX: &str = "quorate:partition:event ";

@@ -7,11 +7,11 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Move;
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::config::GroupConfig;
 use crate::control::record::Record;
 use crate::control::state::State;
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::time::Instant;
 
 const DOUBLINGS_MAX: u32 = 8;
 /// How many settling times a member has to take over.

@@ -1,14 +1,14 @@
 //! The balancer with the real state and planner, and nodes that copy and take over at once.
 
 use super::*;
+use crate::base::feature::FeatureVersion;
+use crate::base::slots::SlotMap;
 use crate::control::detector::{Detector, Heartbeat};
 use crate::control::operation::{self, Outcome, Refusal};
 use crate::control::planner::Planner;
 use crate::control::record::Ask;
 use crate::control::state::{Activation, Birth, Command};
 use crate::engine::{CpuLoad, GroupLoad};
-use crate::feature::FeatureVersion;
-use crate::slots::SlotMap;
 
 const TICK: Duration = Duration::from_millis(100);
 const GROUP_BYTES: u64 = 100;

@@ -3,11 +3,11 @@
 use super::consensus::Decided;
 use super::leading::Proposal;
 use super::{Core, CoreOutput, Entry, EraStore, Image, Role};
+use crate::base::ids::{GroupId, NodeId};
+use crate::base::time::Instant;
 use crate::control::operation::Outcome;
 use crate::control::roster::Unwelcome;
 use crate::control::state::{Command, Resumption, State};
-use crate::ids::{GroupId, NodeId};
-use crate::time::Instant;
 
 impl<S: EraStore> Core<S> {
     /// Applies new decisions, updates the role and queues outgoing messages.

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use omnipaxos::messages::Message;
 
 use super::CoreInput;
-use crate::planted;
+use crate::base::planted;
 
 /// Several seconds of the busiest log.
 const MESSAGES_MAX: usize = 1024;
@@ -56,8 +56,8 @@ mod tests {
     use omnipaxos::messages::sequence_paxos::{Compaction, PaxosMessage, PaxosMsg};
 
     use super::*;
+    use crate::base::ids::NodeId;
     use crate::control::core::{Entry, EraId};
-    use crate::ids::NodeId;
 
     fn input(message: Message<Entry>) -> CoreInput {
         CoreInput::Message { from: NodeId(2), era: EraId::default(), message: Box::new(message) }

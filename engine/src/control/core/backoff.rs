@@ -9,10 +9,10 @@
 
 use core::time::Duration;
 
+use crate::base::planted;
+use crate::base::time::Instant;
 use crate::control::record::Record;
 use crate::control::state::State;
-use crate::planted;
-use crate::time::Instant;
 
 /// Up to this many groups may change at once without a back-off: all those of a default cluster.
 const ORDINARY_GROUPS_MAX: usize = 64;
@@ -77,9 +77,9 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::NodeId;
+    use crate::base::slots::SlotMap;
     use crate::control::state::Birth;
-    use crate::ids::NodeId;
-    use crate::slots::SlotMap;
 
     #[test]
     fn only_a_mass_change_begins_a_backoff_and_a_relapse_or_an_election_lengthens_it() {

@@ -16,8 +16,8 @@ use omnipaxos::{ClusterConfig, OmniPaxos, OmniPaxosConfig, ServerConfig};
 
 use super::clipped::Clipped;
 use super::entry::{Entry, Image};
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::base::ids::NodeId;
+use crate::base::time::Instant;
 
 /// The replicated log of a single-node or multi-node core.
 pub(super) enum Consensus<S: Storage<Entry>> {

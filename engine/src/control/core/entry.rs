@@ -82,8 +82,8 @@ impl Snapshot<Entry> for Image {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::NodeId;
-    use crate::slots::SlotMap;
+    use crate::base::ids::NodeId;
+    use crate::base::slots::SlotMap;
 
     fn log() -> Vec<Entry> {
         let nodes: Vec<NodeId> = (1..=3).map(NodeId).collect();

@@ -36,9 +36,9 @@ use omnipaxos::storage::Storage;
 use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::NodeId;
 use crate::control::state::State;
-use crate::feature::FeatureVersion;
-use crate::ids::NodeId;
 
 /// A configuration of the core: its voting stores and the state from which its log starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,10 +189,10 @@ impl TryFrom<EraParts> for Era {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::ReplicaId;
+    use crate::base::slots::SlotMap;
     use crate::control::operation::{Decision, Outcome};
     use crate::control::state::{Birth, Command};
-    use crate::ids::ReplicaId;
-    use crate::slots::SlotMap;
 
     fn state() -> State {
         let nodes = (1..=3).map(NodeId).collect();

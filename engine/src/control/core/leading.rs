@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::requests::Read;
 use super::{Core, CoreSettings, Entry, EraStore, Role};
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::control::detector::Detector;
 use crate::control::planner::Planner;
 use crate::control::record::Ask;
 use crate::control::state::{Activation, Command, Planned, State};
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::time::Instant;
 
 /// The leader's volatile state, which its successor does not need.
 pub(super) struct Leadership {

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 
 use super::leading::Proposal;
 use super::{Core, CoreOutput, EraStore, ReplaceError, Role};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::control::balance::Order;
 use crate::control::detector::Detector;
 use crate::control::keyspace::{self, Stored};
@@ -14,9 +17,6 @@ use crate::control::planner::{NotLost, Planner};
 use crate::control::record::Ask;
 use crate::control::roster::RosterError;
 use crate::control::state::{Activation, Command, Planned, RESTORE_KEY, Resumption, Saved, State};
-use crate::feature::FeatureVersion;
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::time::Instant;
 
 /// A read of a key that the core keeps.
 pub(super) struct Read {

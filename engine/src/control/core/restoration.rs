@@ -38,8 +38,8 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Image};
 use super::era::{Era, EraId, Pledge};
+use crate::base::ids::NodeId;
 use crate::control::state::State;
-use crate::ids::NodeId;
 
 /// The identity and state of a core node's store, as announced to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use omnipaxos::messages::sequence_paxos::PaxosMsg;
 
 use super::consensus::Consensus;
 use super::{Core, CoreOutput, CoreSettings, Entry, Era, EraStore, Role, Standing};
-use crate::ids::NodeId;
+use crate::base::ids::NodeId;
 
 impl<S: EraStore> Core<S> {
     pub(super) fn handle_standing(&mut self, from: NodeId, Standing { number, place }: Standing) {

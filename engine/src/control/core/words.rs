@@ -3,11 +3,11 @@
 use omnipaxos::messages::Message;
 
 use super::{Entry, Era, EraId, Standing};
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::control::detector::Heartbeat;
 use crate::control::operation::{Operation, Outcome};
 use crate::control::record::{Ask, News};
 use crate::control::roster::Unwelcome;
-use crate::ids::{GroupId, NodeId, ReplicaId};
 
 /// An input to a core node.
 #[derive(Clone, Debug)]

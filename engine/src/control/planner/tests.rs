@@ -1,10 +1,10 @@
 //! What the planner decides, from the heartbeats that it is given.
 
 use super::*;
+use crate::base::ids::Incarnation;
+use crate::base::slots::SlotMap;
 use crate::control::detector::Heartbeat;
 use crate::control::state::{Activation, Birth, Command};
-use crate::ids::Incarnation;
-use crate::slots::SlotMap;
 
 const SUSPICION: Duration = Duration::from_millis(150);
 const PATIENCE: Duration = Duration::from_millis(300);

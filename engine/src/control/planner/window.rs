@@ -2,8 +2,8 @@
 //!
 //! Takeovers and membership changes have a window each, so neither starves the other.
 
+use crate::base::planted;
 use crate::control::record::ChangeKind;
-use crate::planted;
 
 /// A window's worth of changes takes a control thread a few milliseconds.
 const SIZE_MIN: usize = 128;

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::ids::NodeId;
+use crate::base::slots::SlotMap;
 use crate::config::MEMBERS_MAX;
-use crate::ids::NodeId;
-use crate::slots::SlotMap;
 
 /// The parameters that a cluster was created with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

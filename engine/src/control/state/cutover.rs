@@ -17,13 +17,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Group, State};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, GroupId, Slot};
+use crate::base::slots::{SLOT_COUNT, SlotRange};
 use crate::control::balance::{Cause, Decision, Move, Notice, OrderError, Reshape, Transfer};
 use crate::control::journal::Event;
 use crate::control::record::Record;
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, GroupId, Slot};
-use crate::partition::{GROUPS_MAX, Origin, PartitionMap, Successor, first_group};
-use crate::slots::{SLOT_COUNT, SlotRange};
+use crate::protocol::partition::{GROUPS_MAX, Origin, PartitionMap, Successor, first_group};
 
 /// How many ids of each partition a restored core skips.
 const IDS_SKIPPED: u32 = 1000;

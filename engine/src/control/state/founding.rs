@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::State;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Incarnation, NodeId, ReplicaId};
 use crate::control::journal::Event;
 use crate::control::operation::{Decision, Operation};
-use crate::feature::FeatureVersion;
-use crate::ids::{Incarnation, NodeId, ReplicaId};
-use crate::wal::backup::Floors;
+use crate::storage::wal::backup::Floors;
 
 pub(in crate::control) const RESTORE_KEY: &str = "quorate:restore";
 /// A page ends with the key that takes it over this size.
@@ -118,8 +118,8 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::slots::SlotMap;
     use crate::control::state::{Birth, Command, Resumption, Saved};
-    use crate::slots::SlotMap;
 
     #[test]
     fn the_groups_wait_for_all_keys_and_a_late_page_revives_none() {

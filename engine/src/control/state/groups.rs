@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{Activation, Birth, Group, Holder, Hope, Planned, State};
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::planted::{self, rule};
 use crate::config::{GroupConfig, Member};
 use crate::control::journal::{Event, Reason};
 use crate::control::operation::{Loss, Outcome, Refusal};
 use crate::control::record::{Change, ChangeKind, Record};
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::planted::{self, rule};
 
 impl State {
     /// Gives each group its first configuration. Nothing was written before, so it is active at once.

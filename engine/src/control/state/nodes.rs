@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use super::quorums::zone_key;
 use super::{Holder, Registered, State};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+use crate::base::planted;
 use crate::control::journal::Event;
 use crate::control::operation::Left;
 use crate::control::roster::{RosterError, Unwelcome, place};
-use crate::feature::FeatureVersion;
-use crate::ids::{GroupId, Incarnation, NodeId, ReplicaId};
-use crate::planted;
 
 impl State {
     pub(super) fn register(

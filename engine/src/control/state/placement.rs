@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::quorums::zone_key;
 use super::{Group, Hope, State};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
 use crate::control::balance::{Cause, Decision, Move, Notice, Order, OrderError, Reshape, Transfer};
 use crate::control::journal::Event;
 use crate::control::record::{Change, ChangeKind, Record};
-use crate::feature::FeatureVersion;
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::slots::SlotRange;
 
 /// Where a group counts although it was moved away. A failover or a drain ends it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use super::State;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
 use crate::control::roster::shrink;
-use crate::feature::FeatureVersion;
-use crate::ids::NodeId;
 use crate::quorum::{QuorumConfig, QuorumError, QuorumPolicy};
 
 const CONFIG_KEY: &str = "quorate:quorum";

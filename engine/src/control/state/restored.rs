@@ -22,8 +22,8 @@
 //! [`ChangeKind::Salvage`]: crate::control::record::ChangeKind::Salvage
 
 use super::{Group, Holder, State};
+use crate::base::ids::{Incarnation, NodeId, ReplicaId};
 use crate::control::journal::Event;
-use crate::ids::{Incarnation, NodeId, ReplicaId};
 
 /// How far a restore advances each counter: more than thirty years of one decision per millisecond. A power of ten
 /// keeps the original value readable, and a thousand restores stay below 2^53.
@@ -71,15 +71,15 @@ mod tests {
     use core::time::Duration;
 
     use super::*;
+    use crate::base::ids::{Epoch, GroupId};
+    use crate::base::slots::SlotMap;
+    use crate::base::time::Instant;
     use crate::config::Member;
     use crate::control::detector::Detector;
     use crate::control::operation::{Decision, Outcome};
     use crate::control::planner::Planner;
     use crate::control::record::{ChangeError, ChangeKind};
     use crate::control::state::{Activation, Birth, Command, Hope, Planned};
-    use crate::ids::{Epoch, GroupId};
-    use crate::slots::SlotMap;
-    use crate::time::Instant;
 
     const G: GroupId = GroupId(0);
 

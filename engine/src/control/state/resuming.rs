@@ -1,4 +1,4 @@
-//! A process that has loaded a [write-ahead log](crate::wal) asks whether it may use it.
+//! A process that has loaded a [write-ahead log](crate::storage::wal) asks whether it may use it.
 //!
 //! That is a compare-and-set of the incarnation's nonce, so a log is continued by at most one process: a copy or an older one finds
 //! another nonce. Its process is then registered as a new incarnation, and must drop the log.
@@ -11,13 +11,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Holder, Hope, Planned, Registered, State};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Incarnation, ReplicaId};
 use crate::config::GroupConfig;
 use crate::control::journal::Event;
 use crate::control::operation::Decision;
 use crate::control::record::{ChangeKind, Record};
-use crate::feature::FeatureVersion;
-use crate::ids::{Incarnation, ReplicaId};
-use crate::wal::backup::Floors;
+use crate::storage::wal::backup::Floors;
 
 const RESUME_KEY: &str = "quorate:resume";
 
@@ -162,9 +162,9 @@ fn takeover(record: &Record, run: ReplicaId) -> Option<Planned> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::{GroupId, NodeId};
+    use crate::base::slots::SlotMap;
     use crate::control::state::Birth;
-    use crate::ids::{GroupId, NodeId};
-    use crate::slots::SlotMap;
 
     const NODE: NodeId = NodeId(1);
 

@@ -1,9 +1,9 @@
 //! What the core agrees on, command by command.
 
 use super::*;
+use crate::base::slots::SlotMap;
 use crate::control::operation::{Loss, Refusal};
 use crate::control::roster::RosterError;
-use crate::slots::SlotMap;
 
 fn birth() -> Birth {
     let nodes = (1..=3).map(NodeId).collect();

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{Holder, State};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::NodeId;
 use crate::control::operation::Operation;
 use crate::control::upgrade::{TARGET_KEY, UpgradeStatus, VERSION_KEY, set};
-use crate::feature::FeatureVersion;
-use crate::ids::NodeId;
 
 impl State {
     /// Returns the cluster's feature version and what each node supports.
@@ -67,9 +67,9 @@ fn parse(value: &[u8]) -> Option<FeatureVersion> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::slots::SlotMap;
     use crate::control::operation::{Decision, Outcome};
     use crate::control::state::{Birth, Command};
-    use crate::slots::SlotMap;
 
     const OLD: FeatureVersion = FeatureVersion::V1;
     const NEW: FeatureVersion = FeatureVersion::LATEST;

@@ -1,13 +1,13 @@
 //! What the write-ahead log has of one group, and the messages that wait until it has more.
 
+use crate::base::ids::GroupId;
+use crate::base::time::Instant;
+use crate::group::output::Withheld;
 use crate::group::{Group, Marks, Shared};
-use crate::ids::GroupId;
-use crate::machine::renewals;
-use crate::machine::snapshot::SnapshotSender;
-use crate::output::Withheld;
-use crate::time::Instant;
-use crate::wal::Batch;
-use crate::wal::record::Head;
+use crate::machine::copying::snapshot::SnapshotSender;
+use crate::machine::leases::renewals;
+use crate::storage::wal::Batch;
+use crate::storage::wal::record::Head;
 
 #[derive(Debug)]
 pub(super) struct Track {

@@ -3,12 +3,12 @@
 //! # Time and units
 //! The leader's monotonic clock.
 
+use crate::base::ids::{EntryId, LogIndex};
+use crate::base::planted;
+use crate::base::time::Instant;
+use crate::group::output::{Ended, Refusal};
 use crate::group::{Leading, Shared};
-use crate::ids::{EntryId, LogIndex};
-use crate::log::LogFull;
-use crate::output::{Ended, Refusal};
-use crate::planted;
-use crate::time::Instant;
+use crate::storage::log::LogFull;
 
 impl Leading<'_> {
     /// Runs the timeouts and retries that are due.

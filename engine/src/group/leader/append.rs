@@ -1,11 +1,11 @@
 //! How a leader appends an entry, and reserves memory for it until it is applied.
 
-use crate::entry::EntryKind;
+use crate::base::ids::{EntryId, Slot};
+use crate::base::time::Instant;
 use crate::group::{Leading, Shared};
-use crate::ids::{EntryId, Slot};
-use crate::inline_queue::InlineQueue;
-use crate::log::{EntryStamp, LogFull};
-use crate::time::Instant;
+use crate::protocol::entry::EntryKind;
+use crate::storage::log::{EntryStamp, LogFull};
+use crate::util::inline_queue::InlineQueue;
 
 /// What was appended and is not committed.
 #[derive(Debug, Hash, Default)]
@@ -71,7 +71,7 @@ impl Leading<'_> {
         let stamp = EntryStamp { epoch: self.epoch(), time, kind, slot };
         let id = self.replica.log.append(&mut shared.pool, stamp, body)?;
         self.leader.stamped = time;
-        let bytes = crate::entry::padded_len(body.iter().map(|part| part.len()).sum());
+        let bytes = crate::protocol::entry::padded_len(body.iter().map(|part| part.len()).sum());
         self.leader.uncommitted.add(bytes, growth);
         if let Some(batch) = &mut self.leader.batch {
             batch.add(bytes);
@@ -80,7 +80,7 @@ impl Leading<'_> {
         Ok(id)
     }
 
-    /// Appends the first entry of an epoch. That of a new leader counts the [downtime](crate::group::downtime).
+    /// Appends the first entry of an epoch. That of a new leader counts the [downtime](crate::group::leader::downtime).
     pub(in crate::group) fn append_view(&mut self, shared: &mut Shared, now: Instant) -> Result<EntryId, LogFull> {
         let clock = self.resumed_key_clock(shared, now).filter(|_| self.leader.change.is_none());
         let body = clock.map(|clock| clock.tick(self.key_clock())).unwrap_or_default();

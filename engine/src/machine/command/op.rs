@@ -92,7 +92,7 @@ pub enum Op {
     /// Executes the command in `value` with a fencing token or request id; see
     /// [`Carried`](crate::machine::carried::Carried).
     Carry,
-    /// Changes the lease of `key`. The flags are a [`LeaseVerb`](crate::machine::lease::LeaseVerb).
+    /// Changes the lease of `key`. The flags are a [`LeaseVerb`](crate::machine::leases::lease::LeaseVerb).
     Lease,
     /// Renews all leases of the group that the holder `value` has.
     LeaseRenew,
@@ -136,7 +136,7 @@ pub enum Op {
     Settle,
     /// Returns the string or hash under `key` from the receiving replica, which may lag behind the leader.
     Held,
-    /// Returns what the entries behind the one at index `number` may have changed, as [`touched`](crate::cache::touched) writes it. If there is
+    /// Returns what the entries behind the one at index `number` may have changed, as [`touched`](crate::group::cache::touched) writes it. If there is
     /// none yet, the host of the leader may have it wait for one, for `time` nanoseconds.
     Touched,
 }

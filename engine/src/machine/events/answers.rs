@@ -5,8 +5,8 @@ use super::event::{Event, Gap, Reason};
 use super::history::Finished;
 use super::options::{LatePolicy, MS, MissingPolicy, Options};
 use super::stream::{Refused, Stream};
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
-use crate::time::LogTime;
 
 /// A page ends with the event that takes it over this size.
 const PAGE_BYTES_MAX: usize = 512 << 10;

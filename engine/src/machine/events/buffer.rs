@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::event::Event;
 use super::ledger::{AnyLedger, Fields, Item, Ledger, join, push_numbers, split};
 use super::sources::Origin;
-use crate::ids::LogIndex;
+use crate::base::ids::LogIndex;
+use crate::base::time::LogTime;
 use crate::machine::command::{items, push_item};
 use crate::machine::growth::growth_max;
-use crate::machine::key::Key;
-use crate::machine::kv::Discarded;
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::Discarded;
 use crate::machine::table::numbers;
-use crate::time::LogTime;
 
 #[derive(Debug, Default)]
 pub(super) struct Buffer {

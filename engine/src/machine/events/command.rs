@@ -11,16 +11,16 @@ use super::streams::{STREAM_OVERHEAD_BYTES, Streams};
 use super::{
     DEPENDENCIES_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, PAGE_LEN_MAX, SEQUENCE_MAX, StreamOptions, TIMESTAMP_MAX,
 };
-use crate::feature::FeatureVersion;
-use crate::ids::LogIndex;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::LogIndex;
+use crate::base::slots::slot_of;
+use crate::base::time::nanos;
 use crate::machine::command::{Command, Flags, Items, count_items, items, push_item};
 use crate::machine::extension::transaction::Transaction;
 use crate::machine::extension::{Encoded, Extension};
-use crate::machine::lease::NAME_BYTES_MAX;
+use crate::machine::leases::lease::NAME_BYTES_MAX;
 use crate::machine::module::{Access, Module, ModuleState};
 use crate::machine::table::numbers;
-use crate::slots::slot_of;
-use crate::time::nanos;
 
 pub(in crate::machine) const MODULE: u8 = 4;
 

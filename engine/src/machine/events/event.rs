@@ -3,8 +3,8 @@
 use super::DEPENDENCIES_MAX;
 use super::command::is_releasable;
 use super::ledger::{Fields, Item};
+use crate::base::time::LogTime;
 use crate::machine::command::{Command, count_items, items, push_item};
-use crate::time::LogTime;
 
 /// An event's struct, map entry and arrival index.
 const EVENT_OVERHEAD_BYTES: usize = 192;

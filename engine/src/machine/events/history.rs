@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::List;
 use super::event::{Event, INDEX_OVERHEAD_BYTES};
 use super::ledger::{AnyLedger, Fields, Item, Ledger, push_numbers, split};
-use crate::ids::Epoch;
+use crate::base::ids::Epoch;
+use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::machine::key::Key;
-use crate::machine::kv::Discarded;
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::Discarded;
 use crate::machine::table::numbers;
-use crate::time::LogTime;
 
 /// Longest text kept of a write's answer.
 const RESULT_BYTES_MAX: usize = 64;

@@ -5,10 +5,10 @@ use core::time::Duration;
 use super::command::{InvalidEvent, configure};
 use super::ledger::push_numbers;
 use super::{ID_BYTES_MAX, SOURCES_MAX, TIMESTAMP_MAX};
+use crate::base::time::nanos;
 use crate::machine::command::{count_items, items, push_item};
 use crate::machine::extension::Encoded;
 use crate::machine::table::numbers;
-use crate::time::nanos;
 
 pub(super) const MS: u64 = 1_000_000;
 const IDLE_NS_DEFAULT: u64 = 100 * MS;

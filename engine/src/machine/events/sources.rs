@@ -7,8 +7,8 @@ use super::event::Gap;
 use super::ledger::{AnyLedger, Fields, Item, Ledger, join, push_numbers, split};
 use super::valve::{Input, Valve};
 use super::{SEQUENCE_MAX, TIMESTAMP_MAX};
+use crate::base::time::LogTime;
 use crate::machine::table::numbers;
-use crate::time::LogTime;
 
 /// The map entry of an early record or a skipped range.
 pub(super) const RECORD_BYTES: usize = 96;

@@ -10,15 +10,15 @@ use super::reply::Admission;
 use super::sources::{Origin, Seen, Sources};
 use super::streams::EventCounts;
 use super::{STEPS_PER_ENTRY, answers};
-use crate::ids::{Epoch, LogIndex};
+use crate::base::ids::{Epoch, LogIndex};
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, items, push_item};
 use crate::machine::extension::Encoded;
-use crate::machine::kv::Garbage;
-use crate::machine::lease::{At, shown};
+use crate::machine::keys::kv::Garbage;
+use crate::machine::leases::lease::{At, shown};
 use crate::machine::module::Context;
 use crate::machine::table::numbers;
-use crate::time::LogTime;
 
 // Shares of the memory limit, in 128ths.
 const HELD: usize = 48;

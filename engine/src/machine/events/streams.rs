@@ -9,17 +9,17 @@ use super::command::{List, Logged, Query};
 use super::ledger::{AnyLedger, push_numbers};
 use super::stream::{Entry, LEDGERS, Refused, Stream};
 use super::{TIMESTAMP_MAX, answers};
-use crate::ids::Slot;
+use crate::base::ids::Slot;
+use crate::base::slots::{SlotRange, slot_of};
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
+use crate::machine::copying::precopy::Trackers;
 use crate::machine::extension::{Extension, UNKNOWN};
-use crate::machine::key::Key;
-use crate::machine::kv::{Garbage, digest_of_record};
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::{Garbage, digest_of_record};
 use crate::machine::module::{Append, Context, ModuleState};
-use crate::machine::precopy::Trackers;
 use crate::machine::table::{AnyTable, Changed, Divisible, Part, Push, SLOT_BYTES_MAX, Totals};
-use crate::slots::{SlotRange, slot_of};
-use crate::time::LogTime;
 
 const KIND: u8 = 16;
 /// A stream's struct and the root nodes of its maps.

@@ -6,7 +6,7 @@
 //! # Source
 //! The rule of Apache Flink's `StatusWatermarkValve`, whose test cases check it.
 
-use crate::planted;
+use crate::base::planted;
 
 #[derive(Debug, Default)]
 pub(super) struct Valve {

@@ -1,11 +1,11 @@
 //! Compare-and-set and compare-and-delete on one string.
 
 use super::{Access, Encoded, Extension, UNKNOWN, Wrapper};
-use crate::ids::Slot;
+use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items, push_item};
-use crate::machine::kv::{Kv, Moment};
-use crate::machine::strings::{self, WRONG_TYPE};
+use crate::machine::keys::kv::{Kv, Moment};
+use crate::machine::keys::strings::{self, WRONG_TYPE};
 
 pub(super) const MODULE: u8 = 2;
 const IF_EQUAL: u8 = 0;

@@ -4,12 +4,13 @@
 //! A sum is exact if it and both operands fit 38 digits at a common scale. Otherwise it is the 64-bit binary sum.
 
 use super::{Access, Encoded, Extension, UNKNOWN, Wrapper};
-use crate::ids::Slot;
+use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
-use crate::machine::kv::{Kv, Moment};
-use crate::machine::strings::{self, FLOAT_TEXT_BYTES_MAX};
-use crate::machine::{hash, request};
+use crate::machine::idempotency::request;
+use crate::machine::keys::hash;
+use crate::machine::keys::kv::{Kv, Moment};
+use crate::machine::keys::strings::{self, FLOAT_TEXT_BYTES_MAX};
 
 pub(super) const MODULE: u8 = 3;
 const INCREMENT: u8 = 0;

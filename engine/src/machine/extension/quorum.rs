@@ -4,10 +4,10 @@
 //! commands are for the daemon, which intercepts them before they reach a group.
 
 use super::{Access, Encoded, Extension, Wrapper};
-use crate::ids::Slot;
+use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op};
-use crate::machine::kv::{Kv, Moment};
+use crate::machine::keys::kv::{Kv, Moment};
 use crate::quorum::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum};
 
 pub(super) const MODULE: u8 = 6;

@@ -1,10 +1,10 @@
-//! Commands that the [router](crate::router) answers. They never reach a log or a state machine.
+//! Commands that the [router](crate::shard::router) answers. They never reach a log or a state machine.
 
 use super::{Access, ENVELOPE, Extension, UNKNOWN, Wrapper};
-use crate::ids::Slot;
+use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
-use crate::machine::kv::{Kv, Moment};
+use crate::machine::keys::kv::{Kv, Moment};
 
 pub(super) const MODULE: u8 = 7;
 

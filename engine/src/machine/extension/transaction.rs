@@ -16,13 +16,13 @@
 //! ```
 
 use super::{Access, Encoded, Extension, Wrapper, conditional, decimal, push_command, set_value_limit};
+use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::config::Settings;
-use crate::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
-use crate::machine::kv::{Kv, Moment};
-use crate::machine::staged::can_wait;
-use crate::machine::strings::STRING_BYTES_MAX;
+use crate::machine::keys::kv::{Kv, Moment};
+use crate::machine::keys::strings::STRING_BYTES_MAX;
+use crate::machine::leases::staged::can_wait;
 use crate::machine::table::numbers;
 
 pub(super) const MODULE: u8 = 1;

@@ -1,15 +1,15 @@
 //! The waiting list as a [`Module`].
 
 use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb};
-use crate::ids::Slot;
+use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items};
-use crate::machine::kv::KEY_OVERHEAD_BYTES;
-use crate::machine::lease::NAME_BYTES_MAX;
+use crate::machine::keys::kv::KEY_OVERHEAD_BYTES;
+use crate::machine::leases::lease::NAME_BYTES_MAX;
 use crate::machine::module::{Access, Append, Context, Module, ModuleState};
 use crate::machine::table::{Divisible, RECORD_OVERHEAD_BYTES, Record as _, Table, Totals};
-use crate::slots::slot_of;
-use crate::time::LogTime;
 
 pub(in crate::machine) struct WaitingList;
 

@@ -1,16 +1,16 @@
 //! What a leader looks up before it accepts a command: overdue records, and changes to watched keys.
 
 use super::State;
-use crate::ids::{EntryId, LogIndex, Slot};
+use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::slots::hash_tag;
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Change, Command, Flags, Op};
 use crate::machine::extension::{for_each_plain, transaction};
-use crate::machine::kv::{Moment, deadline_after};
-use crate::machine::lease::{self, LeaseVerb};
+use crate::machine::keys::kv::{Moment, deadline_after};
+use crate::machine::leases::lease::{self, LeaseVerb};
+use crate::machine::leases::staged::{self, Staged};
 use crate::machine::proposed;
-use crate::machine::staged::{self, Staged};
-use crate::slots::hash_tag;
-use crate::time::LogTime;
 
 impl State {
     /// Ends every lease as if it had expired.

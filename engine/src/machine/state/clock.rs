@@ -1,9 +1,9 @@
-//! The [key clock](crate::machine::key_clock) of a state, outside the log: in snapshots, cutovers, restores and sinks.
+//! The [key clock](crate::machine::keys::key_clock) of a state, outside the log: in snapshots, cutovers, restores and sinks.
 
 use super::State;
-use crate::machine::key_clock::KeyClock;
-use crate::slots::slot_of;
-use crate::time::LogTime;
+use crate::base::slots::slot_of;
+use crate::base::time::LogTime;
+use crate::machine::keys::key_clock::KeyClock;
 
 impl State {
     #[inline]

@@ -1,8 +1,8 @@
 //! The tables of a state, as a snapshot that sends a slot's records in parts needs them.
 
 use super::State;
-use crate::ids::Slot;
-use crate::machine::precopy::{Precopy, Step};
+use crate::base::ids::Slot;
+use crate::machine::copying::precopy::{Precopy, Step};
 use crate::machine::table::{AnyTable as _, Changed, Divisible, Part, Push};
 
 impl State {

@@ -3,15 +3,15 @@ use proptest::prelude::*;
 use super::super::automaton::{Chart, Occurrence, Rule};
 use super::super::carried::Carried;
 use super::super::command::{Flags, push_item};
-use super::super::lease::LEASE_TTL_MIN;
 use super::super::pending::{Said, Terms};
-use super::super::request::SESSION_NS;
-use super::super::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
 use super::*;
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, GroupId, LogIndex};
-use crate::slots::{SlotMap, hash_tag};
-use crate::time::nanos;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, GroupId, LogIndex};
+use crate::base::slots::{SlotMap, hash_tag};
+use crate::base::time::nanos;
+use crate::machine::copying::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
+use crate::machine::idempotency::request::SESSION_NS;
+use crate::machine::leases::lease::LEASE_TTL_MIN;
 
 fn empty() -> State {
     State::new(SlotMap::new(1).expect("one partition").slots_of(GroupId(0)))

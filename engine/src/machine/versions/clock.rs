@@ -5,8 +5,8 @@ use core::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::codec;
-use crate::ids::{Incarnation, NodeId, ReplicaId};
-use crate::planted;
+use crate::base::ids::{Incarnation, NodeId, ReplicaId};
+use crate::base::planted;
 
 /// A writer. It never reuses a counter: a restart or an accepted loss, which could both rewind one, starts a new actor.
 ///

@@ -6,8 +6,8 @@ use std::sync::{Arc, LazyLock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::ids::Slot;
-use crate::slots::{SLOT_COUNT, slot_of};
+use crate::base::ids::Slot;
+use crate::base::slots::{SLOT_COUNT, slot_of};
 
 const INFALLIBLE: &str = "these types have known lengths and no custom errors";
 

@@ -8,7 +8,7 @@ use super::clock::{Clock, Dot, SlotClock};
 use super::codec::Bytes;
 use super::vector::Counts;
 use super::write::{Change, Write};
-use crate::planted;
+use crate::base::planted;
 
 /// A value that no write has overwritten yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

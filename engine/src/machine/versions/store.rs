@@ -13,12 +13,12 @@ use super::codec;
 use super::key::KeyState;
 use super::rule::Rule;
 use super::write::{Operation, Write};
-use crate::ids::Slot;
+use crate::base::ids::Slot;
+use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::module::{Context, ModuleState};
 use crate::machine::table::{self, AnyTable as _, Divisible, Table, Totals};
-use crate::time::LogTime;
 
 /// The pub/sub channel that gets `key stored-vector write-vector` for each conflict.
 const CONFLICT_CHANNEL: &[u8] = b"vv:conflict";

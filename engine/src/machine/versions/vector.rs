@@ -5,7 +5,7 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::NodeId;
+use crate::base::ids::NodeId;
 
 /// The writes to one key by each node of the cluster, in the order of node ids.
 ///

@@ -7,10 +7,10 @@ use super::clock::{Actor, Clock};
 use super::codec::{self, Bytes};
 use super::rule::Rule;
 use super::vector::Counts;
+use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
 use crate::control::roster::NODES_MAX;
-use crate::ids::Slot;
 use crate::machine::command::Command;
-use crate::slots::slot_of;
 
 /// The longest value, in bytes.
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -94,7 +94,7 @@ impl Operation {
 mod tests {
     use super::super::clock::Dot;
     use super::*;
-    use crate::ids::{Incarnation, NodeId};
+    use crate::base::ids::{Incarnation, NodeId};
 
     #[test]
     fn the_bytes_of_entries_are_fixed() {

@@ -1,13 +1,13 @@
 //! The consistent core of a [`Cluster`]: it decides what the test tells it to, and what replicas request.
 
 use super::Cluster;
+use crate::base::ids::{GroupId, NodeId};
 use crate::config::Member;
 use crate::control::operation::Decision;
 use crate::control::record::{Ask, ChangeKind, Record};
 use crate::control::state::Command::{Activate, Change, Operate, Place};
 use crate::control::state::{Activation, Planned, State};
-use crate::ids::{GroupId, NodeId};
-use crate::router::GroupNews;
+use crate::shard::router::GroupNews;
 
 impl Cluster {
     /// Has a member of `group` take over; all members stay.

@@ -1,12 +1,12 @@
 //! Scenario helpers for splits and merges.
 
 use super::Cluster;
+use crate::base::ids::{GroupId, NodeId, Slot};
 use crate::control::balance::{Order, Reshape};
 use crate::control::operation::{Decision, Operation, Outcome};
 use crate::control::state::Command;
 use crate::control::state::State;
-use crate::ids::{GroupId, NodeId, Slot};
-use crate::router::GroupNews;
+use crate::shard::router::GroupNews;
 
 impl Cluster {
     /// Has the core begin to split a group in two; the second part begins with the slot `at`.

@@ -3,15 +3,15 @@
 use core::time::Duration;
 
 use super::Cluster;
+use crate::base::ids::NodeId;
+use crate::base::time::Instant;
 use crate::control::detector::{Detector, Heartbeat};
 use crate::control::operation::{Decision, Operation, Outcome};
 use crate::control::planner::Planner;
 use crate::control::state::Command;
-use crate::ids::NodeId;
+use crate::group::output::Token;
 use crate::machine::extension::quorum::QuorumCommand;
-use crate::output::Token;
 use crate::quorum::{QuorumConfig, QuorumPolicy, ReadOptions, ReadQuorum, WriteQuorum};
-use crate::time::Instant;
 
 impl Cluster {
     /// Sends a quorum read to a node.

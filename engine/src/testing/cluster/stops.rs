@@ -1,14 +1,14 @@
 //! Scenario helpers for clean stops.
 
 use super::Cluster;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::config::GroupConfig;
 use crate::control::state::{Resumption, Saved};
 use crate::engine::Engine;
-use crate::feature::FeatureVersion;
-use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::shard::versions::Versions;
+use crate::storage::wal::{Heir, Recorder, Recovery, WalError};
 use crate::testing::disk::MemoryDisk;
-use crate::versions::Versions;
-use crate::wal::{Heir, Recorder, Recovery, WalError};
 
 /// A process that has stopped cleanly.
 #[derive(Clone, Debug)]

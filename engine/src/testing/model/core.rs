@@ -6,15 +6,15 @@ use super::bounds::Change;
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
 use super::process::{GROUP, key};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId, Slot};
+use crate::base::slots::SlotMap;
 use crate::config::{GroupConfig, Member};
 use crate::control::balance::{Order, Reshape};
 use crate::control::operation::{Decision, Operation};
 use crate::control::record::{ChangeKind, Record};
 use crate::control::state::{Activation, Birth, Command, Hope, Planned, State};
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId, Slot};
-use crate::router::GroupNews;
-use crate::slots::SlotMap;
+use crate::shard::router::GroupNews;
 
 /// So many groups make for a small one; the others live nowhere.
 const PARTITIONS: u32 = 256;

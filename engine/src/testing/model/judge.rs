@@ -11,7 +11,7 @@
 use super::interned::{Interned, Recorder};
 use super::process::{Act, Done, GROUP, Line, Step, View};
 use super::world::{Fault, Tables, World};
-use crate::ids::LogIndex;
+use crate::base::ids::LogIndex;
 
 /// Returns the number of a list of entries.
 pub(super) fn chain(chains: &mut Interned<Vec<Line>>, lines: Vec<Line>) -> u32 {

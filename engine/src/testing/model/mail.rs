@@ -1,9 +1,9 @@
 //! Messages in flight between processes, and to and from the core.
 
 use super::interned::{Interned, Recorder};
+use crate::base::ids::{Epoch, GroupId, ReplicaId};
 use crate::control::record::Ask;
-use crate::ids::{Epoch, GroupId, ReplicaId};
-use crate::router::GroupNews;
+use crate::shard::router::GroupNews;
 use crate::testing::parcel::OwnedMessage;
 
 /// One piece of mail.

@@ -7,9 +7,9 @@ use super::bounds::Links;
 use super::mail::Mail;
 use super::process::Act;
 use super::world::{Tables, World};
+use crate::base::ids::ReplicaId;
 use crate::control::record::Ask;
-use crate::ids::ReplicaId;
-use crate::message::Message;
+use crate::protocol::message::Message;
 
 impl Tables {
     /// Puts a piece of mail on its way: behind the others of its link, if that keeps them in order.

@@ -11,17 +11,17 @@ use rapidhash::v3::rapidhash_v3;
 
 use super::interned::{Interned, Recorder};
 use super::mail::{Mail, Mails};
+use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, ReplicaId, Slot};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
 use crate::config::{Config, GroupConfig, Settings};
 use crate::engine::{Engine, Input};
-use crate::entry::{Entry, EntryKind};
+use crate::group::output::{Event, Outcome, Output, Outputs, Token};
 use crate::group::{GroupState, Level, Request};
-use crate::ids::{EntryId, Epoch, GroupId, LogIndex, ReplicaId, Slot};
 use crate::machine::command::{Command, Op};
-use crate::message::{Envelope, Message};
-use crate::output::{Event, Outcome, Output, Outputs, Token};
-use crate::replication::comparison::Note;
-use crate::slots::SlotRange;
-use crate::time::Instant;
+use crate::protocol::comparison::Note;
+use crate::protocol::entry::{Entry, EntryKind};
+use crate::protocol::message::{Envelope, Message};
 
 /// The first group of the model.
 pub(super) const GROUP: GroupId = GroupId(0);
@@ -374,13 +374,13 @@ impl View {
 /// Returns the key that clients use, which is in one of these slots, and its slot.
 pub(super) fn key(slots: SlotRange) -> (Vec<u8>, Slot) {
     let keys = (0..).map(|number| format!("k{number}").into_bytes());
-    let mut keys = keys.map(|key| (crate::slots::slot_of(&key), key));
+    let mut keys = keys.map(|key| (crate::base::slots::slot_of(&key), key));
     let (slot, key) = keys.find(|(slot, _)| slots.contains(*slot)).expect("every slot has a key");
     (key, slot)
 }
 
 fn at_tick(tick: u64) -> Instant {
-    Instant(START.0 + tick * crate::time::nanos(TICK))
+    Instant(START.0 + tick * crate::base::time::nanos(TICK))
 }
 
 fn encoded(command: Command<'_>) -> Vec<u8> {

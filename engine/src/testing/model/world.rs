@@ -6,9 +6,9 @@ use super::interned::Interned;
 use super::judge;
 use super::mail::{Mail, Mails};
 use super::process::{Act, Line, Processes};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, LogIndex, NodeId, ReplicaId};
 use crate::control::record::Ask;
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, LogIndex, NodeId, ReplicaId};
 
 /// One state of the whole. Everything large in it is a number that the model knows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::LossGen;
-use super::guest::{Guest, GuestBook};
 use super::key::{Asked, KeyHistory, KeyOp, Seen};
-use super::producer::Producer;
-use super::transactor::{Commits, Transactor};
+use super::workloads::events::Producer;
+use super::workloads::leases::{Guest, GuestBook};
+use super::workloads::transactions::{Commits, Transactor};
+use crate::base::ids::{GroupId, LogIndex, NodeId};
 use crate::group::Level;
-use crate::ids::{GroupId, LogIndex, NodeId};
+use crate::group::output::{Outcome, Token};
 use crate::machine::answer::Answer;
 use crate::machine::command::{Command, Op};
-use crate::output::{Outcome, Token};
 use crate::testing::history::Operation;
 
 /// One client.

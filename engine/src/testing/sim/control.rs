@@ -8,8 +8,12 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::MS;
-use super::quorums::Clocks;
+use super::workloads::quorums::Clocks;
 use super::{Event, LossGen, Sim};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::slots::slot_of;
+use crate::base::time::Instant;
 use crate::config::{GroupConfig, Member};
 use crate::control::balance::Balancer;
 use crate::control::detector::{Detector, Heartbeat};
@@ -17,12 +21,8 @@ use crate::control::operation::Decision;
 use crate::control::planner::Planner;
 use crate::control::record::{Ask, ChangeKind};
 use crate::control::state::{Activation, Applied, Birth, Command, Planned, State};
-use crate::feature::FeatureVersion;
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::replication::quorum::seal_quorum;
-use crate::router::GroupNews;
-use crate::slots::slot_of;
-use crate::time::Instant;
+use crate::protocol::quorum::seal_quorum;
+use crate::shard::router::GroupNews;
 
 /// How often it looks at its groups, in nanoseconds of true time.
 const LOOK_NS: u64 = 10 * MS;
@@ -60,7 +60,7 @@ impl Core {
             state,
             detector,
             planner,
-            balancer: super::moves::balancer(),
+            balancer: super::workloads::moves::balancer(),
             out_until: 0,
             cuts,
             is_promoting,

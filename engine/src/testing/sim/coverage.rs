@@ -1,6 +1,7 @@
 //! Coverage points: situations that a sufficient share of seeds must reach.
 
-use super::{Mode, Sim, cutovers, moves, node, pipelines, producer, quorums, stops, transactor, wal};
+use super::workloads::{cutovers, events, moves, pipelines, quorums, stops, transactions, wal};
+use super::{Mode, Sim, node};
 
 /// What a good number of seeds of each mode must have reached together.
 pub fn sometimes(mode: Mode) -> Vec<&'static str> {
@@ -63,8 +64,8 @@ impl Sim {
             &SOMETIMES[..],
             &SOMETIMES_WITH_CORE,
             &SOMETIMES_WITHOUT_CORE,
-            &transactor::SOMETIMES,
-            &producer::SOMETIMES,
+            &transactions::SOMETIMES,
+            &events::SOMETIMES,
             &quorums::SOMETIMES,
             &pipelines::SOMETIMES,
             &moves::SOMETIMES,

@@ -3,8 +3,8 @@
 use super::node::{Inbound, Node};
 use super::plan::MS;
 use super::{End, Event, Sim};
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::machine::kv::Damage;
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::machine::keys::kv::Damage;
 
 /// The classes of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Sim {
                 }
             }
             Fault::Pause => {
-                if length > crate::time::nanos(self.plan.config.read_lease) {
+                if length > crate::base::time::nanos(self.plan.config.read_lease) {
                     self.note("a node paused for longer than a lease");
                 }
                 let node = self.nodes.get_mut(&id).expect("a node of the plan");

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 
 use super::LossGen;
+use crate::base::ids::{Epoch, GroupId, LogIndex, ReplicaId};
 use crate::engine::Engine;
-use crate::ids::{Epoch, GroupId, LogIndex, ReplicaId};
 
 /// What replicas of a group have in common that are to be in the same state at the same index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

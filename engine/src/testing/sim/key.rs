@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::LossGen;
-use crate::ids::LogIndex;
+use crate::base::ids::LogIndex;
 use crate::testing::history::{Model, Operation};
 
 /// What was asked of a key, and what was answered if that is known.

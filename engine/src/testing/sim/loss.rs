@@ -6,14 +6,14 @@
 
 use super::plan::MS;
 use super::{Event, Sim};
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::time::Instant;
 use crate::config::{GroupConfig, Member};
 use crate::control::operation::Decision;
 use crate::control::planner::Planner;
 use crate::control::record::ChangeKind;
 use crate::control::state::{Command, Planned};
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::replication::quorum::seal_quorum;
-use crate::time::Instant;
+use crate::protocol::quorum::seal_quorum;
 
 impl Sim {
     /// All nodes lose their memory, or the leader of a group and so many of its members that the others are not enough.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 
 use super::plan::{MS, Network};
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::message::{Envelope, Message};
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::protocol::message::{Envelope, Message};
 use crate::testing::parcel::OwnedMessage;
 
 /// A message on its way.

@@ -10,23 +10,23 @@ use super::judge::History;
 use super::network::{Links, Parcel};
 use super::routing::{self, Host, ROUTED, Turn};
 use super::{End, Event, LossGen, Sim};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::slots::slot_of;
+use crate::base::time::Instant;
 use crate::config::{GroupConfig, Placement};
 use crate::control::record::Ask;
 use crate::engine::{Engine, Input};
-use crate::feature::FeatureVersion;
+use crate::group::output::{Event as Notice, Outcome, Output, Outputs, Token};
+use crate::group::waiting::earlier;
 use crate::group::{self, Level};
-use crate::ids::{EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::proposed;
-use crate::message::Message;
-use crate::output::{Event as Notice, Outcome, Output, Outputs, Token};
-use crate::router::Barrier;
-use crate::sink::Settled;
-use crate::slots::slot_of;
-use crate::sync::lines::leased::LeasedReader;
-use crate::time::Instant;
-use crate::waiting::earlier;
+use crate::protocol::message::Message;
+use crate::shard::router::Barrier;
+use crate::shard::sink::Settled;
+use crate::util::sync::lines::leased::LeasedReader;
 
 pub(super) struct Node {
     pub(super) incarnation: Incarnation,
@@ -45,7 +45,7 @@ pub(super) struct Node {
     /// What its other threads read.
     lines: BTreeMap<GroupId, LeasedReader>,
     host: Option<Host>,
-    pub(super) wal: Option<super::wal::Wal>,
+    pub(super) wal: Option<super::workloads::wal::Wal>,
 }
 
 /// Who waits for the database, if clients' writes take effect only when that has agreed.
@@ -386,7 +386,7 @@ impl Performer<'_> {
             self.sent.push(Sent::Note(BUFFERED));
         }
         if engine.is_receiving_value() {
-            self.sent.push(Sent::Note(super::transactor::PRECOPIED));
+            self.sent.push(Sent::Note(super::workloads::transactions::PRECOPIED));
         }
         if engine.is_witness() {
             self.sent.push(Sent::Note(WITNESSED));

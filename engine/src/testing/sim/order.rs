@@ -17,7 +17,7 @@
 use core::cmp::Ordering;
 
 use super::key::{Asked, Generation, Held, KeyModel, KeyOp, Open, Seen};
-use crate::ids::LogIndex;
+use crate::base::ids::LogIndex;
 use crate::testing::history::{Model as _, Operation};
 
 /// What came of it.

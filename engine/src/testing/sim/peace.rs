@@ -7,12 +7,12 @@ use super::key::{Asked, Generation, KeyOp};
 use super::order::{Verdict, explain};
 use super::plan::MS;
 use super::{LossGen, Report, SEARCH_STEPS_MAX, Sim, WALK_STEPS_MAX};
+use crate::base::ids::{GroupId, NodeId};
+use crate::base::slots::slot_of;
+use crate::base::time::Instant;
 use crate::engine::Engine;
 use crate::group::{self, Level};
-use crate::ids::{GroupId, NodeId};
-use crate::slots::slot_of;
 use crate::testing::history::{Operation, is_linearizable};
-use crate::time::Instant;
 
 impl Sim {
     pub(super) fn heal(&mut self) {
@@ -148,7 +148,7 @@ impl Sim {
         lines.extend(
             self.core.iter().map(|core| format!("{:?}", core.balancer.progress(&core.state, Instant(self.now)))),
         );
-        lines.extend(self.versions.iter().flat_map(super::versions::Workload::describe));
+        lines.extend(self.versions.iter().flat_map(super::workloads::versions::Workload::describe));
         let busy = self.clients.iter().filter(|client| !client.is_idle());
         lines.extend(busy.map(|client| format!("{client:?}")));
         panic!(

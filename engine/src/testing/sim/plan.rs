@@ -6,11 +6,11 @@ use core::time::Duration;
 
 use fastrand::Rng;
 
-use super::counts::Counts;
+use super::workloads::counts::Counts;
+use crate::base::slots::SLOT_COUNT;
 use crate::config::{CLOCK_DRIFT_PPM, Config};
 use crate::group::Level;
 use crate::machine::hosted::Maker;
-use crate::slots::SLOT_COUNT;
 
 /// A millisecond, in nanoseconds.
 pub(super) const MS: u64 = 1_000_000;
@@ -33,11 +33,11 @@ pub(super) struct Plan {
     /// Clients that send pipelines through the router.
     pub(super) pipelines: usize,
     /// Set if clients use quorum reads and writes.
-    pub(super) quorums: Option<super::quorums::Clocks>,
+    pub(super) quorums: Option<super::workloads::quorums::Clocks>,
     /// Set if groups are rebalanced.
-    pub(super) moves: Option<super::moves::Moves>,
+    pub(super) moves: Option<super::workloads::moves::Moves>,
     /// Set if nodes have write-ahead logs.
-    pub(super) wal: Option<super::wal::WalPlan>,
+    pub(super) wal: Option<super::workloads::wal::WalPlan>,
     /// Whether the host has a state machine of its own. Guests use it then, and stage writes.
     pub(super) is_hosting: bool,
     pub(super) keys: u32,
@@ -153,7 +153,7 @@ impl Plan {
         };
         plan.replicas = rng.usize(plan.write_quorum..=plan.replicas);
         // Leases of a leader that was superseded before it was active are waited for by the next one.
-        plan.patience_ns += 2 * crate::time::nanos(plan.config.read_lease);
+        plan.patience_ns += 2 * crate::base::time::nanos(plan.config.read_lease);
         plan.config.ask_again = Duration::from_millis(rng.u64(1..50));
         plan.faults.add_changes(&mut rng);
         plan.operator_ns = rng.u64(50..500) * MS;
@@ -190,7 +190,7 @@ impl Plan {
         if super::MOVE_SEEDS.contains(&seed) {
             self.add_moves(&mut Rng::with_seed(seed ^ 0xba1a_2ce0));
         }
-        if super::cutovers::has_cutovers(seed) {
+        if super::workloads::cutovers::has_cutovers(seed) {
             self.add_cutovers(seed, &mut Rng::with_seed(seed ^ 0x5b11_7000));
         }
         if super::WAL_SEEDS.contains(&seed) {

@@ -1,4 +1,4 @@
-//! The simulator's host of the [router](crate::router): it serves [pipelines](super::pipelines) at any node, as the daemon
+//! The simulator's host of the [router](crate::shard::router): it serves [pipelines](super::workloads::pipelines) at any node, as the daemon
 //! serves RESP connections, and carries forwarded requests over the simulated connections.
 
 use core::time::Duration;
@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, VecDeque};
 use super::node::{Inbound, Performer, Sent};
 use super::plan::Plan;
 use super::{End, Sim};
+use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId, Slot};
+use crate::base::slots::{SlotMap, slot_of};
+use crate::base::time::Instant;
 use crate::engine::{Engine, Input};
 use crate::group::Level;
-use crate::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId, Slot};
+use crate::group::output::{Event as Notice, Refusal, Token};
 use crate::machine::command::Command;
-use crate::output::{Event as Notice, Refusal, Token};
-use crate::router::{
+use crate::shard::router::{
     Action, Admission, Effect, Executor, Failure, InFlight, Path, Read, ReadQueue, Retry, Router, Session, Task,
 };
-use crate::slots::{SlotMap, slot_of};
-use crate::time::Instant;
 
 /// Marks the tokens that the router has given to the engine.
 pub(super) const ROUTED: u64 = 1 << 62;
@@ -230,7 +230,7 @@ impl Turn<'_, '_> {
         let task =
             &match if is_split { self.host.router.admit(self.now, origin, task) } else { Admission::Ready(*task) } {
                 Admission::Ready(task) => task,
-                Admission::Held => return self.performer.note(super::cutovers::HELD),
+                Admission::Held => return self.performer.note(super::workloads::cutovers::HELD),
                 Admission::Fail(failure) => return self.fail(origin, task.effect(), failure),
                 Admission::Gather => unreachable!("every request of a pipeline has a key"),
             };

@@ -21,10 +21,10 @@ use self::data::{DataMessage, DataThread};
 use self::thread::{Sent, Thread, Turn};
 use super::Report;
 use super::plan::MS;
+use crate::base::ids::NodeId;
+use crate::base::slots::SlotMap;
 use crate::control::record::Record;
 use crate::control::state::{Birth, State};
-use crate::ids::NodeId;
-use crate::slots::SlotMap;
 
 /// The seeds in which control work has a cost, if there is a consistent core.
 pub const STORM_SEEDS: core::ops::Range<u64> = 15_000_000..16_000_000;

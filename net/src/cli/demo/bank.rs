@@ -13,13 +13,13 @@ use serde::de::DeserializeOwned;
 
 use super::desk::text;
 use super::{conclude, on_started};
+use crate::cli::cluster::partition::Placement;
+use crate::cli::cluster::status::ask::Asker;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::partition::Placement;
-use crate::cli::status::ask::Asker;
+use crate::cli::local_cluster::{Growth, LocalCluster, LocalOptions, random_number};
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
-use crate::feed::Random;
-use crate::local_cluster::{Growth, LocalCluster, LocalOptions, random_number};
+use crate::connectors::feed::Random;
 
 /// Arguments of `quorate demo bank`.
 #[derive(Debug, Args)]

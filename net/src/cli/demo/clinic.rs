@@ -12,13 +12,13 @@ use quorate_engine::slots::slot_of;
 
 use super::desk::{are_equal, field, text};
 use super::on_nodes;
+use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
+use crate::cli::cluster::status::{ask_node, failure};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::status::ask::{AskError, Asker, Reply};
-use crate::cli::status::{ask_node, failure};
+use crate::cli::local_cluster::{LocalCluster, LocalOptions, random_number};
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
-use crate::feed::Random;
-use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
+use crate::connectors::feed::Random;
 
 const NODES: u16 = 5;
 const DRUGS: [&str; 6] = ["insulin", "warfarin", "metformin", "lisinopril", "amoxicillin", "salbutamol"];

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::cli::status::ask::{AskError, Asker, Reply};
-use crate::cli::status::{TIMEOUT, ask_node, failure};
+use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
+use crate::cli::cluster::status::{TIMEOUT, ask_node, failure};
+use crate::cli::local_cluster::LocalCluster;
 use crate::cli::{Exit, Failure};
-use crate::local_cluster::LocalCluster;
 
 /// A client that retries each request until its outcome is known.
 pub(super) struct Desk {

@@ -10,14 +10,14 @@ use clap::Args;
 
 use super::desk::{Desk, are_equal, field, text};
 use super::on_nodes;
+use crate::cli::cluster::status::ask::Reply;
+use crate::cli::data::replay_options::{TextOptions, warn};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::replay_options::{TextOptions, warn};
-use crate::cli::status::ask::Reply;
+use crate::cli::local_cluster::{LocalCluster, LocalOptions, random_number};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
-use crate::feed::error::shown;
-use crate::feed::{Dialect, Random, Table};
-use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
+use crate::connectors::feed::error::shown;
+use crate::connectors::feed::{Dialect, Random, Table};
 
 /// Arguments of `quorate demo factory`.
 #[derive(Debug, Args)]
@@ -52,7 +52,7 @@ struct Reading {
 /// Runs the story.
 ///
 /// # Errors
-/// What is wrong with the file; see [`LocalError`](crate::local_cluster::LocalError) for what may be in the way of the nodes.
+/// What is wrong with the file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     if arguments.safe.is_nan() || arguments.limit.is_nan() || arguments.safe > arguments.limit {
@@ -196,7 +196,7 @@ const GENERATED: u32 = 3_000;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::feed::with_file;
+    use crate::connectors::feed::with_file;
 
     fn values(text: &str, column: Option<&str>) -> Result<Vec<f64>, String> {
         let (readings, _) = with_file(text, |path| read(path, column, &Dialect::default()))?;

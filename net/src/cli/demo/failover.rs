@@ -14,16 +14,16 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::on_nodes;
+use crate::cli::cluster::event_summary::{Happenings, Line};
+use crate::cli::cluster::events;
+use crate::cli::cluster::status::TIMEOUT;
+use crate::cli::cluster::status::ask::Asker;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::events;
-use crate::cli::happenings::{Happenings, Line};
-use crate::cli::status::TIMEOUT;
-use crate::cli::status::ask::Asker;
+use crate::cli::local_cluster::{LocalCluster, LocalOptions};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
 use crate::client::ClientOptions;
 use crate::client::blocking::{Client, RequestError};
-use crate::local_cluster::{LocalCluster, LocalOptions};
 
 /// Arguments of `quorate demo failover`.
 #[derive(Debug, Args)]
@@ -41,7 +41,7 @@ pub struct Arguments {
 /// Runs the story.
 ///
 /// # Errors
-/// See [`LocalError`](crate::local_cluster::LocalError) for what may be in the way of the nodes.
+/// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let options = LocalOptions { is_interrupted: Arc::clone(&is_interrupted), ..arguments.local.options() };
@@ -157,7 +157,8 @@ impl Stage {
         let mut gaps = Vec::new();
         for (kill, victim) in (1..=kills).zip(ids.iter().copied().cycle()) {
             self.wait_for_writes(cluster, is_interrupted)?;
-            next = events::skip(&mut ask_another(cluster, victim)?, next).map_err(crate::cli::status::failure)?;
+            next =
+                events::skip(&mut ask_another(cluster, victim)?, next).map_err(crate::cli::cluster::status::failure)?;
             // Handovers whose end was just skipped must not count toward this failover.
             let (mut happenings, of_victim) = (Happenings::default(), format!("of node {victim} "));
             let killed_at = Instant::now();
@@ -236,7 +237,7 @@ impl Stage {
         let mut asker = ask_another(cluster, victim)?;
         let deadline = Instant::now() + PATIENCE;
         loop {
-            for event in events::page(&mut asker, *next).map_err(crate::cli::status::failure)? {
+            for event in events::page(&mut asker, *next).map_err(crate::cli::cluster::status::failure)? {
                 *next = event["index"].as_u64().unwrap_or(*next) + 1;
                 let Some(line) = happenings.take(&event) else { continue };
                 match &line {
@@ -297,7 +298,7 @@ impl Stage {
 
 fn ask_another(cluster: &LocalCluster, victim: u16) -> Result<Asker, Failure> {
     let node = cluster.nodes().iter().find(|node| node.id() != victim).expect("there are three or more");
-    Asker::connect(&node.resp_address(), None, TIMEOUT).map_err(crate::cli::status::failure)
+    Asker::connect(&node.resp_address(), None, TIMEOUT).map_err(crate::cli::cluster::status::failure)
 }
 
 /// Returns the longest time from then on in which no write was acknowledged.

@@ -12,12 +12,12 @@ use clap::Args;
 
 use super::desk::{Desk, are_equal, field, text};
 use super::on_nodes;
+use crate::cli::cluster::status::ask::Reply;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::status::ask::Reply;
+use crate::cli::local_cluster::{LocalCluster, LocalOptions, random_number};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
-use crate::feed::Random;
-use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
+use crate::connectors::feed::Random;
 
 /// Arguments of `quorate demo insurer`.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ struct Policy {
 /// Runs the story.
 ///
 /// # Errors
-/// See [`LocalError`](crate::local_cluster::LocalError) for what may be in the way of the nodes.
+/// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let options = LocalOptions { is_interrupted, ..arguments.local.options() };

@@ -16,12 +16,12 @@ use clap::Args;
 
 use super::desk::{Desk, are_equal};
 use super::on_nodes;
+use crate::cli::cluster::status::ask::{Asker, Reply};
+use crate::cli::data::replay_options::TextOptions;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::replay_options::TextOptions;
-use crate::cli::status::ask::{Asker, Reply};
+use crate::cli::local_cluster::{LocalCluster, LocalNode, LocalOptions, random_number};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
-use crate::local_cluster::{LocalCluster, LocalNode, LocalOptions, random_number};
 
 use readers::{Seen, Stands};
 use recording::{Recording, read_names};
@@ -48,7 +48,7 @@ pub struct Arguments {
 /// Runs the story.
 ///
 /// # Errors
-/// What is wrong with a file; see [`LocalError`](crate::local_cluster::LocalError) for what may be in the way of the nodes.
+/// What is wrong with a file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let (recording, title) = match &arguments.file {
@@ -218,7 +218,7 @@ fn has_finals(recording: &Recording, database: &str) -> Result<bool, Failure> {
     let keys: Vec<&str> = recording.matches.iter().map(|played| played.key.as_str()).collect();
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
-        let found = crate::sink::values(database, &keys);
+        let found = crate::server::sink::values(database, &keys);
         let found = found.map_err(|why| Failure::new(Exit::Failed, anyhow::anyhow!("the database: {why}")))?;
         let mut finals = recording.matches.iter().map(|played| (&played.key, played.texts.last()));
         if finals.all(|(key, last)| found.get(key) == last) {

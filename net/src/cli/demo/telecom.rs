@@ -19,13 +19,13 @@ use serde_json::Value;
 use super::bank::query;
 use super::desk::text;
 use super::{conclude, on_started};
+use crate::cli::cluster::partition::{Placement, map_table};
+use crate::cli::cluster::status::ask::Asker;
+use crate::cli::data::replay_options::TextOptions;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::partition::{Placement, map_table};
-use crate::cli::replay_options::TextOptions;
-use crate::cli::status::ask::Asker;
+use crate::cli::local_cluster::{Growth, LocalCluster, LocalOptions, random_number};
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
-use crate::local_cluster::{Growth, LocalCluster, LocalOptions, random_number};
 
 use traffic::{Traffic, URBAN};
 

@@ -20,19 +20,19 @@ use quorate_engine::time::Instant;
 use serde_json::{Value, json};
 
 use super::on_nodes;
+use crate::cli::data::replay::progress::{Beat, Progress, Rhythm};
+use crate::cli::data::replay::sender::{Finished, Flow, Sender, Watcher, shown};
+use crate::cli::data::replay::tally::Tally;
+use crate::cli::data::replay::{WINDOW_DEFAULT, connect, problem_lines, window};
+use crate::cli::data::replay_options::{Replay, ReplayOptions};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
-use crate::cli::replay::progress::{Beat, Progress, Rhythm};
-use crate::cli::replay::sender::{Finished, Flow, Sender, Watcher, shown};
-use crate::cli::replay::tally::Tally;
-use crate::cli::replay::{WINDOW_DEFAULT, connect, problem_lines, window};
-use crate::cli::replay_options::{Replay, ReplayOptions};
+use crate::cli::local_cluster::{LocalCluster, LocalOptions, random_number};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
 use crate::client::{ClientOptions, Token};
-use crate::clock;
-use crate::feed::generated::GeneratedOptions;
-use crate::feed::{Feed, Generated, Speed};
-use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
+use crate::connectors::feed::generated::GeneratedOptions;
+use crate::connectors::feed::{Feed, Generated, Speed};
+use crate::io::clock;
 use check::{Verdict, Witness};
 use model::Model;
 use monitor::Monitor;
@@ -67,7 +67,7 @@ pub struct Arguments {
 /// Runs the story.
 ///
 /// # Errors
-/// What is wrong with the file; see [`LocalError`](crate::local_cluster::LocalError) for what may be in the way of the nodes.
+/// What is wrong with the file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
     let story = Story::open(arguments)?;

@@ -10,12 +10,12 @@ use quorate_engine::versions::{Acknowledge, VersionVector};
 use super::desk::are_equal;
 use super::on_nodes;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
+use crate::cli::local_cluster::{LocalCluster, LocalOptions, random_number};
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
 use crate::client::ClientOptions;
 use crate::client::blocking::Client;
-use crate::feed::Random;
-use crate::local_cluster::{LocalCluster, LocalOptions, random_number};
+use crate::connectors::feed::Random;
 
 /// Arguments of `quorate demo warehouse`.
 #[derive(Debug, Args)]

@@ -1,5 +1,5 @@
 use super::*;
-use crate::ids::{Epoch, Slot};
+use crate::base::ids::{Epoch, Slot};
 
 const G: GroupId = GroupId(0);
 

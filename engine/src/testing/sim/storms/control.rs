@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use super::data::{DataMessage, DataThread};
 use super::thread::{Sent, Turn};
 use super::{NODE_COUNT, Plan};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::planted;
+use crate::base::time::Instant;
 use crate::control::core::{Core, CoreInput, CoreOutput, CoreSettings, Era, EraStore as _};
 use crate::control::detector::Heartbeat;
 use crate::control::rates::RoundTrip;
 use crate::control::record::Ask;
 use crate::control::retries::Retries;
 use crate::control::state::State;
-use crate::feature::FeatureVersion;
-use crate::ids::{GroupId, NodeId, ReplicaId};
-use crate::planted;
-use crate::router::GroupNews;
+use crate::shard::router::GroupNews;
 use crate::testing::store::MemoryStore;
-use crate::time::Instant;
 
 const SUSPICION: Duration = Duration::from_millis(150);
 /// Sending or receiving a small frame.

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use super::NODE_COUNT;
 use super::control::ControlMessage;
 use super::thread::{Sent, Turn};
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::slots::SlotMap;
+use crate::base::time::Instant;
 use crate::config::{Config, GroupConfig};
 use crate::control::record::Record;
 use crate::engine::{Engine, Input};
-use crate::ids::{Epoch, GroupId, NodeId, ReplicaId};
-use crate::message::Envelope;
-use crate::output::{Output, Outputs};
-use crate::router::GroupNews;
-use crate::slots::SlotMap;
+use crate::group::output::{Output, Outputs};
+use crate::protocol::message::Envelope;
+use crate::shard::router::GroupNews;
 use crate::testing::parcel::OwnedMessage;
-use crate::time::Instant;
 
 /// The cost of sending or receiving a replication message.
 const MESSAGE_NS: u64 = 1_000;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::control::ControlMessage;
 use super::data::DataMessage;
-use crate::ids::NodeId;
-use crate::time::Instant;
+use crate::base::ids::NodeId;
+use crate::base::time::Instant;
 
 /// About what the daemon's transport reads in one turn.
 const MESSAGES_PER_TURN: usize = 256;

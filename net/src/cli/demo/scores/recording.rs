@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::cli::replay_options::warn;
-use crate::feed::error::shown;
-use crate::feed::{Dialect, FeedError, MappingProblem, Random, Table};
+use crate::cli::data::replay_options::warn;
+use crate::connectors::feed::error::shown;
+use crate::connectors::feed::{Dialect, FeedError, MappingProblem, Random, Table};
 
 /// All that happened, in the order in which it did.
 pub(super) struct Recording {
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn team_names_are_found_by_column_name_and_need_a_header() {
-        let names = |text| crate::feed::with_file(text, |path| read_names(path, &Dialect::default()));
+        let names = |text| crate::connectors::feed::with_file(text, |path| read_names(path, &Dialect::default()));
         assert_eq!(names("Name;Team Id\nSaltby;10.0\n"), Ok([("10".to_owned(), "Saltby".to_owned())].into()));
         assert!(names("10,Saltby\n").is_err_and(|error| error.starts_with("FILE:1: expected a header")));
     }
@@ -245,8 +245,9 @@ mod tests {
     fn a_goal_is_counted_or_its_line_is_refused() {
         let score = |last: &str| {
             let text = format!("{}\n1,1H,1,x,Pass,\n1,1H,2,y,Pass,\n1,1H,3,{last}\n", COLUMNS.join(","));
-            let read =
-                crate::feed::with_file(&text, |path| Recording::read(path, &BTreeMap::new(), &Dialect::default()));
+            let read = crate::connectors::feed::with_file(&text, |path| {
+                Recording::read(path, &BTreeMap::new(), &Dialect::default())
+            });
             read.map_or_else(|error| error, |recording| recording.matches[0].score())
         };
         for last in ["x,Shot,101;402", "x,Shot,\"101,402\"", " x, free kick, \"[402, 101]\""] {

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use crate::cli::replay_options::warn;
-use crate::feed::time::TimeUnit;
-use crate::feed::{Dialect, FeedError, Random, Table};
+use crate::cli::data::replay_options::warn;
+use crate::connectors::feed::time::TimeUnit;
+use crate::connectors::feed::{Dialect, FeedError, Random, Table};
 
 pub(super) const SOURCES: [&str; 3] = ["orders", "promotions", "coupons"];
 
@@ -98,7 +98,7 @@ pub(super) fn read(path: &Path, dialect: &Dialect) -> anyhow::Result<Vec<Sale>> 
     let mut table = Table::open(&transactions_in(path)?, &COLUMNS, dialect)?;
     let [time, value, promotion, coupon] = COLUMNS.map(|name| table.column(name));
     let (time, value, promotion, coupon) = (time?, value?, promotion?, coupon?);
-    let (mut sales, now) = (Vec::new(), crate::clock::wall_clock_ns());
+    let (mut sales, now) = (Vec::new(), crate::io::clock::wall_clock_ns());
     while table.advance()? {
         let ts = TimeUnit::Unknown.read(table.text(time)?.as_bytes()).and_then(|ns| u64::try_from(ns).ok());
         let ts = ts.filter(|ts| (YEAR_1980..now).contains(ts));

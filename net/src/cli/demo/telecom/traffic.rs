@@ -7,8 +7,8 @@ use anyhow::ensure;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::slots::{SlotMap, slot_of};
 
-use crate::cli::replay_options::warn;
-use crate::feed::{Dialect, Random, Table};
+use crate::cli::data::replay_options::warn;
+use crate::connectors::feed::{Dialect, Random, Table};
 
 /// The partition of the urban subscribers.
 pub(super) const URBAN: GroupId = GroupId(0);

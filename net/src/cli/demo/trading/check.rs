@@ -13,12 +13,12 @@ use std::time::Duration;
 use quorate_engine::slots::{SlotMap, slot_of};
 use serde_json::{Value, json};
 
-use crate::cli::replay::sender::shown;
-use crate::cli::replay::tally::{Tally, grouped};
-use crate::cli::status::ask::{AskError, Asker, Reply};
-use crate::cli::status::ask_node;
+use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
+use crate::cli::cluster::status::ask_node;
+use crate::cli::data::replay::sender::shown;
+use crate::cli::data::replay::tally::{Tally, grouped};
 use crate::cli::terminal::{Paint, Tone};
-use crate::clock;
+use crate::io::clock;
 
 use super::model::Model;
 

@@ -10,12 +10,12 @@ use quorate_engine::ids::LogIndex;
 use serde_json::{Value, json};
 
 use super::model::Model;
+use crate::cli::cluster::status::ask::Reply;
 use crate::cli::demo::desk::{Desk, field, text};
-use crate::cli::status::ask::Reply;
+use crate::cli::local_cluster::LocalCluster;
 use crate::cli::terminal::{Paint, Tone};
 use crate::cli::{Exit, Failure};
-use crate::clock;
-use crate::local_cluster::LocalCluster;
+use crate::io::clock;
 
 /// How it went.
 #[derive(Debug)]

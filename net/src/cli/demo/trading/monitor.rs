@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cli::replay::tally::grouped;
-use crate::cli::status::ask::{AskError, Asker};
-use crate::cli::status::ask_node;
-use crate::report::Report;
+use crate::cli::cluster::status::ask::{AskError, Asker};
+use crate::cli::cluster::status::ask_node;
+use crate::cli::data::replay::tally::grouped;
+use crate::protocol::report::Report;
 
 use super::check::Witness;
 

@@ -1,0 +1,7 @@
+//! Identifiers, time, hash slots and feature versions, which every other layer uses.
+
+pub mod feature;
+pub mod ids;
+pub mod planted;
+pub mod slots;
+pub mod time;

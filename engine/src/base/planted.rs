@@ -1,0 +1,383 @@
+//! Planted bugs: faults known from similar systems, injected to show that the tests detect them.
+//!
+//! They exist only in builds with `RUSTFLAGS='--cfg planted'`, where one at a time is enabled by its number.
+//!
+//! The simulator finds most of them; `tests/planted.rs` records a seed for each:
+//!
+//! | number | bug | planted as | found by |
+//! |---|---|---|---|
+//! | 1 | a deposed leader answers reads | reads need no lease | simulator |
+//! | 2 | late replies renew a lease | the lease counts from when an acknowledgement is received, not from what it echoes | a story in `tests/planted.rs` |
+//! | 3 | a new leader reads too early | reads are answered before the first entry of the epoch is committed | simulator |
+//! | 4 | uncommitted writes are read | a read finds a write that is only appended | simulator |
+//! | 5 | two votes in one epoch | a replica promises a lower epoch after a higher one | simulator |
+//! | 6 | an amnesiac counts as whole | a restart without memory keeps its incarnation | simulator |
+//! | 7 | an epoch is used twice | a change that supersedes another one gets its epoch | simulator |
+//! | 8 | a leader without a quorum keeps its seat | nodes do not say which groups they lead in name only | simulator |
+//! | 10 | committed past the quorum | W − 1 replicas are enough | simulator |
+//! | 11 | another entry at the same index confirms a write | who waits for a position goes on waiting after it was cut | simulator |
+//! | 13 | two majorities in a change of members | a change is activated before W of the new members hold the log | simulator |
+//! | 14 | a learner votes | acknowledgements of replicas outside the configuration count | a story in `tests/planted.rs` |
+//! | 15 | a gap between snapshot and log | the log behind a snapshot starts one entry late | simulator |
+//! | 16 | half a snapshot is taken for the state | a seal puts an unfinished snapshot in the place of the log | simulator |
+//! | 17 | two snapshots get mixed | chunks of one continue another | simulator |
+//! | 19 | the source of a move is freed too early | a replica is freed when its removal begins | simulator |
+//! | 20 | both leaders accept during a move | a replica goes on acknowledging a leader after it has promised a later epoch | simulator |
+//! | 21 | a move leaves orphans behind | a removed replica is never freed | simulator |
+//! | 23 | a holder whose lease has passed on writes | any token that was ever granted will do | simulator |
+//! | 24 | an old leader ends a lease that was renewed | what ends a lease does not say which one | simulator |
+//! | 25 | changes of the leader renew a lease for ever | a takeover dates every renewal a day later | a story of ten takeovers |
+//! | 26 | a change of the leader alone ends leases | the group's clock jumps at a takeover | simulator |
+//! | 28 | each replica ends leases by itself | the leader executes by its own clock | simulator |
+//! | 29 | a long delay ends a round of the wheel early | all timers of a list are due together | the model of the wheel |
+//! | 30 | the watermark is stuck behind an idle source | an idle source still counts | simulator |
+//! | 31 | a repeated request has its effect twice | answers are kept and not looked at | simulator |
+//! | 32 | what "failed" has happened | a write that was not confirmed in time is said to be refused | simulator |
+//! | 33 | acknowledged before it is durable | a follower in `sync` does not wait for its disk | simulator |
+//! | 34 | a failed fsync is retried, and then succeeds | the writer syncs again and goes on | simulator |
+//! | 35 | damage inside the log is taken for a torn tail | the reader stops at the first bad batch | a story in `tests/planted.rs` |
+//! | 36 | the database says it is further than it is | the mark moves with the first batch of a round | simulator |
+//! | 37 | the database is written to out of order | after a batch that failed the group is not claimed anew | simulator |
+//! | 39 | an actor is reused after a restart | a version vector's actor ignores the incarnation | simulator |
+//! | 40 | a late put undoes a delete | a delete keeps no tombstone for a put that has not arrived | simulator |
+//! | 41 | an answer overtaken by an invalidation is kept | a cache keeps every answer of the leader | simulator |
+//! | 42 | a cache that misses an invalidation is stale for ever | a cache needs no lease | simulator |
+//! | 43 | a gap over a reconnection | a reader of changes goes on from any id | simulator |
+//! | 44 | a mark ahead of what was told | a reader whose page ends within an entry goes on behind that | a story of two pages |
+//! | 45 | who never reads takes all memory | what is queued for a connection has no limit | a test of the transport (`quorate::transport`) |
+//! | 46 | half of one value and half of another | a reader of a line does not look at its sequence again | a story of a writer without a pause |
+//! | 99 | a wrong state is never noticed | what the scrub and the comparison find is ignored | simulator |
+//!
+//! Two common bugs have no place here: granting a lease that expired while its owner waited (a lease runs from the entry
+//! that grants it), and trusting a clock that jumps (no wall clock decides anything).
+//!
+//! Rules of the replication protocol can be taken away in the same way ([`rule`]); those are for the model, whose findings stand
+//! in `tests/model/main.rs`.
+//!
+//! So can rules of reads at followers ([`coherence`]). The simulator finds them, or a story:
+//!
+//! | number | rule | found by |
+//! |---|---|---|
+//! | 201 | `ack_commit` | simulator |
+//! | 202 | `leader_commit` | simulator |
+//! | 203 | `pending_old` | simulator |
+//! | 204 | `from_receipt` | simulator |
+//! | 205 | `no_upto` | simulator |
+//! | 206 | `no_cap` | a story of an isolated leader |
+//! | 207 | `no_report` | a story of a takeover beside one |
+//! | 208 | `forget` | simulator |
+//! | 209 | `valid_commit` | simulator |
+//! | 210 | `early_until` | simulator |
+//! | 211 | `upto_fresh` | simulator |
+//! | 212 | `dl_upto_low` | a story of a reader whose connection is full |
+//! | 213 | `dl_skip` | a story in `tests/planted.rs` |
+//! | 214 | `solo_nowait` | the story of `no_report` |
+//! | 215 | `grant_early` | a story of a takeover under a lease |
+//! | 216 | `live_cap_old` | a story of new members who are cut off |
+//! | 217 | `live_coh_view` | a story of a reader that is a member no more |
+//! | 218 | `table_lost` | the same |
+//! | 219 | `ack_old` | a story in `tests/planted.rs` |
+//! | 220 | `end_late` | a story of a reader that stands still behind its copy; loom too |
+//! | 221 | `pending_old`, for other threads | simulator |
+//!
+//! Coherent reads also depend on [`rule::WAIT_FOR_LEASES`], [`rule::WHOLE_GRANT`] and [`rule::SEALED_IS_DEPOSED`], which
+//! the model covers. Removing the other guards on reader leases across epochs has no visible effect: a reader answers only
+//! in an epoch it knows to be active, and new members grant the leader its lease later than any reader got one.
+//!
+//! # Threads
+//! One switch for the process: seeds with different bugs do not run side by side.
+
+#[cfg(planted)]
+use core::sync::atomic::{AtomicU32, Ordering};
+
+/// All bugs that are planted.
+pub const ALL: [u32; 33] = [
+    1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 13, 14, 15, 16, 17, 20, 23, 24, 25, 26, 28, 29, 31, 32, 36, 37, 41, 42, 43, 44, 45,
+    46, 99,
+];
+
+/// More bugs. The length of [`ALL`] is part of the public API.
+pub const ADDED: &[u32] = &[30, versions::ACTOR_REUSED, versions::TOMBSTONE_DROPPED];
+
+/// Rules of the replication protocol that can be taken away, as numbers above those of the bugs. `docs/replication.md` says what
+/// happens then; the model finds it (`tests/model/main.rs`).
+pub mod rule {
+    /// Entries keep the epoch they were born in when another leader inherits them.
+    pub const KEEP_STAMPS: u32 = 101;
+    /// A new epoch is no reason to cut a log.
+    pub const CUT_ON_CONFLICT_ONLY: u32 = 102;
+    /// The lease rests on members of the active configuration only.
+    pub const LEASE_OF_MEMBERS: u32 = 103;
+    /// While it is unknown whether a change is active, the lease of the members before is needed too.
+    pub const LEASE_OF_BOTH: u32 = 104;
+    /// A candidate acknowledges nothing before its epoch is active.
+    pub const ACTIVE_BEFORE_ACK: u32 = 105;
+    /// Members of the active configuration are sealed.
+    pub const SEAL_THE_ACTIVE: u32 = 106;
+    /// The later birth epoch wins over the longer log.
+    pub const STAMP_BEFORE_LENGTH: u32 = 107;
+    /// What is acknowledged is the prefix known to be equal to the leader's log.
+    pub const ACK_WHAT_MATCHES: u32 = 108;
+    /// A leader that was sealed leads no more.
+    pub const SEALED_IS_DEPOSED: u32 = 109;
+    /// A live change starts from the configuration that is active, and its leader leads that one.
+    pub const LIVE_FROM_ACTIVE: u32 = 110;
+    /// So many are sealed that they meet every write quorum.
+    pub const SEAL_QUORUM: u32 = 111;
+    /// Acknowledgements of learners do not count.
+    pub const MEMBERS_COUNT: u32 = 112;
+    /// Leases that were granted are waited for.
+    pub const WAIT_FOR_LEASES: u32 = 113;
+    /// A sealed replica reports the full remaining time of its grants.
+    pub const WHOLE_GRANT: u32 = 114;
+    /// That wait comes before the activation.
+    pub const WAIT_BEFORE_ACTIVE: u32 = 115;
+
+    /// All of them.
+    pub const ALL: [u32; 15] = [
+        KEEP_STAMPS,
+        CUT_ON_CONFLICT_ONLY,
+        LEASE_OF_MEMBERS,
+        LEASE_OF_BOTH,
+        ACTIVE_BEFORE_ACK,
+        SEAL_THE_ACTIVE,
+        STAMP_BEFORE_LENGTH,
+        ACK_WHAT_MATCHES,
+        SEALED_IS_DEPOSED,
+        LIVE_FROM_ACTIVE,
+        SEAL_QUORUM,
+        MEMBERS_COUNT,
+        WAIT_FOR_LEASES,
+        WHOLE_GRANT,
+        WAIT_BEFORE_ACTIVE,
+    ];
+}
+
+/// Rules of reads at followers that can be taken away. The simulator or a scenario detects each
+/// removal (`tests/planted.rs`).
+pub mod coherence {
+    /// A write is answered only when all readers hold it (`ack_commit`).
+    pub const WRITERS_WAIT: u32 = 201;
+    /// The leader shows nothing either before that (`leader_commit`).
+    pub const LEADER_WAITS: u32 = 202;
+    /// A reader does not answer with what is about to change (`pending_old`).
+    pub const PENDING_WAITS: u32 = 203;
+    /// A lease runs from when it was asked for (`from_receipt`).
+    pub const FROM_ASKED: u32 = 204;
+    /// It counts only for a reader that holds what was appended before (`no_upto`).
+    pub const UPTO: u32 = 205;
+    /// It ends before that of the leader (`no_cap`).
+    pub const CAPPED: u32 = 206;
+    /// A sealed leader reports its reader leases (`no_report`).
+    pub const REPORTED: u32 = 207;
+    /// It is waited for even when its reader is gone (`forget`).
+    pub const KEPT: u32 = 208;
+    /// A reader shows nothing before all readers hold it (`valid_commit`).
+    pub const READERS_WAIT: u32 = 209;
+    /// A lease is waited for to its end (`early_until`).
+    pub const TO_THE_END: u32 = 210;
+    /// One that follows another one asks for the same (`upto_fresh`).
+    pub const UPTO_ALWAYS: u32 = 211;
+    /// And for everything that was appended, not only for what is coherent (`dl_upto_low`).
+    pub const UPTO_LAST: u32 = 212;
+    /// An entry waits for the lease that ran when it was appended, though a later one does not delay it (`dl_skip`).
+    pub const EACH_LEASE: u32 = 213;
+    /// So does the successor of a leader that has handed over (`solo_nowait`).
+    pub const REPORTED_BY_LEADER: u32 = 214;
+    /// A leader grants no leases before its epoch is active (`grant_early`).
+    pub const ACTIVE_FIRST: u32 = 215;
+    /// In a change of members, leases end before what the new ones have granted the leader (`live_cap_old`).
+    pub const CAPPED_BY_NEXT: u32 = 216;
+    /// What is coherent stays so in a change of members, and nothing else becomes it (`live_coh_view`).
+    pub const COHERENT_STAYS: u32 = 217;
+    /// Leases outlive it (`table_lost`).
+    pub const LEASES_STAY: u32 = 218;
+    /// What a reader has acknowledged before does not (`ack_old`).
+    pub const ACKNOWLEDGED_ANEW: u32 = 219;
+    /// Another thread takes the end of the lease before it copies a line (`end_late`).
+    pub const END_FIRST: u32 = 220;
+    /// A line is withdrawn before an entry that changes it is acknowledged (`pending_old`, for other threads).
+    pub const LINES_MARKED: u32 = 221;
+
+    /// All of them.
+    pub const ALL: [u32; 21] = [
+        WRITERS_WAIT,
+        LEADER_WAITS,
+        PENDING_WAITS,
+        FROM_ASKED,
+        UPTO,
+        CAPPED,
+        REPORTED,
+        KEPT,
+        READERS_WAIT,
+        TO_THE_END,
+        UPTO_ALWAYS,
+        UPTO_LAST,
+        EACH_LEASE,
+        REPORTED_BY_LEADER,
+        ACTIVE_FIRST,
+        CAPPED_BY_NEXT,
+        COHERENT_STAYS,
+        LEASES_STAY,
+        ACKNOWLEDGED_ANEW,
+        END_FIRST,
+        LINES_MARKED,
+    ];
+}
+
+/// Nothing limits the control work of a recovery: no window, retry budget, batches, back-off or priority for heartbeats. The simulator
+/// finds the takeover storm (`tests/planted.rs`).
+#[doc(hidden)]
+pub const UNDAMPED_RECOVERY: u32 = 1501;
+
+/// Bugs of [version vectors](crate::shard::versions).
+pub(crate) mod versions {
+    /// A restarted node is the same actor, so it reuses dots.
+    pub(crate) const ACTOR_REUSED: u32 = 39;
+    /// A delete leaves no tombstone for a put that arrives after it.
+    pub(crate) const TOMBSTONE_DROPPED: u32 = 40;
+}
+
+/// Bugs of the [router](crate::shard::router). The simulator finds each (`tests/planted.rs`).
+#[doc(hidden)]
+pub mod router {
+    /// A forwarded write whose answer is lost is sent again.
+    pub const WRITE_RESENT: u32 = 701;
+    /// A read does not wait for its connection's writes in flight.
+    pub const READ_IGNORES_WRITES: u32 = 702;
+    /// A follower answers before it has applied the read index.
+    pub const READ_INDEX_IGNORED: u32 = 703;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[WRITE_RESENT, READ_IGNORES_WRITES, READ_INDEX_IGNORED];
+}
+
+/// Bugs of moves between nodes. The simulator finds each (`tests/planted.rs`).
+#[doc(hidden)]
+pub mod moves {
+    /// The old replica is freed when its removal begins, with writes that the new one lacks.
+    pub const RELEASED_EARLY: u32 = 19;
+    /// A replica that was removed, or whose move was taken back, keeps its keys.
+    pub const NEVER_RELEASED: u32 = 21;
+
+    /// A leader takes writes after the last entry of its group.
+    pub const CLOSED_GROUP_WRITES: u32 = 901;
+    /// A write quorum that holds the last entry is enough for a cutover.
+    pub const CUTOVER_BY_QUORUM: u32 = 902;
+    /// A merge leaves the deadlines of the group whose clock is behind where they are.
+    pub const DEADLINES_NOT_DELAYED: u32 = 903;
+    /// Successors know nothing of the read leases that were granted in their sources.
+    pub const LEASES_NOT_INHERITED: u32 = 904;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[
+        RELEASED_EARLY,
+        NEVER_RELEASED,
+        CLOSED_GROUP_WRITES,
+        CUTOVER_BY_QUORUM,
+        DEADLINES_NOT_DELAYED,
+        LEASES_NOT_INHERITED,
+    ];
+}
+
+/// Bugs of a clean stop. The simulator or a scenario detects each (`tests/planted.rs`).
+pub mod resuming {
+    /// The entries that are not known to be committed are not saved.
+    pub const TAIL_NOT_SAVED: u32 = 1001;
+    /// A process that resumes has forgotten its promise.
+    pub const PROMISE_NOT_SAVED: u32 = 1002;
+    /// It has forgotten the read leases that it granted.
+    pub const GRANTS_NOT_SAVED: u32 = 1003;
+
+    /// All of them.
+    pub const ALL: [u32; 3] = [TAIL_NOT_SAVED, PROMISE_NOT_SAVED, GRANTS_NOT_SAVED];
+}
+
+/// Bugs of the write-ahead log. The simulator or a scenario detects each (`tests/planted.rs`).
+pub mod durability {
+    /// A follower acknowledges what it has not synced.
+    pub const ACK_BEFORE_SYNC: u32 = 33;
+    /// A failed fsync is repeated, and believed when it succeeds.
+    pub const FSYNC_RETRIED: u32 = 34;
+    /// A leader commits what only its followers have synced.
+    pub const LEADER_NOT_SYNCED: u32 = 1101;
+    /// A process relies on the last batch that it has read, which a failed fsync may have left in the page cache only.
+    pub const PAGE_CACHE_TRUSTED: u32 = 1102;
+    /// Damage inside the log is taken for a torn tail.
+    pub const DAMAGE_IS_A_TAIL: u32 = 35;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[ACK_BEFORE_SYNC, FSYNC_RETRIED, LEADER_NOT_SYNCED, PAGE_CACHE_TRUSTED, DAMAGE_IS_A_TAIL];
+}
+
+/// Rules of quorum reads that can be taken away. The simulator or a scenario detects each removal (`tests/planted.rs`).
+pub mod quorum {
+    /// A read lease does not replace the confirmation.
+    pub const NO_LEASE: u32 = 601;
+    /// Only the echo of an append sent strictly after the read confirms it.
+    pub const LATER_ECHO: u32 = 602;
+    /// While a change may be active, its members confirm too.
+    pub const NEXT_MEMBERS: u32 = 603;
+
+    /// All of them.
+    pub const ALL: &[u32] = &[NO_LEASE, LATER_ECHO, NEXT_MEMBERS];
+}
+
+/// Orderings of [`lines`](crate::util::sync::lines) that can be weakened by one step: all that are stronger than relaxed. Loom finds each
+/// (`tests/loom/lines.rs`).
+pub mod ordering {
+    /// The fence between an odd sequence and the words.
+    pub const WRITER_FENCE: u32 = 301;
+    /// The store of the even sequence behind them.
+    pub const SEQUENCE_RELEASED: u32 = 302;
+    /// The first load of the sequence.
+    pub const SEQUENCE_ACQUIRED: u32 = 303;
+    /// The fence between the words and the second one.
+    pub const READER_FENCE: u32 = 304;
+
+    /// All of them.
+    pub const ALL: [u32; 4] = [WRITER_FENCE, SEQUENCE_RELEASED, SEQUENCE_ACQUIRED, READER_FENCE];
+}
+
+#[cfg(planted)]
+static CHOSEN: AtomicU32 = AtomicU32::new(0);
+
+/// Switches one bug on, or one rule off, and nothing else; 0 for none.
+#[cfg(planted)]
+pub fn choose(bug: u32) {
+    // Relaxed: seeds run later on this thread, or on threads that it then spawns.
+    CHOSEN.store(bug, Ordering::Relaxed);
+}
+
+/// Whether this bug is switched on, or this rule off.
+#[cfg(planted)]
+#[must_use]
+pub fn is(bug: u32) -> bool {
+    debug_assert!(
+        [
+            &ALL[..],
+            ADDED,
+            &[UNDAMPED_RECOVERY],
+            &rule::ALL,
+            &coherence::ALL,
+            &ordering::ALL,
+            quorum::ALL,
+            router::ALL,
+            moves::ALL,
+            &resuming::ALL,
+            durability::ALL
+        ]
+        .iter()
+        .any(|all| all.contains(&bug)),
+        "{bug} is not listed"
+    );
+    CHOSEN.load(Ordering::Relaxed) == bug
+}
+
+/// Whether this bug is switched on: never, in this build.
+#[cfg(not(planted))]
+#[inline(always)]
+#[must_use]
+pub const fn is(_bug: u32) -> bool {
+    false
+}

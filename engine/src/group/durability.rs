@@ -1,0 +1,5 @@
+//! A group's records in the write-ahead log and in backups.
+
+pub(super) mod backup;
+pub(super) mod backup_senders;
+pub(super) mod saving;

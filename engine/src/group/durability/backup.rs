@@ -1,0 +1,100 @@
+//! How a leader gives out a [backup](crate::storage::wal::backup) of its group, and how a new group is seeded from one.
+//!
+//! # Bounds
+//! A page has about [`PAGE_BYTES`] of entries, or else the remaining entries and that much of the state.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
+use crate::base::time::Instant;
+use crate::group::{Group, SavedGroup, Shared, Source};
+use crate::machine::copying::snapshot::{SnapshotCursor, SnapshotSender};
+use crate::storage::wal::Batch;
+use crate::storage::wal::backup::PageError;
+use crate::storage::wal::record::{Beginning, Head, entry_id};
+
+const PAGE_BYTES: usize = 256 << 10;
+
+#[derive(Serialize, Deserialize)]
+struct Cursor {
+    group: GroupId,
+    /// The last entry that the reader has.
+    entry: (Epoch, LogIndex),
+    /// A [`SnapshotCursor`]. If it is empty, the ticket of a parked sender follows this struct.
+    keys: Vec<u8>,
+}
+
+impl Group {
+    /// Adds the page behind a cursor to `page`, or the first one. Returns the next cursor, unless the backup is complete.
+    pub(crate) fn read_backup(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        cursor: Option<&[u8]>,
+        page: &mut Batch,
+    ) -> Result<Option<Vec<u8>>, PageError> {
+        let (group, applied) = (self.id(), self.replica.applied);
+        let mut leading =
+            self.leading().filter(|it| it.leader.may_read(it.replica.commit)).ok_or(PageError::NotLeader)?;
+        let (mut last, mut keys) = match cursor {
+            Some(cursor) => self.parse_cursor(shared, cursor).ok_or(PageError::Cursor)?,
+            // A deposed leader would lack what has been acknowledged since.
+            None if now >= leading.leader.lease_end(leading.config, &shared.settings, now) => {
+                leading.ask(shared, now);
+                return Err(PageError::NoLease);
+            }
+            None => {
+                let (slots, at, time) = (self.slots(), (applied.epoch, applied.index), self.replica.time.0);
+                let beginning = Beginning { slots, base: at, applied: at, time, commit: at.1, is_continuation: false };
+                page.push(&Head::Begin(group, beginning), |_| ());
+                (applied, SnapshotSender::start())
+            }
+        };
+        while last.index < applied.index && page.records().len() < PAGE_BYTES {
+            let (log, first) = (&self.replica.log, last.index.next());
+            let (commit, _) = log.piece(&shared.pool, first..=applied.index, PAGE_BYTES);
+            let entries = log.bytes(&shared.pool, first..=commit).expect("a piece is contiguous");
+            page.push(&Head::Entries { group, after: last.index, commit }, |out| out.extend_from_slice(entries));
+            last = EntryId { epoch: log.epoch_at(&shared.pool, commit).expect("it is in the log"), index: commit };
+        }
+        // A leader whose state turns out to be corrupt steps down.
+        if last == applied
+            && self.record_chunk(shared, (&mut keys, PAGE_BYTES), page).map_err(|_| PageError::NotLeader)?
+        {
+            self.record_description(shared, now, page);
+            page.push(&Head::Groups(vec![group]), |_| ());
+            return Ok(None);
+        }
+        let cursor = |keys| Cursor { group, entry: (last.epoch, last.index), keys };
+        let encoded = match keys.cursor() {
+            Some(keys) => postcard::to_allocvec(&cursor(keys.encode())),
+            None => postcard::to_allocvec(&(cursor(Vec::new()), shared.backups.park(now, (group, self.promise), keys))),
+        };
+        Ok(Some(encoded.expect("plain data")))
+    }
+
+    /// Gives a new group the state of its parts. Their leases end, as their tokens may have been superseded since.
+    pub(crate) fn restore(&mut self, shared: &mut Shared, parts: Vec<SavedGroup>) {
+        let source = |SavedGroup { id, replica, .. }: SavedGroup| {
+            let (mut state, end, time) = replica.into_state();
+            state.end_leases(end, time);
+            Source::of_backup(id, state, end, time)
+        };
+        let mut sources: Vec<Source> = parts.into_iter().map(source).collect();
+        Source::align_key_clocks(&mut sources);
+        self.seed(shared, &mut sources.iter_mut().collect::<Vec<_>>(), 0);
+    }
+
+    fn parse_cursor(&self, shared: &mut Shared, cursor: &[u8]) -> Option<(EntryId, SnapshotSender)> {
+        let (Cursor { group, entry, keys }, ticket) = postcard::take_from_bytes(cursor).ok()?;
+        let is_known = group == self.id()
+            && entry.1 <= self.replica.applied.index
+            && self.replica.log.epoch_at(&shared.pool, entry.1) == Some(entry.0);
+        let sender = if keys.is_empty() {
+            shared.backups.take((group, self.promise), postcard::from_bytes(ticket).ok()?)?
+        } else {
+            SnapshotSender::at(SnapshotCursor::decode(&keys, self.slots())?)
+        };
+        is_known.then_some((entry_id(entry), sender))
+    }
+}

@@ -1,0 +1,256 @@
+//! What a group writes to the [write-ahead log](crate::storage::wal), and how it resumes from there.
+//!
+//! The role is not saved. A leader or candidate resumes as a follower without a leader, and never begins its epoch
+//! again.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::ids::{Epoch, GroupId, LogIndex, ReplicaId};
+use crate::base::planted::{self, resuming};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
+use crate::config::GroupConfig;
+use crate::control::record::News;
+use crate::group::follower::Follower;
+use crate::group::leader::Synced;
+use crate::group::{Group, Role, Shared, Tenure};
+use crate::machine::copying::snapshot::{Damaged, SnapshotSender};
+use crate::storage::wal::backup::Floors;
+use crate::storage::wal::record::{Beginning, Head};
+use crate::storage::wal::replay::Replayed;
+use crate::storage::wal::{Batch, Heir, WalError};
+use crate::util::sync::pool::Pool;
+
+/// A group's persistent state, besides its replica and the latest configuration update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Terms {
+    is_closing: bool,
+    is_released: bool,
+    /// Never set for a sole member: it has no peer to copy from, and its checkpoint may be sound.
+    is_corrupt: bool,
+    promise: Epoch,
+    /// To whom the epoch was promised, unless that was this replica.
+    leader: Option<ReplicaId>,
+    begun: Epoch,
+    loss_gen: u64,
+    seeded_at: Option<LogIndex>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Description {
+    terms: Terms,
+    news: Option<News>,
+    /// How long the read leases that it grants may run.
+    granted: Duration,
+}
+
+/// Tells whether a group has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Marks {
+    /// With the version of the configuration update, and whether it leads.
+    terms: (Terms, Option<u64>, bool),
+    /// The last renewal of leases that it knows of its leader.
+    renewals: u64,
+    last: LogIndex,
+    commit: LogIndex,
+}
+
+/// A group that was read from a log.
+#[derive(Debug)]
+pub(crate) struct SavedGroup {
+    pub(crate) id: GroupId,
+    pub(crate) description: Description,
+    pub(crate) replica: Replayed,
+    pub(crate) is_sound: bool,
+}
+
+impl Description {
+    pub(crate) fn parse(json: &[u8], (group, slots): (GroupId, SlotRange)) -> Result<Self, WalError> {
+        let is_own = |config: &GroupConfig| (config.group, config.slots) == (group, slots);
+        let is_valid = |description: &Self| {
+            let mut news = description.news.iter();
+            news.all(|news| is_own(&news.active) && news.pending.iter().all(|change| is_own(&change.config)))
+        };
+        serde_json::from_slice(json).ok().filter(is_valid).ok_or(WalError::Damaged("a description is malformed"))
+    }
+
+    pub(crate) fn news(&self) -> Option<&News> {
+        self.news.as_ref()
+    }
+
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.terms.is_corrupt
+    }
+
+    pub(crate) fn floors(&self) -> Floors {
+        let members = self.news.iter().flat_map(|news| &news.active.members);
+        let incarnation = members.filter_map(|member| member.incarnation).max().unwrap_or_default().0;
+        Floors { epoch: self.terms.promise.0, loss_gen: self.terms.loss_gen, incarnation, key_version: 0 }
+    }
+}
+
+impl Marks {
+    /// Whether anything differs except the commit index, which need not be durable.
+    pub(crate) fn is_ahead_of(self, saved: Self) -> bool {
+        Self { commit: saved.commit, ..self } != saved
+    }
+
+    pub(crate) fn has_other_terms_than(self, saved: Self) -> bool {
+        self.terms != saved.terms
+    }
+
+    pub(crate) fn has_other_renewals_than(self, saved: Self) -> bool {
+        self.renewals != saved.renewals
+    }
+
+    pub(crate) fn has_other_log_than(self, saved: Self) -> bool {
+        (self.last, self.commit) != (saved.last, saved.commit)
+    }
+}
+
+impl Group {
+    pub(crate) fn marks(&self) -> Marks {
+        let renewals = match &self.role {
+            Role::Leader(_) => self.replica.state.renewals().last(),
+            Role::Candidate(_) => 0,
+            Role::Follower(follower) => follower.renewals(),
+        };
+        let terms = (self.terms(), self.news.get().map(|news| news.version), self.leads());
+        Marks { terms, renewals, last: self.replica.log.last(), commit: self.replica.commit }
+    }
+
+    /// Whether the write-ahead log has this replica, or a checkpoint of it has begun.
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.replica.recorded.is_some()
+    }
+
+    pub(crate) fn has_unrecorded_entries(&self) -> bool {
+        self.replica.recorded.is_some_and(|recorded| recorded < self.replica.log.last())
+    }
+
+    /// Says whether the write-ahead log has the replica as it is now.
+    pub(crate) fn set_recorded(&mut self, is_recorded: bool) {
+        self.replica.recorded = is_recorded.then_some(self.replica.log.last());
+    }
+
+    /// Whether its state is corrupt, and no other member has one.
+    pub(crate) fn is_beyond_repair(&self) -> bool {
+        self.diverged.is_some() && self.config.members.len() == 1
+    }
+
+    pub(crate) fn record_entries(&mut self, pool: &Pool, batch: &mut Batch) {
+        let after = self.replica.recorded.expect("a checkpoint has begun");
+        let head = Head::Entries { group: self.id(), after, commit: self.replica.commit };
+        batch.push(&head, |out| self.copy_entries(pool, after, out));
+        self.set_recorded(true);
+    }
+
+    pub(crate) fn record_description(&self, shared: &Shared, now: Instant, batch: &mut Batch) {
+        let granted = self.granted_until().since(now).max(shared.settings.read_lease);
+        let description = Description { terms: self.terms(), news: self.news.get().cloned(), granted };
+        batch.push(&Head::Description(self.id()), |out| serde_json::to_writer(out, &description).expect("plain data"));
+    }
+
+    pub(crate) fn encode_renewals(&self) -> Vec<u8> {
+        let mut renewals = Vec::new();
+        self.replica.state.renewals().tell(0, &mut renewals);
+        renewals
+    }
+
+    /// Only a replica that is new to the write-ahead log brings the entries that it has applied.
+    pub(crate) fn begin_checkpoint(&mut self, pool: &Pool, is_continuation: bool, batch: &mut Batch) {
+        let (applied, commit, time) = (self.replica.applied, self.replica.commit, self.replica.time.0);
+        let base = if is_continuation { applied } else { self.replica.log.base() };
+        let [base, applied] = [base, applied].map(|id| (id.epoch, id.index));
+        let beginning = Beginning { slots: self.slots(), base, applied, time, commit, is_continuation };
+        batch.push(&Head::Begin(self.id(), beginning), |out| self.copy_entries(pool, base.1, out));
+        self.set_recorded(true);
+    }
+
+    /// Records the next chunk of the state, behind the entries that it has applied. Returns whether that ends the checkpoint.
+    ///
+    /// # Errors
+    /// The state has turned out to be corrupt; nothing was recorded.
+    pub(crate) fn record_chunk(
+        &mut self,
+        shared: &mut Shared,
+        (cursor, bytes): (&mut SnapshotSender, usize),
+        batch: &mut Batch,
+    ) -> Result<bool, Damaged> {
+        let (group, mut chunk) = (self.id(), Vec::with_capacity(bytes + 1024));
+        let is_last = self.diverged.is_some() || {
+            let taken = cursor.take(&mut self.replica.state, (bytes, shared.feature_version), &mut chunk);
+            taken.inspect_err(|Damaged| self.on_damaged(shared))?.is_last
+        };
+        batch.push(&Head::Chunk { group, at: self.replica.applied.index }, |out| out.extend_from_slice(&chunk));
+        if is_last {
+            let digest = self.diverged.is_none().then(|| self.replica.state.digest());
+            batch.push(&Head::End { group, digest }, |_| ());
+        }
+        Ok(is_last)
+    }
+
+    /// The disk holds the group as it was at `marks`. A leader counts its own copy from now on.
+    pub(crate) fn on_synced(&mut self, shared: &mut Shared, now: Instant, marks: Marks) {
+        let (terms, _, has_led) = marks.terms;
+        let is_same_leader = has_led && terms.begun == self.begun;
+        if let Some(mut leading) = self.leading().filter(|_| is_same_leader) {
+            leading.on_synced(shared, now, Synced { last: marks.last, renewals: marks.renewals });
+        }
+    }
+
+    /// Makes a new group the saved one.
+    ///
+    /// # Panics
+    /// If the log has no room: see [`Replayed::build_log`].
+    pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup, heir: Heir) {
+        let SavedGroup { description: Description { terms, news, granted }, replica, is_sound, .. } = saved;
+        self.replica = replica.into_replica(self.replica.log.owner(), &mut shared.pool).expect("it was fitted");
+        shared.used_bytes += self.replica.state.used_bytes();
+        if heir.is_same_incarnation {
+            if let Some(news) = &news {
+                self.config = news.active.clone();
+            }
+            (self.news, self.is_closing, self.has_news) = (news.into(), terms.is_closing, true);
+        }
+        self.tenure = if heir.is_same_incarnation && terms.is_released { Tenure::Released } else { Tenure::Inherited };
+        if !planted::is(resuming::PROMISE_NOT_SAVED) {
+            self.promise = terms.promise;
+        }
+        (self.begun, self.loss_gen, self.seeded_at) = (terms.begun, terms.loss_gen, terms.seeded_at);
+        self.snapshot_count = u64::from(heir.start) << 32;
+        self.role = Role::Follower(Box::new(Follower::of(terms.leader)));
+        if !planted::is(resuming::GRANTS_NOT_SAVED) {
+            self.granted_until = now.saturating_add(granted);
+        }
+        self.scrubbed = [self.replica.applied.index; 2];
+        if !is_sound {
+            self.await_repair();
+        }
+    }
+
+    fn terms(&self) -> Terms {
+        Terms {
+            is_closing: self.is_closing,
+            is_released: self.tenure == Tenure::Released,
+            is_corrupt: self.diverged.is_some() && !self.is_beyond_repair(),
+            promise: self.promise,
+            leader: if let Role::Follower(follower) = &self.role { follower.leader() } else { None },
+            begun: self.begun,
+            loss_gen: self.loss_gen,
+            seeded_at: self.seeded_at,
+        }
+    }
+
+    fn copy_entries(&self, pool: &Pool, after: LogIndex, out: &mut Vec<u8>) {
+        let last = if planted::is(resuming::TAIL_NOT_SAVED) { self.replica.commit } else { self.replica.log.last() };
+        if after < last {
+            self.replica
+                .log
+                .slices(pool, after.next()..=last, usize::MAX)
+                .for_each(|slice| out.extend_from_slice(slice));
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! What a leader refuses before it appends: requests that break a limit, and those that there is no room for.
+//!
+//! Whatever is refused here certainly never happens.
+//!
+//! # Bounds
+//! For each write that is appended and not applied yet the most that it can take is reserved, so what the groups led
+//! here hold stays below the limit on memory whatever comes together. How long a string becomes by an append of text
+//! depends on what comes before; that limit is put into the command, and decides when it is applied.
+
+use core::time::Duration;
+
+use crate::config::Settings;
+use crate::group::output::{Bottleneck, Refusal};
+use crate::machine::carried::Carried;
+use crate::machine::command::{Command, Op, items};
+use crate::machine::extension::{Extension, transaction};
+use crate::machine::growth::{growth_max, range_end};
+use crate::machine::registry::oversized;
+use crate::machine::versions::Kind;
+use crate::protocol::entry::BODY_BYTES_MAX;
+
+use crate::group::{Leading, Shared};
+
+/// When a client that was refused for want of room may try again.
+pub(in crate::group) const RETRY_AFTER: Duration = Duration::from_micros(500);
+
+/// Returns the first limit that a command breaks.
+#[inline(always)]
+pub(crate) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
+    let fits = command.key.len() <= settings.key_bytes_max && command.value.len() <= settings.value_bytes_max;
+    if command.is_plain_set() && fits { None } else { find_broken_limit(settings, command) }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "most commands have a key and at most one value")]
+fn find_broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
+    let (key_max, value_max) = (settings.key_bytes_max, settings.value_bytes_max);
+    let key = |key: &[u8]| (key.len() > key_max).then_some(Refusal::KeyTooLong { len: key.len(), max: key_max });
+    let value = |len: usize| (len > value_max).then_some(Refusal::ValueTooLarge { len, max: value_max });
+    let in_module = || oversized(command).map(|(len, max)| Refusal::ValueTooLarge { len, max });
+    let list = items(command.value);
+    match command.op {
+        Op::Carry => Carried::read(command).and_then(|(_, inner)| broken_limit(settings, &inner)),
+        Op::Machine | Op::MachineInfo if command.is_extension() => {
+            let nested = Extension::of(command)?.commands().find_map(|nested| broken_limit(settings, &nested));
+            let watched = || transaction::watches(command).find_map(|(watched, _)| key(watched));
+            nested.or_else(watched).or_else(|| key(command.key)).or_else(in_module)
+        }
+        Op::SetMany => list.enumerate().find_map(|(n, item)| if n % 2 == 0 { key(item) } else { value(item.len()) }),
+        Op::Delete | Op::GetMany | Op::Exists => list.map(key).find_map(|refusal| refusal),
+        // The write in it was looked at before.
+        Op::Propose | Op::Settle => None,
+        Op::PendingInfo => in_module(),
+        Op::SetRange => key(command.key).or_else(|| range_end(command).and_then(value)),
+        Op::HashSet | Op::HashDelete | Op::HashIncrementFloat | Op::HashGetMany => {
+            key(command.key).or_else(|| list.map(|item| value(item.len())).find_map(|refusal| refusal))
+        }
+        _ => key(command.key).or_else(|| value(command.value.len())),
+    }
+}
+
+impl Leading<'_> {
+    /// Whether there is room for a write: returns how many bytes are to be reserved for it.
+    #[inline(always)]
+    pub(in crate::group) fn check_room(&self, shared: &Shared, command: &Command<'_>) -> Result<usize, Refusal> {
+        let settings = &shared.settings;
+        self.check_quorum(shared)?;
+        let overload = |what| Refusal::Overload { what, retry_after: RETRY_AFTER };
+        if shared.waiter_count >= settings.waiters_max {
+            return Err(overload(Bottleneck::Waiters));
+        }
+        let (len, uncommitted_max) = (command.encoded_len(), settings.uncommitted_bytes_max());
+        let max = uncommitted_max.min(BODY_BYTES_MAX).min(settings.command_bytes_max());
+        if len > max && !(is_acknowledged(command) && len <= uncommitted_max.min(BODY_BYTES_MAX)) {
+            // No waiting would make room for it.
+            return Err(Refusal::CommandTooLarge { len, max });
+        }
+        if self.leader.uncommitted.bytes + len > uncommitted_max {
+            return Err(overload(Bottleneck::Uncommitted));
+        }
+        let (used, growth) = (shared.used_bytes + shared.reserved_bytes, growth_max(command));
+        if growth > 0 && used + growth > settings.memory_bytes_max {
+            return Err(Refusal::OutOfMemory { used, max: settings.memory_bytes_max });
+        }
+        Ok(growth)
+    }
+}
+
+/// Whether another node, whose limits on keys and values may be higher, has already acknowledged the command.
+fn is_acknowledged(command: &Command<'_>) -> bool {
+    matches!(Kind::of(command), Some((Kind::Operation, _)))
+}

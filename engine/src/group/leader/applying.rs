@@ -1,0 +1,170 @@
+//! The leader applies committed entries, answers their waiters, and appends expiries.
+//!
+//! # Invariants
+//! I8. A waiter completes exactly once: applying its entry either answers it or returns it to its wait queue.
+//!
+//! # Time and units
+//! Keys, leases and pending requests expire by log time. The read lease uses the leader's monotonic clock.
+
+use crate::base::ids::LogIndex;
+use crate::base::planted::{self, coherence};
+use crate::base::time::Instant;
+use crate::config::EXPIRIES_PER_TURN;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Op};
+use crate::machine::extension::transaction;
+use crate::machine::state::State;
+use crate::protocol::entry::Entry;
+use crate::storage::log::LogFull;
+use crate::storage::replica::apply;
+
+use super::admission::RETRY_AFTER;
+use super::{Leader, Status};
+use crate::group::reads::readers::HeldAnswer;
+use crate::group::{Leading, Level, Shared, Timer};
+
+/// Bytes of answers after which the reads that waited together wait for the next turn.
+pub(in crate::group) const ANSWER_BYTES_PER_TURN: usize = 1 << 20;
+
+impl Leading<'_> {
+    /// Applies committed entries, and answers waiting reads between them, so that a pipelined read sees the state at
+    /// its position in the pipeline.
+    pub(in crate::group) fn apply_in_order(&mut self, shared: &mut Shared, now: Instant) {
+        // Reads must see all writes acknowledged by earlier leaders, which precede this epoch's first entry.
+        let is_first = |view: LogIndex| self.replica.applied.index < view;
+        if matches!(self.leader.status, Status::Serving { view } if is_first(view)) {
+            return self.apply(shared, now, self.replica.commit);
+        }
+        while self.leader.waiting.has_reads() {
+            self.serve_reads(shared, now);
+            if self.leader.waiting.has_ready_read(self.replica.applied.index) {
+                // No lease, or the turn's answer budget is spent. The remaining reads will see a later state.
+                break;
+            }
+            let next = self.leader.waiting.next_read_behind(self.replica.applied.index);
+            let Some(next) = next.filter(|next| *next < self.replica.commit) else { break };
+            self.apply(shared, now, next);
+        }
+        self.apply(shared, now, self.replica.commit);
+    }
+
+    /// Applies committed entries up to `through`, and answers their waiters.
+    fn apply(&mut self, shared: &mut Shared, now: Instant, through: LogIndex) {
+        let used_before = self.replica.state.used_bytes();
+        let Leader { waiting, lines, uncommitted, coherence, quorums, .. } = &mut *self.leader;
+        let answer_bytes_max = shared.settings.answer_bytes_max;
+        let has_readers = !self.readers.is_empty();
+        let (group, at_all) = (self.config.group, &mut *shared);
+        let Shared { pool, outputs, waiter_count, parked_count, used_bytes, reserved_bytes, timers, .. } = at_all;
+        self.replica.apply_through(pool, through, |state, entry| {
+            *reserved_bytes -= uncommitted.take(entry.raw().len());
+            let called = lines.existing_mut().and_then(|lines| lines.take_called(entry.id().index));
+            let Some(token) = waiting.take_write(entry.id().index) else {
+                let held = quorums.existing_mut().map(|quorums| quorums.writes.answer_sink(entry.id().index));
+                return apply(state, entry, &mut held.unwrap_or_else(AnswerSink::discard));
+            };
+            let is_crowded = outputs.answer_bytes() + coherence.held_bytes > answer_bytes_max;
+            let execute = |state: &mut State, out: &mut Vec<u8>| {
+                let answer = &mut AnswerSink::into(out);
+                if is_crowded { apply_briefly(state, entry, answer) } else { apply(state, entry, answer) }
+            };
+            if waiting.take_coherent(entry.id().index) && has_readers && !planted::is(coherence::WRITERS_WAIT) {
+                let mut answer = Vec::new();
+                execute(state, &mut answer);
+                return coherence.hold(HeldAnswer { token, id: entry.id(), is_write: true, answer });
+            }
+            *waiter_count -= 1;
+            if let Some(called) = called
+                && state.is_leased_to_asker(entry.slot(), &called.command()) == Some(false)
+            {
+                debug_assert!(called.is(token), "I8: whoever was called waits for the entry");
+                apply(state, entry, &mut AnswerSink::discard());
+                *parked_count += 1;
+                return lines.put_back(called, |deadline, number| timers.arm(deadline, Timer::Line(group, number)));
+            }
+            outputs.done(token, |out| {
+                execute(state, out);
+                entry.id()
+            });
+        });
+        *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
+        // A short turn does not look for it.
+        shared.garbage.append(self.replica.state.garbage_mut());
+        if let Some(expiry) = self.leader.expiry.existing_mut() {
+            expiry.advance(self.replica.applied.index);
+        }
+        self.spread_news(shared, now);
+    }
+
+    /// Answers the reads that may be answered now.
+    pub(in crate::group) fn serve_reads(&mut self, shared: &mut Shared, now: Instant) {
+        self.leader.has_ready_reads = false;
+        if !self.leader.waiting.has_reads() || !self.leader.may_read(self.replica.commit) {
+            return;
+        }
+        if now >= self.leader.lease_end(self.config, &shared.settings, now) && !planted::is(1) {
+            return self.ask(shared, now);
+        }
+        while let Some(read) = self.leader.waiting.take_ready_read(self.replica.applied.index) {
+            shared.waiter_count -= 1;
+            let command = Command::decode(&read.command).expect("checked when it was parked");
+            let level = if read.is_coherent { Level::Coherent } else { Level::Commit };
+            self.answer_read(shared, now, read.token, &command, level);
+            self.leader.waiting.recycle(read);
+            if shared.outputs.answer_bytes() > ANSWER_BYTES_PER_TURN {
+                // The answers together could exhaust memory, so let the host drain these first.
+                self.leader.has_ready_reads = self.leader.waiting.has_reads();
+                return;
+            }
+        }
+    }
+
+    /// Appends expiries for due keys, leases and pending requests. If there are none and log time is stale, appends a
+    /// tick.
+    ///
+    /// # Errors
+    /// The log has no room for one of them.
+    pub(in crate::group) fn end_due(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        let time = self.leader.log_time(now);
+        if self.leader.is_closing || matches!(self.leader.status, Status::Adopted { .. }) {
+            return Ok(());
+        }
+        let is_under_way = self.leader.expiring > self.replica.applied.index;
+        let is_silent = self.leader.next_tick(self.replica).is_some_and(|at| at <= now);
+        let has_due = self.replica.state.next_deadline().is_some_and(|at| at <= time);
+        if is_under_way || !(is_silent || has_due) {
+            return Ok(());
+        }
+        let mut commands = Vec::new();
+        self.replica.state.ends_due(time, EXPIRIES_PER_TURN, |slot, command| {
+            let mut bytes = Vec::new();
+            command.encode_into(&mut bytes);
+            commands.push((slot, bytes));
+        });
+        if commands.is_empty() && is_silent {
+            let mut bytes = Vec::new();
+            Command::new(Op::Tick, b"").encode_into(&mut bytes);
+            commands.push((self.config.slots.first, bytes));
+        }
+        for end in commands {
+            let index = self.append_due(shared, now, end).inspect_err(|_| {
+                // Back off, in case no log space can be freed.
+                self.leader.expire_from = now.saturating_add(RETRY_AFTER);
+            })?;
+            self.leader.expiring = self.leader.expiring.max(index);
+        }
+        Ok(())
+    }
+}
+
+/// Applies an entry while too many answers are queued. A short transaction can read any amount and, unlike a read,
+/// cannot wait for the next turn, so a long answer is dropped.
+#[cold]
+fn apply_briefly(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSink<'_>) {
+    const BRIEF_BYTES_MAX: usize = 4096;
+    let is_transaction = Command::decode(entry.body()).is_ok_and(|command| transaction::within(&command).is_some());
+    let bytes_max = if is_transaction { BRIEF_BYTES_MAX.max(entry.body().len()) } else { usize::MAX };
+    if !answer.try_within(bytes_max, |answer| apply(state, entry, answer)) {
+        answer.error(transaction::REPLY_DROPPED);
+    }
+}

@@ -1,0 +1,117 @@
+//! How leaders keep the [key clock](crate::machine::keys::key_clock) in step with real time.
+//!
+//! 1. Once a key has a deadline, the leader logs which Unix time the key clock shows, and again whenever its wall clock has jumped.
+//!    That ages no key.
+//! 2. A new leader counts as downtime what the key clock is behind its own wall clock. The new clock is the body of its VIEW, so it
+//!    commits before anything is served.
+//! 3. If it has seen the group running, it counts no more than its monotonic clock has measured since. So only a process that has
+//!    just started relies on its wall clock alone.
+
+use core::time::Duration;
+
+use super::{NewEntry, Status};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::LogIndex;
+use crate::base::time::{Instant, nanos};
+use crate::control::record::News;
+use crate::group::{Group, Leading, Shared};
+use crate::machine::command::Command;
+use crate::machine::keys::key_clock::KeyClock;
+use crate::util::sync::pool::Pool;
+
+/// A smaller jump of the wall clock is not logged.
+const JUMP_MIN: Duration = Duration::from_millis(10);
+
+/// A reading of the host's wall clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WallClock {
+    /// Unix time minus monotonic time.
+    ahead_ns: i64,
+}
+
+impl WallClock {
+    pub(crate) fn new(now: Instant, unix_ns: u64) -> Self {
+        Self { ahead_ns: unix_ns.wrapping_sub(now.0).cast_signed() }
+    }
+
+    fn unix_ns(self, now: Instant) -> i64 {
+        self.ahead_ns.saturating_add_unsigned(now.0)
+    }
+}
+
+impl Leading<'_> {
+    /// Returns the key clock as of the last entry, applied or not.
+    #[inline]
+    pub(in crate::group) fn key_clock(&self) -> KeyClock {
+        self.leader.expiry.key_clock(&self.replica.state)
+    }
+
+    /// Returns the key clock with which a new leader begins, if it is set.
+    pub(in crate::group) fn resumed_key_clock(&self, shared: &Shared, now: Instant) -> Option<KeyClock> {
+        let (clock, time, unix_ns) = (self.key_clock(), self.leader.log_time(now), shared.wall_clock?.unix_ns(now));
+        let by_wall_clock = u64::try_from(clock.lag_ns(time, unix_ns)?).unwrap_or(0);
+        let measured = self.replica.stopwatch.downtime_ns(now, clock.key_time(time));
+        Some(clock.advanced_by(by_wall_clock.min(measured.unwrap_or(u64::MAX))).anchored(time, unix_ns))
+    }
+
+    /// Logs the wall clock, if the key clock needs it. If the log is full, a later turn does.
+    #[inline]
+    pub(in crate::group) fn anchor_key_clock(&mut self, shared: &mut Shared, now: Instant) {
+        let clock = self.key_clock();
+        let has_deadlines = || self.replica.state.keys().next_deadline().or(self.leader.expiry.earliest()).is_some();
+        let is_needed = clock.is_set() || (has_deadlines() && shared.feature_version >= FeatureVersion::V3);
+        let Some(wall_clock) = shared.wall_clock.filter(|_| is_needed) else { return };
+        let (time, unix_ns) = (self.leader.log_time(now), wall_clock.unix_ns(now));
+        let is_in_step = clock.lag_ns(time, unix_ns).is_some_and(|lag_ns| lag_ns.unsigned_abs() < nanos(JUMP_MIN));
+        if is_in_step || self.leader.is_closing || matches!(self.leader.status, Status::Founding(_)) {
+            return;
+        }
+        let clock = clock.anchored(time, unix_ns);
+        let tick = clock.tick(self.key_clock());
+        if self.append(shared, now, &NewEntry::command(self.config.slots.first, &[&tick], 0)).is_ok() {
+            self.leader.expiry.record_key_clock(clock);
+        }
+    }
+}
+
+impl Group {
+    pub(in crate::group) fn record_epoch_at_start(&mut self, shared: &Shared, news: &News) {
+        let newest = news.pending.as_ref().map_or(news.active.epoch, |change| change.config.epoch);
+        self.epoch_at_start = self.epoch_at_start.or(shared.wall_clock.map(|_| newest));
+    }
+
+    /// Compares the key clock with the monotonic clock, after entries may have been applied.
+    #[inline]
+    pub(in crate::group) fn sample_key_clock(&mut self, shared: &Shared, now: Instant) {
+        let (clock, epoch) = (self.replica.state.key_clock(), self.replica.applied.epoch);
+        if !clock.is_set() {
+            return;
+        }
+        self.replica.stopwatch.record(now, clock.key_time(self.replica.time));
+        // A learner may be copying a group that has been down for long.
+        let is_member = |news: &News| news.active.epoch == epoch && news.active.counts(shared.me);
+        if self.epoch_at_start.is_some_and(|at_start| epoch > at_start) && self.news.get().is_some_and(is_member) {
+            self.replica.stopwatch.trust(now);
+        }
+    }
+
+    /// Returns the downtime as of an applied entry in the log: that before the next VIEW which changes it, or else the current one.
+    ///
+    /// Cost: a binary search for each epoch up to that VIEW.
+    pub(crate) fn downtime_ns_at(&self, pool: &Pool, index: LogIndex) -> u64 {
+        let log = &self.replica.log;
+        let next_view = |index: &LogIndex| {
+            let (epoch, mut same, mut later) = (log.epoch_at(pool, *index)?, index.0, log.last().0 + 1);
+            while later - same > 1 {
+                let middle = same.midpoint(later);
+                (same, later) =
+                    if log.epoch_at(pool, LogIndex(middle)) == Some(epoch) { (middle, later) } else { (same, middle) };
+            }
+            Some(LogIndex(later)).filter(|view| *view <= log.last())
+        };
+        let before = |view| Some(KeyClock::decode(Command::decode(log.entry(pool, view)?.body()).ok()?.value)?.0);
+        let is_set = self.replica.state.key_clock().is_set();
+        let clock = core::iter::successors(is_set.then_some(index), next_view).skip(1).find_map(before);
+        clock.unwrap_or(self.replica.state.key_clock()).since(KeyClock::default())
+    }
+}

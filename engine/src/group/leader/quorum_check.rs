@@ -1,0 +1,185 @@
+//! Detects that a serving leader has lost contact with its write quorum.
+//!
+//! A paused or partitioned peer keeps its connection open for a long time, so only responses count. A leader that waits
+//! for acknowledgements probes its members when no write quorum has echoed a recent append; one that waits for its
+//! lease probes at once. If the probe times out, the leader refuses new requests before appending them, and keeps
+//! probing. Entries already appended stay, and may commit later.
+//!
+//! ```text
+//!             no echo for T/3                none for another 2T/3
+//!   Heard ─────────────────────▶ Asked ────────────────────────────────▶ Silent ──┐ keeps
+//!    ▲  ▲                         │  ▲ the alarm fired late:               │ ▲      │ probing
+//!    │  └─────── echo ────────────┘  └ this node was paused                │ └──────┘
+//!    └──────────────────────────────── echo ───────────────────────────────┘
+//! ```
+//!
+//! A healthy member may just be slow. It gets 8T if its connection is under backpressure, or if it is still responding,
+//! in any group, to messages sent before the probe.
+//!
+//! # Time and units
+//! The leader's monotonic clock. T is [`quorum_silence`](crate::config::Config::quorum_silence). An echo is dated by
+//! the send time of the append that it answers.
+
+use crate::base::time::Instant;
+use crate::config::{GroupConfig, Settings};
+use crate::group::output::Refusal;
+use crate::group::replication::links::Links;
+use crate::group::replication::progress::Peer;
+use crate::protocol::quorum::nth_largest;
+use crate::storage::replica::Replica;
+
+use super::Leader;
+use crate::group::{Leading, Shared};
+
+/// What a leader knows of its write quorum.
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
+pub(in crate::group) enum Hearing {
+    /// No probe is outstanding.
+    #[default]
+    Heard,
+    /// Waiting until `until` for an echo of an append sent at or after `at`.
+    Asked { at: Instant, until: Instant },
+    /// The probe timed out. The next one is due at `again`.
+    Silent { at: Instant, again: Instant },
+}
+
+impl Hearing {
+    /// Returns when probing began.
+    fn asked(self) -> Option<Instant> {
+        match self {
+            Self::Heard => None,
+            Self::Asked { at, .. } | Self::Silent { at, .. } => Some(at),
+        }
+    }
+}
+
+impl Leader {
+    /// Returns the send time, on its own clock, of the latest append that a write quorum has echoed; 0 if there is none.
+    pub(in crate::group) fn confirmed(&self, config: &GroupConfig, now: Instant) -> Instant {
+        let members = self.peers.iter().filter(|peer| peer.is_member);
+        Instant(nth_largest(members.map(|peer| peer.echo_of(peer.voter).0).chain([now.0]), config.write_quorum))
+    }
+
+    /// Returns how many voters can be reached, the leader included.
+    pub(in crate::group) fn reachable(&self, links: &Links) -> usize {
+        1 + self.peers.iter().filter(|peer| self.hears(peer, links)).count()
+    }
+
+    /// Whether a peer is a voter that can be reached: it is connected and answers some group, and, once this leader hears no write
+    /// quorum, it has echoed something since.
+    #[inline(always)]
+    fn hears(&self, peer: &Peer, links: &Links) -> bool {
+        let has_echoed = || match self.hearing {
+            Hearing::Heard | Hearing::Asked { .. } => true,
+            Hearing::Silent { at, .. } => peer.echo_of(peer.voter) >= at,
+        };
+        peer.is_voter_present() && !links.is_silent(peer.node) && has_echoed()
+    }
+
+    /// Returns when to check the quorum next. A result at or after `set` is only a lower bound.
+    pub(in crate::group) fn next_listening(
+        &self,
+        config: &GroupConfig,
+        replica: &Replica,
+        settings: &Settings,
+        set: Option<Instant>,
+    ) -> Option<Instant> {
+        let third = settings.quorum_silence / 3;
+        match self.hearing {
+            // Before it serves, it waits for more than acknowledgements.
+            Hearing::Heard if !self.may_read(replica.commit) => None,
+            Hearing::Heard => {
+                let since = self.waits_since()?;
+                if set.is_some_and(|set| set <= since.saturating_add(third)) {
+                    return Some(since.saturating_add(third));
+                }
+                // Its own clock is one of those counted, so any instant does that is not before the others.
+                Some(since.max(self.confirmed(config, Instant(u64::MAX))).saturating_add(third))
+            }
+            Hearing::Asked { until: next, .. } | Hearing::Silent { again: next, .. } => Some(next),
+        }
+    }
+
+    /// Whether a peer owes nothing more, and yet has echoed nothing of what was sent since the members were asked.
+    pub(in crate::group) fn is_still_asked(&self, peer: &Peer) -> bool {
+        let echo = peer.echo_of(peer.voter);
+        peer.is_member && !peer.owes_answer() && self.hearing.asked().is_some_and(|at| echo < at)
+    }
+}
+
+impl Leading<'_> {
+    /// Whether a write quorum can be reached.
+    ///
+    /// # Errors
+    /// [`Refusal::NoQuorum`]: what is asked for is not begun.
+    #[inline(always)]
+    pub(in crate::group) fn check_quorum(&self, shared: &Shared) -> Result<(), Refusal> {
+        let need = self.config.write_quorum;
+        // Stop counting at a quorum.
+        let mut have = 1;
+        for peer in &self.leader.peers {
+            have += usize::from(self.leader.hears(peer, &shared.links));
+            if have >= need {
+                break;
+            }
+        }
+        if have >= need {
+            return Ok(());
+        }
+        Err(Refusal::NoQuorum { group: self.config.group, have, need })
+    }
+
+    /// Notes that a write quorum is heard, if it is.
+    pub(in crate::group) fn note_echoes(&mut self, now: Instant) {
+        let Some(at) = self.leader.hearing.asked() else { return };
+        if self.leader.confirmed(self.config, now) >= at {
+            self.leader.hearing = Hearing::Heard;
+        }
+    }
+
+    /// Starts a probe unless one is outstanding; otherwise each response could trigger another probe.
+    pub(in crate::group) fn ask(&mut self, shared: &Shared, now: Instant) {
+        if self.leader.hearing == Hearing::Heard {
+            let patience = shared.settings.quorum_silence * 2 / 3;
+            self.leader.hearing = Hearing::Asked { at: now, until: now.saturating_add(patience) };
+            self.leader.wants_lease = true;
+        }
+    }
+
+    /// Starts or times out a probe when due.
+    pub(in crate::group) fn listen(&mut self, shared: &mut Shared, now: Instant) {
+        self.note_echoes(now);
+        let due = self.leader.next_listening(self.config, self.replica, &shared.settings, None);
+        let Some(due) = due.filter(|due| *due <= now) else { return };
+        let silence = shared.settings.quorum_silence;
+        match self.leader.hearing {
+            Hearing::Heard => return self.ask(shared, now),
+            Hearing::Asked { .. } if now > due.saturating_add(silence / 6) => {
+                // This node was paused, so responses may still be queued.
+                self.leader.hearing = Hearing::Heard;
+                return self.ask(shared, now);
+            }
+            Hearing::Asked { at, .. }
+                if self.may_be_behind(shared, at, now) && now < at.saturating_add(8 * silence) =>
+            {
+                self.leader.hearing = Hearing::Asked { at, until: now.saturating_add(silence / 3) };
+            }
+            Hearing::Asked { at, .. } | Hearing::Silent { at, .. } => {
+                let again = now.saturating_add(shared.settings.probe_after);
+                self.leader.hearing = Hearing::Silent { at, again };
+                self.refuse_reads(shared, Instant(u64::MAX));
+            }
+        }
+        self.leader.wants_lease = true;
+    }
+
+    /// Whether backpressure or a backlog at the members could explain the missing quorum.
+    fn may_be_behind(&self, shared: &Shared, at: Instant, now: Instant) -> bool {
+        let members = self.leader.peers.iter().filter(|peer| peer.is_member && peer.is_voter_present());
+        let may_be = members.filter(|peer| {
+            let is_behind = shared.busy.contains(&peer.node) || shared.links.is_behind(peer.node, at, now);
+            is_behind || peer.echo_of(peer.voter) >= at
+        });
+        1 + may_be.count() >= self.config.write_quorum
+    }
+}

@@ -1,0 +1,412 @@
+//! The leader's entry point for client requests, which it refuses, appends, answers or parks.
+//!
+//! # Time and units
+//! Deadlines are on the leader's monotonic clock, counted from when it received the request.
+
+use core::ops::Range;
+use core::time::Duration;
+
+use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
+use crate::base::planted;
+use crate::base::time::{Instant, LogTime, nanos};
+use crate::config::MEMBERS_MAX;
+use crate::group::output::{Bottleneck, Ended, Refusal, Token};
+use crate::group::replication::founding::Verdict;
+use crate::group::replication::progress::Peer;
+use crate::group::waiting::{AckPlace, AckWaiter, ReadWaiter};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Op, limit_at};
+use crate::machine::extension::quorum::QuorumCommand;
+use crate::machine::extension::{self, transaction};
+use crate::machine::proposed;
+use crate::storage::log::LogFull;
+use crate::storage::replica::Replica;
+use crate::util::sync::pool::Pool;
+
+use super::admission::{RETRY_AFTER, broken_limit};
+use super::expiry::Expiry;
+use super::wait_queues::gives_up_lease;
+use super::{Leader, NewEntry};
+use crate::group::reads::caches;
+use crate::group::{Leading, Level, Request, Shared, Submitted, Timer};
+
+impl Leading<'_> {
+    #[inline(always)]
+    pub(in crate::group) fn submit(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        is_steady: bool,
+    ) -> Result<Submitted, Refusal> {
+        let command = Command::decode(request.command).expect("the host checks commands where they enter");
+        self.check_acceptable(shared, request.slot, &command)?;
+        debug_assert!(!is_steady || !self.may_have_overdue(now), "no key of a steady group is overdue");
+        if !command.is_plain_set() || request.level == Level::Decided || (!is_steady && self.may_have_overdue(now)) {
+            return self.submit_other(shared, now, request, command);
+        }
+        let growth = self.check_room(shared, &command)?;
+        let body = &[request.command];
+        let entry = NewEntry::command(request.slot, body, growth);
+        let appended = self.append_write(shared, now, (request.token, request.level), &entry);
+        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Plain))
+    }
+
+    /// Appends a plain `SET` from its parts, as [`Leading::submit`] would from its encoding. `None` has no effect.
+    #[cfg(feature = "embed")]
+    #[inline(always)]
+    pub(in crate::group) fn try_append_set(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (token, slot): (Token, Slot),
+        set: &Command<'_>,
+    ) -> Option<EntryId> {
+        debug_assert!(set.is_plain_set());
+        self.check_acceptable(shared, slot, set).ok().filter(|()| !self.may_have_overdue(now))?;
+        let growth = self.check_room(shared, set).ok()?;
+        let body = &[&set.head(), set.key, set.value];
+        self.append_write(shared, now, (token, Level::Commit), &NewEntry::command(slot, body, growth)).ok()
+    }
+
+    /// Checks that this leader serves the slot, and that the command is within the limits.
+    #[inline(always)]
+    fn check_acceptable(&self, shared: &Shared, slot: Slot, command: &Command<'_>) -> Result<(), Refusal> {
+        if !self.config.slots.contains(slot) {
+            // Followers would refuse it for ever, with all that follows it.
+            return Err(Refusal::NotHere { group: self.config.group });
+        }
+        self.check_serving(shared)?;
+        if self.leader.is_closing {
+            self.check_closing(shared, command)?;
+        }
+        broken_limit(&shared.settings, command).map_or(Ok(()), Err)
+    }
+
+    /// Submits a request that may need more than to be appended.
+    fn submit_other(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        if command.op == Op::WaitAcks {
+            return self.submit_wait(shared, now, request.token, &command);
+        }
+        let mut after = request.after;
+        if self.may_have_overdue(now) {
+            let Some(ended) = self.end_overdue(shared, now, (request.slot, &command))? else {
+                return Ok(Submitted::LogFull);
+            };
+            after = after.max(ended);
+        }
+        if !command.op.is_write() {
+            return self.submit_read(shared, now, &Request { after, ..*request }, &command);
+        }
+        if matches!(command.op, Op::Machine | Op::Carry) && transaction::within(&command).is_some() {
+            return self.submit_transaction(shared, now, request, &command);
+        }
+        if matches!(command.op, Op::Machine | Op::Carry | Op::Settle)
+            && let Some(QuorumCommand::Set { quorum, .. }) = QuorumCommand::of(&command.executed())
+        {
+            return self.submit_quorum_write(shared, now, request, (command, quorum));
+        }
+        if command.op == Op::SessionTime {
+            return self.submit_session(shared, now, request, command);
+        }
+        self.submit_write(shared, now, request, command)
+    }
+
+    /// Opens a session. A successor puts its id into the name, as a sibling may open one at the same time and index.
+    #[cold]
+    fn submit_session(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let successor = Some(self.config.group).filter(|group| *group >= shared.successors_from);
+        let (command, mut bytes) =
+            (Command { number: successor.map_or(0, |group| group.0.into()), ..command }, Vec::new());
+        command.encode_into(&mut bytes);
+        self.submit_write(shared, now, &Request { command: &bytes, ..*request }, command)
+    }
+
+    /// Checks the watched keys, and submits the transaction with the verdict.
+    #[inline(never)]
+    fn submit_transaction(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let verdict = self.replica.check_watches(&shared.pool, request.slot, command);
+        let decided = transaction::decided(command, verdict, &shared.settings);
+        let command = Command::decode(&decided).expect("encoded just now");
+        self.submit_write(shared, now, &Request { command: &decided, ..*request }, command)
+    }
+
+    pub(in crate::group) fn submit_write(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        if request.level == Level::Decided && proposed::is_apt(&command) {
+            return self.submit_proposal(shared, now, request, &command);
+        }
+        let growth = self.check_room(shared, &command)?;
+        if command.patience_ns() > 0 {
+            return self.submit_patient(shared, now, request, &command);
+        }
+        if command.op == Op::LeaseRenew && self.renew(shared, now, request.token, command.value) {
+            return Ok(Submitted::Taken);
+        }
+        let patch = leader_patch(shared, &command);
+        let body: &[&[u8]] = match &patch {
+            None => &[request.command],
+            Some((at, bytes)) => &[&request.command[..at.start], bytes, &request.command[at.end..]],
+        };
+        let entry = NewEntry::command(request.slot, body, growth);
+        let Ok(id) = self.append_write(shared, now, (request.token, request.level), &entry) else {
+            return Ok(Submitted::LogFull);
+        };
+        if Expiry::may_set_deadline(&command) {
+            let at = (request.slot, self.leader.log_time(now));
+            self.leader.expiry.record_write(&self.replica.state, id.index, at, &command);
+        }
+        if gives_up_lease(&command) {
+            self.call_next(shared, now, request.slot, command.routing_key());
+        }
+        Ok(Submitted::Taken)
+    }
+
+    /// Appends the entry of a write, and answers the request or has it wait, as its level asks.
+    #[inline(always)]
+    fn append_write(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        (token, level): (Token, Level),
+        entry: &NewEntry<'_>,
+    ) -> Result<EntryId, LogFull> {
+        let id = self.append(shared, now, entry)?;
+        match level {
+            Level::Accepted => shared.outputs.reply(token, Ended::Accepted { id }),
+            Level::Commit | Level::Coherent | Level::Sink | Level::Restored | Level::Decided => {
+                let deadline = now.saturating_add(shared.settings.request_timeout);
+                self.leader.waiting.add_write(id.index, token, deadline);
+                if level == Level::Coherent {
+                    self.leader.waiting.mark_coherent();
+                }
+                shared.waiter_count += 1;
+            }
+        }
+        Ok(id)
+    }
+
+    /// Submits, in the place of a write, the command that proposes it: it takes effect later, once it is settled.
+    #[cold]
+    fn submit_proposal(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let mut write = request.command.to_vec();
+        if let Some((at, bytes)) = leader_patch(shared, command) {
+            write[at].copy_from_slice(&bytes);
+        }
+        let mut proposal = Vec::new();
+        proposed::proposing(command, &write).encode_into(&mut proposal);
+        self.submit(shared, now, &Request { command: &proposal, ..*request }, false)
+    }
+
+    #[inline(always)]
+    fn check_serving(&self, shared: &Shared) -> Result<(), Refusal> {
+        let group = self.config.group;
+        match self.leader.verdict(&shared.links, self.config) {
+            Verdict::Founded => Ok(()),
+            Verdict::Waiting { have, need } => Err(Refusal::NoQuorum { group, have, need }),
+            Verdict::Refused { earlier, witnesses } => {
+                let missing = ReplicaId { node: self.config.leader, incarnation: earlier };
+                Err(Refusal::Unavailable { group, missing, witnesses })
+            }
+        }
+    }
+
+    /// Returns whether the read lease holds, and has it renewed once half of it is used.
+    #[inline]
+    pub(in crate::group) fn check_lease(&mut self, shared: &Shared, now: Instant) -> bool {
+        let lease_end = self.leader.lease_end(self.config, &shared.settings, now);
+        self.leader.wants_lease |= lease_end.0 < now.0 + nanos(shared.settings.read_lease) / 2;
+        now < lease_end || planted::is(1)
+    }
+
+    pub(in crate::group) fn submit_read(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        let is_leased = self.check_lease(shared, now);
+        let after = request.after.min(self.replica.log.last());
+        let may_read = self.leader.may_read(self.replica.commit);
+        let confirms_itself = || matches!(QuorumCommand::of(command), Some(QuorumCommand::Get { .. }));
+        if may_read && (is_leased || confirms_itself()) && after <= self.replica.applied.index {
+            self.answer_read(shared, now, request.token, command, request.level);
+            return Ok(Submitted::Taken);
+        }
+        self.check_quorum(shared)?;
+        if shared.waiter_count >= shared.settings.waiters_max {
+            return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
+        }
+        let deadline = now.saturating_add(shared.settings.request_timeout);
+        let command = self.leader.waiting.copy(request.command);
+        let (token, is_coherent) = (request.token, request.level == Level::Coherent);
+        self.leader.waiting.add_read(ReadWaiter { after, token, deadline, command, is_coherent });
+        shared.waiter_count += 1;
+        Ok(Submitted::Taken)
+    }
+
+    pub(in crate::group) fn answer_read(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        token: Token,
+        command: &Command<'_>,
+        level: Level,
+    ) {
+        if self.park_read(shared, now, (token, level), command) {
+            return;
+        }
+        if let Some(QuorumCommand::Get { key, options }) = QuorumCommand::of(command) {
+            return self.begin_quorum_read(shared, now, (token, level), (key, options));
+        }
+        // A pending request's status uses the last logged time, because the next leader's clock may be behind this
+        // one's. So do listings, which skip expired items.
+        let is_logged =
+            matches!(command.op, Op::RequestInfo | Op::Scan | Op::Keys | Op::Count | Op::RandomKey | Op::PendingList);
+        let time = if is_logged { self.replica.time } else { self.leader.log_time(now) };
+        if planted::is(4) && self.answer_uncommitted(shared, token, command) {
+            return;
+        }
+        let bytes_max = shared.settings.answer_bytes_max;
+        if level == Level::Coherent && self.is_ahead(shared, command) {
+            let mut answer = Vec::new();
+            AnswerSink::bounded(&mut answer, bytes_max, |answer| {
+                read(self.replica, &shared.pool, time, command, answer)
+            });
+            return self.hold_read(shared, token, answer);
+        }
+        let (replica, Shared { outputs, pool, .. }) = (&*self.replica, shared);
+        outputs.done(token, |out| {
+            AnswerSink::bounded(out, bytes_max, |answer| read(replica, pool, time, command, answer));
+            replica.applied
+        });
+    }
+
+    /// Planted bug 4: answers a read with the last value that was appended, committed or not.
+    fn answer_uncommitted(&self, shared: &mut Shared, token: Token, command: &Command<'_>) -> bool {
+        let mut found = None;
+        self.replica.visit_uncommitted(&shared.pool, |entry| {
+            let write = Command::decode(entry.body()).ok();
+            if let Some(write) = write.filter(|write| write.op == Op::Set && write.key == command.key) {
+                found = Some((write.value.to_vec(), entry.id()));
+            }
+        });
+        let Some((value, id)) = found.filter(|_| command.op == Op::Get) else { return false };
+        shared.outputs.done(token, |out| {
+            AnswerSink::into(out).bulk(&value);
+            id
+        });
+        true
+    }
+
+    #[cold]
+    fn submit_wait(
+        &mut self,
+        shared: &mut Shared,
+        now: Instant,
+        token: Token,
+        command: &Command<'_>,
+    ) -> Result<Submitted, Refusal> {
+        if shared.waiter_count >= shared.settings.waiters_max {
+            return Err(Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER });
+        }
+        let index = LogIndex(u64::try_from(command.time).unwrap_or(0)).min(self.replica.log.last());
+        // More than there can be are never reached, however many are asked for.
+        let need = usize::try_from(command.number).unwrap_or(0).min(MEMBERS_MAX);
+        // The timeout stands in the value: 8 bytes, nanoseconds; 0 waits as long as any request may.
+        let timeout = command.value.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        let longest = shared.settings.request_timeout;
+        let timeout = if timeout == 0 { longest } else { Duration::from_nanos(timeout).min(longest) };
+        let deadline = now.saturating_add(timeout);
+        let group = self.config.group;
+        self.leader.waiting.add_acks(index, need, |place| {
+            let timer = shared.timers.arm(deadline, Timer::Acks(group, place));
+            AckWaiter { token, deadline, timer }
+        });
+        shared.waiter_count += 1;
+        self.complete_ack_waits(shared);
+        Ok(Submitted::Taken)
+    }
+
+    /// Answers the requests that enough followers have answered.
+    pub(in crate::group) fn complete_ack_waits(&mut self, shared: &mut Shared) {
+        loop {
+            let Leader { waiting, peers, .. } = &mut *self.leader;
+            let Some((place, waiter)) = waiting.take_acked(|index| holders(peers, index)) else { return };
+            shared.timers.cancel(waiter.timer);
+            self.answer_holders(shared, place, waiter.token);
+        }
+    }
+
+    /// Answers a request that has waited long enough for followers, if it still waits.
+    pub(in crate::group) fn end_ack_wait(&mut self, shared: &mut Shared, place: AckPlace) {
+        if let Some(waiter) = self.leader.waiting.take_late_acks(place) {
+            self.answer_holders(shared, place, waiter.token);
+        }
+    }
+
+    fn answer_holders(&self, shared: &mut Shared, place: AckPlace, token: Token) {
+        shared.waiter_count -= 1;
+        let count = holders(&self.leader.peers, place.index);
+        shared.outputs.done(token, |out| {
+            AnswerSink::into(out).count(count);
+            self.replica.applied
+        });
+    }
+}
+
+/// Returns the field of an encoded write that the leader fills in, with its bytes.
+fn leader_patch(shared: &Shared, command: &Command<'_>) -> Option<(Range<usize>, [u8; 8])> {
+    match limit_at(command) {
+        Some(at) => Some((at, (shared.settings.value_bytes_max as u64).to_le_bytes())),
+        None => extension::revision(command, shared.feature_version),
+    }
+}
+
+/// Answers a read from what is applied; what has changed is in the log.
+fn read(replica: &Replica, pool: &Pool, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    if command.op != Op::Touched {
+        return replica.state.read(time, command, answer);
+    }
+    let mut told = Vec::new();
+    let (after, applied) = (LogIndex(u64::try_from(command.number).unwrap_or(0)), replica.applied.index);
+    if after != applied {
+        caches::tell(replica, pool, (after, applied), &mut told);
+    }
+    answer.bulk(&told);
+}
+
+/// How many followers hold an entry.
+fn holders(peers: &[Peer], index: LogIndex) -> usize {
+    peers.iter().filter(|peer| peer.voted >= index).count()
+}

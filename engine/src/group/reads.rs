@@ -1,0 +1,8 @@
+//! Linearizable reads without a log entry: read leases, read indexes and caches.
+
+pub(super) mod caches;
+pub(super) mod follower;
+pub(super) mod leases;
+pub(super) mod offers;
+pub(super) mod read_index;
+pub(super) mod readers;

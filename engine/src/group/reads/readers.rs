@@ -1,0 +1,359 @@
+//! The leader's side of follower reads: reader leases and the coherent index.
+//!
+//! An entry is *coherent* when it is committed and every reader either holds it or has lost its *reader lease*. No
+//! reader serves an entry before it is coherent, or the older state afterwards. Reads at
+//! [`Level::Coherent`](crate::group::Level::Coherent) are therefore linearizable on any replica.
+//!
+//! ```text
+//!  entries:   1 … 7 │ 8 … 11 │ 12 …           12 and all behind it wait for this reader, or for the end of its third lease
+//!  leases:     ended │ second │ third
+//! ```
+//!
+//! Each lease names an index that the reader must hold before using it. The reader delays only later entries, and only
+//! until the lease under which they were appended expires. So even a slow reader can keep renewing.
+//!
+//! # Invariants
+//! A granted lease is remembered until it expires, across disconnects, epochs and loss of leadership. The response to a
+//! seal reports the time remaining. No reader lease outlasts the leader's own lease.
+//!
+//! # Time and units
+//! The leader's monotonic clock, read after the lease request was received.
+//!
+//! # Bounds
+//! One reader per current or recent peer or cache, each with the leases granted within one lease length, plus one. Held
+//! reads count as waiters, and their answers have the same byte limit as the group's uncommitted entries. Further reads
+//! are refused.
+//!
+//! # Source
+//! `docs/replication.md`, "Coherent reads".
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use crate::base::ids::{EntryId, LogIndex, NodeId, ReplicaId};
+use crate::base::planted::{self, coherence};
+use crate::base::slots::slot_of;
+use crate::base::time::{Instant, nanos};
+use crate::group::output::{Bottleneck, Ended, Refusal, SmallMessage, Token};
+use crate::machine::command::Command;
+use crate::protocol::message::{Coherent, ReaderLease};
+use crate::util::lazy_box::LazyBox;
+
+use super::caches::Cached;
+use crate::group::leader::Leader;
+use crate::group::leader::admission::RETRY_AFTER;
+use crate::group::{Leading, Shared};
+
+/// The reader leases that a replica has granted, as the leader of whichever epochs.
+#[derive(Debug, Default, Hash)]
+pub(in crate::group) struct Readers(Vec<Reader>);
+
+#[derive(Clone, Debug, Hash)]
+struct Reader {
+    run: ReplicaId,
+    /// Those that may still run; each ends later than the one before.
+    leases: VecDeque<Granted>,
+    /// The last coherent entry that it was told of.
+    told: LogIndex,
+    /// How far it has come with the log, if it is a cache.
+    cached: Option<Cached>,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Granted {
+    /// The first entry that was appended under it.
+    first: LogIndex,
+    until: Instant,
+}
+
+impl Readers {
+    /// Returns when the last lease ends.
+    pub(in crate::group) fn until(&self) -> Instant {
+        let last = self.0.iter().filter_map(|reader| reader.leases.back());
+        last.map(|lease| lease.until).max().unwrap_or(Instant(0))
+    }
+
+    /// Returns when the first one does.
+    pub(in crate::group) fn next_end(&self) -> Option<Instant> {
+        self.0.iter().filter_map(|reader| reader.leases.front()).map(|lease| lease.until).min()
+    }
+
+    pub(in crate::group) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds the leases that were granted in a source of this group. Its readers may not have heard of the cutover.
+    pub(in crate::group) fn inherit(&mut self, source: &Self) {
+        self.0.extend(source.0.iter().cloned());
+    }
+
+    fn grant(&mut self, run: ReplicaId, lease: Granted, told: LogIndex) {
+        let known = self.0.iter_mut().position(|reader| reader.run == run);
+        let place = known.unwrap_or_else(|| {
+            self.0.push(Reader { run, leases: VecDeque::new(), told: LogIndex(0), cached: None });
+            self.0.len() - 1
+        });
+        let Reader { leases, told: known, .. } = &mut self.0[place];
+        *known = told;
+        if leases.back().is_none_or(|last| last.until < lease.until) {
+            leases.push_back(lease);
+        }
+    }
+
+    /// Forgets the leases that have ended.
+    fn drop_ended(&mut self, now: Instant) {
+        for reader in &mut self.0 {
+            while reader.leases.pop_front_if(|lease| lease.until <= now).is_some() {}
+        }
+        self.0.retain(|reader| !reader.leases.is_empty());
+    }
+
+    /// Iterates over the readers that are caches.
+    pub(in crate::group) fn caches_mut(&mut self) -> impl Iterator<Item = (ReplicaId, &mut Cached)> {
+        self.0.iter_mut().filter_map(|reader| Some((reader.run, reader.cached.as_mut()?)))
+    }
+
+    /// Resends unacknowledged invalidations to a node, if it is a cache.
+    pub(in crate::group) fn tell_again(&mut self, node: NodeId) {
+        self.caches_mut().filter(|(run, _)| run.node == node).for_each(|(_, cached)| cached.tell_again());
+    }
+
+    /// Notes how far a cache is to be told from, if this leader has not told it anything yet.
+    fn begin_cache(&mut self, run: ReplicaId, begun: Cached) {
+        if let Some(reader) = self.0.iter_mut().find(|reader| reader.run == run) {
+            reader.cached = reader.cached.filter(|known| known.epoch == begun.epoch).or(Some(begun));
+        }
+    }
+
+    /// Returns the last entry that no reader delays; `held` tells what one of them has.
+    fn bound(&self, held: impl Fn(&Reader) -> LogIndex) -> LogIndex {
+        let bounds = self.0.iter().filter_map(|reader| {
+            let next = if planted::is(coherence::EACH_LEASE) { reader.leases.back() } else { reader.leases.front() };
+            Some(next?.first.previous().max(held(reader)))
+        });
+        bounds.min().unwrap_or(LogIndex(u64::MAX))
+    }
+}
+
+/// The leader's coherent index, with pending lease requests and held answers.
+#[derive(Debug, Default, Hash)]
+pub(in crate::group) struct Coherence {
+    /// The last coherent entry.
+    through: LogIndex,
+    /// Pending lease requests.
+    wishes: LazyBox<Vec<Wish>>,
+    /// Answers that wait until what they show is coherent, in that order.
+    held: LazyBox<VecDeque<HeldAnswer>>,
+    pub(in crate::group) held_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Wish {
+    from: ReplicaId,
+    /// The reader's clock when it asked.
+    asked: Instant,
+    came: Instant,
+    /// Whether the leader has renewed its own lease for it.
+    is_noted: bool,
+    /// For a cache, its acknowledged index; 0 if it has not started yet.
+    seen: Option<LogIndex>,
+}
+
+/// An answer that is held until its entry is coherent.
+#[derive(Debug, Hash)]
+pub(in crate::group) struct HeldAnswer {
+    pub(in crate::group) token: Token,
+    /// What it shows: a write, or the last entry that a read has seen.
+    pub(in crate::group) id: EntryId,
+    pub(in crate::group) is_write: bool,
+    pub(in crate::group) answer: Vec<u8>,
+}
+
+impl Coherence {
+    /// Starts at the leader's first entry, by which all earlier reader leases have expired.
+    pub(in crate::group) fn from(view: LogIndex) -> Self {
+        Self { through: view, ..Self::default() }
+    }
+
+    pub(in crate::group) fn hold(&mut self, held: HeldAnswer) {
+        self.held_bytes += held.answer.len();
+        self.held.push_back(held);
+    }
+
+    /// Returns the last coherent entry.
+    pub(in crate::group) fn through(&self) -> LogIndex {
+        self.through
+    }
+
+    /// Marks entries as coherent even if readers lack them.
+    #[cfg(planted)]
+    pub(in crate::group) fn claim(&mut self, through: LogIndex) {
+        self.through = through;
+    }
+
+    pub(in crate::group) fn has_wishes(&self) -> bool {
+        !self.wishes.is_empty()
+    }
+
+    /// Returns how many wait.
+    pub(in crate::group) fn held_count(&self) -> usize {
+        self.held.len()
+    }
+
+    /// Fails all held answers: a deposed leader cannot tell when they become coherent.
+    pub(in crate::group) fn end_all(&mut self, shared: &mut Shared, refusal: Refusal) {
+        self.held_bytes = 0;
+        for HeldAnswer { token, id, is_write, .. } in core::mem::take(&mut *self.held) {
+            shared.waiter_count -= 1;
+            shared.outputs.reply(token, if is_write { Ended::Unknown { id } } else { Ended::Refused(refusal) });
+        }
+    }
+}
+
+impl Leading<'_> {
+    /// Notes that a follower or a cache wants to answer reads; `seen`: see [`Wish`]. The end of the turn grants it a lease, as soon as this
+    /// leader has one itself.
+    pub(in crate::group) fn handle_reader(
+        &mut self,
+        now: Instant,
+        from: ReplicaId,
+        asked: Instant,
+        seen: Option<LogIndex>,
+    ) {
+        let wishes = &mut self.leader.coherence.wishes;
+        wishes.retain(|wish| wish.from != from);
+        wishes.push(Wish { from, asked, came: now, is_noted: false, seen });
+    }
+
+    /// Advances the coherent index and releases held answers. Renews the leader's own lease if it is too short to grant
+    /// the requested ones.
+    #[cold]
+    pub(in crate::group) fn advance_coherent(&mut self, shared: &mut Shared, now: Instant) {
+        let commit = self.replica.commit;
+        if !self.leader.is_serving(commit) {
+            return;
+        }
+        if self.readers.is_empty() {
+            self.leader.coherence.through = commit;
+        } else {
+            let early =
+                if planted::is(coherence::TO_THE_END) { shared.settings.read_lease / 4 } else { Duration::ZERO };
+            self.readers.drop_ended(now.saturating_add(early));
+            if planted::is(coherence::KEPT) {
+                self.readers.0.retain(|reader| self.leader.peers.iter().any(|peer| peer.replica() == Some(reader.run)));
+            }
+            let epoch = self.epoch();
+            let Leader { peers, coherence, .. } = &mut *self.leader;
+            let bound = self.readers.bound(|reader| {
+                let peer = peers.iter().find(|peer| peer.replica() == Some(reader.run));
+                let seen =
+                    reader.cached.filter(|cached| cached.epoch == epoch).map_or(LogIndex(0), |cached| cached.seen);
+                peer.map_or(seen, |peer| peer.matched)
+            });
+            coherence.through = coherence.through.max(bound.min(commit));
+        }
+        let Leader { coherence, .. } = &mut *self.leader;
+        while let Some(held) = coherence.held.pop_front_if(|held| held.id.index <= coherence.through) {
+            shared.waiter_count -= 1;
+            coherence.held_bytes -= held.answer.len();
+            shared.outputs.done(held.token, |out| {
+                out.extend_from_slice(&held.answer);
+                held.id
+            });
+        }
+        let patience = shared.settings.read_lease / 2;
+        // A lease runs from when it was asked for: one that has waited long is of no use any more.
+        coherence.wishes.retain(|wish| now.since(wish.came) < patience);
+        if self.leader.coherence.has_wishes() && self.lease_for_readers(shared, now).is_none() {
+            // Only once per request: without a quorum, each response would trigger another renewal.
+            let wishes = self.leader.coherence.wishes.iter_mut();
+            let fresh = wishes.filter_map(|wish| (!core::mem::replace(&mut wish.is_noted, true)).then_some(()));
+            self.leader.wants_lease |= fresh.count() > 0;
+        }
+    }
+
+    /// Returns when a lease that is granted now ends, if that is worth while.
+    fn lease_for_readers(&self, shared: &Shared, now: Instant) -> Option<Instant> {
+        let (settings, lease) = (&shared.settings, nanos(shared.settings.read_lease));
+        let own = self.leader.reader_lease_end(self.config, settings, now);
+        let until = if planted::is(coherence::CAPPED) { Instant(u64::MAX) } else { own };
+        Some(until.min(Instant(now.0 + lease))).filter(|until| until.0 >= now.0 + lease / 2)
+    }
+
+    /// Grants requested leases, after this turn's appends, and sends readers the coherent index.
+    #[cold]
+    pub(in crate::group) fn tell_readers(&mut self, shared: &mut Shared, now: Instant) {
+        let is_early = planted::is(coherence::ACTIVE_FIRST);
+        if !self.leader.is_serving(self.replica.commit) && !is_early {
+            // Those of an earlier epoch are not told what is not decided in this one.
+            return;
+        }
+        let (group, epoch, last) = (self.config.group, self.epoch(), self.replica.log.last());
+        let may_grant = (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_wishes();
+        let (through, mut granted) = (self.leader.coherence.through, Vec::new());
+        if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
+            for Wish { from, asked, seen, .. } in core::mem::take(&mut *self.leader.coherence.wishes) {
+                if seen.is_some() && self.replica.is_sweep_behind(shared.settings.read_lease) {
+                    // The cache asks again.
+                    continue;
+                }
+                let has_one = || self.readers.0.iter().any(|reader| reader.run == from);
+                let upto = match last {
+                    _ if planted::is(coherence::UPTO) => LogIndex(0),
+                    _ if planted::is(coherence::UPTO_ALWAYS) && has_one() => LogIndex(0),
+                    _ if planted::is(coherence::UPTO_LAST) => through,
+                    last => last,
+                };
+                self.readers.grant(from, Granted { first: last.next(), until }, through);
+                if let Some(seen) = seen {
+                    self.readers.begin_cache(from, Cached::begin(epoch, seen, last));
+                }
+                granted.push((from, ReaderLease { asked, length: until.since(now), upto }));
+            }
+        }
+        // Send invalidations before the leases that depend on them.
+        self.tell_caches(shared);
+        for (to, lease) in granted {
+            let told = SmallMessage::Coherent(Coherent { through, lease: Some(lease) });
+            shared.outputs.small(to, group, epoch, told);
+        }
+        if shared.settings.tells_agreed {
+            let behind = self.leader.peers.iter_mut().filter(|peer| peer.told_coherent < through);
+            for (to, peer) in behind.filter_map(|peer| Some((peer.replica()?, peer))) {
+                peer.told_coherent = through;
+                let told = SmallMessage::Coherent(Coherent { through, lease: None });
+                shared.outputs.small(to, group, epoch, told);
+            }
+        }
+        let is_told = |reader: &Reader| reader.cached.is_none() && shared.settings.tells_agreed;
+        for reader in self.readers.0.iter_mut().filter(|reader| reader.told < through && !is_told(reader)) {
+            reader.told = through;
+            let told = SmallMessage::Coherent(Coherent { through, lease: None });
+            shared.outputs.small(reader.run, group, epoch, told);
+        }
+    }
+
+    /// Whether a read would show what is not coherent yet.
+    pub(in crate::group) fn is_ahead(&self, shared: &Shared, command: &Command<'_>) -> bool {
+        let (next, last) = (self.leader.coherence.through.next(), self.replica.applied.index);
+        let slot = (!command.op.is_keyless()).then(|| slot_of(command.routing_key()));
+        let is_ahead = match slot {
+            _ if self.readers.is_empty() => false,
+            Some(slot) => self.replica.changes(&shared.pool, slot, next, last),
+            None => next <= last,
+        };
+        is_ahead && !planted::is(coherence::LEADER_WAITS)
+    }
+
+    /// Has the answer to a read wait until what it shows is coherent, if there is room for that.
+    pub(in crate::group) fn hold_read(&mut self, shared: &mut Shared, token: Token, answer: Vec<u8>) {
+        let held_bytes = self.leader.coherence.held_bytes + answer.len();
+        if shared.waiter_count >= shared.settings.waiters_max || held_bytes > shared.settings.uncommitted_bytes_max() {
+            let refusal = Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER };
+            return shared.outputs.reply(token, Ended::Refused(refusal));
+        }
+        let id = self.replica.applied;
+        self.leader.coherence.hold(HeldAnswer { token, id, is_write: false, answer });
+        shared.waiter_count += 1;
+    }
+}

@@ -1,0 +1,136 @@
+//! Tracks which nodes respond to this CPU, across all of its groups.
+//!
+//! An idle group sends nothing, so it learns nothing about its members. Tracking liveness per node lets its leader
+//! refuse even the first write after a quorum is lost. A node is probed through one group on behalf of all groups led
+//! here, and only when regular traffic has brought no response.
+//!
+//! ```text
+//!           no response for T/3            none for another 2T/3
+//!   Heard ─────────────────────▶ Asked ────────────────────────────▶ Silent ──┐ keeps
+//!    ▲                            │  ▲ the timer fired late:            │ ▲    │ probing
+//!    │                            │  └ this node was paused             │ └────┘
+//!    └────────── response ────────┴────────────── response ─────────────┘
+//! ```
+//!
+//! # Bounds
+//! One entry per connected node.
+//!
+//! # Time and units
+//! The node's monotonic clock, from when a response was handled. T is
+//! [`quorum_silence`](crate::config::Config::quorum_silence). A node whose connection is under backpressure gets 8T.
+
+use core::time::Duration;
+
+use crate::base::ids::NodeId;
+use crate::base::time::Instant;
+use crate::config::Settings;
+
+/// The liveness of each connected node.
+#[derive(Debug, Hash)]
+pub(crate) struct Links {
+    links: Vec<Link>,
+    /// Time without a response before a node is probed.
+    ask_after: Duration,
+}
+
+#[derive(Debug, Hash)]
+struct Link {
+    node: NodeId,
+    state: Hearing,
+    /// Time of the next transition. Cached, because every turn reads it.
+    due: Instant,
+    /// Time of the last response, and the latest send time that the node has echoed.
+    answered: (Instant, Instant),
+}
+
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
+enum Hearing {
+    Heard,
+    Asked { at: Instant },
+    Silent,
+}
+
+impl Links {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self { links: Vec::new(), ask_after: settings.quorum_silence / 3 }
+    }
+
+    /// Notes that a node is connected.
+    pub(crate) fn connected(&mut self, node: NodeId, now: Instant) {
+        self.lost(node);
+        let due = now.saturating_add(self.ask_after);
+        self.links.push(Link { node, state: Hearing::Heard, due, answered: (Instant(0), Instant(0)) });
+    }
+
+    /// Notes that a node is connected no more.
+    pub(crate) fn lost(&mut self, node: NodeId) {
+        self.links.retain(|link| link.node != node);
+    }
+
+    /// Records a response. `sent` is the send time that it echoes, if any.
+    #[inline]
+    pub(crate) fn hear(&mut self, node: NodeId, sent: Option<Instant>, now: Instant) {
+        if let Some(link) = self.links.iter_mut().find(|link| link.node == node) {
+            (link.state, link.due) = (Hearing::Heard, now.saturating_add(self.ask_after));
+            if let Some(sent) = sent {
+                link.answered = (now, link.answered.1.max(sent));
+            }
+        }
+    }
+
+    /// Whether a node is working through a backlog: it responded within 2T/3, but only to messages from before `sent`.
+    pub(crate) fn is_behind(&self, node: NodeId, sent: Instant, now: Instant) -> bool {
+        let mut answering = self.links.iter().filter(|link| link.answered.0.saturating_add(2 * self.ask_after) > now);
+        answering.any(|link| link.node == node && link.answered.1 < sent)
+    }
+
+    /// Whether a probe of the node has timed out.
+    #[inline]
+    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
+        self.links.iter().any(|link| link.node == node && link.state == Hearing::Silent)
+    }
+
+    /// Returns when to call [`Links::take_due`] next.
+    #[inline]
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        self.links.iter().map(|link| link.due).min()
+    }
+
+    /// Returns the next node to probe now, and marks those that timed out as silent.
+    #[inline]
+    pub(crate) fn take_due(&mut self, settings: &Settings, busy: &[NodeId], now: Instant) -> Option<NodeId> {
+        let mut due = self.links.iter_mut().filter(|link| link.due <= now);
+        due.find_map(|link| link.go_on(settings, busy, now).then_some(link.node))
+    }
+
+    /// Cancels a probe that no group can send, so that the node is not marked silent. A node that is already silent
+    /// stays so.
+    pub(crate) fn leave(&mut self, node: NodeId, now: Instant) {
+        if !self.is_silent(node) {
+            self.hear(node, None, now);
+        }
+    }
+}
+
+impl Link {
+    /// Makes the transition that is due. Returns whether to probe the node.
+    #[cold]
+    fn go_on(&mut self, settings: &Settings, busy: &[NodeId], now: Instant) -> bool {
+        let silence = settings.quorum_silence;
+        let is_busy = |at: Instant| busy.contains(&self.node) && now < at.saturating_add(8 * silence);
+        let (state, after) = match self.state {
+            Hearing::Asked { at } if is_busy(at) => {
+                self.due = now.saturating_add(silence / 3);
+                return false;
+            }
+            // Only if the timer is on time: after a local pause, responses may still be queued.
+            Hearing::Asked { .. } if now <= self.due.saturating_add(silence / 6) => {
+                (Hearing::Silent, settings.probe_after)
+            }
+            Hearing::Heard | Hearing::Asked { .. } => (Hearing::Asked { at: now }, silence * 2 / 3),
+            Hearing::Silent => (Hearing::Silent, settings.probe_after),
+        };
+        (self.state, self.due) = (state, now.saturating_add(after));
+        true
+    }
+}

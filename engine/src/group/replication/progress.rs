@@ -1,0 +1,381 @@
+//! The leader's replication progress for one peer, which decides what to send it next.
+//!
+//! ```text
+//!            connected              ack                    behind the start of the log
+//!   Lost ───────────────▶ Probe ──────────▶ Replicate ───────────────▶ Snapshot
+//!    ▲                    ▲  │ mismatch: lower │                          │ installed
+//!    │ connection lost    │  ▼                 │ no ack for too long      ▼
+//!    └─────────(any)      └──────────◀─────────┴────────────────────── Replicate
+//! ```
+//!
+//! A peer that does not answer fills its window and is sent nothing more; after `probe_after` it is down to one empty
+//! append at a time. It never holds up the leader: what it misses leaves the log, and it gets a snapshot when it is back.
+//!
+//! # Time and units
+//! Times are on the leader's clock.
+
+use core::mem::offset_of;
+use core::time::Duration;
+
+use crate::base::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::planted::{self, coherence, rule};
+use crate::base::time::Instant;
+use crate::machine::copying::snapshot::SnapshotSender;
+use crate::protocol::comparison::Compared;
+use crate::protocol::message::{Ack, StreamId};
+use crate::util::inline_queue::InlineQueue;
+use crate::util::sync::hardware::{lines_of, touch_lines};
+
+/// How much longer than for other answers a leader waits for that to a chunk: with the defaults, as long as for a connection.
+const SNAPSHOT_PATIENCE: u32 = 15;
+
+/// One other member of a group, as its leader sees it. The order of the fields is that of [`Peer::prefetch_rest`].
+#[derive(Debug, Hash)]
+#[repr(C, align(64))]
+pub(crate) struct Peer {
+    pub(crate) node: NodeId,
+    /// Whether the node is a member in the current epoch, rather than a learner or only a proposed member.
+    pub(crate) is_member: bool,
+    /// Whether the latest commit came without it. Kept only where [`batching`](super::batching) is enabled.
+    pub(crate) is_spare: bool,
+    /// The incarnation that counts in quorums, once it is fixed. Another one of the same node is a learner.
+    pub(crate) voter: Option<Incarnation>,
+    /// The incarnation at the other end of the connection.
+    pub(crate) present: Option<Incarnation>,
+    /// Largest index the voter has acknowledged in this epoch, also as a witness. Stays when the voter is gone.
+    pub(crate) voted: LogIndex,
+    pub(crate) progress: Progress,
+    /// Its state, beside the leader's.
+    pub(crate) compared: Compared,
+    window: InlineQueue<(LogIndex, usize)>,
+    window_bytes: usize,
+    /// The commit index it was told last.
+    pub(crate) told_commit: LogIndex,
+    /// When it last answered, or was first owed an answer.
+    pub(crate) heard: Instant,
+    /// Largest index the present incarnation has acknowledged, since the last change began.
+    pub(crate) matched: LogIndex,
+    /// Latest send time that an incarnation has echoed, in any epoch of this leader, and which one.
+    echo: Instant,
+    echoed_by: Option<Incarnation>,
+    /// As `voter` and `voted`, in the epoch of a change that is under way.
+    pub(crate) next_voter: Option<Incarnation>,
+    pub(crate) next_voted: LogIndex,
+    /// The last coherent entry that it was told of, if all are told.
+    pub(crate) told_coherent: LogIndex,
+    /// The last renewal of leases that it was told of; 0 if it has to be told of all.
+    pub(crate) told_renewals: u64,
+    /// The last one that an incarnation has said it knows, and which incarnation.
+    renewals: u64,
+    renewals_known_by: Option<Incarnation>,
+}
+
+/// For which epoch an acknowledgement counts: the one it was sent in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tally {
+    /// The one that is led.
+    Current,
+    /// The one that is led, while a change is under way. It counts, but says nothing about what is held by now: the peer may
+    /// have followed another leader since, which had it cut what it acknowledges here.
+    Before,
+    /// The one of the change under way.
+    Next,
+}
+
+/// What a peer is sent next.
+#[derive(Debug, Hash)]
+pub(crate) enum Progress {
+    /// There is no connection.
+    Lost,
+    /// The matching point is unknown: at most one append, without entries, in flight.
+    Probe {
+        /// The append says what lies before this index.
+        next: LogIndex,
+        /// Whether it is in flight.
+        is_sent: bool,
+    },
+    /// The matching point is known: appends are pipelined up to the window.
+    Replicate {
+        /// First entry not yet sent.
+        next: LogIndex,
+    },
+    /// It is behind the start of the log.
+    Snapshot(Box<SnapshotSend>),
+}
+
+/// A snapshot on its way.
+#[derive(Debug, Hash)]
+pub(crate) struct SnapshotSend {
+    pub(crate) stream: StreamId,
+    pub(crate) base: crate::base::ids::EntryId,
+    /// First unsent entry after the snapshot's base.
+    pub(crate) next: LogIndex,
+    pub(crate) cursor: SnapshotSender,
+    /// Chunks sent and chunks acknowledged.
+    pub(crate) sent: u32,
+    pub(crate) acked: u32,
+    pub(crate) is_complete: bool,
+    /// Whether the peer has asked for it. What it says of the live log then was on its way before, and does not end it.
+    pub(crate) is_asked_for: bool,
+    /// When the next chunk may leave, or might if there were one: as long as the last one takes at the rate of copies.
+    pub(crate) next_at: Instant,
+    /// When the latest chunk was sent.
+    pub(crate) chunk_sent_at: Instant,
+    /// When the transfer last made progress. Unlike [`Peer::heard`] it ignores acknowledgements of entries sent after an
+    /// unanswered chunk: steady writes would keep a transfer that has lost a chunk, or its answer, from ever timing out.
+    pub(crate) progressed_at: Instant,
+}
+
+impl SnapshotSend {
+    /// Whether the peer owes the answer to a chunk, or the news that it has installed the snapshot.
+    fn awaits_answer(&self) -> bool {
+        self.is_complete || self.acked < self.sent
+    }
+
+    /// Notes that the next chunk is sent.
+    pub(crate) fn on_chunk_sent(&mut self, is_last: bool, now: Instant) {
+        if !self.awaits_answer() {
+            self.progressed_at = now;
+        }
+        self.sent += 1;
+        (self.is_complete, self.chunk_sent_at) = (is_last, now);
+    }
+}
+
+impl Peer {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            is_member: true,
+            is_spare: false,
+            voter: None,
+            present: None,
+            voted: LogIndex(0),
+            next_voter: None,
+            next_voted: LogIndex(0),
+            matched: LogIndex(0),
+            echo: Instant(0),
+            echoed_by: None,
+            told_commit: LogIndex(0),
+            told_coherent: LogIndex(0),
+            told_renewals: 0,
+            renewals: 0,
+            renewals_known_by: None,
+            heard: Instant(0),
+            progress: Progress::Lost,
+            compared: Compared::default(),
+            window: InlineQueue::with_capacity(64),
+            window_bytes: 0,
+        }
+    }
+
+    /// Returns the replica at the other end of the connection.
+    pub(crate) fn replica(&self) -> Option<ReplicaId> {
+        self.present.map(|incarnation| ReplicaId { node: self.node, incarnation })
+    }
+
+    /// Whether the replica at the other end of the connection counts in quorums.
+    pub(crate) fn is_voter_present(&self) -> bool {
+        self.present.is_some() && self.present == self.voter
+    }
+
+    /// Whether the connected incarnation is a learner, while another incarnation of its node is the voter.
+    pub(crate) fn is_learner_present(&self) -> bool {
+        self.present.is_some() && self.voter.is_some() && self.present != self.voter
+    }
+
+    /// Notes a new connection: nothing is known of what the other end holds.
+    pub(crate) fn on_connected(&mut self, incarnation: Incarnation, last: LogIndex, now: Instant) {
+        if self.present != Some(incarnation) {
+            self.matched = LogIndex(0);
+        }
+        self.present = Some(incarnation);
+        self.compared.begin(incarnation);
+        self.tell_renewals_again();
+        self.begin_probe(last.next(), now);
+    }
+
+    /// Makes this incarnation the voter, and discards any other's acknowledgements.
+    pub(crate) fn count(&mut self, incarnation: Incarnation) {
+        if self.voter != Some(incarnation) {
+            (self.voter, self.voted) = (Some(incarnation), LogIndex(0));
+        }
+    }
+
+    /// Has no incarnation count in quorums.
+    pub(crate) fn count_none(&mut self) {
+        (self.voter, self.voted) = (None, LogIndex(0));
+    }
+
+    pub(crate) fn on_lost(&mut self) {
+        self.present = None;
+        self.progress = Progress::Lost;
+        self.clear_window();
+    }
+
+    pub(crate) fn begin_probe(&mut self, next: LogIndex, now: Instant) {
+        self.progress = Progress::Probe { next, is_sent: false };
+        (self.told_commit, self.told_coherent) = (LogIndex(0), LogIndex(0));
+        self.heard = now;
+        self.clear_window();
+    }
+
+    /// Begins the count for a change: which incarnation will be a voter, if any.
+    pub(crate) fn begin_next(&mut self, voter: Option<Incarnation>) {
+        (self.next_voter, self.next_voted) = (voter, LogIndex(0));
+    }
+
+    /// Resets progress for a configuration change, and restarts any probe at `last`: the peer may since have trimmed
+    /// the position that was probed.
+    pub(crate) fn forget_matched(&mut self, last: LogIndex) {
+        if !planted::is(coherence::ACKNOWLEDGED_ANEW) {
+            self.matched = LogIndex(0);
+        }
+        (self.renewals, self.told_renewals) = (0, 0);
+        if let Progress::Probe { next, is_sent } = &mut self.progress {
+            (*next, *is_sent) = (last.next(), false);
+        }
+    }
+
+    /// Switches to the voter and acknowledgements of the activated change.
+    pub(crate) fn enter_next(&mut self) {
+        (self.voter, self.voted) = (self.next_voter, self.next_voted);
+        self.begin_next(None);
+    }
+
+    /// Returns the latest send time that `voter` has echoed.
+    pub(crate) fn echo_of(&self, voter: Option<Incarnation>) -> Instant {
+        if voter.is_some() && voter == self.echoed_by { self.echo } else { Instant(0) }
+    }
+
+    /// Returns the last renewal that `voter` has said it knows.
+    pub(crate) fn renewals_of(&self, voter: Option<Incarnation>) -> u64 {
+        if voter.is_some() && voter == self.renewals_known_by { self.renewals } else { 0 }
+    }
+
+    /// Rewinds to the last renewal that the peer has acknowledged.
+    pub(crate) fn tell_renewals_again(&mut self) {
+        self.told_renewals = self.renewals_of(self.present);
+    }
+
+    /// Notes which renewals the incarnation at the other end of the connection knows.
+    pub(crate) fn on_renewed(&mut self, through: u64) {
+        self.renewals = self.renewals_of(self.present).max(through);
+        self.renewals_known_by = self.present;
+    }
+
+    /// Notes an acknowledgement of the live log, given in the epoch that `tally` names.
+    pub(crate) fn on_ack(&mut self, tally: Tally, matched: LogIndex, sent: Instant, now: Instant) {
+        self.heard = now;
+        if self.present != self.echoed_by {
+            (self.echo, self.echoed_by) = (Instant(0), self.present);
+        }
+        self.echo = self.echo.max(sent);
+        // I3: nothing counts that a replica outside the configuration has said.
+        match tally {
+            Tally::Current | Tally::Before
+                if self.is_voter_present() || planted::is(14) || planted::is(rule::MEMBERS_COUNT) =>
+            {
+                self.voted = self.voted.max(matched);
+            }
+            Tally::Next if self.present.is_some() && self.present == self.next_voter => {
+                self.next_voted = self.next_voted.max(matched);
+            }
+            Tally::Current | Tally::Before | Tally::Next => {}
+        }
+        if tally == Tally::Before {
+            return self.shrink_window(matched);
+        }
+        self.matched = self.matched.max(matched);
+        self.go_on(matched, now);
+    }
+
+    /// Notes an acknowledgement of entries that were sent with a snapshot.
+    pub(crate) fn on_snapshot_ack(&mut self, ack: &Ack, now: Instant) {
+        self.heard = now;
+        self.shrink_window(ack.matched);
+        // A chunk may be queued behind these entries, or a copy that has all chunks may need them to be installed.
+        if let Progress::Snapshot(send) = &mut self.progress
+            && send.stream == ack.stream
+            && (ack.sent <= send.chunk_sent_at || send.acked == send.sent)
+        {
+            send.progressed_at = now;
+        }
+    }
+
+    /// Continues replication after `matched`.
+    pub(crate) fn go_on(&mut self, matched: LogIndex, now: Instant) {
+        self.heard = now;
+        self.shrink_window(matched);
+        match &mut self.progress {
+            Progress::Probe { .. } => self.progress = Progress::Replicate { next: matched.next() },
+            Progress::Replicate { next } => *next = (*next).max(matched.next()),
+            Progress::Snapshot(_) | Progress::Lost => {}
+        }
+    }
+
+    /// Notes entries sent, to be acknowledged up to `last`.
+    pub(crate) fn on_sent(&mut self, last: LogIndex, bytes: usize, now: Instant) {
+        if self.window.is_empty() {
+            self.heard = now;
+        }
+        self.window.push_back((last, bytes));
+        self.window_bytes += bytes;
+    }
+
+    pub(crate) fn shrink_window(&mut self, matched: LogIndex) {
+        while let Some((_, bytes)) = self.window.pop_front_if(|(last, _)| *last <= matched) {
+            self.window_bytes -= bytes;
+        }
+    }
+
+    pub(crate) fn clear_window(&mut self) {
+        self.window.clear();
+        self.window_bytes = 0;
+    }
+
+    /// Loads what appends and acknowledgements touch behind the first cache line. Bundles need none of it.
+    #[inline(always)]
+    pub(crate) fn prefetch_rest(&self, is_needed: bool) {
+        // This differs from group to group, so a branch on it would be mispredicted.
+        touch_lines(self, (1..lines_of(offset_of!(Self, next_voter))).map(|line| line * usize::from(is_needed)));
+    }
+
+    /// Returns how many more bytes may be sent before an acknowledgement.
+    pub(crate) fn window_left(&self, window_bytes: usize) -> usize {
+        window_bytes.saturating_sub(self.window_bytes)
+    }
+
+    /// Returns since when it has owed an answer to what it was sent.
+    pub(crate) fn owes_since(&self) -> Option<Instant> {
+        let is_waiting = match &self.progress {
+            // It may have answered all that was sent, and wait for its next chunk.
+            Progress::Snapshot(send) => send.awaits_answer() || !self.window.is_empty(),
+            Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => self.owes_answer(),
+        };
+        is_waiting.then_some(self.heard)
+    }
+
+    /// Returns when an outstanding response times out: after `probe_after`, or much later during a snapshot, which is
+    /// costly to restart and may have large chunks.
+    pub(crate) fn answers_by(&self, probe_after: Duration) -> Option<Instant> {
+        let since = self.owes_since()?;
+        Some(match &self.progress {
+            Progress::Snapshot(send) => {
+                let since = if send.awaits_answer() { send.progressed_at } else { since };
+                since.max(send.next_at).saturating_add(SNAPSHOT_PATIENCE * probe_after)
+            }
+            Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => since.saturating_add(probe_after),
+        })
+    }
+
+    /// Whether it owes an answer.
+    pub(crate) fn owes_answer(&self) -> bool {
+        match &self.progress {
+            Progress::Lost => false,
+            Progress::Probe { is_sent, .. } => *is_sent,
+            Progress::Replicate { .. } => !self.window.is_empty(),
+            Progress::Snapshot(_) => true,
+        }
+    }
+}

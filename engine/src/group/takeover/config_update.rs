@@ -1,0 +1,131 @@
+//! Applies the consistent core's configuration updates to a group: bootstrap, role changes and membership changes.
+
+use crate::base::ids::{Epoch, LogIndex};
+use crate::base::time::Instant;
+use crate::control::record::{Change, ChangeKind, News};
+use crate::group::output::Event;
+use crate::storage::log::LogFull;
+
+use crate::group::leader::admission::RETRY_AFTER;
+use crate::group::leader::renewals::Spread;
+use crate::group::leader::{Leader, Status};
+use crate::group::reads::readers::Coherence;
+use crate::group::{Group, Leading, Role, Shared};
+
+/// A group's latest configuration update. It is boxed, with inline copies of the fields that appends and reads need.
+#[derive(Debug, Default, Hash)]
+pub(in crate::group) struct LatestNews(Option<(Box<News>, Epoch, u64)>);
+
+impl LatestNews {
+    #[inline]
+    pub(in crate::group) fn get(&self) -> Option<&News> {
+        self.0.as_ref().map(|(news, ..)| &**news)
+    }
+
+    /// Returns the active epoch and its loss generation.
+    #[inline]
+    pub(in crate::group) fn active(&self) -> Option<(Epoch, u64)> {
+        self.0.as_ref().map(|(_, epoch, loss_gen)| (*epoch, *loss_gen))
+    }
+}
+
+impl From<Option<News>> for LatestNews {
+    fn from(news: Option<News>) -> Self {
+        Self(news.map(|news| {
+            let (epoch, loss_gen) = (news.active.epoch, news.active.loss_gen);
+            (Box::new(news), epoch, loss_gen)
+        }))
+    }
+}
+
+impl Group {
+    /// Applies the latest configuration update, if it is pending. If the log is full, an alarm retries.
+    pub(in crate::group) fn follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        if !self.has_news {
+            return Ok(());
+        }
+        self.news_retry_at = None;
+        self.try_follow_news(shared, now).inspect_err(|_| self.news_retry_at = Some(now.saturating_add(RETRY_AFTER)))
+    }
+
+    fn try_follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+        let Some(news) = self.news.get().cloned() else { return Ok(()) };
+        let News { active, pending, .. } = &news;
+        let pending_epoch = pending.as_ref().map(|change| change.config.epoch);
+        // Bootstrap first: the same update may already change the first configuration.
+        self.begin_first(shared, now, &news)?;
+        let is_successor = self.successor().is_some_and(|(candidate, _)| candidate == shared.me);
+        match &mut self.role {
+            Role::Leader(leader) => {
+                leader.is_closing = self.is_closing && !is_successor;
+                let mut leading = Leading {
+                    config: &mut self.config,
+                    replica: &mut self.replica,
+                    snapshot_count: &mut self.snapshot_count,
+                    readers: &mut self.readers,
+                    leader,
+                };
+                let is_over = leading.follow_news(shared, now, &news, &mut self.promise)?;
+                if is_over {
+                    self.step_down(shared, None);
+                }
+            }
+            // A later change has taken its place.
+            Role::Candidate(candidate) if pending_epoch != Some(candidate.config().epoch) => {
+                self.step_down(shared, None)
+            }
+            Role::Candidate(_) => {}
+            Role::Follower(_) => {
+                self.config = active.clone();
+                self.announce_seeded(shared);
+            }
+        }
+        self.give_up_left(shared);
+        if self.leads() && self.config.epoch == active.epoch {
+            self.loss_gen = active.loss_gen;
+        }
+        if let Some(change @ Change { config, kind: ChangeKind::Takeover | ChangeKind::Loss | ChangeKind::Salvage }) =
+            pending
+            && config.leader_replica() == Some(shared.me)
+            && config.epoch > self.promise.max(self.begun)
+            && self.diverged.is_none()
+        {
+            self.news_retry_at = self.await_handover(shared, now);
+            if self.news_retry_at.is_none() {
+                self.begun = config.epoch;
+                self.start_takeover(shared, now, change, active);
+            }
+        }
+        self.release_if_removed(shared);
+        self.has_news = self.news_retry_at.is_some();
+        Ok(())
+    }
+
+    /// Leads the first configuration of a group, which is active from the beginning. A successor begins only where it was seeded.
+    fn begin_first(&mut self, shared: &mut Shared, now: Instant, news: &News) -> Result<(), LogFull> {
+        let is_mine = news.active.leader_replica() == Some(shared.me) && self.begun < news.active.epoch;
+        let base = self.seeded_at.or((self.id() < shared.successors_from).then_some(LogIndex(0)));
+        if self.promise > Epoch(0) || !is_mine || base != Some(self.replica.log.last()) || self.diverged.is_some() {
+            return Ok(());
+        }
+        let base = self.replica.log.last();
+        let mut leader = Leader::with_status(Status::Serving { view: base.next() }, shared.is_sync);
+        leader.began = Some((now, self.replica.time));
+        leader.coherence = Coherence::from(base);
+        leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
+        self.config = news.active.clone();
+        let mut leading = Leading {
+            config: &mut self.config,
+            replica: &mut self.replica,
+            snapshot_count: &mut self.snapshot_count,
+            readers: &mut self.readers,
+            leader: &mut leader,
+        };
+        leading.append_view(shared, now)?;
+        leading.set_peers(shared, now, news);
+        (self.promise, self.begun) = (news.active.epoch, news.active.epoch);
+        self.role = Role::Leader(Box::new(leader));
+        shared.outputs.notify(Event::Founded { group: self.config.group });
+        Ok(())
+    }
+}

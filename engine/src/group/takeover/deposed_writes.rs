@@ -1,0 +1,125 @@
+//! Writes that were still waiting when their leader was deposed.
+//!
+//! The next leader usually adopts their entries with unchanged ids and commits them. The requests therefore stay here,
+//! and are answered when this replica applies the entries. If another entry commits at the same index, or the request
+//! times out, the outcome is unknown. It is not a definite failure, because a later accepted loss may bring the entry
+//! back.
+//!
+//! Once the core announces a higher loss generation, no write is confirmed, since this replica's log may be obsolete.
+//!
+//! # Invariants
+//! I8. A waiter completes exactly once: completing it also removes it. A leader has no waiters here.
+//!
+//! # Time and units
+//! Requests keep their deadlines, on this replica's monotonic clock.
+
+use std::collections::VecDeque;
+
+use crate::base::ids::EntryId;
+use crate::base::planted;
+use crate::base::time::Instant;
+use crate::group::output::{Ended, Token};
+use crate::group::waiting::WaitingList;
+use crate::machine::answer::AnswerSink;
+use crate::storage::log::Log;
+use crate::storage::replica::{Replica, apply};
+
+use crate::group::Shared;
+
+/// A deposed leader's unanswered writes, in log order.
+#[derive(Debug, Default, Hash)]
+pub(in crate::group) struct LeftWrites(VecDeque<LeftWrite>);
+
+#[derive(Debug, Hash)]
+struct LeftWrite {
+    id: EntryId,
+    token: Token,
+    deadline: Instant,
+}
+
+impl LeftWrites {
+    pub(in crate::group) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Takes the writes of a leader that leads no more.
+    pub(in crate::group) fn leave(&mut self, waiting: &mut WaitingList, log: &Log, shared: &mut Shared) {
+        for write in waiting.take_writes() {
+            // Only applied entries are trimmed, and those have no waiters.
+            let epoch = log.epoch_at(&shared.pool, write.index).expect("what waits is in the log");
+            let id = EntryId { epoch, index: write.index };
+            if waiting.take_coherent(write.index) {
+                // Only the next leader will know when it is coherent.
+                end(shared, id, write.token);
+                continue;
+            }
+            self.0.push_back(LeftWrite { id, token: write.token, deadline: write.deadline });
+        }
+    }
+
+    /// Gives a leader the writes that are in its log, and ends the others.
+    pub(in crate::group) fn hand_to(&mut self, waiting: &mut WaitingList, shared: &mut Shared, replica: &Replica) {
+        for LeftWrite { id, token, deadline } in core::mem::take(&mut self.0) {
+            let is_here = id.index > replica.applied.index
+                && id.index <= replica.log.last()
+                && (planted::is(11) || replica.log.epoch_at(&shared.pool, id.index) == Some(id.epoch));
+            if is_here {
+                waiting.add_write(id.index, token, deadline);
+            } else {
+                end(shared, id, token);
+            }
+        }
+    }
+
+    /// Applies committed entries and answers their waiters.
+    pub(in crate::group) fn apply_committed(&mut self, shared: &mut Shared, replica: &mut Replica) {
+        if self.0.is_empty() {
+            return shared.apply_committed(replica);
+        }
+        let used_before = replica.state.used_bytes();
+        let Shared { pool, outputs, waiter_count, used_bytes, .. } = shared;
+        replica.apply_through(pool, replica.commit, |state, entry| {
+            // Those before were passed by a snapshot.
+            while let Some(left) = self.0.pop_front_if(|left| left.id.index < entry.id().index) {
+                *waiter_count -= 1;
+                outputs.reply(left.token, Ended::Unknown { id: left.id });
+            }
+            let Some(left) = self.0.pop_front_if(|left| left.id.index == entry.id().index) else {
+                return apply(state, entry, &mut AnswerSink::discard());
+            };
+            *waiter_count -= 1;
+            if left.id == entry.id() || planted::is(11) {
+                outputs.done(left.token, |out| {
+                    apply(state, entry, &mut AnswerSink::into(out));
+                    entry.id()
+                });
+            } else {
+                apply(state, entry, &mut AnswerSink::discard());
+                outputs.reply(left.token, Ended::Unknown { id: left.id });
+            }
+        });
+        *used_bytes = (*used_bytes + replica.state.used_bytes()).saturating_sub(used_before);
+    }
+
+    /// Ends those whose deadline has come.
+    pub(in crate::group) fn end_late(&mut self, shared: &mut Shared, now: Instant) {
+        while let Some(left) = self.0.pop_front_if(|left| left.deadline <= now) {
+            end(shared, left.id, left.token);
+        }
+    }
+
+    pub(in crate::group) fn end_all(&mut self, shared: &mut Shared) {
+        for left in core::mem::take(&mut self.0) {
+            end(shared, left.id, left.token);
+        }
+    }
+
+    pub(in crate::group) fn next_deadline(&self) -> Option<Instant> {
+        self.0.front().map(|left| left.deadline)
+    }
+}
+
+fn end(shared: &mut Shared, id: EntryId, token: Token) {
+    shared.waiter_count -= 1;
+    shared.outputs.reply(token, Ended::Unknown { id });
+}

@@ -1,0 +1,53 @@
+//! A planned takeover: the leader answers all that it has accepted before it is sealed, so that no request is left in doubt.
+//!
+//! The core marks the takeover as closing. The leader drains as for a [cutover](super::cutover), and then acts as if it had received
+//! the candidate's `Seal`. The candidate begins when it gets that answer, or after one read lease. Only the timing differs from any
+//! other takeover.
+
+use crate::base::ids::{Epoch, ReplicaId};
+use crate::base::time::Instant;
+use crate::control::record::ChangeKind;
+use crate::group::{Group, Shared};
+
+/// What the next leader knows of handovers.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub(in crate::group) struct Handover {
+    /// The last epoch that was promised to this replica before it had asked.
+    yielded: Epoch,
+    /// The last epoch for which it has waited, and until when.
+    awaited: (Epoch, Instant),
+}
+
+impl Handover {
+    pub(in crate::group) fn record_yielded(&mut self, epoch: Epoch) {
+        self.yielded = self.yielded.max(epoch);
+    }
+}
+
+impl Group {
+    /// Returns the candidate and the epoch of the pending change, if that is a handover.
+    pub(in crate::group) fn successor(&self) -> Option<(ReplicaId, Epoch)> {
+        let change = self.news.get()?.pending.as_ref()?;
+        let candidate =
+            change.config.leader_replica().filter(|_| self.is_closing && change.kind == ChangeKind::Takeover)?;
+        Some((candidate, change.config.epoch))
+    }
+
+    /// Returns until when this replica puts off its takeover, if the leader is still draining.
+    pub(in crate::group) fn await_handover(&mut self, shared: &Shared, now: Instant) -> Option<Instant> {
+        let (_, epoch) = self.successor().filter(|(_, epoch)| self.handover.yielded < *epoch)?;
+        self.news.get()?.active.leader_replica().filter(|leader| shared.is_connected(*leader))?;
+        if self.handover.awaited.0 < epoch {
+            self.handover.awaited = (epoch, now.saturating_add(shared.settings.read_lease));
+        }
+        Some(self.handover.awaited.1).filter(|until| now < *until)
+    }
+
+    /// Promises the epoch of a handover, if this replica leads and has drained.
+    pub(crate) fn hand_over(&mut self, shared: &mut Shared, now: Instant) {
+        let is_drained = self.leading().is_some_and(|leading| leading.leader.is_closing && leading.is_drained());
+        if let Some((candidate, epoch)) = self.successor().filter(|(_, epoch)| is_drained && *epoch > self.promise) {
+            self.handle_seal(shared, now, candidate, epoch);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Detects memory corruption by incrementally recomputing digests from the stored bytes, in (slot, key) order.
+//!
+//! The running digest is updated only by writes, so it misses bytes that change on their own. The scrub recomputes each
+//! key's digest, and finally that of the whole state. A mismatch proves that this replica is damaged, without comparing
+//! it with others.
+//!
+//! Writes continue between steps. A write to a key that was already visited updates the partial sum as it does the
+//! running digest. Other writes are seen when the scrub reaches their keys.
+//!
+//! # Bounds
+//! Each step has a budget, in the units of `cost_of`. Large hashes are verified page by page. If a string or page
+//! overruns the budget, the excess is charged to later steps.
+
+use crate::base::ids::Slot;
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::{Fields, Item, Kv, Value, Verified, digest_of_name};
+
+/// Bytes that take about as long to go through as finding the key they belong to.
+const BYTES_PER_UNIT: usize = 1 << 10;
+
+/// Where the scrub is.
+#[derive(Debug, Default)]
+pub(in crate::machine) struct ScrubCursor {
+    /// The slot, counted from the first one of the group.
+    position: usize,
+    /// The last key of it that was passed.
+    after: Option<Key>,
+    /// What all keys through that one add to the digest.
+    sum: u64,
+    /// The large hash that is partly verified, and its next page.
+    within: Option<Box<(Key, Key)>>,
+}
+
+impl ScrubCursor {
+    /// Verifies an item, or as much of a large hash as the budget allows.
+    fn verify(&mut self, item: &Item, budget: &mut i64) -> Scrubbed {
+        let digest = match item.value() {
+            Value::Hash(Fields::Paged(paged)) => {
+                let within = self.within.take_if(|within| within.0.as_bytes() == item.key());
+                let from = within.as_ref().map_or(&[][..], |within| within.1.as_bytes());
+                let spend = |fields, bytes| {
+                    *budget -= cost_of(fields, bytes);
+                    *budget > 0
+                };
+                match paged.verify(from, spend) {
+                    Verified::Until(page) => {
+                        self.within = Some(Box::new((Key::new(item.key()), page)));
+                        return Scrubbed::Partly;
+                    }
+                    Verified::Whole => item.checked_digest_without_pages(),
+                    Verified::Damaged => None,
+                }
+            }
+            value @ (Value::Text(_) | Value::Hash(Fields::Packed(_))) => {
+                let fields = if let Value::Hash(fields) = value { fields.len() } else { 0 };
+                *budget -= cost_of(fields, value.len_bytes());
+                item.checked_digest()
+            }
+        };
+        if digest.is_some() { Scrubbed::Whole } else { Scrubbed::Damaged }
+    }
+
+    /// Accounts for a change in a key's digest.
+    #[inline]
+    pub(in crate::machine) fn on_change(&mut self, position: usize, key: &[u8], change: u64) {
+        let is_in_slot = position == self.position;
+        if is_in_slot && self.after.as_ref().is_some_and(|after| key <= after.as_bytes()) {
+            self.sum = self.sum.wrapping_add(change);
+        }
+        // Branchless, because this comparison is unpredictable.
+        self.sum = self.sum.wrapping_add(change & u64::from(position < self.position).wrapping_neg());
+    }
+}
+
+/// The result of one scrub step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scrubbed {
+    /// The budget ran out, with no damage found so far.
+    Partly,
+    /// The pass finished without finding damage. The next step starts a new pass.
+    Whole,
+    /// The state is corrupt.
+    Damaged,
+}
+
+impl Kv {
+    /// Goes on scrubbing until `budget`, counted in keys, is spent; what the last key took beyond it is left as a debt.
+    pub fn scrub(&mut self, budget: &mut i64) -> Scrubbed {
+        let (first, digest) = (self.slots().first, self.digest());
+        let (tables, cursor, deadlines) = self.scrubbed();
+        let mut last = None;
+        for (position, table) in tables.iter().enumerate().skip(cursor.position) {
+            let after = cursor.after.as_ref().filter(|_| position == cursor.position).map(Key::as_bytes);
+            for item in table.sorted_after(after) {
+                let scrubbed = if *budget > 0 { cursor.verify(item, budget) } else { Scrubbed::Partly };
+                if scrubbed != Scrubbed::Whole {
+                    if let Some((position, key)) = last {
+                        (cursor.position, cursor.after) = (position, Some(Key::new(key)));
+                    }
+                    return scrubbed;
+                }
+                let name = match item.deadline() {
+                    None => 0,
+                    Some(deadline) => {
+                        let slot = Slot(first.0 + u16::try_from(position).expect("a slot of the group"));
+                        match deadlines.get(&(deadline, slot, Key::new(item.key()))) {
+                            None => return Scrubbed::Damaged,
+                            Some(name) => digest_of_name(item.key(), *name),
+                        }
+                    }
+                };
+                cursor.sum = cursor.sum.wrapping_add(item.digest()).wrapping_add(name);
+                last = Some((position, item.key()));
+            }
+        }
+        let ScrubCursor { sum, .. } = core::mem::take(cursor);
+        if sum == digest { Scrubbed::Whole } else { Scrubbed::Damaged }
+    }
+}
+
+/// Returns how much of a budget a key or a page takes.
+fn cost_of(fields: usize, bytes: usize) -> i64 {
+    i64::try_from(1 + fields + bytes / BYTES_PER_UNIT).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,254 @@
+//! Encodes the chunks of one snapshot, checkpoint or backup.
+
+use super::{
+    Damaged, END, HASH, KEY_CLOCK, PARTS, PARTS_END, RECORD, RECORDS, SnapshotCursor, TEXT, VALUE_BEGIN, VALUE_END,
+    VALUE_GONE, VALUE_STEP,
+};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::Slot;
+use crate::machine::command::push_item;
+use crate::machine::copying::precopy::{Collection, Precopy};
+use crate::machine::keys::key::Key;
+use crate::machine::keys::kv::{Item, Kv, Value};
+use crate::machine::state::State;
+use crate::machine::table::{Changed, Part, SlotRecords};
+
+/// A position in a state, with the pre-copies in progress there. While it has any, it is valid for that one [`State`] only.
+#[derive(Debug, Hash)]
+pub(crate) struct SnapshotSender {
+    cursor: SnapshotCursor,
+    /// Of the key at the cursor.
+    value: Option<(Key, Precopy<Key>)>,
+    /// Whether that value has yet to be told to report its changes.
+    is_value_new: bool,
+    /// Until the end of that slot.
+    records: Option<(Slot, Precopy<Part>)>,
+}
+
+/// The result of [`SnapshotSender::take`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Taken {
+    pub(crate) is_last: bool,
+    /// The chunk's length, less what only keeps up with concurrent writes. A rate limit must not count that.
+    pub(crate) paced_bytes: usize,
+}
+
+impl SnapshotSender {
+    pub(crate) fn start() -> Self {
+        Self::at(SnapshotCursor::start())
+    }
+
+    pub(crate) fn at(cursor: SnapshotCursor) -> Self {
+        Self { cursor, value: None, is_value_new: false, records: None }
+    }
+
+    /// Returns the cursor, if that is enough to resume from.
+    pub(crate) fn cursor(&self) -> Option<&SnapshotCursor> {
+        (self.value.is_none() && self.records.is_none()).then_some(&self.cursor)
+    }
+
+    /// Appends the next chunk, of about `wanted_bytes`. It changes nothing in `state` that replicas share.
+    ///
+    /// # Errors
+    /// See [`Damaged`]. The sender is unusable afterwards.
+    pub(crate) fn take(
+        &mut self,
+        state: &mut State,
+        (wanted_bytes, version): (usize, FeatureVersion),
+        out: &mut Vec<u8>,
+    ) -> Result<Taken, Damaged> {
+        let taken = self.encode(state, (wanted_bytes, version), out)?;
+        if let Some((key, copy)) = &self.value
+            && core::mem::take(&mut self.is_value_new)
+        {
+            state.keys_mut().track_value(key.as_bytes(), copy);
+        }
+        if let Some((slot, copy)) = &self.records {
+            state.track_records(*slot, copy);
+        }
+        Ok(taken)
+    }
+
+    /// As [`SnapshotSender::take`], without registering new pre-copies. There are none below version 3.
+    pub(super) fn encode(
+        &mut self,
+        state: &State,
+        (wanted_bytes, version): (usize, FeatureVersion),
+        out: &mut Vec<u8>,
+    ) -> Result<Taken, Damaged> {
+        if state.key_clock().is_set() {
+            out.push(KEY_CLOCK);
+            state.key_clock().encode(out);
+        }
+        let whole_bytes_max = if version >= FeatureVersion::V3 { wanted_bytes } else { usize::MAX };
+        let mut chunk = Chunk { free_bytes: out.len(), out, wanted_bytes, whole_bytes_max };
+        for slot in (self.cursor.next_slot(state.slots())..=state.slots().last.0).map(Slot) {
+            if !self.push_slot(state, slot, &mut chunk).map_err(|Changed| Damaged)? || chunk.room() == 0 {
+                return Ok(Taken { is_last: false, paced_bytes: chunk.paced_bytes() });
+            }
+        }
+        Ok(Taken { is_last: true, paced_bytes: chunk.paced_bytes() })
+    }
+
+    /// Returns whether the slot is complete.
+    fn push_slot(&mut self, state: &State, slot: Slot, chunk: &mut Chunk<'_>) -> Result<bool, Changed> {
+        let is_begun = self.cursor.key_in(slot).is_some();
+        let has_records = self.records.is_some() || state.has_records(slot);
+        if has_records && !self.push_parts(state, slot, chunk)? {
+            return Ok(false);
+        }
+        let is_end = self.push_keys(state.keys(), slot, chunk)?;
+        if !has_records || (is_begun && !is_end) {
+            return Ok(is_end);
+        }
+        if is_end {
+            self.push_end(slot, chunk);
+        }
+        if self.records.is_some() {
+            chunk.push_slot(PARTS_END, slot);
+            state.take_indivisible_records(slot, &mut |kind, name, bytes| chunk.push_record(kind, name, bytes))?;
+            self.records.take_if(|_| is_end);
+        } else {
+            chunk.push_slot(RECORDS, slot);
+            state.take_records(slot, |kind, name, bytes| chunk.push_record(kind, name, bytes))?;
+        }
+        Ok(is_end)
+    }
+
+    fn push_end(&mut self, slot: Slot, chunk: &mut Chunk<'_>) {
+        chunk.push_slot(END, slot);
+        self.cursor.after = Some((slot, None));
+    }
+
+    /// Continues the pre-copy of the slot's records, if they need one. Returns whether keys may follow.
+    fn push_parts(&mut self, state: &State, slot: Slot, chunk: &mut Chunk<'_>) -> Result<bool, Changed> {
+        let bytes = state.divisible_tables().map(|table| table.slot_bytes(slot));
+        if self.records.is_none() && bytes.sum::<usize>() <= chunk.whole_bytes_max {
+            return Ok(true);
+        }
+        // The next chunk resumes here, whatever is written to earlier slots meanwhile.
+        if self.cursor.next_slot(state.slots()) < slot.0 {
+            self.push_end(Slot(slot.0 - 1), chunk);
+        }
+        let (_, copy) = self.records.get_or_insert_with(|| (slot, Precopy::new(0)));
+        chunk.push_slot(PARTS, slot);
+        chunk.push_step(copy, &SlotRecords::new(slot, state.divisible_tables()))
+    }
+
+    /// Appends at least one key or step, if there is one. Returns whether the slot has no more.
+    fn push_keys(&mut self, kv: &Kv, slot: Slot, chunk: &mut Chunk<'_>) -> Result<bool, Changed> {
+        if let Some((key, copy)) = self.value.take() {
+            match kv.item(key.as_bytes()) {
+                None => chunk.out.push(VALUE_GONE),
+                Some(item) if item.divisible().is_some_and(|value| value.is_tracked_by(&copy)) => {
+                    self.continue_value((kv, slot), item, copy, chunk)?;
+                }
+                // The key has a new value. With the credit of every attempt, the copy outpaces even constant replacement.
+                Some(item) => self.push_item((kv, slot), item, copy.credit() + item.value().len_bytes(), chunk)?,
+            }
+            if self.value.is_some() || chunk.room() == 0 {
+                return Ok(false);
+            }
+        }
+        let (mut last, mut is_end) = (None, true);
+        for item in kv.table(slot).sorted_after(self.cursor.key_in(slot)) {
+            self.push_item((kv, slot), item, 0, chunk)?;
+            last = Some(item.key());
+            if self.value.is_some() || chunk.room() == 0 {
+                is_end = false;
+                break;
+            }
+        }
+        if let Some(last) = last {
+            self.cursor.after = Some((slot, Some(Key::new(last))));
+        }
+        Ok(is_end)
+    }
+
+    /// Appends a key with its value, or with the first step of that.
+    fn push_item(&mut self, at: (&Kv, Slot), item: &Item, credit: usize, chunk: &mut Chunk<'_>) -> Result<(), Changed> {
+        let tag = if let Value::Hash(_) = item.value() { HASH } else { TEXT };
+        if item.divisible().is_some() && item.value().len_bytes() > chunk.whole_bytes_max {
+            chunk.out.extend_from_slice(&[VALUE_BEGIN, tag]);
+            push_item(chunk.out, item.key());
+            self.is_value_new = true;
+            return self.continue_value(at, item, Precopy::new(credit), chunk);
+        }
+        item.checked_digest().ok_or(Changed)?;
+        chunk.out.push(tag);
+        push_item(chunk.out, item.key());
+        chunk.push_deadline(at, item);
+        match item.value() {
+            Value::Text(text) => push_item(chunk.out, text),
+            Value::Hash(fields) => {
+                let count = u32::try_from(fields.len()).expect("memory ends long before 2^32 fields");
+                chunk.out.extend_from_slice(&count.to_le_bytes());
+                fields.encode(chunk.out);
+            }
+        }
+        Ok(())
+    }
+
+    fn continue_value(
+        &mut self,
+        at: (&Kv, Slot),
+        item: &Item,
+        copy: Precopy<Key>,
+        chunk: &mut Chunk<'_>,
+    ) -> Result<(), Changed> {
+        let digest = item.checked_digest_without_pages().ok_or(Changed)?;
+        chunk.out.push(VALUE_STEP);
+        if chunk.push_step(&copy, item.divisible().expect("the callers have checked"))? {
+            chunk.out.push(VALUE_END);
+            chunk.push_deadline(at, item);
+            chunk.out.extend_from_slice(&digest.to_le_bytes());
+        } else {
+            self.value = Some((Key::new(item.key()), copy));
+        }
+        Ok(())
+    }
+}
+
+/// The chunk that is being encoded.
+struct Chunk<'a> {
+    out: &'a mut Vec<u8>,
+    /// The bytes of `out` that precede the chunk or were paid with credit.
+    free_bytes: usize,
+    wanted_bytes: usize,
+    /// A larger value, or a slot's records that are larger together, are sent in steps.
+    whole_bytes_max: usize,
+}
+
+impl Chunk<'_> {
+    fn paced_bytes(&self) -> usize {
+        self.out.len() - self.free_bytes
+    }
+
+    fn room(&self) -> usize {
+        self.wanted_bytes.saturating_sub(self.paced_bytes())
+    }
+
+    /// Returns whether the receiver's copy is current with this step.
+    fn push_step<C: Collection>(&mut self, copy: &Precopy<C::Name>, collection: &C) -> Result<bool, Changed> {
+        let stepped = copy.step(collection, self.room(), self.out)?;
+        self.free_bytes += stepped.credited_bytes;
+        Ok(stepped.is_current)
+    }
+
+    fn push_slot(&mut self, tag: u8, slot: Slot) {
+        self.out.push(tag);
+        self.out.extend_from_slice(&slot.0.to_le_bytes());
+    }
+
+    fn push_record(&mut self, kind: u8, name: &[u8], bytes: &[u8]) {
+        self.out.extend_from_slice(&[RECORD, kind]);
+        push_item(self.out, name);
+        push_item(self.out, bytes);
+    }
+
+    fn push_deadline(&mut self, (kv, slot): (&Kv, Slot), item: &Item) {
+        let (deadline, name) = item.deadline().map_or((0, 0), |at| (at.0, kv.deadline_name(slot, item.key(), at)));
+        self.out.extend_from_slice(&deadline.to_le_bytes());
+        self.out.extend_from_slice(&name.to_le_bytes());
+    }
+}

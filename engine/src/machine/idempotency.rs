@@ -1,0 +1,4 @@
+//! Deduplication of retried writes, by request id or by sequence number.
+
+pub mod request;
+pub mod source;

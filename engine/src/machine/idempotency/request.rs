@@ -1,0 +1,302 @@
+//! Idempotent requests: a retry with the same id takes effect once and gets the stored reply.
+//!
+//! An id starts with its *session*: the log time in milliseconds and the index of the entry that opened the session.
+//! That time determines when the session expires. Its replies are then dropped and its requests refused, so a late
+//! retry cannot execute twice even though no record of it remains.
+//!
+//! ```text
+//!  id "18234-70-pay.7"   18,234 ms ──── answers kept, repeats recognised ────▶ + SESSION_NS: forgotten, and refused for ever
+//! ```
+//!
+//! # Time and units
+//! Logged time: all replicas forget an answer at the same entry.
+//!
+//! # Bounds
+//! Replies longer than [`ANSWER_BYTES_MAX`] are not stored; a retry learns only that the request was executed. Stored
+//! replies count toward the memory limit and a per-slot limit, which allows about 2,000 requests a second over ten
+//! minutes.
+//!
+//! # Source
+//! Liskov and Cowling, "Viewstamped Replication Revisited", section 4.1 (the client table); Ongaro's dissertation on Raft,
+//! section 6.3, which also describes how expiring sessions can lead replicas apart, and why time has to come from the log.
+
+use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
+use crate::base::planted;
+use crate::base::time::LogTime;
+use crate::machine::answer::{Answer, AnswerSink};
+use crate::machine::automaton::{MachineVerb, is_stamped};
+use crate::machine::command::{Command, Flags, Op};
+use crate::machine::extension::{Extension, transaction};
+use crate::machine::keys::kv::digest_of_record;
+use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
+
+/// How long a session lasts, in nanoseconds of logged time.
+pub const SESSION_NS: u64 = 600 * 1_000_000_000;
+/// Longest id of a request, in bytes.
+pub const REQUEST_ID_BYTES_MAX: usize = 64;
+/// Longest answer that is kept, in bytes.
+pub const ANSWER_BYTES_MAX: usize = 1024;
+
+/// How many are forgotten with one entry: no more than take as long as a few writes.
+const FORGOTTEN_AT_ONCE: usize = 1_000;
+const SPREAD_NS: u64 = 1_000_000_000;
+const ABORTED: &str = "ABORTED a watched key changed, so the transaction had no effect";
+
+/// Returns when the session of an id was opened, in milliseconds of logged time; `None` if it names none.
+#[must_use]
+pub fn session_of(id: &[u8]) -> Option<u64> {
+    let digits = id.split(|byte| *byte == b'-').next()?;
+    if id.len() > REQUEST_ID_BYTES_MAX || id.len() < digits.len() + 2 || !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    core::str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// A request that was answered, or never will be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::machine) struct Answered {
+    /// Where it was executed, or closed.
+    id: EntryId,
+    until: LogTime,
+    /// Which command it was: the digest of that. The same id with another one is a mistake.
+    command: u64,
+    kept: Kept,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Kept {
+    Answer(Box<[u8]>),
+    TooLong,
+    Closed,
+    /// A transaction whose watched key had changed. Its answer, nil, is also that of writes that did execute.
+    Aborted,
+}
+
+/// Not delayed in a merge: the end of a session is part of its name. It may come early, but a session never revives.
+impl Record for Answered {
+    const KIND: u8 = 2;
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.id.epoch.0, self.id.index.0, self.until.0, self.command] {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        match &self.kept {
+            Kept::Closed => out.push(0),
+            Kept::TooLong => out.push(1),
+            Kept::Aborted => out.push(3),
+            Kept::Answer(answer) => {
+                out.push(2);
+                out.extend_from_slice(answer);
+            }
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let ([epoch, index, until, command], rest) = numbers(bytes)?;
+        let kept = match rest.split_first()? {
+            (0, []) => Kept::Closed,
+            (1, []) => Kept::TooLong,
+            (2, answer) => Kept::Answer(answer.into()),
+            (3, []) => Kept::Aborted,
+            _ => return None,
+        };
+        let id = EntryId { epoch: Epoch(epoch), index: LogIndex(index) };
+        Some(Self { id, until: LogTime(until), command, kept })
+    }
+
+    /// Spread over a second by the entries: those of one session would all be due at once, and a client may have a million of them.
+    fn due(&self) -> Option<LogTime> {
+        Some(self.until.after(self.id.index.0 % SPREAD_NS))
+    }
+}
+
+/// When the answers of a session are forgotten, and no request of it is executed any more.
+fn end_of(session_ms: u64) -> LogTime {
+    LogTime(session_ms.saturating_mul(1_000_000)).after(SESSION_NS)
+}
+
+/// What is known of a request that has come.
+pub(in crate::machine) enum Verdict<'a> {
+    /// It was not executed.
+    New,
+    /// It was, or never will be.
+    Known(&'a Answered),
+    /// Its session is over: it may have been executed, and will not be any more.
+    Over,
+    /// It has no session, or one that is still to come.
+    NoSession,
+}
+
+/// Returns what is known of a request that comes at `time`.
+pub(in crate::machine) fn verdict<'a>(
+    answered: &'a Table<Answered>,
+    slot: Slot,
+    time: LogTime,
+    name: &[u8],
+) -> Verdict<'a> {
+    let Some(session_ms) = session_of(name) else { return Verdict::NoSession };
+    if session_ms.saturating_mul(1_000_000) > time.0 {
+        return Verdict::NoSession;
+    }
+    if end_of(session_ms) <= time {
+        return Verdict::Over;
+    }
+    answered.get(slot, name).filter(|_| !planted::is(31)).map_or(Verdict::New, Verdict::Known)
+}
+
+/// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.
+pub(in crate::machine) fn keep(
+    answered: &mut Table<Answered>,
+    at: (Slot, EntryId),
+    name: &[u8],
+    command: &Command<'_>,
+    answer: &[u8],
+) {
+    if refusal(answer).is_some_and(|text| text.starts_with(b"OVERLOAD")) {
+        return;
+    }
+    let transaction = transaction::within(command).filter(Extension::is_revised);
+    let kept = match (transaction, refusal(answer)) {
+        (Some(transaction), None) if transaction.is_aborted() => Kept::Aborted,
+        (Some(_), Some(error)) if error == transaction::REPLY_DROPPED.as_bytes() => Kept::TooLong,
+        _ if answer.len() > ANSWER_BYTES_MAX => Kept::TooLong,
+        _ => Kept::Answer(answer.into()),
+    };
+    put(answered, at, name, digest_of(command), kept);
+}
+
+fn put(answered: &mut Table<Answered>, (slot, id): (Slot, EntryId), name: &[u8], command: u64, kept: Kept) {
+    let until = end_of(session_of(name).expect("looked at before"));
+    answered.change(slot, name, |known| *known = Some(Answered { id, until, command, kept }));
+}
+
+/// Returns the text of an answer that is an error.
+fn refusal(answer: &[u8]) -> Option<&[u8]> {
+    if let Some((Answer::Error(text), _)) = Answer::read(answer) { Some(text) } else { None }
+}
+
+/// Digests a command without the fields that nodes fill in on each attempt: the deadline and the value size limit.
+pub(in crate::machine) fn digest_of(command: &Command<'_>) -> u64 {
+    if let Some(extension) = Extension::of(command) {
+        return extension.request_digest();
+    }
+    let ends = matches!(command.op, Op::Set | Op::GetExpire | Op::Expire) && command.flags.has(Flags::TTL);
+    let number = if ends || command.op == Op::Append { 0 } else { command.number };
+    // A retry may be stamped although the first attempt, before an upgrade, was not.
+    let flags = if is_stamped(command) { MachineVerb::Apply as u8 } else { command.flags.0 };
+    let content = digest_of_record(flags, command.key, command.value);
+    digest_of_record(command.op as u8, &number.to_le_bytes(), &content.to_le_bytes())
+}
+
+impl Answered {
+    /// Answers a request again.
+    pub(in crate::machine) fn repeat(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let is_same = self.command == digest_of(command);
+        match &self.kept {
+            Kept::Answer(_) | Kept::TooLong | Kept::Aborted if !is_same => answer.error_with(|| {
+                format!("DUPLICATE this id was used for another command, in entry {}; nothing was done now", self.id)
+            }),
+            Kept::Answer(bytes) => answer.whole(bytes),
+            Kept::Aborted => answer.nil(),
+            Kept::TooLong => answer.error_with(|| {
+                format!(
+                    "EXECUTED this request had its effect, as entry {}; its answer was too long to be kept",
+                    self.id
+                )
+            }),
+            Kept::Closed => {
+                answer.error("CLOSED the request was given up (REQUEST.CLOSE) before it came, and is never executed")
+            }
+        }
+    }
+}
+
+/// Refuses a request whose answer there would be no room for.
+pub(in crate::machine) fn refuse_full(answer: &mut AnswerSink<'_>) {
+    answer.error_with(|| {
+        format!(
+            "OVERLOAD 1000000 retry after so many microseconds: {} MiB of answers are kept for requests under the tag of this key",
+            SLOT_BYTES_MAX >> 20
+        )
+    });
+}
+
+/// Refuses a request whose session has expired.
+pub(in crate::machine) fn refuse_over(answer: &mut AnswerSink<'_>) {
+    answer.error(
+        "FORGOTTEN the session of this request is over: it may have been executed, and is not any more; open another one \
+         (REQUEST.SESSION) for what is to be done now",
+    );
+}
+
+/// Refuses a request whose id has no valid session.
+pub(in crate::machine) fn refuse_unknown(answer: &mut AnswerSink<'_>) {
+    answer.error(
+        "NOSESSION nothing was done: the id of a request is SESSION-NAME, with a session that REQUEST.SESSION has opened for the \
+         same slot",
+    );
+}
+
+/// Prevents a request from executing, unless it already has, and answers its status.
+pub(in crate::machine) fn close(
+    answered: &mut Table<Answered>,
+    slot: Slot,
+    (id, time): (EntryId, LogTime),
+    name: &[u8],
+    answer: &mut AnswerSink<'_>,
+) {
+    if let Verdict::New = verdict(answered, slot, time, name) {
+        put(answered, (slot, id), name, 0, Kept::Closed);
+    }
+    read(answered, slot, time, name, answer);
+}
+
+/// Returns the command that forgets what is due at `time`, though not more than takes as long as a few writes.
+pub(in crate::machine) fn forget_due(answered: &Table<Answered>, time: LogTime) -> Option<(Slot, Command<'_>)> {
+    let (due, slot, name) = answered.due(time).take(FORGOTTEN_AT_ONCE).max()?;
+    let time = i64::try_from(due.0).unwrap_or(i64::MAX);
+    Some((slot, Command { time, value: name, ..Command::new(Op::RequestForget, b"") }))
+}
+
+/// Forgets all answers up to the one that a command of the leader names, in the order of time, slot and name.
+///
+/// A count would not be deterministic, because a replica that is installing a snapshot lacks some of them.
+pub(in crate::machine) fn forget(
+    answered: &mut Table<Answered>,
+    slot: Slot,
+    command: &Command<'_>,
+    answer: &mut AnswerSink<'_>,
+) {
+    let last = (LogTime(u64::try_from(command.time).unwrap_or(0)), slot, command.value);
+    let due = answered.due(last.0).filter(|due| *due <= last);
+    let due: Vec<(Slot, Vec<u8>)> = due.map(|(_, slot, name)| (slot, name.to_vec())).collect();
+    due.iter().for_each(|(slot, name)| answered.change(*slot, name, |known| *known = None));
+    answer.count(due.len());
+}
+
+/// Answers what became of a request.
+pub(in crate::machine) fn read(
+    answered: &Table<Answered>,
+    slot: Slot,
+    time: LogTime,
+    name: &[u8],
+    answer: &mut AnswerSink<'_>,
+) {
+    match verdict(answered, slot, time, name) {
+        Verdict::Known(Answered { kept: Kept::Closed, .. }) => answer.word("NEVER"),
+        Verdict::Known(Answered { id, kept, .. }) => {
+            let refusal = match kept {
+                Kept::Answer(bytes) => refusal(bytes),
+                Kept::Aborted => Some(ABORTED.as_bytes()),
+                Kept::TooLong | Kept::Closed => None,
+            };
+            answer.array(2 + usize::from(refusal.is_some()));
+            answer.word(if refusal.is_some() { "REFUSED" } else { "COMMITTED" });
+            answer.bulk(id.to_string().as_bytes());
+            refusal.into_iter().for_each(|text| answer.bulk(text));
+        }
+        Verdict::Over => answer.word("FORGOTTEN"),
+        Verdict::New => answer.word("UNKNOWN"),
+        Verdict::NoSession => refuse_unknown(answer),
+    }
+}

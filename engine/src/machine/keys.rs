@@ -1,0 +1,10 @@
+//! The keyspace: strings, counters and hashes, with expiry.
+
+pub(super) mod hash;
+pub(super) mod history;
+pub(super) mod key;
+pub(crate) mod key_clock;
+pub mod kv;
+pub mod stats;
+pub mod stored;
+pub mod strings;

@@ -1,0 +1,223 @@
+//! Commands on hashes: fields and values under one key.
+
+use std::collections::BTreeMap;
+
+use super::kv::{FIELD_OVERHEAD_BYTES, Fields, Item, Kv, Moment, OwnedFields, OwnedValue, Value, deadline_after};
+use super::strings::{
+    ExactSum, NOT_FINITE, OVERFLOW, STRING_BYTES_MAX, WRONG_TYPE, float_text, parse_float, parse_integer, with_decimal,
+};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Flags, Op, items};
+
+const FIELD_NOT_INTEGER: &str = "ERR hash value is not an integer";
+const FIELD_NOT_FLOAT: &str = "ERR hash value is not a float";
+const NOT_FLOAT: &str = "ERR value is not a valid float";
+const TOO_LONG: &str = "ERR hash exceeds maximum allowed size (64 MiB)";
+
+/// Most bytes of all fields of one hash, with 8 bytes of lengths each. The same on every replica.
+const HASH_BYTES_MAX: usize = STRING_BYTES_MAX;
+
+/// Returns the fields under `key`; `Ok(None)` if there is no such key.
+fn fields<'a>(kv: &'a Kv, key: &[u8]) -> Result<Option<Fields<'a>>, &'static str> {
+    match kv.item(key).map(Item::value) {
+        None => Ok(None),
+        Some(Value::Hash(fields)) => Ok(Some(fields)),
+        Some(Value::Text(_)) => Err(WRONG_TYPE),
+    }
+}
+
+/// Whether the hash under `key` has room for these fields, which may be there and are set in their order.
+///
+/// Cost: a look at the lengths, as long as the hash is far from full.
+fn has_room_for<'a>(kv: &Kv, key: &[u8], pairs: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> bool {
+    // A key of another type is refused later, with `WRONGTYPE`.
+    let Ok(fields) = fields(kv, key).map(Option::unwrap_or_default) else { return true };
+    let len_of = |field: &[u8], value: &[u8]| 2 * size_of::<u32>() + field.len() + value.len();
+    let len = fields.len_bytes() - (FIELD_OVERHEAD_BYTES - 2 * size_of::<u32>()) * fields.len();
+    if len + pairs.clone().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX {
+        return true;
+    }
+    let last: BTreeMap<&[u8], &[u8]> = pairs.collect();
+    let freed = last.keys().filter_map(|field| fields.value(field).map(|value| len_of(field, value))).sum::<usize>();
+    len - freed + last.iter().map(|(field, value)| len_of(field, value)).sum::<usize>() <= HASH_BYTES_MAX
+}
+
+/// Changes the fields under `key`, which is created if need be and removed if it ends up empty.
+fn change<R>(kv: &mut Kv, key: &[u8], change: impl FnOnce(&mut OwnedFields) -> R) -> Result<R, &'static str> {
+    if fields(kv, key)?.is_none() {
+        let mut fields = OwnedFields::default();
+        let result = change(&mut fields);
+        if fields.view().len() > 0 {
+            kv.insert(key, OwnedValue::Hash(fields));
+        }
+        return Ok(result);
+    }
+    let (result, is_empty) = kv.edit(key, |value| {
+        let OwnedValue::Hash(fields) = value else { unreachable!("the type is checked above") };
+        (change(fields), fields.view().len() == 0)
+    });
+    if is_empty {
+        kv.remove(key);
+    }
+    Ok(result)
+}
+
+fn answer_count(count: Result<usize, &'static str>, answer: &mut AnswerSink<'_>) {
+    match count {
+        Ok(count) => answer.count(count),
+        Err(text) => answer.error(text),
+    }
+}
+
+/// Whether `key` is a hash that satisfies `is_true`. Used to skip no-op writes, which must not be reported as changes.
+fn holds(kv: &Kv, key: &[u8], is_true: impl Fn(Fields<'_>) -> bool) -> bool {
+    matches!(fields(kv, key), Ok(Some(fields)) if is_true(fields))
+}
+
+/// Returns the fields and values of a packed list.
+fn pairs(list: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
+    let mut list = items(list);
+    core::iter::from_fn(move || list.next().zip(list.next()))
+}
+
+pub(in crate::machine) fn set(kv: &mut Kv, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    if !has_room_for(kv, command.key, pairs(command.value)) {
+        return answer.error(TOO_LONG);
+    }
+    let only_absent = command.flags.has(Flags::IF_ABSENT);
+    if only_absent
+        && holds(kv, command.key, |fields| pairs(command.value).all(|(field, _)| fields.value(field).is_some()))
+    {
+        return answer.count(0);
+    }
+    let begins_to_end = command.flags.has(Flags::TTL) && kv.item(command.key).is_none();
+    let count = change(kv, command.key, |fields| {
+        let mut created = 0;
+        for (field, value) in pairs(command.value) {
+            let is_refused = only_absent && fields.view().value(field).is_some();
+            created += usize::from(!is_refused && fields.put(field, value));
+        }
+        created
+    });
+    if begins_to_end {
+        kv.put_or_end(moment, command, deadline_after(moment, command.time));
+    }
+    answer_count(count, answer);
+}
+
+pub(in crate::machine) fn delete(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    if holds(kv, command.key, |fields| items(command.value).all(|field| fields.value(field).is_none())) {
+        return answer.count(0);
+    }
+    let count = change(kv, command.key, |fields| items(command.value).filter(|field| fields.remove(field)).count());
+    answer_count(count, answer);
+}
+
+pub(in crate::machine) fn increment(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let field = command.value;
+    let sum = fields(kv, command.key).and_then(|fields| {
+        let before = match fields.and_then(|fields| fields.value(field)) {
+            None => 0,
+            Some(text) => parse_integer(text).ok_or(FIELD_NOT_INTEGER)?,
+        };
+        before.checked_add(command.number).ok_or(OVERFLOW)
+    });
+    let has_room = |sum| with_decimal(sum, |text| has_room_for(kv, command.key, [(field, text)].into_iter()));
+    let sum = sum.and_then(|sum| if has_room(sum) { Ok(sum) } else { Err(TOO_LONG) });
+    match sum {
+        Ok(sum) => {
+            change(kv, command.key, |fields| with_decimal(sum, |text| fields.put(field, text)))
+                .expect("the type was checked above");
+            answer.int(sum);
+        }
+        Err(text) => answer.error(text),
+    }
+}
+
+pub(in crate::machine) fn increment_float(
+    kv: &mut Kv,
+    command: &Command<'_>,
+    exact: ExactSum,
+    answer: &mut AnswerSink<'_>,
+) {
+    let mut list = items(command.value);
+    let (Some(field), Some(delta)) = (list.next(), list.next()) else { return answer.error(NOT_FLOAT) };
+    let sum = fields(kv, command.key).and_then(|fields| {
+        let before = fields.and_then(|fields| fields.value(field)).unwrap_or(b"0");
+        let sum = parse_float(delta).ok_or(NOT_FLOAT)? + parse_float(before).ok_or(FIELD_NOT_FLOAT)?;
+        let text =
+            sum.is_finite().then(|| exact(before, delta).unwrap_or_else(|| float_text(sum))).ok_or(NOT_FINITE)?;
+        if has_room_for(kv, command.key, [(field, text.as_bytes())].into_iter()) { Ok(text) } else { Err(TOO_LONG) }
+    });
+    match sum {
+        Ok(text) => {
+            change(kv, command.key, |fields| fields.put(field, text.as_bytes())).expect("the type was checked above");
+            answer.bulk(text.as_bytes());
+        }
+        Err(text) => answer.error(text),
+    }
+}
+
+/// Answers the reads of this family.
+#[expect(clippy::wildcard_enum_match_arm, reason = "only the operations of this family come here")]
+pub(in crate::machine) fn read(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let fields = match fields(kv, command.key) {
+        Ok(fields) => fields,
+        Err(text) => return answer.error(text),
+    };
+    let value = |field| fields.and_then(|fields| fields.value(field));
+    match command.op {
+        Op::HashGet => answer_value(value(command.value), answer),
+        Op::HashGetMany => {
+            answer.array(items(command.value).count());
+            items(command.value).for_each(|field| answer_value(value(field), answer));
+        }
+        Op::HashLength => answer.count(fields.map_or(0, Fields::len)),
+        Op::HashExists => answer.int(i64::from(value(command.value).is_some())),
+        Op::HashFieldLength => answer.count(value(command.value).map_or(0, <[u8]>::len)),
+        Op::HashScan => scan(fields.unwrap_or_default(), command, answer),
+        _ => list(command.op, fields.unwrap_or_default(), answer),
+    }
+}
+
+/// Answers the fields, the values or both.
+fn list(op: Op, fields: Fields<'_>, answer: &mut AnswerSink<'_>) {
+    let size = fields.size();
+    let (has_names, has_values) = (op != Op::HashValues, op != Op::HashFields);
+    if has_names && has_values {
+        answer.map(size.fields)
+    } else {
+        answer.array(size.fields)
+    }
+    let (names, values) = (usize::from(has_names), usize::from(has_values));
+    if !answer.reserve_bulks((names + values) * size.fields, names * size.name_bytes + values * size.value_bytes) {
+        return;
+    }
+    fields.iter().for_each(|(field, value)| {
+        if has_names {
+            answer.bulk(field);
+        }
+        if has_values {
+            answer.bulk(value);
+        }
+    });
+}
+
+/// Answers the next cursor and some fields with their values.
+fn scan(fields: Fields<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let step = fields.scan(command.number, usize::try_from(command.time).unwrap_or(1));
+    answer.array(2);
+    answer.int(step.next);
+    answer.array(step.found.len() * 2);
+    for (field, value) in step.found {
+        answer.bulk(field);
+        answer.bulk(value);
+    }
+}
+
+fn answer_value(value: Option<&[u8]>, answer: &mut AnswerSink<'_>) {
+    match value {
+        Some(value) => answer.bulk(value),
+        None => answer.nil(),
+    }
+}

@@ -1,0 +1,96 @@
+//! Values as of one moment, for a database. A large one shares its pages with the live value, so that another thread can
+//! verify and copy it while writes go on.
+
+use std::sync::Arc;
+
+use super::{Item, Kv, digest_of_key};
+use crate::base::ids::Slot;
+use crate::base::slots::SlotRange;
+use crate::base::time::LogTime;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::copying::snapshot::Damaged;
+use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::keys::stored::Stored;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Captured {
+    Copied(Stored),
+    Shared { item: Arc<Item>, ends_at_ns: Option<i64> },
+}
+
+/// A key, and what it will hold after a write.
+pub(crate) type CapturedEffect = (Vec<u8>, Option<Captured>);
+
+impl Captured {
+    /// Returns about how many bytes the value has.
+    pub(crate) fn len_bytes(&self) -> usize {
+        match self {
+            Self::Copied(stored) => stored.value.len_bytes(),
+            Self::Shared { item, .. } => item.value().len_bytes(),
+        }
+    }
+
+    /// Cost: the copy and the digest of a shared value.
+    pub(crate) fn into_stored(self) -> Result<Stored, Damaged> {
+        match self {
+            Self::Copied(stored) => Ok(stored),
+            Self::Shared { item, ends_at_ns } => Stored::of(&item, ends_at_ns),
+        }
+    }
+}
+
+impl Kv {
+    /// Cost: one reference count per page of a large value; the copy and the digest of any other.
+    pub(crate) fn capture(&self, key: &[u8], clock: KeyClock) -> Result<Option<Captured>, Damaged> {
+        let Some(item) = self.item(key) else { return Ok(None) };
+        let ends_at_ns = self.ends_at_ns(item, clock);
+        Ok(Some(match item.divisible() {
+            Some(_) => Captured::Shared { item: Arc::new(item.clone()), ends_at_ns },
+            None => Captured::Copied(Stored::of(item, ends_at_ns)?),
+        }))
+    }
+
+    /// Whether `key` is known to hold `captured`. Large values are compared by size and digest, and only with each other.
+    pub(crate) fn holds(&self, key: &[u8], captured: Option<&Captured>, clock: KeyClock) -> bool {
+        let summary = |item: &Item| item.divisible().map(|value| (value.size(), value.digest()));
+        match (self.item(key), captured) {
+            (Some(own), Some(Captured::Shared { item, ends_at_ns })) => {
+                summary(own) == summary(item) && self.ends_at_ns(own, clock) == *ends_at_ns
+            }
+            (Some(own), Some(Captured::Copied(stored))) => {
+                own.divisible().is_none() && Stored::of(own, self.ends_at_ns(own, clock)).as_ref() == Ok(stored)
+            }
+            (own, captured) => own.is_none() && captured.is_none(),
+        }
+    }
+
+    /// Returns what the keys of a write would hold after it, where that differs from now.
+    pub(in crate::machine) fn effects(
+        &self,
+        slot: Slot,
+        (clock, time): (KeyClock, LogTime),
+        write: &Command<'_>,
+    ) -> Vec<CapturedEffect> {
+        let mut alone = Kv::new(SlotRange { first: slot, last: slot });
+        let keys = write.changed_keys();
+        for key in &keys {
+            if let Some(item) = self.item(key) {
+                alone.insert_in(slot, key, item.clone());
+                alone.name_deadline(slot, key, item.deadline().map_or(0, |at| self.deadline_name(slot, key, at)));
+            }
+        }
+        alone.apply_in(slot, clock.moment(time), write, &mut AnswerSink::discard());
+        let effects = keys.into_iter().filter_map(|key| {
+            let after = if alone.item(key).and_then(Item::divisible).is_some() {
+                // Moving it out saves a second pass over its pages.
+                let item = alone.tables[0].remove(digest_of_key(key), key)?;
+                Some(Captured::Shared { ends_at_ns: alone.ends_at_ns(&item, clock), item: Arc::new(item) })
+            } else {
+                alone.capture(key, clock).ok()?
+            };
+            (!self.holds(key, after.as_ref(), clock)).then(|| (key.to_vec(), after))
+        });
+        effects.collect()
+    }
+}

@@ -1,0 +1,140 @@
+//! Flushed keys and removed large collections, which are freed a slice at a time. Freeing millions in one turn would keep a leader
+//! from answering for longer than its lease.
+
+use core::fmt;
+use core::panic::{RefUnwindSafe, UnwindSafe};
+
+use super::{Deadlines, Item, SlotKeys};
+use crate::util::lazy_box::LazyBox;
+
+/// A slice is at least so many items, or this fraction of all: freeing outpaces any rate of writes and flushes.
+const SLICE_LEN_MIN: usize = 1024;
+const SLICES: usize = 512;
+/// More collections than this are freed at once, which bounds the garbage of a store that nobody collects.
+const COLLECTIONS_MAX: usize = 256;
+/// A hash with no more pages is freed at once.
+const PAGES_AT_ONCE: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct Garbage {
+    tables: LazyBox<Vec<SlotKeys>>,
+    deadlines: LazyBox<Vec<Deadlines>>,
+    collections: LazyBox<Vec<Discarded>>,
+    /// Keys, deadlines and elements of collections.
+    len: usize,
+}
+
+impl Garbage {
+    /// Takes the tables and deadlines of a group. A few keys are freed at once.
+    pub(super) fn of(tables: &mut [SlotKeys], deadlines: Deadlines) -> Self {
+        let tables: Vec<SlotKeys> = tables.iter_mut().map(core::mem::take).filter(|table| table.len() > 0).collect();
+        let len = deadlines.len() + tables.iter().map(SlotKeys::len).sum::<usize>();
+        let mut garbage = Self { len, ..Self::default() };
+        *garbage.tables = tables;
+        garbage.deadlines.push(deadlines);
+        if len < 64 {
+            garbage.free(len);
+        }
+        garbage
+    }
+
+    /// Takes the fields of an item that is removed or overwritten, if they are too many to free at once.
+    #[inline]
+    pub(super) fn take_fields(&mut self, item: &mut Item) {
+        if self.collections.len() < COLLECTIONS_MAX {
+            self.take_pages_over(item, PAGES_AT_ONCE);
+        }
+    }
+
+    #[inline]
+    fn take_pages_over(&mut self, item: &mut Item, count: usize) {
+        if let Some(pages) = item.take_pages_over(count) {
+            self.len += pages.0.len();
+            self.collections.push(pages);
+        }
+    }
+
+    /// Takes a collection, unless it is small enough to free at once.
+    pub(crate) fn push(&mut self, collection: Discarded) {
+        if collection.0.len() > PAGES_AT_ONCE && self.collections.len() < COLLECTIONS_MAX {
+            self.len += collection.0.len();
+            self.collections.push(collection);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn append(&mut self, other: &mut Self) {
+        if other.is_empty() {
+            return;
+        }
+        self.tables.append(&mut other.tables);
+        self.deadlines.append(&mut other.deadlines);
+        self.collections.append(&mut other.collections);
+        self.len += core::mem::take(&mut other.len);
+    }
+
+    #[cold]
+    pub(crate) fn free_slice(&mut self) {
+        self.free(SLICE_LEN_MIN.max(self.len / SLICES));
+    }
+
+    fn free(&mut self, count: usize) {
+        let mut freed = 0;
+        while freed < count && !self.is_empty() {
+            let len = self.free_next();
+            self.len -= len;
+            freed += len;
+        }
+        if self.is_empty() {
+            *self = Self::default();
+        }
+    }
+
+    /// Frees one small table, or one element of a tree. Returns how many elements that were.
+    fn free_next(&mut self) -> usize {
+        if let Some(collection) = self.collections.last_mut() {
+            let freed = collection.0.next().is_some();
+            self.collections.pop_if(|collection| collection.0.len() == 0);
+            return usize::from(freed);
+        }
+        match (self.tables.last_mut(), self.deadlines.last_mut()) {
+            (Some(SlotKeys::Sorted(sorted)), _) if sorted.len() > 0 => {
+                sorted.discard_one().into_iter().for_each(|mut item| self.take_pages_over(&mut item, 1));
+                1
+            }
+            (Some(_), _) => match self.tables.pop() {
+                Some(SlotKeys::Hashed(table)) => {
+                    let len = table.len();
+                    table.into_iter().for_each(|mut item| self.take_pages_over(&mut item, 1));
+                    len
+                }
+                Some(SlotKeys::Sorted(_)) | None => 0,
+            },
+            (None, Some(deadlines)) if !deadlines.is_empty() => usize::from(deadlines.pop_last().is_some()),
+            (None, _) => self.deadlines.pop().map_or(self.len, |_| 0),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+}
+
+/// A removed collection, whose elements are freed one by one.
+pub(crate) struct Discarded(Box<dyn ExactSizeIterator<Item = ()> + Send + Sync + UnwindSafe + RefUnwindSafe>);
+
+impl Discarded {
+    pub(crate) fn new<C>(collection: C) -> Self
+    where
+        C: IntoIterator<IntoIter: ExactSizeIterator + Send + Sync + UnwindSafe + RefUnwindSafe> + 'static,
+    {
+        Self(Box::new(collection.into_iter().map(drop)))
+    }
+}
+
+impl fmt::Debug for Discarded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Discarded").field(&self.0.len()).finish()
+    }
+}

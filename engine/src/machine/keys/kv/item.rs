@@ -1,0 +1,300 @@
+//! One key with its value and metadata, in a single allocation unless it is large.
+//!
+//! ```text
+//!  0        8            12        13      14
+//!  ┌────────┬────────────┬─────────┬───────┬─────┬────────────────────┬───────┐
+//!  │ digest │ changed_at │ key_len │ flags │ key │ deadline, if it has │ value │
+//!  └────────┴────────────┴─────────┴───────┴─────┴────────────────────┴───────┘
+//! ```
+//!
+//! This layout is private to a process; snapshots and digests do not depend on it.
+
+use super::fields::{Fields, OwnedFields, PACKED_BYTES_MAX};
+use super::garbage::Discarded;
+use super::overwrite;
+use crate::base::ids::LogIndex;
+use crate::base::time::LogTime;
+use crate::util::sync::hardware::touch;
+use crate::util::sync::thin::{Pointee, Thin};
+
+const CHANGED_AT: usize = 8;
+const KEY_LEN_AT: usize = 12;
+const FLAGS_AT: usize = 13;
+const HEAD_BYTES: usize = 14;
+const IS_HASH: u8 = 1;
+const HAS_DEADLINE: u8 = 2;
+/// The low bits of the index of an item's last change that are kept.
+const CHANGED_MASK: u64 = (1 << 32) - 1;
+
+/// A longer value has an allocation of its own, so that it can grow in place.
+const FLAT_VALUE_BYTES_MAX: usize = PACKED_BYTES_MAX;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Item(Thin<Large>);
+
+#[derive(Clone, Debug)]
+struct Large {
+    stamp: Stamp,
+    key: Box<[u8]>,
+    value: OwnedValue,
+    deadline: Option<LogTime>,
+}
+
+/// The digest, and the low bits of the index of the last change.
+type Stamp = [u8; KEY_LEN_AT];
+
+#[inline]
+fn stamp_of(digest: u64, changed_at: LogIndex) -> Stamp {
+    let mut stamp = Stamp::default();
+    stamp[..CHANGED_AT].copy_from_slice(&digest.to_le_bytes());
+    stamp[CHANGED_AT..].copy_from_slice(&changed_at.0.to_le_bytes()[..KEY_LEN_AT - CHANGED_AT]);
+    stamp
+}
+
+#[inline]
+fn digest_in(stamp: &Stamp) -> u64 {
+    u64::from_le_bytes(*stamp.first_chunk().expect("8 of 12 bytes"))
+}
+
+/// The value of an item.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Value<'a> {
+    Text(&'a [u8]),
+    Hash(Fields<'a>),
+}
+
+/// A value that is being built or changed.
+#[derive(Clone, Debug)]
+pub(crate) enum OwnedValue {
+    Text(Vec<u8>),
+    Hash(OwnedFields),
+}
+
+impl Value<'_> {
+    pub(crate) fn type_name(self) -> &'static str {
+        match self {
+            Self::Text(_) => "string",
+            Self::Hash(_) => "hash",
+        }
+    }
+
+    /// Returns the bytes that count against the memory limit.
+    pub(crate) fn len_bytes(self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Hash(fields) => fields.len_bytes(),
+        }
+    }
+}
+
+impl OwnedValue {
+    fn view(&self) -> Value<'_> {
+        match self {
+            Self::Text(text) => Value::Text(text),
+            Self::Hash(fields) => Value::Hash(fields.view()),
+        }
+    }
+}
+
+/// Returns the flags and the value bytes of a flat item, or `None` if the key or value does not fit one.
+#[inline]
+fn flat_parts<'a>(key_len: usize, value: Value<'a>, deadline: Option<LogTime>) -> Option<(u8, &'a [u8])> {
+    let (kind, bytes) = match value {
+        Value::Text(text) => (0, text),
+        Value::Hash(fields) => (IS_HASH, fields.packed()?),
+    };
+    let fits = key_len <= usize::from(u8::MAX) && bytes.len() <= FLAT_VALUE_BYTES_MAX;
+    fits.then_some((kind | if deadline.is_some() { HAS_DEADLINE } else { 0 }, bytes))
+}
+
+#[inline]
+fn key_end(flat: &[u8]) -> usize {
+    HEAD_BYTES + usize::from(flat[KEY_LEN_AT])
+}
+
+#[inline]
+fn value_start(flat: &[u8]) -> usize {
+    key_end(flat) + if flat[FLAGS_AT] & HAS_DEADLINE == 0 { 0 } else { size_of::<u64>() }
+}
+
+impl Item {
+    /// Creates an item with the digest 0.
+    pub(crate) fn new(key: &[u8], value: OwnedValue, deadline: Option<LogTime>) -> Self {
+        Self::flat(key, value.view(), deadline)
+            .unwrap_or_else(|| Self(Thin::boxed(Large { stamp: Stamp::default(), key: key.into(), value, deadline })))
+    }
+
+    /// As [`Item::new`], with one allocation for a short text.
+    pub(crate) fn text(key: &[u8], text: &[u8], deadline: Option<LogTime>) -> Self {
+        Self::flat(key, Value::Text(text), deadline)
+            .unwrap_or_else(|| Self::new(key, OwnedValue::Text(text.into()), deadline))
+    }
+
+    fn flat(key: &[u8], value: Value<'_>, deadline: Option<LogTime>) -> Option<Self> {
+        let (flags, value) = flat_parts(key.len(), value, deadline)?;
+        let mut head = [0; HEAD_BYTES];
+        (head[KEY_LEN_AT], head[FLAGS_AT]) = (u8::try_from(key.len()).ok()?, flags);
+        let deadline = deadline.map(|deadline| deadline.0.to_le_bytes());
+        Some(Self(Thin::concat([&head, key, deadline.as_slice().as_flattened(), value])))
+    }
+
+    // ---- changes; none of them computes the digest ----
+
+    /// Sets a text and the deadline. Allocates nothing if the lengths stay the same.
+    #[inline]
+    pub(super) fn set_text(&mut self, text: &[u8], deadline: Option<LogTime>) {
+        if let Pointee::Boxed(large) = self.0.get_mut()
+            && let OwnedValue::Text(old) = &mut large.value
+            && flat_parts(large.key.len(), Value::Text(text), deadline).is_none()
+        {
+            overwrite(old, text);
+            large.deadline = deadline;
+        } else if !self.try_overwrite(Value::Text(text), deadline) {
+            self.replace(Self::text(self.key(), text, deadline));
+        }
+    }
+
+    /// Returns the stamp and the text of a flat item without a deadline.
+    #[inline]
+    fn plain_parts(&mut self) -> Option<(&mut Stamp, &mut [u8])> {
+        let Pointee::Bytes(flat) = self.0.get_mut() else { return None };
+        let (stamp, [key_len, 0, rest @ ..]) = flat.split_first_chunk_mut()? else { return None };
+        Some((stamp, rest.get_mut(usize::from(*key_len)..)?))
+    }
+
+    /// Replaces a short text without a deadline by one of the same length, and the stamp. Returns the former digest; `None` if the
+    /// item is of another kind, and unchanged.
+    #[inline]
+    pub(super) fn try_swap_text(&mut self, text: &[u8], digest: u64, changed_at: LogIndex) -> Option<u64> {
+        let (stamp, old) = self.plain_parts().filter(|(_, old)| old.len() == text.len())?;
+        let before = core::mem::replace(stamp, stamp_of(digest, changed_at));
+        old.copy_from_slice(text);
+        Some(digest_in(&before))
+    }
+
+    pub(super) fn set_deadline(&mut self, deadline: Option<LogTime>) {
+        match self.0.get_mut() {
+            Pointee::Boxed(large) => large.deadline = deadline,
+            Pointee::Bytes(_) => {
+                self.replace(Self::flat(self.key(), self.value(), deadline).expect("it was flat before"))
+            }
+        }
+    }
+
+    /// Changes the value. Cost: two copies of a flat value, none of a large one.
+    pub(super) fn edit<R>(&mut self, edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
+        let mut value = match self.0.get_mut() {
+            Pointee::Boxed(large) => return edit(&mut large.value),
+            Pointee::Bytes(flat) if flat[FLAGS_AT] & IS_HASH == 0 => OwnedValue::Text(flat[value_start(flat)..].into()),
+            Pointee::Bytes(flat) => OwnedValue::Hash(OwnedFields::from_packed(&flat[value_start(flat)..])),
+        };
+        let (result, deadline) = (edit(&mut value), self.deadline());
+        if !self.try_overwrite(value.view(), deadline) {
+            self.replace(Self::new(self.key(), value, deadline));
+        }
+        result
+    }
+
+    #[inline]
+    fn try_overwrite(&mut self, value: Value<'_>, deadline: Option<LogTime>) -> bool {
+        let Pointee::Bytes(flat) = self.0.get_mut() else { return false };
+        let start = value_start(flat);
+        let fits = |(flags, bytes): &(u8, &[u8])| *flags == flat[FLAGS_AT] && start + bytes.len() == flat.len();
+        let Some((_, bytes)) = flat_parts(0, value, deadline).filter(fits) else { return false };
+        flat[start..].copy_from_slice(bytes);
+        if let Some(deadline) = deadline {
+            flat[start - size_of::<u64>()..start].copy_from_slice(&deadline.0.to_le_bytes());
+        }
+        true
+    }
+
+    /// Empties a hash of more than `count` pages, and returns them.
+    #[inline]
+    pub(super) fn take_pages_over(&mut self, count: usize) -> Option<Discarded> {
+        let Pointee::Boxed(Large { value: OwnedValue::Hash(fields), .. }) = self.0.get_mut() else { return None };
+        fields.take_pages_over(count)
+    }
+
+    fn replace(&mut self, mut new: Self) {
+        *new.stamp_mut() = *self.stamp();
+        *self = new;
+    }
+
+    /// Records what the item adds to the digest, and the entry that changed it.
+    #[inline]
+    pub(super) fn set_stamp(&mut self, digest: u64, changed_at: LogIndex) {
+        *self.stamp_mut() = stamp_of(digest, changed_at);
+    }
+
+    #[inline]
+    fn stamp_mut(&mut self) -> &mut Stamp {
+        match self.0.get_mut() {
+            Pointee::Bytes(flat) => flat.first_chunk_mut().expect("it starts with a head"),
+            Pointee::Boxed(large) => &mut large.stamp,
+        }
+    }
+
+    // ---- queries ----
+
+    #[inline]
+    fn stamp(&self) -> &Stamp {
+        match self.0.get() {
+            Pointee::Bytes(flat) => flat.first_chunk().expect("it starts with a head"),
+            Pointee::Boxed(large) => &large.stamp,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &[u8] {
+        match self.0.get() {
+            Pointee::Bytes(flat) => &flat[HEAD_BYTES..key_end(flat)],
+            Pointee::Boxed(large) => &large.key,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn value(&self) -> Value<'_> {
+        match self.0.get() {
+            Pointee::Bytes(flat) if flat[FLAGS_AT] & IS_HASH == 0 => Value::Text(&flat[value_start(flat)..]),
+            Pointee::Bytes(flat) => Value::Hash(Fields::Packed(&flat[value_start(flat)..])),
+            Pointee::Boxed(large) => large.value.view(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn deadline(&self) -> Option<LogTime> {
+        match self.0.get() {
+            Pointee::Bytes(flat) => {
+                flat[key_end(flat)..value_start(flat)].first_chunk().map(|at| LogTime(u64::from_le_bytes(*at)))
+            }
+            Pointee::Boxed(large) => large.deadline,
+        }
+    }
+
+    /// Returns the digest as of the last [`Item::set_stamp`].
+    #[inline]
+    pub(in crate::machine) fn digest(&self) -> u64 {
+        digest_in(self.stamp())
+    }
+
+    /// Returns the entry of the last change, or a later one if that was 2^32 entries before `current`.
+    pub(super) fn changed_at(&self, current: LogIndex) -> LogIndex {
+        let low = u64::from_le_bytes(*self.stamp().last_chunk().expect("8 of 12 bytes")) >> 32;
+        LogIndex(current.0.saturating_sub(current.0.wrapping_sub(low) & CHANGED_MASK))
+    }
+
+    /// Loads the head.
+    #[inline]
+    pub(super) fn prefetch_head(&self) {
+        self.0.touch();
+    }
+
+    /// Loads a typical key and value, once the head is there.
+    #[inline]
+    pub(super) fn prefetch_rest(&self) {
+        match self.0.get() {
+            Pointee::Bytes(flat) => [62, 126].into_iter().for_each(|at| touch(&flat[at.min(flat.len() - 1)])),
+            Pointee::Boxed(large) => touch(&*large.key),
+        }
+    }
+}

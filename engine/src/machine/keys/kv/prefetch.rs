@@ -1,0 +1,65 @@
+//! Loads the items of many keys into the processor's cache at once.
+//!
+//! A look-up in a large store misses four times in a row: the slot's table, the bucket, the item's head and its rest.
+//! Taking each step for a whole batch before the next lets the misses of different keys overlap.
+
+use super::{Item, Kv, SlotKeys, digest_of_key};
+use crate::base::ids::Slot;
+use crate::util::sync::hardware::prefetch;
+
+/// A few more than the misses that a processor can have in flight.
+const BATCH_LEN: usize = 32;
+
+impl Kv {
+    /// Starts loading the table of a slot. Even a small store's tables are evicted by the log that streams through the cache.
+    #[inline]
+    pub(crate) fn prefetch_table(&self, slot: Slot) {
+        prefetch(self.tables.as_ptr().wrapping_add(slot.0.wrapping_sub(self.slots.first.0).into()));
+    }
+
+    /// Loads one key, and waits for it.
+    #[cfg(feature = "embed")]
+    #[inline]
+    pub(crate) fn load_key(&self, slot: Slot, key: &[u8]) {
+        self.table(slot).get(digest_of_key(key), key).inspect(|item| item.prefetch_rest());
+    }
+}
+
+/// Collects keys, which may belong to different groups. Call [`KeyPrefetcher::flush`] after the last.
+pub(crate) struct KeyPrefetcher<'a> {
+    batch: [Option<(&'a SlotKeys, u64)>; BATCH_LEN],
+    len: usize,
+}
+
+impl<'a> KeyPrefetcher<'a> {
+    pub(crate) fn new() -> Self {
+        Self { batch: [None; BATCH_LEN], len: 0 }
+    }
+
+    #[inline]
+    pub(crate) fn push(&mut self, kv: &'a Kv, slot: Slot, key: &[u8]) {
+        let table = kv.table(slot);
+        prefetch(table);
+        self.batch[self.len] = Some((table, digest_of_key(key)));
+        self.len += 1;
+        if self.len == BATCH_LEN {
+            self.flush();
+        }
+    }
+
+    pub(crate) fn flush(&mut self) {
+        let batch = &self.batch[..core::mem::take(&mut self.len)];
+        // A single key has nothing to overlap with.
+        if batch.len() < 2 {
+            return;
+        }
+        batch.iter().flatten().for_each(|(table, hash)| table.prefetch_bucket(*hash));
+        let mut items: [Option<&Item>; BATCH_LEN] = [None; BATCH_LEN];
+        for (item, (table, hash)) in items.iter_mut().zip(batch.iter().flatten()) {
+            *item = table.candidate(*hash);
+        }
+        let items = items[..batch.len()].iter().flatten();
+        items.clone().for_each(|item| item.prefetch_head());
+        items.for_each(|item| item.prefetch_rest());
+    }
+}

@@ -1,0 +1,145 @@
+//! The keys of one slot: a hash table while they are few, sorted otherwise.
+//!
+//! Snapshots, the scrub and database copies resume after a key, so they need a slot's keys in order. A small table is
+//! sorted on demand. The limit on its size also bounds the pause for a resize, and what a client gains by choosing keys
+//! that collide, so the hash needs no secret seed and every run is reproducible. Evenly spread keys stay in hash tables up
+//! to about 15 million; only a crowded hash tag is sorted before that.
+
+use hashbrown::HashTable;
+use itertools::Either;
+
+use super::scan::{self, Step};
+use super::sorted::SortedKeys;
+use super::{Item, digest_of_key};
+use crate::util::sync::hardware::touch_bucket;
+
+pub(super) const HASHED_LEN_MAX: usize = 1024;
+
+/// Methods take the [`digest_of_key`] as `hash`.
+#[derive(Debug)]
+pub(crate) enum SlotKeys {
+    Hashed(HashTable<Item>),
+    Sorted(Box<SortedKeys>),
+}
+
+impl Default for SlotKeys {
+    fn default() -> Self {
+        Self::Hashed(HashTable::new())
+    }
+}
+
+fn hash_of(item: &Item) -> u64 {
+    digest_of_key(item.key())
+}
+
+impl SlotKeys {
+    #[inline]
+    pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<&Item> {
+        match self {
+            Self::Hashed(table) => table.find(hash, |item| item.key() == key),
+            Self::Sorted(sorted) => sorted.get(hash, key),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut Item> {
+        match self {
+            Self::Hashed(table) => table.find_mut(hash, |item| item.key() == key),
+            Self::Sorted(sorted) => sorted.get_mut(hash, key),
+        }
+    }
+
+    /// Loads the bucket at which a look-up of `hash` starts.
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, hash: u64) {
+        if let Self::Hashed(table) = self {
+            touch_bucket(table, hash);
+        }
+    }
+
+    /// Returns the item that a look-up of `hash` compares first, without reading it.
+    #[inline]
+    pub(super) fn candidate(&self, hash: u64) -> Option<&Item> {
+        match self {
+            Self::Hashed(table) => table.find(hash, |_| true),
+            Self::Sorted(_) => None,
+        }
+    }
+
+    /// Inserts an item whose key is not there.
+    pub(super) fn insert(&mut self, hash: u64, item: Item) {
+        debug_assert!(self.get(hash, item.key()).is_none(), "I1: {} was there already", item.key().escape_ascii());
+        match self {
+            Self::Hashed(table) if table.len() < HASHED_LEN_MAX => {
+                table.insert_unique(hash, item, hash_of);
+            }
+            Self::Hashed(table) => *self = Self::Sorted(Box::new(table.drain().chain([item]).collect())),
+            Self::Sorted(sorted) => sorted.insert(hash, item),
+        }
+    }
+
+    /// Removes a key, and frees what the slot no longer needs.
+    pub(super) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Item> {
+        match self {
+            Self::Hashed(table) => {
+                let (item, _) = table.find_entry(hash, |item| item.key() == key).ok()?.remove();
+                if table.num_buckets() > 8 * table.len().max(1) {
+                    table.shrink_to(2 * table.len(), hash_of);
+                }
+                Some(item)
+            }
+            Self::Sorted(sorted) => {
+                let item = sorted.remove(hash, key)?;
+                if sorted.len() < HASHED_LEN_MAX / 2 {
+                    let mut hashed = Self::default();
+                    core::iter::from_fn(|| sorted.discard_one()).for_each(|item| hashed.insert(hash_of(&item), item));
+                    *self = hashed;
+                }
+                Some(item)
+            }
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Hashed(table) => table.len(),
+            Self::Sorted(sorted) => sorted.len(),
+        }
+    }
+
+    /// Iterates in an order that may differ between replicas.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Item> {
+        self.iter_from(0)
+    }
+
+    /// As [`SlotKeys::iter`], without the first `skipped` items.
+    pub(super) fn iter_from(&self, skipped: usize) -> impl Iterator<Item = &Item> {
+        match self {
+            Self::Hashed(table) => Either::Left(table.iter().skip(skipped)),
+            Self::Sorted(sorted) => Either::Right(sorted.iter_from(skipped)),
+        }
+    }
+
+    /// Returns one step of a scan.
+    pub(super) fn scan(&self, cursor: i64, wanted: usize) -> Step<&Item> {
+        scan::step(self.len(), cursor, wanted, |buckets| match self {
+            Self::Hashed(table) => Either::Left(table.iter().map(|item| (item.key(), item))),
+            Self::Sorted(sorted) => Either::Right(sorted.iter_buckets(&buckets)),
+        })
+    }
+
+    /// Iterates in key order over the items after a key, or over all.
+    ///
+    /// Cost: sorting at most [`HASHED_LEN_MAX`] keys.
+    pub(crate) fn sorted_after<'a>(&'a self, after: Option<&[u8]>) -> impl Iterator<Item = &'a Item> + use<'a> {
+        match self {
+            Self::Hashed(table) => {
+                let keyed = table.iter().map(|item| (item.key(), item));
+                let mut sorted: Vec<_> = keyed.filter(|(key, _)| after.is_none_or(|after| *key > after)).collect();
+                sorted.sort_unstable_by_key(|(key, _)| *key);
+                Either::Left(sorted.into_iter().map(|(_, item)| item))
+            }
+            Self::Sorted(sorted) => Either::Right(sorted.sorted_after(after)),
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Commands on strings and counters.
+
+use core::fmt::Write as _;
+
+use super::kv::{Item, Kv, Moment, OwnedValue, Value, deadline_after};
+use crate::base::ids::Slot;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Flags, items};
+use crate::machine::growth::range_end;
+
+/// Largest string the state machine makes, in bytes: the same on every replica, whatever limits a node is configured
+/// with. Leaders refuse earlier.
+pub const STRING_BYTES_MAX: usize = 64 << 20;
+
+pub(in crate::machine) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+pub(in crate::machine) const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
+pub(in crate::machine) const NOT_FLOAT: &str = "ERR value is not a valid float";
+pub(in crate::machine) const OVERFLOW: &str = "ERR increment or decrement would overflow";
+pub(in crate::machine) const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
+/// Longest text of an integer, in bytes.
+pub(in crate::machine) const INTEGER_TEXT_BYTES_MAX: usize = 20;
+/// Longest text that [`float_text`] writes, in bytes: sign, `0.`, 307 zeros and 17 digits.
+pub(in crate::machine) const FLOAT_TEXT_BYTES_MAX: usize = 327;
+
+const TOO_LONG: &str = "ERR string exceeds maximum allowed size (64 MiB)";
+
+/// Calls `use_text` with the decimal text of `number`, without allocating.
+pub(in crate::machine) fn with_decimal<R>(number: i64, use_text: impl FnOnce(&[u8]) -> R) -> R {
+    let mut text = Decimal { bytes: [0; INTEGER_TEXT_BYTES_MAX], len: 0 };
+    write!(text, "{number}").expect("so many bytes hold every 64-bit number");
+    use_text(&text.bytes[..text.len])
+}
+
+struct Decimal {
+    bytes: [u8; INTEGER_TEXT_BYTES_MAX],
+    len: usize,
+}
+
+impl core::fmt::Write for Decimal {
+    fn write_str(&mut self, text: &str) -> core::fmt::Result {
+        let end = self.len + text.len();
+        self.bytes.get_mut(self.len..end).ok_or(core::fmt::Error)?.copy_from_slice(text.as_bytes());
+        self.len = end;
+        Ok(())
+    }
+}
+
+/// Reads a number as Redis does: decimal, no spaces, no leading zeros or plus sign.
+pub(in crate::machine) fn parse_integer(text: &[u8]) -> Option<i64> {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let is_canonical = match digits {
+        [b'0'] => text.len() == 1,
+        [b'1'..=b'9', rest @ ..] => rest.len() < 19 && rest.iter().all(u8::is_ascii_digit),
+        _ => false,
+    };
+    if is_canonical { core::str::from_utf8(text).ok()?.parse().ok() } else { None }
+}
+
+/// Reads a finite decimal number.
+pub(in crate::machine) fn parse_float(text: &[u8]) -> Option<f64> {
+    let text = core::str::from_utf8(text).ok()?;
+    let is_plain = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
+    text.parse::<f64>().ok().filter(|number| is_plain && number.is_finite())
+}
+
+/// Writes a finite number in the shortest form that reads back the same, never with an exponent.
+///
+/// The sum of two 64-bit numbers and its shortest decimal form are the same on every machine (IEEE 754), which is why
+/// this is not done with the 80-bit numbers that some stores use.
+pub(in crate::machine) fn float_text(number: f64) -> String {
+    format!("{number}")
+}
+
+/// Returns the string in an item: `Ok(None)` if there is no item, `Err` if it holds something else.
+#[inline]
+pub(in crate::machine) fn text_of(item: Option<&Item>) -> Result<Option<&[u8]>, ()> {
+    match item.map(Item::value) {
+        None => Ok(None),
+        Some(Value::Text(text)) => Ok(Some(text)),
+        Some(Value::Hash(_)) => Err(()),
+    }
+}
+
+fn answer_text(item: Option<&Item>, answer: &mut AnswerSink<'_>) {
+    match text_of(item) {
+        Ok(Some(text)) => answer.bulk(text),
+        Ok(None) => answer.nil(),
+        Err(()) => answer.error(WRONG_TYPE),
+    }
+}
+
+pub(in crate::machine) fn get(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer_text(kv.item(command.key), answer);
+}
+
+/// As [`get`], for a key in `slot`.
+#[inline]
+pub(in crate::machine) fn get_in(kv: &Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer_text(kv.item_in(slot, command.key), answer);
+}
+
+pub(in crate::machine) fn get_many(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer.array(items(command.value).count());
+    for key in items(command.value) {
+        // As in Redis, a key of another type is no error here.
+        match text_of(kv.item(key)) {
+            Ok(Some(text)) => answer.bulk(text),
+            Ok(None) | Err(()) => answer.nil(),
+        }
+    }
+}
+
+pub(in crate::machine) fn length(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    match text_of(kv.item(command.key)) {
+        Ok(text) => answer.count(text.map_or(0, <[u8]>::len)),
+        Err(()) => answer.error(WRONG_TYPE),
+    }
+}
+
+pub(in crate::machine) fn get_range(kv: &Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    match text_of(kv.item(command.key)) {
+        Ok(text) => {
+            let text = text.unwrap_or_default();
+            let len = i64::try_from(text.len()).unwrap_or(i64::MAX);
+            let from_end = |at: i64| if at < 0 { (len.saturating_add(at)).max(0) } else { at };
+            let (first, last) = (from_end(command.number), from_end(command.time).min(len - 1));
+            // Both negative and in the wrong order is empty even where both are cut to 0.
+            let is_empty = first > last || (command.number < 0 && command.time < 0 && command.number > command.time);
+            let range = usize::try_from(first).unwrap_or(0)..usize::try_from(last + 1).unwrap_or(0);
+            answer.bulk(if is_empty { &[] } else { &text[range] });
+        }
+        Err(()) => answer.error(WRONG_TYPE),
+    }
+}
+
+/// A `SET` without options needs no look at what is there.
+#[inline(never)]
+pub(in crate::machine) fn set_plain(kv: &mut Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    kv.put_text_in(slot, command.key, command.value, None);
+    answer.ok();
+}
+
+pub(in crate::machine) fn set(
+    kv: &mut Kv,
+    slot: Slot,
+    moment: Moment,
+    command: &Command<'_>,
+    answer: &mut AnswerSink<'_>,
+) {
+    let item = kv.item(command.key);
+    let wants_old = command.flags.has(Flags::GET);
+    if wants_old && text_of(item).is_err() {
+        return answer.error(WRONG_TYPE);
+    }
+    let is_refused = match item {
+        Some(_) => command.flags.has(Flags::IF_ABSENT),
+        None => command.flags.has(Flags::IF_PRESENT),
+    };
+    if wants_old {
+        answer_text(item, answer);
+    } else if is_refused {
+        answer.nil();
+    }
+    if is_refused {
+        return;
+    }
+    let deadline = if command.flags.has(Flags::TTL) {
+        Some(deadline_after(moment, command.time))
+    } else if command.flags.has(Flags::KEEP_TTL) {
+        item.and_then(Item::deadline)
+    } else {
+        None
+    };
+    if deadline.is_some_and(|deadline| deadline <= moment.time) {
+        kv.remove(command.key);
+    } else {
+        kv.put_text_in(slot, command.key, command.value, deadline);
+        if command.flags.has(Flags::TTL) {
+            kv.name_deadline(slot, command.key, command.number);
+        }
+    }
+    if !wants_old {
+        answer.ok();
+    }
+}
+
+pub(in crate::machine) fn set_many(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let mut list = items(command.value);
+    while let (Some(key), Some(value)) = (list.next(), list.next()) {
+        kv.put_text(key, value, None);
+    }
+    answer.ok();
+}
+
+/// Replaces the string of `key` by what `change` makes of it (from an empty one if there is none), keeping the deadline.
+/// Answers the new length.
+fn change_text(kv: &mut Kv, key: &[u8], answer: &mut AnswerSink<'_>, change: impl FnOnce(&mut Vec<u8>)) {
+    let apply = |value: &mut OwnedValue| {
+        let OwnedValue::Text(text) = value else { unreachable!("the type is checked below") };
+        change(text);
+        text.len()
+    };
+    match text_of(kv.item(key)) {
+        Ok(Some(_)) => answer.count(kv.edit(key, apply)),
+        Ok(None) => {
+            let mut value = OwnedValue::Text(Vec::new());
+            answer.count(apply(&mut value));
+            kv.insert(key, value);
+        }
+        Err(()) => answer.error(WRONG_TYPE),
+    }
+}
+
+pub(in crate::machine) fn append(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let len = text_len(kv, command.key) + command.value.len();
+    // The entry carries the leader's limit. Replicas would diverge if each used its own configuration.
+    if let Ok(max @ 1..) = usize::try_from(command.number)
+        && len > max
+    {
+        return answer.error(&format!("ERR value of {len} bytes is larger than the limit of {max} (limits.value_max)"));
+    }
+    if len > STRING_BYTES_MAX {
+        return answer.error(TOO_LONG);
+    }
+    change_text(kv, command.key, answer, |text| text.extend_from_slice(command.value));
+}
+
+pub(in crate::machine) fn set_range(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let Ok(offset) = usize::try_from(command.number) else { return answer.error("ERR offset is out of range") };
+    let Some(end) = range_end(command) else { return length(kv, command, answer) };
+    if end > STRING_BYTES_MAX {
+        return answer.error(TOO_LONG);
+    }
+    change_text(kv, command.key, answer, |text| {
+        if text.len() < end {
+            text.resize(end, 0);
+        }
+        text[offset..end].copy_from_slice(command.value);
+    });
+}
+
+fn text_len(kv: &Kv, key: &[u8]) -> usize {
+    text_of(kv.item(key)).ok().flatten().map_or(0, <[u8]>::len)
+}
+
+pub(in crate::machine) fn increment(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let item = kv.item(command.key);
+    let Ok(text) = text_of(item) else { return answer.error(WRONG_TYPE) };
+    let Some(before) = text.map_or(Some(0), parse_integer) else { return answer.error(NOT_INTEGER) };
+    let Some(after) = before.checked_add(command.number) else { return answer.error(OVERFLOW) };
+    let deadline = item.and_then(Item::deadline);
+    with_decimal(after, |text| kv.put_text(command.key, text, deadline));
+    answer.int(after);
+}
+
+/// Adds the texts of two valid numbers exactly; `None` leaves the sum to 64-bit binary arithmetic.
+pub(in crate::machine) type ExactSum = fn(&[u8], &[u8]) -> Option<String>;
+
+pub(in crate::machine) fn increment_float(
+    kv: &mut Kv,
+    command: &Command<'_>,
+    exact: ExactSum,
+    answer: &mut AnswerSink<'_>,
+) {
+    let Some(delta) = parse_float(command.value) else { return answer.error(NOT_FLOAT) };
+    let sum = text_of(kv.item(command.key)).map_err(|()| WRONG_TYPE).and_then(|text| {
+        let before = text.unwrap_or(b"0");
+        let sum = parse_float(before).ok_or(NOT_FLOAT)? + delta;
+        sum.is_finite().then(|| exact(before, command.value).unwrap_or_else(|| float_text(sum))).ok_or(NOT_FINITE)
+    });
+    let text = match sum {
+        Ok(text) => text,
+        Err(text) => return answer.error(text),
+    };
+    let deadline = kv.item(command.key).and_then(Item::deadline);
+    kv.put_text(command.key, text.as_bytes(), deadline);
+    answer.bulk(text.as_bytes());
+}
+
+pub(in crate::machine) fn get_delete(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let item = kv.item(command.key);
+    let is_string = text_of(item).is_ok();
+    answer_text(item, answer);
+    if is_string {
+        kv.remove(command.key);
+    }
+}
+
+pub(in crate::machine) fn get_expire(kv: &mut Kv, moment: Moment, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let item = kv.item(command.key);
+    let is_string = matches!(text_of(item), Ok(Some(_)));
+    answer_text(item, answer);
+    if is_string && command.flags.has(Flags::TTL) {
+        kv.put_or_end(moment, command, deadline_after(moment, command.time));
+    } else if is_string {
+        kv.put_deadline(command.key, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integers_are_read_in_canonical_form_only() {
+        for (text, number) in
+            [("0", 0), ("-1", -1), ("9223372036854775807", i64::MAX), ("-9223372036854775808", i64::MIN)]
+        {
+            assert_eq!(parse_integer(text.as_bytes()), Some(number));
+        }
+        for text in ["", "-", "-0", "+1", "01", " 1", "1 ", "1.0", "9223372036854775808", "99999999999999999999"] {
+            assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn floats_are_finite_decimals() {
+        assert_eq!(parse_float(b"3.0e3"), Some(3000.0));
+        for text in ["", "inf", "nan", "1 ", "0x10", "1e999"] {
+            assert_eq!(parse_float(text.as_bytes()), None, "{text:?}");
+        }
+        assert_eq!(float_text(10.5 + 0.1), "10.6");
+        assert_eq!(float_text(5000.0 + 200.0), "5200");
+    }
+}

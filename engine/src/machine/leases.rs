@@ -1,0 +1,5 @@
+//! Leases, their renewal, and the writes staged under them.
+
+pub mod lease;
+pub mod renewals;
+pub mod staged;

@@ -1,0 +1,9 @@
+//! What replicas exchange: log entries, messages, partition maps and load reports, and the arithmetic of quorums.
+
+pub mod comparison;
+pub mod entry;
+pub mod message;
+#[doc(hidden)]
+pub mod partition;
+pub mod quorum;
+pub(crate) mod quorum_config;

@@ -1,0 +1,416 @@
+//! The request path of one CPU, without I/O: where a request runs, when it waits, and when it may be sent again.
+//!
+//! The daemon and the simulator both drive it. They name requesters by a type `O` of their own, and move the bytes.
+//! This module is not a stable API.
+//!
+//! ```text
+//!  connection ─▶ Session ─┬──────────────▶ Router::route ─┬▶ the local engine
+//!                order    └▶ ReadQueue ─┬──▲              ├▶ the leader, one hop ── NOTLEADER, or a lost read ─┐
+//!                                       ▼                 └▶ parked until there is a leader ◀──────────────────┘
+//!                            this replica, by read index
+//! ```
+//!
+//! # Invariants
+//! R1. A request ends exactly once. R2. A write is sent again only after a refusal that proves it was not appended.
+//! R3. A resent write never runs after a later request of its connection for the same group.
+//!
+//! # Time and units
+//! The node's monotonic clock.
+
+mod barrier;
+mod cutover;
+mod gather;
+mod lanes;
+pub mod leaders;
+mod parked;
+mod read_index;
+mod reads;
+mod requests;
+mod session;
+mod table;
+mod task;
+mod written;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
+use crate::base::planted;
+use crate::base::slots::SlotMap;
+use crate::base::time::Instant;
+use crate::group::output::Token;
+use crate::machine::command::Op;
+
+use parked::{Parked, ParkedTask, Resend};
+use read_index::ReadIndexes;
+use requests::Requests;
+
+pub use barrier::Barrier;
+pub use cutover::Admission;
+pub use gather::Gather;
+pub use reads::{Read, ReadQueue};
+pub use requests::{Executor, InFlight};
+pub use session::{Floor, Session};
+pub use table::{GroupNews, Route, RoutingTable};
+pub use task::{Effect, StoredTask, Task};
+
+/// How much longer than the leader a node waits before it gives up on a forwarded request.
+const EXECUTOR_GRACE: Duration = Duration::from_secs(1);
+/// How long a leader that was replaced for failing may still answer. It knows within milliseconds, or is lost.
+const REPLACED_GRACE: Duration = Duration::from_millis(100);
+/// How soon a node that refused a request as not being the leader is tried again.
+const RESEND_AFTER: Duration = Duration::from_millis(5);
+/// The same while another node is taking over. The new leader is tried as soon as it is known.
+const RESEND_WHILE_MOVING: Duration = Duration::from_millis(100);
+
+const NEVER: Instant = Instant(u64::MAX);
+
+/// Routes the requests of one CPU.
+#[derive(Debug)]
+pub struct Router<O> {
+    node: NodeId,
+    request_timeout: Duration,
+    /// That of the last request that was routed. Each gets a later one, so deadlines tell the order of arrival.
+    last_deadline: Instant,
+    table: RoutingTable,
+    requests: Requests<O>,
+    parked: Parked<O>,
+    /// Requests that wait for the end of a cutover: see [`Router::admit`].
+    held: Parked<O>,
+    /// Retired groups that requests may still be in flight or parked for.
+    draining: Vec<GroupId>,
+    /// Until when a partition, keyed by its first group, waits for its successors' configurations.
+    news_due: BTreeMap<GroupId, Instant>,
+    read_indexes: ReadIndexes,
+}
+
+/// What the host must do with a request. `L` names its link to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action<L> {
+    /// Submit it to the local engine.
+    Execute,
+    /// Send it to the leader under this token.
+    Forward(L, Token),
+    /// Begin again with [`Router::admit`]: its group has been replaced.
+    Reroute,
+    /// End it.
+    Fail(Failure),
+}
+
+/// How a host reaches the leader of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Path<L> {
+    /// Its own engine leads.
+    Local,
+    /// Over this link.
+    Remote(L),
+}
+
+/// Why the router ends a request. Only after `Unanswered` may it have had an effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The group has no leader that can be reached.
+    Unreachable,
+    /// It was forwarded here, but this other node leads.
+    NotLeader(NodeId),
+    /// Too many requests are in flight.
+    Full,
+    /// Resending it would reorder it (R3).
+    Overtaken,
+    /// A former leader refused it, and it is not resent: pass the refusal on.
+    Refused,
+    /// This former leader refused it, and no successor appeared in time.
+    NoSuccessor(NodeId),
+    /// Its executor did not answer.
+    Unanswered(Executor),
+}
+
+/// Whether the router resends a request that a former leader refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry {
+    /// No: its requester retries, or is gone.
+    Never,
+    /// Unless a later request may have run.
+    InOrder,
+    /// In any case: its connection has nothing else in flight.
+    Always,
+}
+
+impl<O: Copy> Router<O> {
+    /// Creates the router of a CPU of `node`, with room for `requests_max` requests in flight.
+    #[must_use]
+    pub fn new(node: NodeId, slots: SlotMap, request_timeout: Duration, requests_max: usize) -> Self {
+        Self {
+            node,
+            request_timeout,
+            last_deadline: Instant(0),
+            table: RoutingTable::new(slots),
+            requests: Requests::new(requests_max, slots.partition_count()),
+            parked: Parked::new(),
+            held: Parked::new(),
+            draining: Vec::new(),
+            news_due: BTreeMap::new(),
+            read_indexes: ReadIndexes::new(slots.group_count()),
+        }
+    }
+
+    /// Returns the routing table.
+    #[inline]
+    #[must_use]
+    pub fn table(&self) -> &RoutingTable {
+        &self.table
+    }
+
+    /// Updates the routing table; [`Router::unpark`] should follow. `own` is this incarnation, once it is registered.
+    /// Returns the groups that are retired from now on.
+    pub fn update(&mut self, now: Instant, group: GroupId, update: GroupNews, own: Option<ReplicaId>) -> Vec<GroupId> {
+        let retired = update.map.as_ref().map(|map| self.cut_over(now, map)).unwrap_or_default();
+        let before = self.table.active(group).map(|config| config.leader);
+        self.table.update(group, update, own, self.node);
+        if let Some((before, active)) = before.zip(self.table.active(group))
+            && active.leader != before
+        {
+            // A former leader that is still a member was healthy when it stepped down, and will answer.
+            let is_healthy = active.has_node(before);
+            if !is_healthy {
+                self.requests.abandon(group);
+            }
+            let late = now.saturating_add(if is_healthy { EXECUTOR_GRACE } else { REPLACED_GRACE });
+            self.requests.shorten_deadlines(Executor::Node(before), group, late);
+        }
+        retired
+    }
+
+    /// Routes a request to the leader of its group; `None` if it is parked. `path_to` tells how a node that leads the group
+    /// can be reached now.
+    #[inline]
+    pub fn route<L>(
+        &mut self,
+        now: Instant,
+        origin: O,
+        task: &Task<'_>,
+        path_to: impl FnOnce(NodeId) -> Option<Path<L>>,
+    ) -> Option<Action<L>> {
+        let Some(leader) = self.table.leader(task.group) else { return Some(Action::Fail(Failure::Unreachable)) };
+        if task.hops > 0 {
+            // It goes back and waits at the node that forwarded it. That node may have heard of a takeover before the new leader
+            // has; refusing its first requests then would let the later ones overtake them.
+            let is_here = matches!(path_to(self.node), Some(Path::Local));
+            return Some(if is_here { Action::Execute } else { Action::Fail(Failure::NotLeader(leader)) });
+        }
+        let deadline = now.saturating_add(self.request_timeout).max(Instant(self.last_deadline.0.saturating_add(1)));
+        self.last_deadline = deadline;
+        let is_next = self.parked.first(task.group).is_none() && self.is_open(task.group, leader, now);
+        match path_to(leader).filter(|_| is_next) {
+            Some(path) => Some(self.dispatch((now, deadline), origin, task, (leader, path))),
+            None => {
+                let parked = ParkedTask { origin, task: StoredTask::of(task), deadline, resend: None };
+                let failure = if self.table.is_closing(task.group) { Failure::Full } else { Failure::Unreachable };
+                (!self.parked.insert(task.group, parked)).then_some(Action::Fail(failure))
+            }
+        }
+    }
+
+    /// Starts loading what routing a request for `slot` touches. Returns its group, and whether that is led on this node.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn prefetch(&self, slot: Slot) -> (GroupId, bool) {
+        let group = self.table.group_of(slot);
+        self.requests.lanes().prefetch(group);
+        (group, self.table.leader(group) == Some(self.node))
+    }
+
+    #[inline]
+    fn is_open(&self, group: GroupId, leader: NodeId, now: Instant) -> bool {
+        self.requests.lanes().is_open(group, leader, now) && !self.table.is_closing(group)
+    }
+
+    #[inline]
+    fn dispatch<L>(
+        &mut self,
+        (now, deadline): (Instant, Instant),
+        origin: O,
+        task: &Task<'_>,
+        (leader, path): (NodeId, Path<L>),
+    ) -> Action<L> {
+        let Path::Remote(link) = path else { return Action::Execute };
+        let Some(token) = self.begin_task(now, origin, Executor::Node(leader), task) else {
+            return Action::Fail(Failure::Full);
+        };
+        self.requests.keep(token, leader, task, deadline.saturating_add(patience(task)));
+        Action::Forward(link, token)
+    }
+
+    /// Returns the parked requests that can go on or have waited too long, in the order in which to act on them.
+    pub fn unpark<L: Copy>(
+        &mut self,
+        now: Instant,
+        path_to: impl Fn(NodeId, GroupId) -> Option<Path<L>>,
+    ) -> Vec<(O, StoredTask, Action<L>)> {
+        let mut unparked = Vec::new();
+        self.news_due.retain(|_, due| now < *due);
+        let (retired, live): (Vec<_>, _) =
+            self.parked.groups().into_iter().partition(|group| self.table.is_retired(*group));
+        self.unpark_retired(now, &retired, &mut unparked);
+        for group in live {
+            let (leader, lanes) = (self.table.leader(group), self.requests.lanes());
+            // A request at its deadline skips the backoff for one last attempt.
+            let at = if self.parked.first(group).is_some_and(|first| first.deadline <= now) { NEVER } else { now };
+            let open = leader.filter(|leader| self.is_open(group, *leader, at));
+            let route = open.and_then(|leader| Some((leader, path_to(leader, group)?)));
+            let (executed, until) =
+                (lanes.executed(group), if route.is_some() || leader.is_none() { NEVER } else { now });
+            while let Some(parked) = self.parked.pop_until(group, until) {
+                let action = match route {
+                    None => Action::Fail(Failure::Unreachable),
+                    Some(_) if parked.is_overtaken(executed) => Action::Fail(Failure::Overtaken),
+                    Some(route) => self.dispatch((now, parked.deadline), parked.origin, &parked.task.task(), route),
+                };
+                unparked.push((parked.origin, parked.task, action));
+            }
+        }
+        self.release_held(now, &mut unparked);
+        unparked
+    }
+
+    /// Names a request that the host sends to `executor` itself, once; `None` if too many are in flight.
+    #[inline]
+    pub fn begin(&mut self, now: Instant, request: InFlight<O>) -> Option<Token> {
+        self.requests.add(request, now.saturating_add(self.request_timeout + EXECUTOR_GRACE))
+    }
+
+    /// As [`Router::begin`], with more time for a blocking command.
+    #[inline]
+    pub fn begin_task(&mut self, now: Instant, origin: O, executor: Executor, task: &Task<'_>) -> Option<Token> {
+        let request = InFlight { origin, executor, effect: task.effect(), group: task.group };
+        let deadline = now.saturating_add(self.request_timeout);
+        if executor != Executor::Here {
+            return match patience(task) {
+                Duration::ZERO => self.begin(now, request),
+                wait => self.requests.add_blocking(request, deadline.saturating_add(EXECUTOR_GRACE + wait)),
+            };
+        }
+        let token = self.begin(now, request)?;
+        // If this node stops leading while the request waits for something else than its entry, it goes to the next leader.
+        if task.hops == 0 && (request.effect == Effect::None || matches!(task.command.op, Op::Lease | Op::LeaseRenew)) {
+            self.requests.keep_copy(token, task, deadline.saturating_add(patience(task)));
+        }
+        Some(token)
+    }
+
+    /// Takes a request that has its answer; `None` if it has ended before (R1).
+    #[inline]
+    pub fn complete(&mut self, token: Token) -> Option<InFlight<O>> {
+        self.requests.take(token)
+    }
+
+    /// Handles the refusal of a node, possibly this one, that it does not lead the group. The request is parked, or returned to be ended.
+    pub fn handle_not_leader(
+        &mut self,
+        now: Instant,
+        token: Token,
+        retry_of: impl FnOnce(O) -> Retry,
+    ) -> Option<(InFlight<O>, Failure)> {
+        let group = self.requests.get(token)?.group;
+        let backoff = if self.table.is_moving(group) { RESEND_WHILE_MOVING } else { RESEND_AFTER };
+        let sequence = self.requests.record_refused(token, now.saturating_add(backoff));
+        let (kept, request) = (self.requests.take_kept(token), self.requests.take(token)?);
+        let retry = retry_of(request.origin);
+        let failure = match (kept.filter(|_| retry != Retry::Never), request.executor) {
+            (Some((task, until)), _) if until > now => {
+                // Later requests overtake a blocked one in any case, and a renewal may be repeated at any time.
+                let commutes = !patience(&task.task()).is_zero() || task.task().command.op == Op::LeaseRenew;
+                let is_ordered = request.effect == Effect::Write && retry == Retry::InOrder && !commutes;
+                let (task, deadline) = self.for_resending(now, task, until);
+                let resend = sequence.map(|sequence| Resend { sequence, is_ordered });
+                if self.parked.insert(group, ParkedTask { origin: request.origin, task, deadline, resend }) {
+                    return None;
+                }
+                Failure::Refused
+            }
+            // A blocking command outlasts the request timeout without anything being wrong with the group.
+            (Some((task, _)), Executor::Node(node)) if task.task().command.patience_ns() == 0 => {
+                Failure::NoSuccessor(node)
+            }
+            _ => Failure::Refused,
+        };
+        Some((request, failure))
+    }
+
+    /// Gives up on the requests whose executor is late. Returns those to end.
+    pub fn expire(&mut self, now: Instant) -> Vec<(InFlight<O>, Failure)> {
+        let mut failed = Vec::new();
+        while let Some(token) = self.requests.next_late(now) {
+            failed.extend(self.give_up(now, token));
+        }
+        failed
+    }
+
+    /// Gives up on the requests at a node whose connection is lost. Returns those to end.
+    pub fn handle_lost(&mut self, now: Instant, node: NodeId) -> Vec<(InFlight<O>, Failure)> {
+        self.requests.tokens_of(Executor::Node(node)).into_iter().filter_map(|token| self.give_up(now, token)).collect()
+    }
+
+    /// Gives up on the remote requests that would delay a shutdown. Returns them to be ended.
+    pub fn cancel_blocking(&mut self) -> Vec<(InFlight<O>, Failure)> {
+        let blocking = self.requests.take_blocking().into_iter();
+        blocking.map(|request| (request, Failure::Unanswered(request.executor))).collect()
+    }
+
+    /// A forwarded read waits for the next leader. A write may have been appended, so it is not sent again (R2).
+    fn give_up(&mut self, now: Instant, token: Token) -> Option<(InFlight<O>, Failure)> {
+        let (kept, request) = (self.requests.take_kept(token), self.requests.take(token)?);
+        let is_safe = request.effect == Effect::None || planted::is(planted::router::WRITE_RESENT);
+        let Some((task, deadline)) = kept.filter(|(_, deadline)| is_safe && *deadline > now) else {
+            return Some((request, Failure::Unanswered(request.executor)));
+        };
+        let (task, deadline) = self.for_resending(now, task, deadline);
+        let parked = ParkedTask { origin: request.origin, task, deadline, resend: None };
+        (!self.parked.insert(request.group, parked)).then_some((request, Failure::Unreachable))
+    }
+
+    /// Returns a copy that may be sent `until` some time, and how long it may be parked. A blocking command keeps the wait that it has left.
+    fn for_resending(&self, now: Instant, mut task: StoredTask, until: Instant) -> (StoredTask, Instant) {
+        if !patience(&task.task()).is_zero() {
+            task.set_patience(until.since(now).saturating_sub(self.request_timeout));
+        }
+        (task, until.min(now.saturating_add(self.request_timeout).max(self.last_deadline)))
+    }
+
+    /// Returns a forwarded request or a local read, if its copy was kept.
+    #[must_use]
+    pub fn forwarded(&self, token: Token) -> Option<Task<'_>> {
+        self.requests.kept(token).map(StoredTask::task)
+    }
+
+    /// Returns when [`Router::expire`] is due.
+    pub fn next_deadline(&mut self) -> Option<Instant> {
+        self.requests.next_deadline()
+    }
+
+    /// Whether requests are parked. Then [`Router::unpark`] is due about every millisecond.
+    #[must_use]
+    pub fn has_parked(&self) -> bool {
+        !self.parked.is_empty() || !self.held.is_empty()
+    }
+
+    /// Returns how many requests are in flight.
+    #[must_use]
+    pub fn in_flight_len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Returns how many of them load other nodes and CPUs.
+    #[inline]
+    #[must_use]
+    pub fn remote_len(&self) -> usize {
+        self.requests.remote_len()
+    }
+}
+
+/// Returns how long a command may block.
+#[inline]
+fn patience(task: &Task<'_>) -> Duration {
+    Duration::from_nanos(task.command.patience_ns())
+}

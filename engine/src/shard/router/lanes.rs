@@ -1,0 +1,213 @@
+//! Keeps forwarded requests in order while the leader of their group changes.
+//!
+//! A leader that steps down refuses the requests that are still on their way to it. They can be sent again without the
+//! client noticing, provided that no later request is executed first. So each group has a lane, which numbers its
+//! requests and sends to one node at a time. A refusal or a new leader closes the lane until every request in flight
+//! has been answered; the refused ones then go out again, in their original order and ahead of new ones.
+//!
+//! # Bounds
+//! One lane per group. A lane stays closed no longer than its requests' deadlines.
+
+use std::collections::BTreeSet;
+
+use crate::base::ids::{GroupId, NodeId};
+use crate::base::time::Instant;
+use crate::protocol::partition::ByGroup;
+use crate::util::sync::hardware::prefetch_all;
+
+/// The lanes of one CPU, indexed by group.
+#[derive(Debug)]
+pub(super) struct Lanes(ByGroup<Lane>);
+
+#[derive(Clone, Debug, Default)]
+struct Lane {
+    /// Where the last request went.
+    node: Option<NodeId>,
+    in_flight: usize,
+    /// The sequence number of the last request.
+    last: u64,
+    /// Requests up to this one are no longer waited for.
+    abandoned: u64,
+    /// The latest request that may have been executed.
+    executed: u64,
+    /// Blocking writes in flight.
+    blocking: BTreeSet<u64>,
+    /// Whether a request was refused since the lane was last empty.
+    is_draining: bool,
+    /// `node` has refused a request and gets no other before this time.
+    retry_at: Option<Instant>,
+}
+
+/// A request's position in its lane.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ticket {
+    pub(super) sequence: u64,
+    is_awaited: bool,
+}
+
+impl Lanes {
+    pub(super) fn new(partition_count: u32) -> Self {
+        Self(ByGroup::new(partition_count))
+    }
+
+    /// Starts loading a lane.
+    #[inline]
+    pub(super) fn prefetch(&self, group: GroupId) {
+        self.0.get(group).inspect(|lane| prefetch_all(*lane));
+    }
+
+    /// Whether no answer is awaited.
+    pub(super) fn is_idle(&self, group: GroupId) -> bool {
+        self.0.get(group).is_none_or(|lane| lane.in_flight == 0)
+    }
+
+    /// Forgets the idle lane of a retired group, unless a blocking write is still in it.
+    pub(super) fn retire(&mut self, group: GroupId) {
+        if self.0.get(group).is_some_and(|lane| lane.blocking.is_empty()) {
+            self.0.remove(group);
+        }
+    }
+
+    /// Whether a request for `group` may go to `leader` now. That may be this node.
+    #[inline]
+    pub(super) fn is_open(&self, group: GroupId, leader: NodeId, now: Instant) -> bool {
+        self.0.get(group).is_none_or(|lane| {
+            if lane.node == Some(leader) {
+                !lane.is_draining && lane.retry_at.is_none_or(|at| at <= now)
+            } else {
+                lane.in_flight == 0
+            }
+        })
+    }
+
+    /// Returns the latest request that may have been executed. Resending an earlier write would reorder the two.
+    pub(super) fn executed(&self, group: GroupId) -> u64 {
+        self.0.get(group).map_or(0, |lane| lane.executed.max(lane.blocking.last().copied().unwrap_or(0)))
+    }
+
+    pub(super) fn record_sent(&mut self, group: GroupId, node: NodeId) -> Ticket {
+        let lane = self.lane(group);
+        (lane.node, lane.retry_at) = (Some(node), None);
+        lane.in_flight += 1;
+        lane.last += 1;
+        Ticket { sequence: lane.last, is_awaited: true }
+    }
+
+    /// Records a blocking write. The lane cannot wait for it, so it counts as executed unless it is refused.
+    pub(super) fn record_blocking_write(&mut self, group: GroupId) -> Ticket {
+        let lane = self.lane(group);
+        lane.last += 1;
+        lane.blocking.insert(lane.last);
+        Ticket { sequence: lane.last, is_awaited: false }
+    }
+
+    /// Records that a request was answered or given up.
+    pub(super) fn record_ended(&mut self, group: GroupId, ticket: Ticket) {
+        let Some(lane) = self.lane_of(group, ticket) else { return };
+        lane.executed = lane.executed.max(ticket.sequence);
+        lane.release(ticket);
+    }
+
+    /// Records that a request was refused by a node that does not lead the group.
+    pub(super) fn record_refused(&mut self, group: GroupId, ticket: Ticket, retry_at: Instant) {
+        let Some(lane) = self.lane_of(group, ticket) else { return };
+        if lane.awaits(ticket) {
+            (lane.is_draining, lane.retry_at) = (true, Some(retry_at));
+        }
+        lane.release(ticket);
+    }
+
+    /// Stops waiting for a leader that has failed.
+    pub(super) fn abandon(&mut self, group: GroupId) {
+        let lane = self.lane(group);
+        if lane.in_flight > 0 {
+            *lane = Lane { last: lane.last, abandoned: lane.last, executed: lane.last, ..Lane::default() };
+        }
+    }
+
+    fn lane(&mut self, group: GroupId) -> &mut Lane {
+        self.0.entry(group)
+    }
+
+    /// An abandoned request can outlive the lane of a retired group.
+    fn lane_of(&mut self, group: GroupId, ticket: Ticket) -> Option<&mut Lane> {
+        self.0.get_mut(group).filter(|lane| ticket.sequence <= lane.last)
+    }
+}
+
+impl Lane {
+    fn awaits(&self, ticket: Ticket) -> bool {
+        ticket.is_awaited && ticket.sequence > self.abandoned
+    }
+
+    fn release(&mut self, ticket: Ticket) {
+        if !ticket.is_awaited {
+            self.blocking.remove(&ticket.sequence);
+        }
+        self.in_flight -= usize::from(self.awaits(ticket));
+        self.is_draining &= self.in_flight > 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const G: GroupId = GroupId(3);
+    const OLD: NodeId = NodeId(1);
+    const NEW: NodeId = NodeId(2);
+
+    #[test]
+    fn a_blocking_write_that_is_refused_has_overtaken_nothing() {
+        let mut lanes = Lanes::new(4);
+        let (plain, blocking) = (lanes.record_sent(G, OLD), lanes.record_blocking_write(G));
+        lanes.record_refused(G, plain, Instant(0));
+        assert!(lanes.executed(G) > plain.sequence);
+        lanes.record_refused(G, blocking, Instant(0));
+        assert!(lanes.executed(G) < plain.sequence);
+    }
+
+    #[test]
+    fn the_new_leader_gets_nothing_until_the_old_one_has_answered_everything() {
+        let mut lanes = Lanes::new(4);
+        let [first, second, third] = [(); 3].map(|()| lanes.record_sent(G, OLD));
+        assert!(lanes.is_open(G, OLD, Instant(0)) && !lanes.is_open(G, NEW, Instant(0)));
+        lanes.record_refused(G, second, Instant(5));
+        lanes.record_refused(G, third, Instant(5));
+        assert!(!lanes.is_open(G, OLD, Instant(9)) && !lanes.is_open(G, NEW, Instant(9)));
+        lanes.record_ended(G, first);
+        assert!(lanes.is_open(G, NEW, Instant(0)) && lanes.executed(G) < second.sequence);
+        assert!(!lanes.is_open(G, OLD, Instant(4)) && lanes.is_open(G, OLD, Instant(5)));
+    }
+
+    #[test]
+    fn a_refused_request_is_known_to_be_overtaken() {
+        let mut lanes = Lanes::new(4);
+        let [first, second] = [(); 2].map(|()| lanes.record_sent(G, OLD));
+        lanes.record_refused(G, first, Instant(0));
+        lanes.record_ended(G, second);
+        assert!(lanes.executed(G) > first.sequence);
+    }
+
+    #[test]
+    fn an_abandoned_request_may_end_after_its_group_is_retired() {
+        let mut lanes = Lanes::new(4);
+        let [first, second] = [(); 2].map(|()| lanes.record_sent(G, OLD));
+        lanes.abandon(G);
+        lanes.retire(G);
+        lanes.record_ended(G, first);
+        lanes.record_refused(G, second, Instant(0));
+        assert!(lanes.is_idle(G));
+    }
+
+    #[test]
+    fn a_failed_leader_does_not_hold_up_its_successor() {
+        let mut lanes = Lanes::new(4);
+        let late = lanes.record_sent(G, OLD);
+        lanes.abandon(G);
+        assert!(lanes.is_open(G, NEW, Instant(0)));
+        lanes.record_sent(G, NEW);
+        lanes.record_refused(G, late, Instant(5));
+        assert!(lanes.is_open(G, NEW, Instant(0)) && lanes.executed(G) >= late.sequence);
+    }
+}

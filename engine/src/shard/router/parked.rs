@@ -1,0 +1,132 @@
+//! Requests that wait until their group has a reachable leader.
+//!
+//! None of them has been executed, so a timeout is a definite refusal. Later requests for the same group queue behind
+//! them, which keeps a connection's requests in order.
+//!
+//! # Bounds
+//! [`PARKED_BYTES_MAX`] on one CPU; one more request is refused at once.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::task::StoredTask;
+use crate::base::ids::GroupId;
+use crate::base::time::Instant;
+
+const PARKED_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Debug)]
+pub(super) struct Parked<O> {
+    groups: BTreeMap<GroupId, VecDeque<ParkedTask<O>>>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct ParkedTask<O> {
+    pub(super) origin: O,
+    pub(super) task: StoredTask,
+    /// The request timeout, counted from its arrival at this CPU.
+    pub(super) deadline: Instant,
+    pub(super) resend: Option<Resend>,
+}
+
+/// How to resend a request that a former leader refused.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Resend {
+    /// Its position among the forwarded requests of its group.
+    pub(super) sequence: u64,
+    /// Whether it must not run after a later request.
+    pub(super) is_ordered: bool,
+}
+
+impl<O> ParkedTask<O> {
+    /// Whether resending it would reorder it, given the latest request that may have been `executed`.
+    pub(super) fn is_overtaken(&self, executed: u64) -> bool {
+        self.resend.is_some_and(|resend| resend.is_ordered && resend.sequence <= executed)
+    }
+
+    fn len_bytes(&self) -> usize {
+        size_of::<Self>() + self.task.len_bytes()
+    }
+}
+
+impl<O> Parked<O> {
+    pub(super) fn new() -> Self {
+        Self { groups: BTreeMap::new(), bytes: 0 }
+    }
+
+    #[inline]
+    pub(super) fn first(&self, group: GroupId) -> Option<&ParkedTask<O>> {
+        if self.is_empty() { None } else { self.groups.get(&group)?.front() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// Queues a request; `false` if there is no room. Requests to resend go first, in the order in which they were sent.
+    pub(super) fn insert(&mut self, group: GroupId, parked: ParkedTask<O>) -> bool {
+        if self.bytes + parked.len_bytes() > PARKED_BYTES_MAX {
+            return false;
+        }
+        self.bytes += parked.len_bytes();
+        let rank = |parked: &ParkedTask<O>| parked.resend.map_or(u64::MAX, |resend| resend.sequence);
+        let queue = self.groups.entry(group).or_default();
+        queue.insert(queue.partition_point(|other| rank(other) <= rank(&parked)), parked);
+        true
+    }
+
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        self.groups.keys().copied().collect()
+    }
+
+    /// Takes the first request of a group if its deadline is not after `until`.
+    pub(super) fn pop_until(&mut self, group: GroupId, until: Instant) -> Option<ParkedTask<O>> {
+        let queue = self.groups.get_mut(&group)?;
+        let parked = queue.pop_front_if(|first| first.deadline <= until)?;
+        if queue.is_empty() {
+            self.groups.remove(&group);
+        }
+        self.bytes -= parked.len_bytes();
+        Some(parked)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Slot;
+    use crate::machine::command::{Command, Op};
+    use crate::shard::router::Task;
+
+    const GROUP: GroupId = GroupId(7);
+
+    fn request(origin: u64, value: &[u8]) -> ParkedTask<u64> {
+        let mut bytes = Vec::new();
+        Command { value, ..Command::new(Op::Set, b"k") }.encode_into(&mut bytes);
+        let task = StoredTask::of(&Task::new(GROUP, Slot(0), &bytes));
+        ParkedTask { origin, task, deadline: Instant(origin), resend: None }
+    }
+
+    #[test]
+    fn refused_requests_are_resent_first_and_all_stay_in_order() {
+        let mut parked = Parked::new();
+        assert!(parked.insert(GROUP, request(8, b"")) && parked.insert(GROUP, request(9, b"")));
+        for sequence in [2, 1, 3] {
+            let resend = Some(Resend { sequence, is_ordered: true });
+            assert!(parked.insert(GROUP, ParkedTask { resend, ..request(sequence, b"") }));
+        }
+        assert!(parked.first(GroupId(8)).is_none() && parked.pop_until(GROUP, Instant(0)).is_none());
+        let order = core::iter::from_fn(|| parked.pop_until(GROUP, Instant(9)));
+        let order: Vec<_> = order.map(|parked| (parked.origin, parked.is_overtaken(1))).collect();
+        assert_eq!(order, [(1, true), (2, false), (3, false), (8, false), (9, false)]);
+        assert_eq!((parked.is_empty(), parked.bytes), (true, 0));
+    }
+
+    #[test]
+    fn full_is_a_value() {
+        let (mut parked, large) = (Parked::new(), vec![0; PARKED_BYTES_MAX / 2]);
+        assert!(parked.insert(GROUP, request(1, &large)));
+        assert!(!parked.insert(GroupId(2), request(2, &large)));
+        assert!(parked.insert(GroupId(2), request(3, b"small")));
+    }
+}

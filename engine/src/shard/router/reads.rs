@@ -1,0 +1,191 @@
+//! Pipelined reads, and reads of a busy group. They wait in their connection's queue for a read index and are then answered, in order, from this
+//! node's replica. So a whole pipeline costs one small exchange with each leader, its keys are prefetched together, and
+//! no answer is made before the client has room for it. A read that the replica cannot answer takes the ordinary route.
+//!
+//! # Bounds
+//! The host limits a connection's requests. A read waits at most [`READ_INDEX_TIMEOUT`] for its leader.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use super::read_index::{ReadIndexes, Round, Status};
+use super::{Router, Task};
+use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Slot};
+use crate::base::time::Instant;
+use crate::engine::Engine;
+use crate::group::Level;
+use crate::machine::command::Command;
+use crate::machine::extension::routing::Kind;
+
+const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
+/// A longer command is not queued.
+const COMMAND_BYTES_MAX: usize = 1024;
+/// A connection keeps this much of its buffer between pipelines.
+const KEPT_BYTES_MAX: usize = 16 << 10;
+const PREFETCH_LEN: usize = 32;
+
+/// The queued reads of one connection.
+#[derive(Debug)]
+pub struct ReadQueue<O> {
+    reads: VecDeque<Queued<O>>,
+    /// Their commands, from `start` on.
+    bytes: Vec<u8>,
+    start: usize,
+    /// How many reads at the front have been prefetched.
+    prefetched: usize,
+    /// The round before which this connection last forwarded a read. Order matters only within a connection.
+    forwarded: Round,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Queued<O> {
+    origin: O,
+    group: GroupId,
+    slot: Slot,
+    len: usize,
+    /// `None` if no other node was asked.
+    round: Option<Round>,
+    deadline: Instant,
+}
+
+/// What becomes of the first read of a queue.
+#[derive(Debug)]
+pub enum Read<'a, O> {
+    /// It is answered, from the state after this entry.
+    Answered(O, GroupId, EntryId),
+    /// The host must route it like any other request.
+    Route(O, Task<'a>),
+}
+
+impl<O> Default for ReadQueue<O> {
+    fn default() -> Self {
+        Self { reads: VecDeque::new(), bytes: Vec::new(), start: 0, prefetched: 0, forwarded: 0 }
+    }
+}
+
+impl<O> ReadQueue<O> {
+    /// Whether a task may be queued. Any other request for a group must wait until the queue is empty.
+    #[inline]
+    #[must_use]
+    pub fn takes(task: &Task<'_>) -> bool {
+        task.command.op.reads_keys()
+            && (task.level, task.after) == (Level::Commit, LogIndex(0))
+            && task.bytes.len() <= COMMAND_BYTES_MAX
+    }
+
+    /// Returns how many reads wait.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.reads.len()
+    }
+
+    /// Whether none does.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    /// Loads the keys of the first read, and of those behind it that need not wait for a leader.
+    fn prefetch(&mut self, engine: &Engine, indexes: &ReadIndexes) {
+        let mut rest = &self.bytes[self.start..];
+        let is_ready = |read: &&Queued<O>| {
+            read.round.is_none_or(|round| !matches!(indexes.status(read.group, round, self.forwarded), Status::Pending))
+        };
+        let ready_len = self.reads.iter().take(PREFETCH_LEN).skip(1).take_while(is_ready).count();
+        let batch = self.reads.iter().take(1 + ready_len);
+        self.prefetched = batch.len();
+        engine.prefetch_keys(
+            batch.filter_map(|read| Some((read.group, read.slot, Command::key_in(rest.split_off(..read.len)?)?))),
+        );
+    }
+}
+
+impl<O: Copy> Router<O> {
+    /// Whether even a lone read should be queued: this node follows `group`, and is waiting for its leader already. The reads of
+    /// many connections then share one query, which spreads those of a hot key over the members.
+    #[inline]
+    #[must_use]
+    pub fn shares_reads(&self, group: GroupId) -> bool {
+        (self.read_indexes.is_wanted(group) || !self.requests.lanes().is_idle(group)) && self.table.is_member(group)
+    }
+
+    /// Queues a read that [`ReadQueue::takes`]. `may_ask`: every node understands read index queries.
+    #[inline]
+    pub fn queue_read(&mut self, now: Instant, queue: &mut ReadQueue<O>, origin: O, task: &Task<'_>, may_ask: bool) {
+        let Task { group, slot, bytes, .. } = *task;
+        if queue.is_empty() || queue.start > KEPT_BYTES_MAX.max(queue.bytes.len() / 2) {
+            queue.bytes.drain(..core::mem::take(&mut queue.start));
+            queue.bytes.shrink_to(KEPT_BYTES_MAX);
+        }
+        let follows = self.table.is_member(group) && self.table.leader(group).is_some_and(|node| node != self.node);
+        let round = (follows && may_ask).then(|| self.read_indexes.want(group));
+        let deadline = now.saturating_add(READ_INDEX_TIMEOUT);
+        queue.bytes.extend_from_slice(bytes);
+        queue.reads.push_back(Queued { origin, group, slot, len: bytes.len(), round, deadline });
+    }
+
+    /// Takes the first read of a queue, unless it has to wait. An answer replaces the content of `answer`. `may_route`:
+    /// the session's read window has room.
+    #[inline]
+    pub fn next_read<'a>(
+        &mut self,
+        (engine, now): (&mut Engine, Instant),
+        queue: &'a mut ReadQueue<O>,
+        may_route: bool,
+        answer: &mut Vec<u8>,
+    ) -> Option<Read<'a, O>> {
+        let Queued { origin, group, slot, len, round, deadline } = *queue.reads.front()?;
+        let index = match round.map(|round| self.read_indexes.status(group, round, queue.forwarded)) {
+            _ if self.parked.first(group).is_some() || self.is_between_groups(group) => None,
+            None => engine.read_index(now, group),
+            Some(Status::Granted(index)) => Some(index),
+            Some(Status::Pending) if now < deadline => return None,
+            Some(Status::Pending | Status::Denied) => None,
+        };
+        if queue.prefetched == 0 {
+            queue.prefetch(engine, &self.read_indexes);
+        }
+        let task = Task::new(group, slot, &queue.bytes[queue.start..queue.start + len]);
+        answer.clear();
+        let read = match index.and_then(|index| engine.read_at((group, index), (slot, &task.command), answer)) {
+            Some(id) => Read::Answered(origin, group, id),
+            None if may_route => {
+                queue.forwarded = self.read_indexes.record_forwarded(self.table.group_of(slot));
+                Read::Route(origin, task)
+            }
+            None => return None,
+        };
+        queue.reads.pop_front();
+        (queue.start, queue.prefetched) = (queue.start + len, queue.prefetched - 1);
+        Some(read)
+    }
+
+    /// Sends the read index queries of this turn, over the links that `link_to` names for a group's leader. Returns whether
+    /// some reads need wait no longer, because there is no link.
+    pub fn send_queries<L: Copy + Eq>(
+        &mut self,
+        link_to: impl Fn(NodeId, GroupId) -> Option<L>,
+        send: impl FnMut(L, &Command<'_>),
+    ) -> bool {
+        let link_of = |group| link_to(self.table.leader(group)?, group);
+        self.read_indexes.has_wanted() && self.read_indexes.send(link_of, send)
+    }
+
+    /// Whether a command from another node is for [`Router::receive`].
+    #[inline]
+    #[must_use]
+    pub fn is_message(command: &Command<'_>) -> bool {
+        matches!(Kind::of(command), Some((Kind::ReadIndexQuery | Kind::ReadIndexReply, _)))
+    }
+
+    /// Handles a message of another router. Returns the reply to send back; without one, queued reads may be able to go on.
+    pub fn receive(&mut self, engine: &mut Engine, now: Instant, message: &Command<'_>) -> Option<Command<'_>> {
+        let (kind, arguments) = Kind::of(message)?;
+        if kind == Kind::ReadIndexQuery {
+            engine.record_follower_read(now);
+            return Some(self.read_indexes.answer(engine, now, message.time, arguments));
+        }
+        self.read_indexes.record_reply(message.time, arguments);
+        None
+    }
+}

@@ -1,0 +1,362 @@
+//! The table of requests in flight, and who gets each answer.
+//!
+//! A request that goes to the local engine, another CPU or another node is named by a token, and is answered under it
+//! once. A token repeats only after its row has held 2^32 requests, so a late answer finds nothing and is dropped.
+//!
+//! # Time and units
+//! Deadlines are on this node's monotonic clock. Only remote requests have one: the local engine ends its own.
+//!
+//! # Bounds
+//! `limit` requests; one more is refused.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::lanes::{Lanes, Ticket};
+use super::task::{Effect, StoredTask, Task};
+use crate::base::ids::{CpuId, GroupId, NodeId};
+use crate::base::time::Instant;
+use crate::group::output::Token;
+
+/// Who executes a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Executor {
+    /// The engine of this CPU.
+    Here,
+    /// Another CPU of this node.
+    Cpu(CpuId),
+    /// Another node.
+    Node(NodeId),
+    /// The consistent core.
+    Core,
+}
+
+/// A request in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InFlight<O> {
+    /// The host's name for the requester.
+    pub origin: O,
+    /// Who executes it.
+    pub executor: Executor,
+    /// Whether it may write.
+    pub effect: Effect,
+    /// The group it is for.
+    pub group: GroupId,
+}
+
+#[derive(Debug)]
+pub(super) struct Requests<O> {
+    rows: Vec<Row<O>>,
+    vacant: Vec<u32>,
+    deadlines: VecDeque<(Instant, Token)>,
+    /// Deadlines that do not come in order: those of blocking commands, and shortened ones.
+    unordered: BTreeSet<(Instant, Token)>,
+    limit: usize,
+    remote_len: usize,
+    blocking_len: usize,
+    kept_bytes: usize,
+    lanes: Lanes,
+}
+
+#[derive(Debug)]
+struct Row<O> {
+    generation: u32,
+    request: Option<InFlight<O>>,
+    /// The copy to resend. Its buffer stays for the next request.
+    kept: StoredTask,
+    /// Until when it may be resent; `None` if there is no copy.
+    kept_until: Option<Instant>,
+    is_blocking: bool,
+    /// Set if it was forwarded to the leader of its group.
+    ticket: Option<Ticket>,
+}
+
+/// The buffer of a longer command is freed, not reused.
+const REUSED_BYTES_MAX: usize = 4096;
+/// The most bytes of copies on one CPU.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+
+impl<O: Copy> Requests<O> {
+    pub(super) fn new(limit: usize, partition_count: u32) -> Self {
+        Self {
+            rows: Vec::new(),
+            vacant: Vec::new(),
+            deadlines: VecDeque::new(),
+            unordered: BTreeSet::new(),
+            limit,
+            remote_len: 0,
+            blocking_len: 0,
+            kept_bytes: 0,
+            lanes: Lanes::new(partition_count),
+        }
+    }
+
+    /// Names a request; `None` if there are too many. `deadline`: when to give up on a remote executor.
+    #[inline]
+    pub(super) fn add(&mut self, request: InFlight<O>, deadline: Instant) -> Option<Token> {
+        let index = self.vacant.pop().or_else(|| self.grow())?;
+        let row = &mut self.rows[index as usize];
+        row.request = Some(request);
+        let token = Token(u64::from(row.generation) << 32 | u64::from(index));
+        if request.executor != Executor::Here {
+            self.remote_len += 1;
+            // Dropping the answered ones keeps the list about as long as the table.
+            while self.deadlines.pop_front_if(|(_, front)| live(&self.rows, *front).is_none()).is_some() {}
+            self.deadlines.push_back((deadline, token));
+        }
+        Some(token)
+    }
+
+    #[cold]
+    fn grow(&mut self) -> Option<u32> {
+        let index = u32::try_from(self.rows.len()).ok().filter(|_| self.rows.len() < self.limit)?;
+        let kept = StoredTask::EMPTY;
+        self.rows.push(Row { generation: 1, request: None, kept, kept_until: None, is_blocking: false, ticket: None });
+        Some(index)
+    }
+
+    /// As [`Requests::add`], for a blocking command.
+    ///
+    /// Cost: O(log of their number), and now and then a pass over all of them.
+    pub(super) fn add_blocking(&mut self, request: InFlight<O>, deadline: Instant) -> Option<Token> {
+        let token = self.add(request, deadline)?;
+        if request.executor != Executor::Here {
+            self.deadlines.pop_back();
+            self.rows[index_of(token)].is_blocking = true;
+            self.blocking_len += 1;
+            if self.unordered.len() > 2 * self.rows.len() {
+                self.unordered.retain(|(_, token)| live(&self.rows, *token).is_some());
+            }
+            self.unordered.insert((deadline, token));
+        }
+        Some(token)
+    }
+
+    /// Puts a request that is forwarded to `leader` in its group's lane, and keeps a copy if there is room.
+    #[inline]
+    pub(super) fn keep(&mut self, token: Token, leader: NodeId, task: &Task<'_>, until: Instant) {
+        let row = &mut self.rows[index_of(token)];
+        row.ticket = if row.is_blocking {
+            (task.effect() == Effect::Write).then(|| self.lanes.record_blocking_write(task.group))
+        } else {
+            Some(self.lanes.record_sent(task.group, leader))
+        };
+        self.keep_copy(token, task, until);
+    }
+
+    /// Keeps a copy of a request that may be sent again until `until`, if there is room.
+    #[inline]
+    pub(super) fn keep_copy(&mut self, token: Token, task: &Task<'_>, until: Instant) {
+        let row = &mut self.rows[index_of(token)];
+        if self.kept_bytes + task.bytes.len() <= KEPT_BYTES_MAX {
+            row.kept.set(task);
+            row.kept_until = Some(until);
+            self.kept_bytes += task.bytes.len();
+        }
+    }
+
+    /// Returns the copy of a forwarded request.
+    pub(super) fn kept(&self, token: Token) -> Option<&StoredTask> {
+        live(&self.rows, token).filter(|row| row.kept_until.is_some()).map(|row| &row.kept)
+    }
+
+    /// Takes the copy of a forwarded request, and until when it may be resent.
+    pub(super) fn take_kept(&mut self, token: Token) -> Option<(StoredTask, Instant)> {
+        self.kept_bytes -= self.kept(token)?.len_bytes();
+        let row = &mut self.rows[index_of(token)];
+        Some(core::mem::replace(&mut row.kept, StoredTask::EMPTY)).zip(row.kept_until.take())
+    }
+
+    pub(super) fn get(&self, token: Token) -> Option<&InFlight<O>> {
+        live(&self.rows, token)?.request.as_ref()
+    }
+
+    /// Records that a forwarded request was refused by a node that does not lead its group. Returns its sequence number.
+    pub(super) fn record_refused(&mut self, token: Token, retry_at: Instant) -> Option<u64> {
+        let group = self.get(token)?.group;
+        let ticket = self.rows[index_of(token)].ticket.take()?;
+        self.lanes.record_refused(group, ticket, retry_at);
+        Some(ticket.sequence)
+    }
+
+    pub(super) fn lanes(&self) -> &Lanes {
+        &self.lanes
+    }
+
+    /// See [`Lanes::retire`].
+    pub(super) fn retire(&mut self, group: GroupId) {
+        self.lanes.retire(group);
+    }
+
+    /// Lets new requests for a group overtake those in flight to its failed leader.
+    pub(super) fn abandon(&mut self, group: GroupId) {
+        self.lanes.abandon(group);
+    }
+
+    /// Takes a request that is answered; `None` if it was given up before.
+    #[inline]
+    pub(super) fn take(&mut self, token: Token) -> Option<InFlight<O>> {
+        let row = self.rows.get_mut(index_of(token)).filter(|row| u64::from(row.generation) == token.0 >> 32)?;
+        let request = row.request.take()?;
+        if row.kept_until.take().is_some() {
+            self.kept_bytes -= row.kept.len_bytes();
+            if row.kept.len_bytes() > REUSED_BYTES_MAX {
+                row.kept = StoredTask::EMPTY;
+            }
+        }
+        if let Some(ticket) = row.ticket.take() {
+            self.lanes.record_ended(request.group, ticket);
+        }
+        row.generation = row.generation.wrapping_add(1).max(1);
+        self.vacant.push(u32::try_from(index_of(token)).expect("masked"));
+        if request.executor != Executor::Here {
+            self.remote_len -= 1;
+            self.blocking_len -= usize::from(core::mem::take(&mut row.is_blocking));
+        }
+        Some(request)
+    }
+
+    /// Makes the requests for a group at `executor` late at `deadline`. Cost: one pass over the table.
+    pub(super) fn shorten_deadlines(&mut self, executor: Executor, group: GroupId, deadline: Instant) {
+        for token in self.tokens_of(executor) {
+            if self.get(token).is_some_and(|request| request.group == group) {
+                self.unordered.insert((deadline, token));
+            }
+        }
+    }
+
+    /// Returns a request whose executor has not answered in time; it stays in the table.
+    pub(super) fn next_late(&mut self, now: Instant) -> Option<Token> {
+        loop {
+            let is_late = |(deadline, _): &(Instant, Token)| *deadline <= now;
+            let late = self.deadlines.pop_front_if(|first| is_late(first));
+            let (_, token) =
+                late.or_else(|| self.unordered.first().is_some_and(is_late).then(|| self.unordered.pop_first())?)?;
+            if self.get(token).is_some() {
+                return Some(token);
+            }
+        }
+    }
+
+    /// Takes the remote requests that block, and those whose leader has been replaced.
+    pub(super) fn take_blocking(&mut self) -> Vec<InFlight<O>> {
+        core::mem::take(&mut self.unordered).into_iter().filter_map(|(_, token)| self.take(token)).collect()
+    }
+
+    /// Returns all requests at `executor`. Cost: one pass over the table.
+    pub(super) fn tokens_of(&self, executor: Executor) -> Vec<Token> {
+        let rows = (0..).zip(&self.rows).filter(|(_, row)| row.request.is_some_and(|held| held.executor == executor));
+        rows.map(|(index, row)| Token(u64::from(row.generation) << 32 | index)).collect()
+    }
+
+    /// Returns when the next request has to be given up.
+    pub(super) fn next_deadline(&mut self) -> Option<Instant> {
+        if self.remote_len == 0 {
+            // These belong to requests that were answered.
+            self.deadlines.clear();
+            self.unordered.clear();
+        }
+        self.deadlines.front().into_iter().chain(self.unordered.first()).map(|(deadline, _)| *deadline).min()
+    }
+
+    /// Returns how many requests load other nodes and CPUs. Blocking commands do not.
+    pub(super) fn remote_len(&self) -> usize {
+        self.remote_len - self.blocking_len
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.rows.len() - self.vacant.len()
+    }
+}
+
+#[inline]
+fn live<O>(rows: &[Row<O>], token: Token) -> Option<&Row<O>> {
+    rows.get(index_of(token)).filter(|row| u64::from(row.generation) == token.0 >> 32 && row.request.is_some())
+}
+
+fn index_of(token: Token) -> usize {
+    usize::try_from(token.0 & u64::from(u32::MAX)).expect("32 bits")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn in_flight(executor: Executor) -> InFlight<()> {
+        InFlight { origin: (), executor, effect: Effect::Write, group: GroupId(0) }
+    }
+
+    #[test]
+    fn requests_that_wait_by_themselves_are_no_work_for_others() {
+        let (mut requests, there) = (Requests::new(3, 4), in_flight(Executor::Cpu(CpuId(1))));
+        requests.add(in_flight(Executor::Here), Instant(0)).expect("room");
+        let blocking = requests.add_blocking(there, Instant(0)).expect("room");
+        assert_eq!(requests.remote_len(), 0);
+        requests.take(blocking);
+        let in_its_place = requests.add(there, Instant(0)).expect("room");
+        assert_eq!(requests.remote_len(), 1);
+        requests.take(in_its_place);
+        assert_eq!(requests.remote_len(), 0);
+    }
+
+    #[test]
+    fn a_request_is_answered_once() {
+        let mut requests = Requests::new(2, 4);
+        let key = requests.add(in_flight(Executor::Here), Instant(0)).expect("room");
+        assert!(requests.take(key).is_some());
+        assert_eq!(requests.take(key), None);
+        let again = requests.add(in_flight(Executor::Here), Instant(0)).expect("room");
+        assert_ne!(key, again);
+        assert_eq!(requests.take(key), None);
+        assert!(requests.take(again).is_some());
+    }
+
+    #[test]
+    fn full_is_a_value() {
+        let mut requests = Requests::new(1, 4);
+        assert!(requests.add(in_flight(Executor::Here), Instant(0)).is_some());
+        assert_eq!(requests.add(in_flight(Executor::Here), Instant(0)), None);
+    }
+
+    #[test]
+    fn only_requests_elsewhere_are_given_up() {
+        let mut requests = Requests::new(8, 4);
+        let here = requests.add(in_flight(Executor::Here), Instant(1)).expect("room");
+        let answered = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(1)).expect("room");
+        let late = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(2)).expect("room");
+        requests.take(answered);
+        assert_eq!(requests.next_deadline(), Some(Instant(1)));
+        assert_eq!(requests.next_late(Instant(1)), None);
+        assert_eq!(requests.next_late(Instant(2)), Some(late));
+        requests.take(late);
+        assert_eq!(requests.next_deadline(), None);
+        assert!(requests.take(here).is_some());
+    }
+
+    #[test]
+    fn who_waits_longer_holds_up_nobody() {
+        let mut requests = Requests::new(8, 4);
+        let blocking = requests.add_blocking(in_flight(Executor::Node(NodeId(2))), Instant(9)).expect("room");
+        let other = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(2)).expect("room");
+        assert_eq!(requests.next_deadline(), Some(Instant(2)));
+        assert_eq!(requests.next_late(Instant(2)), Some(other));
+        requests.take(other);
+        assert_eq!((requests.next_deadline(), requests.next_late(Instant(8))), (Some(Instant(9)), None));
+        // Once its leader has a successor, it is not waited for that long.
+        requests.shorten_deadlines(Executor::Node(NodeId(2)), GroupId(1), Instant(3));
+        assert_eq!(requests.next_deadline(), Some(Instant(9)), "that was another group");
+        requests.shorten_deadlines(Executor::Node(NodeId(2)), GroupId(0), Instant(3));
+        assert_eq!(requests.next_late(Instant(3)), Some(blocking));
+        requests.take(blocking);
+        assert_eq!(requests.next_late(Instant(9)), None);
+    }
+
+    #[test]
+    fn what_a_lost_node_was_to_execute_is_found() {
+        let mut requests = Requests::new(8, 4);
+        requests.add(in_flight(Executor::Node(NodeId(3))), Instant(9)).expect("room");
+        let lost = requests.add(in_flight(Executor::Node(NodeId(2))), Instant(9)).expect("room");
+        assert_eq!(requests.tokens_of(Executor::Node(NodeId(2))), [lost]);
+        requests.take(lost);
+        assert_eq!(requests.tokens_of(Executor::Node(NodeId(2))), []);
+    }
+}

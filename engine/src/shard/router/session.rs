@@ -1,0 +1,220 @@
+//! The order of one connection's requests.
+//!
+//! Pipelined requests for different groups run concurrently. Within a group, a read sees the connection's earlier writes
+//! and none of its later ones.
+//!
+//! # Bounds
+//! Two entries for each group. Reads in flight are limited to about [`READ_BYTES_MAX`] of answers, judging by recent ones, and
+//! writes to about [`WRITE_BYTES_MAX`].
+
+use std::collections::BTreeMap;
+
+use super::table::RoutingTable;
+use super::task::{EVERYTHING, Effect};
+use super::written::{Writes, Written};
+use crate::base::ids::{EntryId, GroupId, LogIndex};
+use crate::base::planted;
+
+const READ_BYTES_MAX: usize = 2 << 20;
+/// Writes that arrive together are applied in one turn, and this many bytes of tiny hash fields take about 10 ms.
+const WRITE_BYTES_MAX: usize = 512 << 10;
+/// Reads in flight before the size of any answer is known.
+const READ_WINDOW_MIN: usize = 8;
+
+/// What a connection has in flight, and what it has written and seen.
+#[derive(Debug, Default)]
+pub struct Session {
+    reads_len: usize,
+    writes_len: usize,
+    written: Writes,
+    /// Whether a write was acknowledged before it was committed.
+    has_accepted: bool,
+    /// The latest entry of each group that the client has seen, once it has asked for a token.
+    seen: Option<BTreeMap<GroupId, EntryId>>,
+    answered_len: usize,
+    /// The length of the longest recent answer to a read.
+    answer_bytes: usize,
+}
+
+/// What a request must see besides all that was committed before it began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Floor {
+    /// Nothing.
+    None,
+    /// The connection's acknowledged writes.
+    Written,
+    /// Those, and what its token names.
+    Seen,
+    /// The connection's requests in flight.
+    InFlight,
+}
+
+impl Session {
+    /// Records that a request has begun.
+    #[inline]
+    pub fn begin(&mut self, effect: Effect) {
+        *self.count_of(effect) += 1;
+    }
+
+    /// Records that it has its answer.
+    #[inline]
+    pub fn end(&mut self, effect: Effect) {
+        *self.count_of(effect) -= 1;
+    }
+
+    fn count_of(&mut self, effect: Effect) -> &mut usize {
+        match effect {
+            Effect::None => &mut self.reads_len,
+            Effect::Write => &mut self.writes_len,
+        }
+    }
+
+    /// Records the entry of the write at position `sequence` of the connection.
+    #[inline]
+    pub fn record_write(&mut self, sequence: u64, group: GroupId, id: EntryId, loss_gen: u64, is_committed: bool) {
+        self.has_accepted |= !is_committed;
+        self.written.note(sequence, group, Written { loss_gen, epoch: id.epoch, index: id.index });
+    }
+
+    /// Records the length of an answer to a read.
+    #[inline]
+    pub fn record_read(&mut self, len_bytes: usize) {
+        self.answered_len = self.answered_len.saturating_add(1);
+        self.answer_bytes = len_bytes.max(self.answer_bytes - self.answer_bytes / 16);
+    }
+
+    /// Adds an entry to the token, if the client has asked for one.
+    #[inline]
+    pub fn record_seen(&mut self, group: GroupId, id: EntryId) {
+        if let Some(seen) = &mut self.seen {
+            // After an accepted loss, a later epoch may have a lower index.
+            seen.entry(group).and_modify(|known| *known = id.max(*known)).or_insert(id);
+        }
+    }
+
+    /// Returns the token, and keeps it up to date from now on.
+    pub fn token(&mut self) -> &BTreeMap<GroupId, EntryId> {
+        self.seen.get_or_insert_default()
+    }
+
+    /// Whether a write is in flight.
+    #[must_use]
+    pub fn has_writes(&self) -> bool {
+        self.writes_len > 0
+    }
+
+    /// Returns the group of the write that was sent last, and the connection's last entry in it.
+    #[must_use]
+    pub fn last_write(&self) -> Option<(GroupId, LogIndex)> {
+        self.written.last().map(|(group, written)| (group, written.index))
+    }
+
+    /// Whether a request must wait for those in flight. `defers_writes`: writes take effect later than at their entry.
+    #[inline]
+    #[must_use]
+    pub fn must_wait(&self, effect: Effect, defers_writes: bool) -> bool {
+        match effect {
+            Effect::None => defers_writes && self.has_writes(),
+            Effect::Write => self.reads_len > 0,
+        }
+    }
+
+    /// Returns how many reads have been dispatched and not answered, given how many are still `queued`.
+    #[must_use]
+    pub fn dispatched_reads(&self, queued: usize) -> usize {
+        self.reads_len - queued
+    }
+
+    /// Whether another read may be dispatched. The window grows with every answer, and shrinks with large ones.
+    #[inline]
+    #[must_use]
+    pub fn has_read_window(&self, queued: usize) -> bool {
+        let dispatched = self.dispatched_reads(queued);
+        dispatched < self.answered_len.saturating_add(READ_WINDOW_MIN)
+            && dispatched.saturating_mul(self.answer_bytes) <= READ_BYTES_MAX
+    }
+
+    /// Whether a write of `bytes` may be dispatched, assuming that those in flight are as large.
+    #[inline]
+    #[must_use]
+    pub fn has_write_window(&self, bytes: usize) -> bool {
+        self.writes_len.saturating_mul(bytes) < WRITE_BYTES_MAX
+    }
+
+    /// Returns the floor of a request that has not begun. `is_local`: a replica may answer it without asking the leader.
+    /// `has_earlier`: it would overtake something that the leader still has to answer.
+    #[inline]
+    #[must_use]
+    pub fn floor(&self, effect: Effect, is_local: bool, has_earlier: bool) -> Floor {
+        let has_writes = self.has_writes() && !planted::is(planted::router::READ_IGNORES_WRITES);
+        match effect {
+            Effect::Write => Floor::None,
+            Effect::None if has_writes || (is_local && has_earlier) => Floor::InFlight,
+            Effect::None if is_local => Floor::Seen,
+            Effect::None if self.has_accepted => Floor::Written,
+            Effect::None => Floor::None,
+        }
+    }
+
+    /// Returns the entry of `group` that a read with this floor must see.
+    #[inline]
+    #[must_use]
+    pub fn read_after(&self, floor: Floor, table: &RoutingTable, group: GroupId) -> LogIndex {
+        let seen = || self.seen.as_ref().and_then(|seen| seen.get(&group)).map_or(LogIndex(0), |id| id.index);
+        match floor {
+            Floor::None => LogIndex(0),
+            Floor::Written => self.written_in(table, group),
+            Floor::Seen if self.has_seen_unrelated(table, group) => EVERYTHING,
+            Floor::Seen => self.written_in(table, group).max(seen()),
+            Floor::InFlight => EVERYTHING,
+        }
+    }
+
+    /// Whether the connection has seen an entry of the group's partition that the group may lack, and whose index says nothing
+    /// about its log: one of a successor that is not known here, or of a retired group that is later than the group's own sources.
+    fn has_seen_unrelated(&self, table: &RoutingTable, group: GroupId) -> bool {
+        let first = table.first_group(group);
+        let origin = table.successor(group).into_iter().flat_map(|successor| &successor.origin.sources);
+        let inherited = origin.map(|(_, epoch)| *epoch).max().unwrap_or_default();
+        let seen =
+            self.seen.iter().flat_map(|seen| seen.get_key_value(&first).into_iter().chain(table.successors_in(seen)));
+        let written = self.written.of(first).map(|written| (first, written.epoch));
+        seen.map(|(other, id)| (*other, id.epoch)).chain(written).any(|(other, epoch)| {
+            table.first_group(other) == first
+                && (table.is_unknown(other) || (table.is_retired(other) && epoch > inherited))
+        })
+    }
+
+    fn written_in(&self, table: &RoutingTable, group: GroupId) -> LogIndex {
+        let Some(written) = self.written.of(group) else { return LogIndex(0) };
+        let is_old = || Some(written.epoch) < table.active(group).map(|config| config.epoch);
+        // The log may not reach a lost entry's index for a long time. Only the leader knows.
+        let may_be_lost = written.loss_gen < table.loss_gen(group) || (self.has_accepted && is_old());
+        if may_be_lost { EVERYTHING } else { written.index }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn window(session: &mut Session) -> usize {
+        session.reads_len = 0;
+        while session.has_read_window(0) {
+            session.begin(Effect::None);
+        }
+        session.reads_len
+    }
+
+    #[test]
+    fn the_read_window_follows_the_size_of_answers() {
+        let mut session = Session::default();
+        assert_eq!(window(&mut session), READ_WINDOW_MIN);
+        (0..992).for_each(|_| session.record_read(100));
+        assert_eq!(window(&mut session), 1000);
+        session.record_read(16 << 20);
+        assert_eq!(window(&mut session), 1);
+        (0..200).for_each(|_| session.record_read(100));
+        assert!(window(&mut session) > 1000);
+    }
+}

@@ -1,0 +1,524 @@
+//! Tracks what a database is missing from the groups of one CPU, and builds the batches that bring it up to date.
+//!
+//! The log identifies changed keys, and a batch carries their current values. A key that changes many times between
+//! batches is written once, and only the names of changed keys are buffered.
+//!
+//! ```text
+//!  log ──▶ changed: keys, or whole slots ──▶ round ──▶ batch, one at a time ──▶ database: rows and mark in one transaction
+//!                    ▲                                   │ failed
+//!                    └───────────────────────────────────┘
+//! ```
+//!
+//! A *round* covers all changes through one entry. Its last batch advances the database's *mark* to that entry. A small
+//! round is a single batch, which moves the database atomically between two states of the group. If too many keys
+//! changed, or the log no longer reaches the mark, whole slots are rewritten and their stale rows deleted.
+//!
+//! A writer first *claims* the group in its epoch, and learns the mark. The database numbers the claims and each batch
+//! names its own, which fences deposed leaders and abandoned connections.
+//!
+//! A database can lose commits: it is restored from a backup, or fails over to a standby that lags. Each batch therefore
+//! has a [`Guard`] with the mark that it builds on, and [`Sink::verify`] covers idle groups. On a mismatch the group is
+//! claimed again, and everything after the database's mark is rewritten.
+//!
+//! # Invariants
+//! - I1. Every key changed after `since` is either current in the database, or listed in `changed` or in the round.
+//! - I2. At most one request per group is in flight.
+//!
+//! # Time and units
+//! The host's monotonic clock. A round begins `interval` after its first change was seen, or later.
+//!
+//! # Bounds
+//! `changed_bytes_max` of key names per group, beyond which only their slots are tracked. A batch ends with the row
+//! that exceeds its size limit, which keeps turns short.
+
+mod changed;
+mod guard;
+mod kept;
+mod large;
+mod proposals;
+mod stream;
+mod succession;
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::base::ids::{Epoch, GroupId, LogIndex, Slot};
+use crate::base::slots::SlotRange;
+use crate::base::time::Instant;
+use crate::engine::Engine;
+use crate::machine::keys::stored::Stored;
+
+pub use guard::Guard;
+pub use kept::Kept;
+#[doc(hidden)]
+pub use large::LargeValues;
+pub use proposals::Settled;
+use stream::{Next, Stream};
+#[doc(hidden)]
+pub use succession::{Overlap, claim_among, covering};
+
+/// The configuration of a database sink.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Which keys it gets.
+    pub wanted: Wanted,
+    /// How long changes are collected before they are written.
+    pub interval: Duration,
+    /// The limit on buffered key names per group, in bytes.
+    pub changed_bytes_max: usize,
+    /// The row limit of a batch.
+    pub batch_rows_max: usize,
+    /// Bytes of keys and values after which a batch ends.
+    pub batch_bytes_max: usize,
+    /// The number of rows in flight at which no more batches start, so that changes accumulate. A few large batches are
+    /// written three times as fast as many small ones, because a group's rows are adjacent.
+    pub rows_under_way_max: usize,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            wanted: Wanted::all(),
+            interval: Duration::from_millis(5),
+            changed_bytes_max: 16 << 20,
+            batch_rows_max: 1024,
+            batch_bytes_max: 256 << 10,
+            rows_under_way_max: 4096,
+        }
+    }
+}
+
+/// A filter that selects the keys to write to the database.
+#[derive(Clone)]
+pub struct Wanted(Arc<IsWanted>);
+
+type IsWanted = dyn Fn(&[u8]) -> bool + Send + Sync;
+
+impl Wanted {
+    /// Creates a filter from a predicate, which must always give the same result for a key.
+    pub fn new(is_wanted: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(is_wanted))
+    }
+
+    /// Wants all keys.
+    #[must_use]
+    pub fn all() -> Self {
+        Self::new(|_| true)
+    }
+
+    /// Whether the database gets `key`.
+    #[must_use]
+    pub fn has(&self, key: &[u8]) -> bool {
+        (self.0)(key)
+    }
+}
+
+impl fmt::Debug for Wanted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Wanted")
+    }
+}
+
+/// This replica's authority to write a group to the database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Right {
+    /// The epoch that is active.
+    pub epoch: Epoch,
+    /// How often acknowledged writes of the group were lost.
+    pub loss_gen: u64,
+    /// Whether this replica leads: then the database decides on writes that wait for it.
+    pub is_leader: bool,
+}
+
+/// A request to the database. Pass its answer to [`Sink::hear`] exactly once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ask {
+    /// Which group it is about.
+    pub group: GroupId,
+    /// Comes back with the answer.
+    pub number: u64,
+    /// The writer's epoch.
+    pub epoch: Epoch,
+    /// How often acknowledged writes of the group were lost.
+    pub loss_gen: u64,
+    /// What is to be done.
+    pub what: Question,
+}
+
+impl Ask {
+    /// Returns how many rows it has read from the state.
+    #[must_use]
+    pub fn row_count(&self) -> usize {
+        if let Question::Write(batch) = &self.what { batch.rows.len() } else { 0 }
+    }
+}
+
+/// The operation in an [`Ask`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// Makes the sender the group's writer, and fences all earlier claims.
+    Claim {
+        /// The slots of the group.
+        slots: SlotRange,
+        /// Whether what the cluster has lost, or never had, may be overwritten.
+        may_overwrite: bool,
+    },
+    /// Write this, in one transaction.
+    Write(Batch),
+}
+
+/// Rows, and what they mean for the mark.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The claim under which it is written. If there was a later one, nothing of it is.
+    pub term: u64,
+    /// The entry at which the rows were read.
+    pub at: LogIndex,
+    /// What keys hold now.
+    pub rows: Vec<Row>,
+    /// Slots of which the database is to have nothing but rows that were read at `fresh` or later.
+    pub whole: Vec<Slot>,
+    /// See `whole`.
+    pub fresh: LogIndex,
+    /// The database has everything through this entry, once it has this batch.
+    pub mark: Option<LogIndex>,
+}
+
+/// One key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    /// Its slot.
+    pub slot: Slot,
+    /// Its name.
+    pub key: Vec<u8>,
+    /// What it holds; `None`: it is not there.
+    pub stored: Option<Stored>,
+}
+
+/// The database's reply to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The group is claimed.
+    Claimed {
+        /// Which claim it is.
+        term: u64,
+        /// The database's mark, or `None` if it has never had a complete copy of the group.
+        mark: Option<Mark>,
+    },
+    /// The batch was committed.
+    Written,
+    /// There was a later claim; nothing was written.
+    Fenced,
+    /// The database has something that the cluster has lost, or that is not of this cluster; nothing was written.
+    Foreign,
+    /// The outcome is unknown.
+    Failed,
+}
+
+/// A row of a batch that the database does not take; all others are written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refused {
+    /// Its key.
+    pub key: Vec<u8>,
+    /// The database's error message.
+    pub why: String,
+}
+
+/// The log position that a group's rows in the database reflect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// It has everything through this entry.
+    pub through: LogIndex,
+    /// The entry at which its latest rows were read.
+    pub latest: LogIndex,
+}
+
+/// The writer's view of the database's progress with a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// Which group.
+    pub group: GroupId,
+    /// What is being done.
+    pub state: State,
+    /// It has everything through this entry.
+    pub through: LogIndex,
+    /// Entries through this one were looked at.
+    pub seen: LogIndex,
+    /// Keys that are to be written; whole slots count as one each.
+    pub waiting: usize,
+}
+
+/// The phase of a group's [`Progress`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Waiting for the database to accept a claim.
+    Claiming,
+    /// Writing changed keys, or up to date.
+    Following,
+    /// Rewriting whole slots.
+    Copying,
+    /// The database has data that the cluster lacks. An operator must decide whether to overwrite it.
+    Foreign,
+}
+
+/// Turns the changes of one CPU's groups into database requests, which the host executes.
+#[derive(Debug)]
+pub struct Sink {
+    settings: Settings,
+    streams: BTreeMap<GroupId, Stream>,
+    /// When to look after which group.
+    queue: BTreeSet<(Instant, GroupId)>,
+    last_ask: u64,
+    /// Rows in questions that are not answered.
+    rows_under_way: usize,
+    settled: Vec<Settled>,
+    /// Retired groups of which the database has everything, with its mark.
+    finished: BTreeMap<GroupId, Mark>,
+}
+
+/// The retry delay for a group that another writer has claimed, or whose state cannot be read.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// How often to check whether all readers have seen a held batch's changes. That happens once they are notified or
+/// their leases expire.
+const AGREED_WITHIN: Duration = Duration::from_millis(1);
+
+impl Sink {
+    /// Creates it with no groups to write.
+    #[must_use]
+    pub fn new(settings: Settings) -> Self {
+        let (streams, queue) = (BTreeMap::new(), BTreeSet::new());
+        Self {
+            settings,
+            streams,
+            queue,
+            last_ask: 0,
+            rows_under_way: 0,
+            settled: Vec::new(),
+            finished: BTreeMap::new(),
+        }
+    }
+
+    /// Starts writing a group until [`Sink::leave`]. Does nothing if it is already written with this `right`.
+    pub fn take(&mut self, now: Instant, engine: &Engine, group: GroupId, right: Right) {
+        let is_known = self.streams.get(&group).is_some_and(|stream| stream.is_by(right));
+        let Some(applied) = engine.applied(group).filter(|_| !is_known) else { return };
+        self.leave(group);
+        let inherited = self.inherited(engine, group);
+        self.streams.insert(group, Stream::new(engine, group, right, (applied.index, inherited)));
+        self.look_at(now, group);
+    }
+
+    /// Returns the mark that a successor inherits in the database if that has all of its sources, and where its own log begins.
+    fn inherited(&self, engine: &Engine, group: GroupId) -> Option<(Mark, LogIndex)> {
+        let base = engine.seeded_at(group)?;
+        let marks = engine.sources_of(group).map(|source| self.finished.get(&source).copied());
+        Some((succession::oldest(marks)?, base))
+    }
+
+    /// As [`Sink::leave`], if successors have replaced the group.
+    #[doc(hidden)]
+    pub fn leave_if_retired(&mut self, engine: &Engine, group: GroupId) {
+        if engine.has_group(group) {
+            return;
+        }
+        self.finished.retain(|group, _| engine.successors_of(*group).is_some());
+        // The last entry of a group changes nothing.
+        let last = engine.told(group).map(LogIndex::previous);
+        let stream = self.streams.get(&group).filter(|stream| last.is_some_and(|last| stream.through() >= last));
+        self.finished.extend(stream.and_then(|stream| Some((group, stream.guard().previous?))));
+        self.leave(group);
+    }
+
+    /// Stops writing a group.
+    pub fn leave(&mut self, group: GroupId) {
+        let Some(stream) = self.streams.remove(&group) else { return };
+        self.rows_under_way -= stream.rows_under_way();
+        if let Some(due) = stream.due {
+            self.queue.remove(&(due, group));
+        }
+    }
+
+    /// Collects a group's changes since the last call.
+    pub fn look(&mut self, now: Instant, engine: &Engine, group: GroupId) {
+        self.leave_if_retired(engine, group);
+        let Some(stream) = self.streams.get_mut(&group) else { return };
+        stream.look(&self.settings, engine);
+        if stream.has_proposals() {
+            return self.look_at(now, group);
+        }
+        if stream.wants_round() && stream.due.is_none() {
+            self.look_at(now.saturating_add(self.settings.interval), group);
+        }
+    }
+
+    /// Returns the next database request that is due, if any. See [`Sink::wakes_at`] for further ones.
+    pub fn next(&mut self, now: Instant, engine: &Engine) -> Option<Ask> {
+        loop {
+            let (mut ask, large) = self.next_unfilled(now, engine)?;
+            if large.fill(&mut ask).is_ok() {
+                return Some(ask);
+            }
+            self.hear(now, engine, (ask.group, ask.number), (Answer::Fenced, &[]));
+        }
+    }
+
+    /// As [`Sink::next`], but leaves the copying of large values to the caller, which may do it on another thread.
+    #[doc(hidden)]
+    pub fn next_unfilled(&mut self, now: Instant, engine: &Engine) -> Option<(Ask, LargeValues)> {
+        while let Some(&(due, group)) = self.queue.first()
+            && due <= now
+            && self.has_room()
+        {
+            self.queue.pop_first();
+            self.leave_if_retired(engine, group);
+            let Some(stream) = self.streams.get_mut(&group) else { continue };
+            stream.due = None;
+            if stream.is_early(engine) {
+                self.look_at(now.saturating_add(AGREED_WITHIN), group);
+                continue;
+            }
+            if let Some((ask, large)) = stream.held.take() {
+                self.rows_under_way += ask.row_count();
+                return Some((ask, large));
+            }
+            stream.look(&self.settings, engine);
+            self.last_ask += 1;
+            let ask = stream.ask(&self.settings, engine, (self.last_ask, now), &mut self.settled);
+            if stream.is_stuck() {
+                // A corrupt state is never exported, so wait for a repair or a new leader. Unlogged settlements are
+                // retried too.
+                self.look_at(now.saturating_add(RETRY), group);
+            }
+            if let Some((ask, large)) = ask {
+                let row_count = ask.row_count();
+                let stream = self.streams.get_mut(&group).expect("it was asked just now");
+                stream.held = Some((ask, large));
+                if !stream.is_early(engine) {
+                    self.rows_under_way += row_count;
+                    return stream.held.take();
+                }
+                self.look_at(now.saturating_add(AGREED_WITHIN), group);
+            }
+        }
+        None
+    }
+
+    /// Returns the conditions for the batch that [`Sink::next`] has just returned; see [`Kept::write_guarded`].
+    #[must_use]
+    pub fn guard(&self, ask: &Ask) -> Guard {
+        let stream = self.streams.get(&ask.group).filter(|stream| stream.waits_for(ask.number));
+        stream.map(Stream::guard).unwrap_or_default()
+    }
+
+    /// Claims every idle group again whose record in the database is missing or not as this writer left it.
+    ///
+    /// The host calls this periodically, in order with [`Sink::hear`]. Commits can be lost without a change of the mark,
+    /// so after a reconnect the host omits a group's record, and fails its batches, until the group is claimed again.
+    pub fn verify(&mut self, now: Instant, records: &BTreeMap<GroupId, Kept>) {
+        for group in self.groups().collect::<Vec<_>>() {
+            let stream = self.streams.get_mut(&group).expect("just listed");
+            if stream.is_contradicted_by(records.get(&group)) {
+                stream.unclaim(&self.settings);
+                self.look_at(now, group);
+            }
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        self.rows_under_way < self.settings.rows_under_way_max
+    }
+
+    /// Handles the answer to a request, ignoring it if the request is obsolete. `refused` lists the rows that the
+    /// database rejected.
+    pub fn hear(
+        &mut self,
+        now: Instant,
+        engine: &Engine,
+        (group, number): (GroupId, u64),
+        (answer, refused): (Answer, &[Refused]),
+    ) {
+        self.leave_if_retired(engine, group);
+        let Some(stream) = self.streams.get_mut(&group).filter(|stream| stream.waits_for(number)) else { return };
+        self.rows_under_way -= stream.rows_under_way();
+        stream.look(&self.settings, engine);
+        let heard = stream.hear(&self.settings, engine, (answer, refused, now), &mut self.settled);
+        let wait = match heard {
+            _ if stream.has_proposals() => Duration::ZERO,
+            Next::AtOnce => Duration::ZERO,
+            Next::Later => RETRY,
+            Next::WhenChanged if stream.wants_round() => self.settings.interval,
+            Next::WhenChanged => return,
+        };
+        self.look_at(now.saturating_add(wait), group);
+    }
+
+    /// Whether more than `proposals_max` writes of any group wait for the database, or their names take too much memory.
+    #[must_use]
+    pub fn is_crowded(&self, proposals_max: usize) -> bool {
+        self.streams.values().any(|stream| stream.is_crowded(proposals_max))
+    }
+
+    /// Takes the database's decisions on proposed writes, for the host to log. Any that do not reach the log are
+    /// returned again.
+    pub fn take_settled(&mut self) -> Vec<Settled> {
+        core::mem::take(&mut self.settled)
+    }
+
+    /// Rewrites one group in the database, or all for `None`, deleting rows that the cluster does not have.
+    pub fn overwrite(&mut self, now: Instant, engine: &Engine, group: Option<GroupId>) {
+        let wanted = self.streams.iter_mut().filter(|(of, _)| group.is_none_or(|group| group == **of));
+        let wanted: Vec<GroupId> = wanted
+            .map(|(group, stream)| {
+                stream.overwrite(engine);
+                *group
+            })
+            .collect();
+        wanted.into_iter().for_each(|group| self.look_at(now, group));
+    }
+
+    /// Has a key written once more, for example because the database has refused it.
+    pub fn write_again(&mut self, now: Instant, group: GroupId, key: &[u8]) {
+        let Some(stream) = self.streams.get_mut(&group) else { return };
+        stream.changed.add_key(&self.settings, key);
+        if stream.wants_round() && stream.due.is_none() {
+            self.look_at(now, group);
+        }
+    }
+
+    /// Returns the last entry through which the database has everything; `None` if the group is not written from here.
+    #[must_use]
+    pub fn through(&self, group: GroupId) -> Option<LogIndex> {
+        self.streams.get(&group).map(Stream::through)
+    }
+
+    /// Returns when [`Sink::next`] has something to ask, as far as is known; an answer may change that.
+    #[must_use]
+    pub fn wakes_at(&self) -> Option<Instant> {
+        self.queue.first().map(|(at, _)| *at).filter(|_| self.has_room())
+    }
+
+    /// Returns how far the database is with each group that is written from here.
+    pub fn progress(&self) -> impl Iterator<Item = Progress> {
+        self.streams.values().map(Stream::progress)
+    }
+
+    /// Returns the groups that are written from here.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.streams.keys().copied()
+    }
+
+    fn look_at(&mut self, at: Instant, group: GroupId) {
+        let Some(stream) = self.streams.get_mut(&group) else { return };
+        if let Some(due) = stream.due {
+            if due <= at {
+                return;
+            }
+            self.queue.remove(&(due, group));
+        }
+        stream.due = Some(at);
+        self.queue.insert((at, group));
+    }
+}

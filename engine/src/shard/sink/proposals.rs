@@ -1,0 +1,270 @@
+//! Orders the writes that take effect only once the database accepts them.
+//!
+//! ```text
+//!  proposed ──▶ ready: first in the line of each of its keys ──▶ sent with a batch ──▶ settled: an entry of the log says how
+//!                  ▲                                                  │ failed
+//!                  └──────────────────────────────────────────────────┘
+//! ```
+//!
+//! A write waits for earlier ones to the same keys. It also waits for earlier ones from the same source, which would
+//! look like duplicates if it overtook them. No other rows are written for these keys meanwhile, because the database
+//! may be ahead of the group by writes that are accepted but not yet settled.
+//!
+//! # Bounds
+//! As many as the state of the group has.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::{Refused, Settings};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
+use crate::base::time::Instant;
+use crate::engine::Engine;
+use crate::machine::command::Command;
+use crate::machine::idempotency::source::source_in;
+use crate::machine::keys::kv::{Captured, CapturedEffect};
+use crate::machine::proposed::settling;
+
+/// A group's unsettled writes, queued by key and by source.
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    waiting: BTreeMap<LogIndex, Proposal>,
+    lines: BTreeMap<Box<[u8]>, VecDeque<LogIndex>>,
+    /// The same for what a source has numbered, slot by slot.
+    sources: BTreeMap<(Slot, Box<[u8]>), VecDeque<LogIndex>>,
+    ready: BTreeSet<LogIndex>,
+    sent: Vec<LogIndex>,
+    settling: BTreeSet<LogIndex>,
+    /// Keys of which the database may have lost what it has agreed to: they are written again when that is settled.
+    doubted: BTreeSet<Box<[u8]>>,
+    /// Bytes of all keys.
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Proposal {
+    id: EntryId,
+    slot: Slot,
+    keys: Vec<Box<[u8]>>,
+    source: Option<(Slot, Box<[u8]>)>,
+    /// As it is encoded, and what it does, once that was looked at.
+    write: Vec<u8>,
+    effects: Vec<CapturedEffect>,
+    /// What has become of it, and when that was said last.
+    outcome: Option<(Result<(), String>, Instant)>,
+}
+
+/// How a write is settled: a command for the log of its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settled {
+    /// The group.
+    pub group: GroupId,
+    /// The slot of its keys.
+    pub slot: Slot,
+    /// The entry that has proposed it.
+    pub id: EntryId,
+    /// The command, encoded, to be submitted at [`Level::Coherent`](crate::Level::Coherent). Its answer is that to the write.
+    pub command: Vec<u8>,
+}
+
+impl Proposals {
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(super) fn len_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Has a key be written again when what the database has agreed to is settled.
+    pub(super) fn doubt(&mut self, key: &[u8]) {
+        self.doubted.insert(key.into());
+    }
+
+    /// The same for all keys of some slots of which the database may hold what the group does not show yet.
+    /// Returns those keys.
+    pub(super) fn doubt_slots(&mut self, is_meant: impl Fn(Slot) -> bool) -> Vec<Box<[u8]>> {
+        let held = self.sent.iter().chain(&self.settling).filter_map(|index| self.waiting.get(index));
+        let keys = held.filter(|proposal| is_meant(proposal.slot)).flat_map(|proposal| &proposal.keys);
+        let keys: Vec<Box<[u8]>> = keys.cloned().collect();
+        self.doubted.extend(keys.iter().cloned());
+        keys
+    }
+
+    /// Returns the row count of each write in the batch in flight.
+    pub(super) fn sent_lens(&self) -> Vec<usize> {
+        self.sent.iter().map(|index| self.waiting[index].effects.len()).collect()
+    }
+
+    /// Whether the database can be asked about one of them.
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Whether something was settled, and the log does not say so yet.
+    pub(super) fn is_settling(&self) -> bool {
+        !self.settling.is_empty()
+    }
+
+    pub(super) fn add(&mut self, slot: Slot, id: EntryId, write: &Command<'_>) {
+        if self.waiting.contains_key(&id.index) {
+            return;
+        }
+        let keys: Vec<Box<[u8]>> = write.changed_keys().into_iter().map(Into::into).collect();
+        for key in &keys {
+            self.bytes += key.len();
+            self.lines.entry(key.clone()).or_default().push_back(id.index);
+        }
+        let source = source_in(write).map(|source| (slot, source.into()));
+        if let Some(source) = &source {
+            self.sources.entry(source.clone()).or_default().push_back(id.index);
+        }
+        let proposal = Proposal { id, slot, keys, source, write: Vec::new(), effects: Vec::new(), outcome: None };
+        self.waiting.insert(id.index, proposal);
+        self.look_at(id.index);
+    }
+
+    /// Marks a write as ready if it is first in all its queues.
+    fn look_at(&mut self, index: LogIndex) {
+        let Some(Proposal { keys, source, .. }) = self.waiting.get(&index) else { return };
+        let is_first = |line: Option<&VecDeque<LogIndex>>| line.and_then(VecDeque::front) == Some(&index);
+        if keys.iter().all(|key| is_first(self.lines.get(key)))
+            && source.as_ref().is_none_or(|source| is_first(self.sources.get(source)))
+        {
+            self.ready.insert(index);
+        }
+    }
+
+    /// Whether the database may hold something else under a key than the group shows.
+    pub(super) fn holds(&self, key: &[u8]) -> bool {
+        let first = self.lines.get(key).and_then(VecDeque::front);
+        first.is_some_and(|index| !self.ready.contains(index))
+    }
+
+    /// Forgets a write that the log has settled; returns the keys that the database may hold otherwise than the group does now. `None`: it was
+    /// not known.
+    pub(super) fn remove(&mut self, engine: &Engine, group: GroupId, id: EntryId) -> Option<Vec<Box<[u8]>>> {
+        let proposal = self.waiting.remove(&id.index)?;
+        self.ready.remove(&id.index);
+        self.settling.remove(&id.index);
+        self.sent.retain(|index| *index != id.index);
+        let mut next: Vec<LogIndex> = Vec::new();
+        for key in &proposal.keys {
+            self.bytes -= key.len();
+            next.extend(leave(&mut self.lines, key, id.index));
+        }
+        next.extend(proposal.source.as_ref().and_then(|source| leave(&mut self.sources, source, id.index)));
+        next.into_iter().for_each(|index| self.look_at(index));
+        let Proposal { keys, effects, outcome, .. } = proposal;
+        let is_known = matches!(outcome, Some((Ok(()), _)));
+        let effects: BTreeMap<&[u8], &Option<Captured>> =
+            effects.iter().map(|(key, after)| (&key[..], after)).collect();
+        let is_equal = |key: &[u8]| {
+            is_known
+                && effects
+                    .get(key)
+                    .zip(engine.whole_keys(group))
+                    .is_some_and(|(after, (kv, clock))| kv.holds(key, after.as_ref(), clock))
+        };
+        let doubted = &mut self.doubted;
+        Some(keys.into_iter().filter(|key| doubted.remove(key) || !is_equal(key)).collect())
+    }
+
+    /// Moves ready ones into a batch, while `has_room`; those that do nothing to the database are settled at once.
+    pub(super) fn fill(
+        &mut self,
+        (settings, engine, group, now): (&Settings, &Engine, GroupId, Instant),
+        settled: &mut Vec<Settled>,
+        mut push: impl FnMut(CapturedEffect) -> bool,
+    ) {
+        while let Some(index) = self.ready.pop_first() {
+            let proposal = self.waiting.get_mut(&index).expect("it waits until it is settled");
+            let Some((write, mut effects)) = engine.capture_preview(group, proposal.slot, proposal.id) else {
+                if engine.applied(group).is_none() {
+                    // The state is corrupt and will be replaced.
+                    self.ready.insert(index);
+                    return;
+                }
+                // There was no room for it.
+                let id = proposal.id;
+                self.remove(engine, group, id);
+                continue;
+            };
+            effects.retain(|(key, _)| settings.wanted.has(key));
+            (proposal.write, proposal.effects) = (write, effects);
+            if proposal.effects.is_empty() {
+                self.settle(group, index, Ok(()), now, settled);
+                continue;
+            }
+            self.sent.push(index);
+            // All of one write go together.
+            if proposal.effects.iter().cloned().map(&mut push).fold(true, |_, has_room| !has_room) {
+                return;
+            }
+        }
+    }
+
+    /// The batch is written, but for what the database has refused.
+    pub(super) fn on_written(&mut self, group: GroupId, refused: &[Refused], now: Instant, settled: &mut Vec<Settled>) {
+        for index in core::mem::take(&mut self.sent) {
+            let Some(proposal) = self.waiting.get(&index) else { continue };
+            let is_of_it = |row: &&Refused| proposal.effects.iter().any(|(key, _)| *key == row.key);
+            let why = refused.iter().find(is_of_it).map(|row| format!("SINKREFUSED {}", row.why));
+            self.settle(group, index, why.map_or(Ok(()), Err), now, settled);
+        }
+    }
+
+    /// Requeues the writes of a batch whose outcome is unknown.
+    pub(super) fn on_failed(&mut self) {
+        self.ready.extend(core::mem::take(&mut self.sent));
+    }
+
+    fn settle(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        outcome: Result<(), String>,
+        now: Instant,
+        settled: &mut Vec<Settled>,
+    ) {
+        let proposal = self.waiting.get_mut(&index).expect("it waits until it is settled");
+        proposal.outcome = Some((outcome, now));
+        settled.push(proposal.settled(group));
+        self.settling.insert(index);
+    }
+
+    /// Repeats the settlements that were last issued by `before` and are still not logged.
+    pub(super) fn repeat(&mut self, group: GroupId, before: Instant, now: Instant, settled: &mut Vec<Settled>) {
+        for index in &self.settling {
+            let proposal = self.waiting.get_mut(index).expect("it waits until it is settled");
+            if let Some((_, said_at)) = proposal.outcome.as_mut().filter(|(_, said_at)| *said_at <= before) {
+                *said_at = now;
+                settled.push(proposal.settled(group));
+            }
+        }
+    }
+}
+
+/// Removes a write from a queue, and returns the new head.
+fn leave<N: Ord>(lines: &mut BTreeMap<N, VecDeque<LogIndex>>, name: &N, index: LogIndex) -> Option<LogIndex> {
+    let line = lines.get_mut(name)?;
+    line.retain(|other| *other != index);
+    let next = line.front().copied();
+    if next.is_none() {
+        lines.remove(name);
+    }
+    next
+}
+
+impl Proposal {
+    fn settled(&self, group: GroupId) -> Settled {
+        let Self { id, slot, keys, write, outcome, .. } = self;
+        let outcome = match outcome {
+            Some((Err(why), _)) => Err(why.as_str()),
+            Some((Ok(()), _)) | None => Ok(write.as_slice()),
+        };
+        let mut command = Vec::new();
+        let key = keys.first().map_or(&[][..], |key| key);
+        settling(*id, key, outcome).encode_into(&mut command);
+        Settled { group, slot: *slot, id: *id, command }
+    }
+}

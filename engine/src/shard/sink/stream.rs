@@ -1,0 +1,559 @@
+//! Streams one group's changes to the database.
+
+use core::ops::ControlFlow;
+use std::collections::BTreeSet;
+
+use super::changed::Changed;
+use super::proposals::{Proposals, Settled};
+use super::{
+    Answer, Ask, Batch, Guard, Kept, LargeValues, Mark, Progress, Question, RETRY, Refused, Right, Row, Settings, State,
+};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
+use crate::base::planted;
+use crate::base::slots::{SlotRange, slot_of};
+use crate::base::time::{Instant, nanos};
+use crate::engine::Engine;
+use crate::machine::command::{Change, Command, Op, changes_of};
+use crate::machine::keys::kv::{Captured, CapturedEffect};
+use crate::machine::proposed::{ACCEPTED, settled};
+use crate::protocol::entry::{Entry, EntryKind};
+
+/// The mark advances after this many entries even without changes, so that it stays within the log.
+const MARK_EVERY: u64 = 8192;
+/// The most slots and keys visited for one batch, since the filter may match few of them.
+const LOOKED_AT_MAX: usize = 2048;
+/// Whole slots in one batch: all old rows of them are deleted in one transaction.
+const WHOLE_SLOTS_MAX: usize = 64;
+/// A large group takes more slots at a time, so that copying it while it is empty needs no more transactions than this.
+const EMPTY_COPY_BATCHES_MAX: usize = 16;
+/// Bytes of keys whose writes wait for the database.
+const PROPOSED_BYTES_MAX: usize = 64 << 20;
+
+/// The claim, dirty keys and request in flight of one group.
+#[derive(Debug)]
+pub(super) struct Stream {
+    group: GroupId,
+    right: Right,
+    /// Entries through this one were looked at.
+    seen: LogIndex,
+    /// See the invariants of [`super`].
+    since: LogIndex,
+    /// Changes through this entry may have left `changed` before a mark covered them.
+    written: LogIndex,
+    /// For the batch in flight. Its mark is the database's, as of the last answer.
+    guard: Guard,
+    /// Of a successor: the mark with which the database has all of its sources, and so everything through this entry.
+    inherited: Option<(Mark, LogIndex)>,
+    pub(super) changed: Changed,
+    proposals: Proposals,
+    stage: Stage,
+    asked: Option<Asked>,
+    /// The current request, while it is held back.
+    pub(super) held: Option<(Ask, LargeValues)>,
+    /// When it is looked after next.
+    pub(super) due: Option<Instant>,
+}
+
+/// The request in flight.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    number: u64,
+    row_count: usize,
+    /// Through which entry the database has everything with it, if no round says that.
+    through: Option<LogIndex>,
+    /// The mark of the database once it has written the batch.
+    mark: Option<Mark>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The database's mark is not yet known.
+    Unclaimed { may_overwrite: bool },
+    /// It has everything through `since`.
+    Claimed { term: u64, round: Option<Box<Round>> },
+    /// It has what the cluster has not.
+    Foreign,
+}
+
+/// When a group is looked after next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    AtOnce,
+    Later,
+    WhenChanged,
+}
+
+/// What is written before the mark moves.
+#[derive(Debug)]
+struct Round {
+    through: LogIndex,
+    left: Changed,
+    /// The last key of the first slot that is left, if some of that are written.
+    after: Option<Box<[u8]>>,
+    /// What the batch under way has.
+    sent: Changed,
+    /// See [`Guard::spared`]; only keys of the slots in progress are kept.
+    spared: BTreeSet<Box<[u8]>>,
+}
+
+impl Stream {
+    pub(super) fn new(
+        engine: &Engine,
+        group: GroupId,
+        right: Right,
+        (applied, inherited): (LogIndex, Option<(Mark, LogIndex)>),
+    ) -> Self {
+        Self {
+            inherited,
+            group,
+            right,
+            seen: applied,
+            since: applied,
+            written: applied,
+            guard: Guard::default(),
+            changed: Changed::default(),
+            proposals: proposals_of(engine, group, right),
+            stage: Stage::Unclaimed { may_overwrite: false },
+            asked: None,
+            held: None,
+            due: None,
+        }
+    }
+
+    /// Whether the held batch has changes that some readers have not seen. Writing it now would let a client read a new
+    /// value from the database and then the old one from the cluster.
+    pub(super) fn is_early(&self, engine: &Engine) -> bool {
+        let Some((Ask { what: Question::Write(batch), .. }, _)) = &self.held else { return false };
+        engine.told(self.group).is_some_and(|told| told < batch.at)
+    }
+
+    pub(super) fn guard(&self) -> Guard {
+        self.guard.clone()
+    }
+
+    /// Whether the database's record differs from what the last answer left. A batch in flight has its own guard.
+    pub(super) fn is_contradicted_by(&self, record: Option<&Kept>) -> bool {
+        let (Stage::Claimed { term, .. }, Right { epoch, loss_gen, .. }) = (&self.stage, self.right) else {
+            return false;
+        };
+        self.asked.is_none() && record != Some(&Kept { loss_gen, epoch, term: *term, mark: self.guard.previous })
+    }
+
+    pub(super) fn unclaim(&mut self, settings: &Settings) {
+        self.put_back(settings);
+        self.stage = Stage::Unclaimed { may_overwrite: false };
+    }
+
+    pub(super) fn is_by(&self, right: Right) -> bool {
+        self.right == right
+    }
+
+    pub(super) fn waits_for(&self, number: u64) -> bool {
+        self.asked.is_some_and(|asked| asked.number == number)
+    }
+
+    /// Returns how many rows the database has been asked to write and has not answered for.
+    pub(super) fn rows_under_way(&self) -> usize {
+        self.asked.filter(|_| self.held.is_none()).map_or(0, |asked| asked.row_count)
+    }
+
+    /// Whether a retry is needed: a settlement is not yet logged, or unfinished work has no request in flight.
+    pub(super) fn is_stuck(&self) -> bool {
+        let is_half_written = !matches!(self.stage, Stage::Claimed { round: None, .. } | Stage::Foreign);
+        self.proposals.is_settling() || (self.asked.is_none() && is_half_written)
+    }
+
+    /// Whether the database can be asked about a write that waits for it.
+    pub(super) fn has_proposals(&self) -> bool {
+        self.asked.is_none() && matches!(self.stage, Stage::Claimed { .. }) && self.proposals.has_ready()
+    }
+
+    /// Whether there is something to write, and nothing under way that leads to more.
+    pub(super) fn wants_round(&self) -> bool {
+        let is_free = matches!(self.stage, Stage::Claimed { round: None, .. });
+        is_free && self.asked.is_none() && self.is_behind()
+    }
+
+    /// Whether there is something for a round, if only that the mark has to move.
+    fn is_behind(&self) -> bool {
+        !self.changed.is_empty() || self.seen.0 >= self.since.0 + MARK_EVERY
+    }
+
+    /// Returns the last entry through which the database has everything.
+    pub(super) fn through(&self) -> LogIndex {
+        let has_all = matches!(self.stage, Stage::Claimed { round: None, .. }) && self.changed.is_empty();
+        match self.stage {
+            Stage::Claimed { .. } if has_all => self.seen,
+            Stage::Claimed { .. } => self.since,
+            Stage::Unclaimed { .. } | Stage::Foreign => LogIndex(0),
+        }
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        let round = if let Stage::Claimed { round, .. } = &self.stage { round.as_deref() } else { None };
+        let is_copying = round.is_some_and(|round| round.left.has_slots() || round.sent.has_slots());
+        let state = match &self.stage {
+            Stage::Unclaimed { .. } => State::Claiming,
+            Stage::Claimed { .. } if is_copying => State::Copying,
+            Stage::Claimed { .. } => State::Following,
+            Stage::Foreign => State::Foreign,
+        };
+        let waiting = self.changed.len() + round.map_or(0, |round| round.left.len() + round.sent.len());
+        let waiting = waiting + self.proposals.len();
+        Progress { group: self.group, state, through: self.through(), seen: self.seen, waiting }
+    }
+
+    /// Looks at what has been applied since the last time.
+    pub(super) fn look(&mut self, settings: &Settings, engine: &Engine) {
+        let Some(applied) = engine.applied(self.group) else {
+            // The state may have been corrupt, and will be replaced without a log entry.
+            return self.changed.add_range(self.slots(engine));
+        };
+        if applied.index < self.seen {
+            // Entries were lost.
+            self.changed.add_range(self.slots(engine));
+        } else {
+            self.note_changes(settings, engine, self.seen.next(), applied.index);
+        }
+        self.seen = applied.index;
+    }
+
+    /// Notes what entries from `first` through `last` have changed.
+    fn note_changes(&mut self, settings: &Settings, engine: &Engine, first: LogIndex, last: LogIndex) {
+        if first > last {
+            return;
+        }
+        let (slots, since, is_leader) = (self.slots(engine), self.since, self.right.is_leader);
+        let (changed, proposals) = (&mut self.changed, &mut self.proposals);
+        let read = engine.read_log(self.group, first, |entry| {
+            if entry.id().index > last {
+                return ControlFlow::Break(());
+            }
+            let mut has_changed = engine.may_have_changed(self.group, entry.id().index);
+            match note_proposal(entry) {
+                // Those that wait since before are in the state.
+                Some(Proposal::Made(write)) if is_leader && entry.id().index > since => {
+                    proposals.add(entry.slot(), entry.id(), &write);
+                }
+                Some(Proposal::Settled(id, outcome)) => match (proposals.remove(engine, self.group, id), outcome) {
+                    (Some(keys), _) => {
+                        self.written = self.written.max(entry.id().index);
+                        let wanted = keys.iter().filter(|key| settings.wanted.has(key));
+                        wanted.for_each(|key| changed.add_key(settings, key));
+                        return ControlFlow::Continue(());
+                    }
+                    // A previous leader settled it and wrote it to the database, even if it changed nothing here.
+                    (None, Outcome::Accepted) => has_changed = true,
+                    (None, Outcome::Refused) => changed.add_slot(entry.slot()),
+                },
+                Some(Proposal::Made(_)) | None => {}
+            }
+            if !has_changed {
+                return ControlFlow::Continue(());
+            }
+            changes_of(entry, |change| match change {
+                Change::Key(key) if settings.wanted.has(key) => changed.add_key(settings, key),
+                Change::Key(_) => {}
+                Change::Slot => changed.add_slot(entry.slot()),
+                Change::Group => changed.add_range(slots),
+            });
+            ControlFlow::Continue(())
+        });
+        if read.is_err() {
+            // They have left the log.
+            self.changed.add_range(slots);
+            self.proposals = proposals_of(engine, self.group, self.right);
+        }
+    }
+
+    /// Returns what is to be asked now.
+    pub(super) fn ask(
+        &mut self,
+        settings: &Settings,
+        engine: &Engine,
+        (number, now): (u64, Instant),
+        settled: &mut Vec<Settled>,
+    ) -> Option<(Ask, LargeValues)> {
+        self.proposals.repeat(self.group, Instant(now.0.saturating_sub(nanos(RETRY))), now, settled);
+        if self.asked.is_some() || engine.applied(self.group).is_none() {
+            return None;
+        }
+        let (slots, is_behind) = (self.slots(engine), self.is_behind());
+        let (mut through, mut mark_after, mut large) = (None, None, LargeValues::default());
+        let what = match &mut self.stage {
+            Stage::Unclaimed { may_overwrite } => Question::Claim { slots, may_overwrite: *may_overwrite },
+            Stage::Claimed { term, round } => {
+                let (group, large) = (self.group, &mut large);
+                let mut writer =
+                    Writer { settings, engine, group, rows: Vec::new(), large, bytes: 0, is_damaged: false };
+                self.proposals.fill((settings, engine, self.group, now), settled, |row| writer.add(row));
+                if round.is_none() && is_behind {
+                    let left = core::mem::take(&mut self.changed);
+                    let begun = Round {
+                        through: self.seen,
+                        left,
+                        after: None,
+                        sent: Changed::default(),
+                        spared: BTreeSet::new(),
+                    };
+                    *round = Some(Box::new(begun));
+                }
+                let mark;
+                let (mut whole, mut fresh) = (Vec::new(), self.seen);
+                if let Some(round) = round {
+                    (whole, mark) = round.fill(&mut writer, &mut self.proposals);
+                    fresh = round.through;
+                    if writer.is_damaged {
+                        round.put_back(settings);
+                        self.proposals.on_failed();
+                        return None;
+                    }
+                } else if writer.rows.is_empty() {
+                    return None;
+                } else {
+                    // Nothing has changed but what waits for the database.
+                    through = Some(self.seen);
+                    mark = through;
+                }
+                let batch = Batch { term: *term, at: self.seen, rows: writer.rows, whole, fresh, mark };
+                let sweeping = round.iter().filter(|_| !batch.whole.is_empty());
+                self.guard.spared = sweeping.flat_map(|round| &round.spared).cloned().collect();
+                self.guard.write_lens = self.proposals.sent_lens();
+                mark_after = batch.mark_after(self.guard.previous);
+                Question::Write(batch)
+            }
+            Stage::Foreign => return None,
+        };
+        let Right { epoch, loss_gen, .. } = self.right;
+        let ask = Ask { group: self.group, number, epoch, loss_gen, what };
+        self.asked = Some(Asked { number, row_count: ask.row_count(), through, mark: mark_after });
+        Some((ask, large))
+    }
+
+    /// Takes the answer to the question under way; returns when to go on.
+    pub(super) fn hear(
+        &mut self,
+        settings: &Settings,
+        engine: &Engine,
+        (answer, refused, now): (Answer, &[Refused], Instant),
+        settled: &mut Vec<Settled>,
+    ) -> Next {
+        let (through, mark) = self.asked.take().map_or((None, None), |asked| (asked.through, asked.mark));
+        match answer {
+            Answer::Written => self.proposals.on_written(self.group, refused, now, settled),
+            Answer::Claimed { .. } | Answer::Fenced | Answer::Foreign | Answer::Failed => self.proposals.on_failed(),
+        }
+        match answer {
+            Answer::Claimed { term, mark } => self.on_claimed(settings, engine, term, mark),
+            Answer::Written => {
+                self.since = through.unwrap_or(self.since);
+                self.guard.previous = mark;
+                self.on_written(refused)
+            }
+            Answer::Fenced | Answer::Failed => {
+                self.put_back(settings);
+                if answer == Answer::Fenced || !planted::is(37) {
+                    self.stage = Stage::Unclaimed { may_overwrite: false };
+                }
+                if answer == Answer::Failed { Next::AtOnce } else { Next::Later }
+            }
+            Answer::Foreign => {
+                self.put_back(settings);
+                self.stage = Stage::Foreign;
+                Next::WhenChanged
+            }
+        }
+    }
+
+    fn on_claimed(&mut self, settings: &Settings, engine: &Engine, term: u64, mark: Option<Mark>) -> Next {
+        self.guard.previous = mark;
+        // The database may have lost writes that it agreed to and that are not in the state yet.
+        self.proposals.doubt_slots(|_| true);
+        let Some(mark) = mark else {
+            self.changed.add_range(self.slots(engine));
+            self.since = LogIndex(0);
+            self.stage = Stage::Claimed { term, round: None };
+            return Next::AtOnce;
+        };
+        let mark =
+            self.inherited.filter(|(known, _)| *known == mark).map_or(mark, |(_, through)| Mark { through, ..mark });
+        if mark.latest.max(mark.through) > self.seen {
+            // This replica is behind the database, so wait for it to catch up.
+            return Next::Later;
+        }
+        // Only what the mark covers is certain to be there.
+        self.since = self.since.max(self.written).min(self.seen);
+        if mark.through < self.since {
+            self.note_changes(settings, engine, mark.through.next(), self.since);
+        }
+        self.since = mark.through;
+        self.stage = Stage::Claimed { term, round: None };
+        if self.changed.is_empty() { Next::WhenChanged } else { Next::AtOnce }
+    }
+
+    fn on_written(&mut self, refused: &[Refused]) -> Next {
+        let Stage::Claimed { round: round @ Some(_), .. } = &mut self.stage else { return Next::WhenChanged };
+        let writing = round.as_mut().expect("just seen");
+        writing.sent = Changed::default();
+        if writing.left.is_empty() {
+            self.since = writing.through;
+            *round = None;
+            return Next::WhenChanged;
+        }
+        self.written = self.written.max(writing.through);
+        writing.spared.extend(refused.iter().map(|row| row.key.as_slice().into()));
+        writing.spared.retain(|key| Some(slot_of(key)) == writing.left.first_slot());
+        Next::AtOnce
+    }
+
+    /// Abandons the round, and marks its unwritten and unconfirmed keys dirty again.
+    fn put_back(&mut self, settings: &Settings) {
+        if let Stage::Claimed { round, .. } = &mut self.stage
+            && let Some(Round { left, sent, .. }) = round.take().map(|round| *round)
+        {
+            self.changed.add_all(settings, left);
+            self.changed.add_all(settings, sent);
+        }
+    }
+
+    /// Has the database get everything anew, and lose what only that holds.
+    pub(super) fn overwrite(&mut self, engine: &Engine) {
+        if let Stage::Foreign = self.stage {
+            self.stage = Stage::Unclaimed { may_overwrite: true };
+        }
+        self.changed.add_range(self.slots(engine));
+    }
+
+    pub(super) fn is_crowded(&self, proposals_max: usize) -> bool {
+        self.proposals.len() >= proposals_max || self.proposals.len_bytes() >= PROPOSED_BYTES_MAX
+    }
+
+    fn slots(&self, engine: &Engine) -> SlotRange {
+        engine.slots(self.group).expect("only groups that live here are written from here")
+    }
+}
+
+impl Round {
+    /// What was taken for a batch that is not written is left to be written.
+    fn put_back(&mut self, settings: &Settings) {
+        self.left.add_all(settings, core::mem::take(&mut self.sent));
+        self.after = None;
+    }
+
+    /// Adds to a batch what is written next; returns the slots that are whole with it, and how far the database is then, if that is the end
+    /// of the round. What `proposals` hold is written when that is settled.
+    fn fill(&mut self, writer: &mut Writer<'_>, proposals: &mut Proposals) -> (Vec<Slot>, Option<LogIndex>) {
+        let (settings, engine, group) = (writer.settings, writer.engine, writer.group);
+        let mut push = |writer: &mut Writer<'_>, key: &[u8]| {
+            if proposals.holds(key) {
+                proposals.doubt(key);
+                self.spared.insert(key.into());
+            } else {
+                writer.push(key);
+            }
+        };
+        while writer.has_room()
+            && let Some(key) = self.left.take_key()
+        {
+            push(writer, &key);
+            self.sent.add_name(settings, key);
+        }
+        let mut whole = Vec::new();
+        let slot_count = engine.slots(group).map_or(0, |slots| (slots.first.0..=slots.last.0).len());
+        let whole_max = WHOLE_SLOTS_MAX.max(slot_count / EMPTY_COPY_BATCHES_MAX);
+        let mut looked_at = 0;
+        while writer.has_room()
+            && looked_at < LOOKED_AT_MAX
+            && whole.len() < whole_max
+            && let Some(slot) = self.left.first_slot()
+        {
+            let page = settings.batch_rows_max;
+            let names = engine.names_behind(group, slot, self.after.as_deref(), page);
+            looked_at += names.len() + 1;
+            let is_end = names.len() < page;
+            self.sent.add_slot(slot);
+            for name in names {
+                if settings.wanted.has(&name) {
+                    push(writer, &name);
+                }
+                self.after = Some(name);
+                if !writer.has_room() {
+                    break;
+                }
+            }
+            if is_end && writer.has_room() {
+                whole.push(slot);
+                self.left.take_slot();
+                self.after = None;
+            }
+        }
+        // Rows that the database agreed to, but that are not in the state yet, look stale.
+        let is_in_progress = |slot| whole.contains(&slot) || self.left.first_slot() == Some(slot);
+        self.spared.extend(proposals.doubt_slots(is_in_progress));
+        let is_over = self.left.is_empty() || planted::is(36);
+        (whole, is_over.then_some(self.through))
+    }
+}
+
+/// Collects the rows of a batch.
+struct Writer<'a> {
+    settings: &'a Settings,
+    engine: &'a Engine,
+    group: GroupId,
+    rows: Vec<Row>,
+    large: &'a mut LargeValues,
+    bytes: usize,
+    is_damaged: bool,
+}
+
+impl Writer<'_> {
+    fn has_room(&self) -> bool {
+        self.rows.len() < self.settings.batch_rows_max && self.bytes < self.settings.batch_bytes_max
+    }
+
+    fn push(&mut self, key: &[u8]) {
+        let Some(Ok(value)) = self.engine.whole_keys(self.group).map(|(kv, clock)| kv.capture(key, clock)) else {
+            self.is_damaged = true;
+            return;
+        };
+        self.add((key.to_vec(), value));
+    }
+
+    /// Adds a row; returns whether there is room for another one.
+    fn add(&mut self, (key, value): CapturedEffect) -> bool {
+        self.bytes += key.len() + value.as_ref().map_or(0, Captured::len_bytes);
+        let stored = value.and_then(|value| self.large.take_or_defer(self.rows.len(), value));
+        self.rows.push(Row { slot: slot_of(&key), key, stored });
+        self.has_room()
+    }
+}
+
+/// Returns the writes that wait for the database, if they are decided on here.
+fn proposals_of(engine: &Engine, group: GroupId, right: Right) -> Proposals {
+    let mut proposals = Proposals::default();
+    let all = engine.proposals(group).filter(|_| right.is_leader);
+    all.for_each(|(slot, id, write)| proposals.add(slot, id, &write));
+    proposals
+}
+
+/// What an entry says of a write that waits for the database.
+enum Proposal<'a> {
+    Made(Command<'a>),
+    Settled(EntryId, Outcome),
+}
+
+enum Outcome {
+    Accepted,
+    Refused,
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "all others are about keys")]
+fn note_proposal<'a>(entry: &Entry<'a>) -> Option<Proposal<'a>> {
+    let command = Command::decode(entry.body()).ok().filter(|_| entry.kind() == EntryKind::Command)?;
+    match command.op {
+        Op::Propose => Command::decode(command.value).ok().map(Proposal::Made),
+        Op::Settle if command.flags.has(ACCEPTED) => Some(Proposal::Settled(settled(&command), Outcome::Accepted)),
+        Op::Settle => Some(Proposal::Settled(settled(&command), Outcome::Refused)),
+        _ => None,
+    }
+}

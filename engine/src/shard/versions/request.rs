@@ -1,0 +1,142 @@
+//! What clients ask, and its encoding as a command.
+
+use serde::{Deserialize, Serialize};
+
+use super::Rule;
+use crate::base::slots::SlotRange;
+use crate::machine::command::Command;
+use crate::machine::extension::Encoded;
+use crate::machine::versions::Kind;
+use crate::machine::versions::codec::{self, Bytes};
+
+/// When a write is acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Acknowledge {
+    /// When this many nodes hold it. It is lost only if all of them stop before it is logged.
+    Copies(u8),
+    /// When it is committed to the log, like an ordinary write.
+    Commit,
+}
+
+impl Default for Acknowledge {
+    /// At once, by the node that accepts the write.
+    fn default() -> Self {
+        Self::Copies(1)
+    }
+}
+
+/// Builds the commands that [`Versions::submit`](super::Versions::submit) takes.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Request;
+
+impl Request {
+    /// Returns the RESP name of a request; `None` for any other command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
+        Some(match Verb::of(command)? {
+            Verb::Get => "vv.get",
+            Verb::Write(Edit::Put(_), ..) => "vv.put",
+            Verb::Write(Edit::Delete, ..) => "vv.del",
+            Verb::Write(Edit::Delta(_), ..) => "vv.delta",
+            Verb::Rule | Verb::SetRule(_) => "vv.policy",
+            Verb::Conflicts(_) => "vv|conflicts",
+            Verb::Sync | Verb::SetPaused(_) => "vv|sync",
+        })
+    }
+
+    /// Reads a key. Answers a map of `value`, `siblings`, `vector`, `conflicts` and `context`.
+    #[must_use]
+    pub fn get(key: &[u8]) -> Encoded {
+        Kind::Read.encode(key, &Verb::Get)
+    }
+
+    /// Writes a value in place of those that `context` was read with. Answers the vector.
+    #[must_use]
+    pub fn put(key: &[u8], value: &[u8], context: Option<&[u8]>, acknowledge: Acknowledge) -> Encoded {
+        Kind::Write.encode(key, &Verb::Write(Edit::Put(value.into()), context.map(Bytes::from), acknowledge))
+    }
+
+    /// Deletes a counter, or the values that `context` was read with. Answers OK.
+    #[must_use]
+    pub fn delete(key: &[u8], context: Option<&[u8]>, acknowledge: Acknowledge) -> Encoded {
+        Kind::Write.encode(key, &Verb::Write(Edit::Delete, context.map(Bytes::from), acknowledge))
+    }
+
+    /// Adds to a counter. Answers the vector.
+    #[must_use]
+    pub fn delta(key: &[u8], amount: i64, acknowledge: Acknowledge) -> Encoded {
+        Kind::Write.encode(key, &Verb::Write(Edit::Delta(amount), None, acknowledge))
+    }
+
+    /// Reads the rule of a key. Answers its text.
+    #[must_use]
+    pub fn rule(key: &[u8]) -> Encoded {
+        Kind::Read.encode(key, &Verb::Rule)
+    }
+
+    /// Sets the rule of a key, which needs a quorum. Answers OK.
+    #[must_use]
+    pub fn set_rule(key: &[u8], rule: Rule) -> Encoded {
+        Kind::Write.encode(key, &Verb::SetRule(rule))
+    }
+
+    /// Lists up to `count` keys that have several siblings, in the group with these slots.
+    #[must_use]
+    pub fn conflicts(group: SlotRange, count: u32) -> Encoded {
+        Kind::Read.encode(codec::key_in(group.first), &Verb::Conflicts(count))
+    }
+
+    /// Waits until the writes that the replica holds are logged and it has applied all that is committed. Answers OK.
+    #[must_use]
+    pub fn sync(group: SlotRange) -> Encoded {
+        Kind::Read.encode(codec::key_in(group.first), &Verb::Sync)
+    }
+
+    /// Makes the replica keep its pending writes to itself. Answers OK.
+    #[must_use]
+    pub fn pause(group: SlotRange) -> Encoded {
+        Kind::Write.encode(codec::key_in(group.first), &Verb::SetPaused(true))
+    }
+
+    /// Ends a pause. Answers OK.
+    #[must_use]
+    pub fn resume(group: SlotRange) -> Encoded {
+        Kind::Write.encode(codec::key_in(group.first), &Verb::SetPaused(false))
+    }
+}
+
+/// The arguments of a request. The order of variants is part of the wire format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Verb {
+    Get,
+    /// With the client's context, if it gave one.
+    Write(Edit, Option<Bytes>, Acknowledge),
+    Rule,
+    SetRule(Rule),
+    Conflicts(u32),
+    Sync,
+    SetPaused(bool),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Edit {
+    Put(Bytes),
+    Delete,
+    Delta(i64),
+}
+
+impl Verb {
+    /// Decodes a request. A write that claims to be a read is refused, because hosts retry reads.
+    pub(super) fn of(command: &Command<'_>) -> Option<Self> {
+        let (kind, arguments) = Kind::of(command)?;
+        let verb: Self = codec::decode(arguments)?;
+        let expected = match verb {
+            Self::Get | Self::Rule | Self::Conflicts(_) | Self::Sync => Kind::Read,
+            Self::Write(..) | Self::SetRule(_) | Self::SetPaused(_) => Kind::Write,
+        };
+        (kind == expected).then_some(verb)
+    }
+}

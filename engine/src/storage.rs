@@ -1,0 +1,6 @@
+//! A replica's data: its in-memory log, its applied state and its write-ahead log.
+
+pub mod log;
+pub(crate) mod replica;
+#[doc(hidden)]
+pub mod wal;

@@ -1,0 +1,397 @@
+//! One replica of a group: its log, commit and applied indexes, and state.
+//!
+//! Leaders and followers use the same type. A snapshot is installed into a second replica beside the live one.
+//!
+//! # Invariants
+//! I1. `applied <= commit <= last`.
+//! I2. `commit` never falls. An entry at or below it is never cut.
+//!
+//! # Source
+//! The rules for appends are in `docs/replication.md`, "Followers": entries are cut only where another stamp stands
+//! at the same index.
+
+mod effects;
+mod stopwatch;
+mod watches;
+
+use core::ops::ControlFlow;
+
+use crate::base::ids::{EntryId, LogIndex, Slot};
+use crate::base::planted;
+use crate::base::slots::SlotRange;
+use crate::base::time::{LogTime, nanos};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::hosted::Maker;
+use crate::machine::keys::key_clock::KeyClock;
+use crate::machine::state::State;
+use crate::protocol::comparison::{Note, Notes};
+use crate::protocol::entry::{Entries, Entry, EntryKind, StoredEntries};
+use crate::protocol::message::Append;
+use crate::storage::log::{Log, LogFull};
+use crate::util::lazy_box::LazyBox;
+use crate::util::sync::pool::Pool;
+
+use effects::Effects;
+use stopwatch::Stopwatch;
+
+/// Entries that a read looks at for one that changes what it asks for.
+const LOOKED_AT_MAX: u64 = 256;
+
+/// A group with fewer slots is one of so many that nothing stays cached between an append and its commit.
+const CACHED_SLOTS_MIN: usize = 128;
+
+/// One copy of a group. Appending touches the fields through the start of `notes`, and applying all.
+#[derive(Debug, Hash)]
+#[repr(C)]
+pub(crate) struct Replica {
+    /// Those of `state`.
+    pub(crate) slots: SlotRange,
+    pub(crate) commit: LogIndex,
+    pub(crate) applied: EntryId,
+    pub(crate) log: Log,
+    /// The digests of its state, to be compared with those of others.
+    pub(crate) notes: Notes,
+    /// Logged time of the last entry applied.
+    pub(crate) time: LogTime,
+    /// What became of the entries that are in its log.
+    pub(crate) effects: Effects,
+    /// How far the write-ahead log has the same entries; `None` if it does not have this replica.
+    pub(crate) recorded: Option<LogIndex>,
+    pub(crate) state: State,
+    pub(crate) stopwatch: LazyBox<Stopwatch>,
+}
+
+/// What became of an append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extended {
+    /// The log equals the sender's up to and with this index.
+    Through(LogIndex),
+    /// The entry before the first one is not here; the logs may match at or below this index.
+    Mismatch(LogIndex),
+    /// The entries are not what an honest leader sends; nothing was changed.
+    Malformed(&'static str),
+}
+
+impl Replica {
+    pub(crate) fn new(owner: u32, slots: SlotRange, maker: Option<&Maker>) -> Self {
+        Self {
+            slots,
+            log: Log::new(owner),
+            state: State::new(slots).hosting(maker),
+            commit: LogIndex(0),
+            applied: EntryId::START,
+            time: LogTime(0),
+            notes: Notes::default(),
+            effects: Effects::default(),
+            recorded: None,
+            stopwatch: LazyBox::default(),
+        }
+    }
+
+    /// Creates the copy that a snapshot behind `base`, an entry of logged time `time`, fills.
+    pub(crate) fn behind(owner: u32, slots: SlotRange, maker: Option<&Maker>, base: EntryId, time: LogTime) -> Self {
+        Self {
+            slots,
+            log: Log::starting_after(owner, base),
+            state: State::uncovered(slots).hosting(maker),
+            commit: base.index,
+            applied: base,
+            time,
+            notes: Notes::default(),
+            effects: Effects::behind(base.index),
+            recorded: None,
+            stopwatch: LazyBox::default(),
+        }
+    }
+
+    /// Creates the replica of a successor, whose log begins behind `base`.
+    pub(crate) fn seeded(owner: u32, state: State, base: EntryId, time: LogTime) -> Self {
+        let mut notes = Notes::default();
+        notes.note(base.index, state.digest());
+        let (log, effects) = (Log::starting_after(owner, base), Effects::behind(base.index));
+        Self {
+            slots: state.slots(),
+            log,
+            state,
+            commit: base.index,
+            applied: base,
+            time,
+            notes,
+            effects,
+            recorded: None,
+            stopwatch: LazyBox::default(),
+        }
+    }
+
+    /// Whether this log matches, through `prev`, that of any legitimate leader that holds `prev`.
+    pub(crate) fn knows(&self, pool: &Pool, prev: EntryId) -> bool {
+        // What lies before the base is committed and so equal in the logs of all leaders that may send.
+        prev.index < self.log.base().index || self.log.epoch_at(pool, prev.index) == Some(prev.epoch)
+    }
+
+    /// Appends a leader's entries, truncating the log at the first conflict.
+    ///
+    /// # Errors
+    /// The log's memory is full: what fitted is in the log, and the caller tries again after making room.
+    pub(crate) fn extend(&mut self, pool: &mut Pool, append: &Append<'_>) -> Result<Extended, LogFull> {
+        let prev = append.prev;
+        let base = self.log.base();
+        if !self.knows(pool, prev) {
+            let hint = self.log.last().min(prev.index.previous());
+            return Ok(Extended::Mismatch(hint));
+        }
+        if let Some(what) = self.find_fault(pool, append) {
+            return Ok(Extended::Malformed(what));
+        }
+        let mut last = prev.index;
+        let mut entries = StoredEntries::new(append.entries);
+        let mut fresh = append.entries;
+        // Where something lies in the log already, what is the same stays.
+        while last < self.log.last()
+            && let Some(entry) = entries.next()
+        {
+            let id = entry.id();
+            if id.index > base.index && self.log.epoch_at(pool, id.index) != Some(id.epoch) {
+                assert!(id.index > self.commit, "I2: {id} conflicts below commit {}", self.commit);
+                self.log.cut(pool, id.index);
+                self.recorded = self.recorded.map(|recorded| recorded.min(id.index.previous()));
+                break;
+            }
+            (last, fresh) = (id.index, entries.rest());
+        }
+        if !fresh.is_empty() {
+            self.log.append_parsed(pool, fresh)?;
+            last = self.log.last();
+        }
+        Ok(Extended::Through(last.max(base.index)))
+    }
+
+    /// Returns what only this replica can find wrong with the entries of an append, before any of them is used. That they
+    /// are whole, consecutive and hold commands was checked where they entered the node ([`Append::entries`]).
+    fn find_fault(&self, pool: &Pool, append: &Append<'_>) -> Option<&'static str> {
+        debug_assert!(is_well_formed(append), "entries that nobody has checked: {append:?}");
+        let (slots, base) = (self.slots, self.log.base());
+        for entry in StoredEntries::new(append.entries) {
+            let id = entry.id();
+            if id.index > base.index && id.epoch < base.epoch {
+                return Some("the epochs of the entries fall behind the snapshot's");
+            }
+            if !slots.contains(entry.slot()) {
+                return Some("an entry belongs to another group");
+            }
+            if self.contradicts(pool, id) {
+                return Some("an entry contradicts a committed one");
+            }
+            self.prefetch_table(entry.slot());
+        }
+        None
+    }
+
+    /// Starts loading the table that a new entry will be applied to.
+    #[inline(always)]
+    pub(crate) fn prefetch_table(&self, slot: Slot) {
+        if self.slots.len() >= CACHED_SLOTS_MIN {
+            self.state.keys().prefetch_table(slot);
+        }
+    }
+
+    /// Whether another entry is committed at the index of this one.
+    pub(crate) fn contradicts(&self, pool: &Pool, id: EntryId) -> bool {
+        id.index <= self.commit && self.log.epoch_at(pool, id.index).is_some_and(|epoch| epoch != id.epoch)
+    }
+
+    /// Returns the last entry that may leave the log.
+    pub(crate) fn releasable(&self) -> LogIndex {
+        self.recorded.map_or(self.applied.index, |recorded| recorded.min(self.applied.index))
+    }
+
+    /// Raises the commit index to `through`, as far as the log goes.
+    pub(crate) fn advance_commit(&mut self, through: LogIndex) {
+        let through = through.min(self.log.last());
+        if through > self.commit {
+            self.commit = through;
+            self.log.publish(through);
+        }
+    }
+
+    /// Applies the committed entries through `through` that are not applied yet, in order: `apply` is given each of them
+    /// with the state.
+    ///
+    /// Cost: nothing for each entry beside `apply` and reading its header.
+    pub(crate) fn apply_through(
+        &mut self,
+        pool: &Pool,
+        through: LogIndex,
+        mut apply: impl FnMut(&mut State, &Entry<'_>),
+    ) {
+        let (first, through) = (self.applied.index.next(), through.min(self.commit));
+        if first > through {
+            return;
+        }
+        self.state.forget_news();
+        for slice in self.log.slices(pool, first..=through, usize::MAX) {
+            let mut entries = StoredEntries::new(slice);
+            while let Some(entry) = entries.next() {
+                entries.next_slot().inspect(|slot| self.state.keys().prefetch_table(*slot));
+                debug_assert_eq!(entry.id().index, self.applied.index.next(), "L2: entries follow each other");
+                let before = self.state.change_count();
+                apply(&mut self.state, &entry);
+                if self.state.change_count() == before {
+                    self.effects.note_idle(entry.id().index, self.log.first());
+                } else if !self.state.idle_writes().is_empty() {
+                    self.effects.note_idle_writes(entry.id().index, self.state.idle_writes(), self.log.first());
+                }
+                (self.applied, self.time) = (entry.id(), entry.time());
+                self.notes.note(self.applied.index, self.state.digest());
+            }
+        }
+        if !self.state.is_whole() {
+            // Of keys that the snapshot has not reached yet, they changed none here.
+            self.effects.forget_through(self.applied.index);
+        }
+    }
+
+    /// Whether expired keys are piling up. Caches and other threads cannot check deadlines, so they get no read lease
+    /// meanwhile.
+    pub(crate) fn is_sweep_behind(&self, read_lease: core::time::Duration) -> bool {
+        self.state.has_overdue_keys(LogTime(self.time.0.saturating_sub(nanos(read_lease) / 2)))
+    }
+
+    /// Returns what to tell a leader of the state.
+    pub(crate) fn state_to_tell(&self) -> Note {
+        self.notes.to_tell(self.applied.index, self.log.last())
+    }
+
+    /// Takes the state of a copy and keeps the log; what the copy has not applied and this replica knows to be committed is
+    /// applied from there. Returns the rest of the copy.
+    pub(crate) fn take_state(&mut self, mut copy: Self) -> Self {
+        assert!(copy.applied.index >= self.log.base().index, "what follows the state has left the log");
+        core::mem::swap(&mut self.state, &mut copy.state);
+        core::mem::swap(&mut self.notes, &mut copy.notes);
+        core::mem::swap(&mut self.effects, &mut copy.effects);
+        self.keep_renewals(&mut copy);
+        (self.applied, self.time, self.recorded) = (copy.applied, copy.time, None);
+        self.advance_commit(copy.commit);
+        copy
+    }
+
+    /// Takes over the lease renewals of the replica being replaced, which may have acknowledged them.
+    pub(crate) fn keep_renewals(&mut self, before: &mut Self) {
+        core::mem::swap(self.state.renewals_mut(), before.state.renewals_mut());
+    }
+
+    /// As [`Replica::apply_through`], answering no one.
+    pub(crate) fn apply_silently(&mut self, pool: &Pool, through: LogIndex) {
+        self.apply_through(pool, through, |state, entry| apply(state, entry, &mut AnswerSink::discard()));
+    }
+
+    /// Has the entries that are not committed be born anew.
+    #[cfg(planted)]
+    pub(crate) fn restamp(&mut self, pool: &mut Pool, epoch: crate::base::ids::Epoch) {
+        let mut entries = Vec::new();
+        self.visit_uncommitted(pool, |entry| entries.push((entry.header(), entry.body().to_vec())));
+        self.log.cut(pool, self.commit.next());
+        for (header, body) in entries {
+            let stamp =
+                crate::storage::log::EntryStamp { epoch, time: header.time, kind: header.kind, slot: header.slot };
+            self.log.append(pool, stamp, &[&body]).expect("they had room before");
+        }
+    }
+
+    /// Whether an entry in `first..=last` may change keys of a slot. Also true if the range is trimmed or too long to
+    /// scan.
+    ///
+    /// Cost: O([`LOOKED_AT_MAX`]) headers of entries.
+    pub(crate) fn changes(&self, pool: &Pool, slot: Slot, first: LogIndex, last: LogIndex) -> bool {
+        if first > last {
+            return false;
+        }
+        if first < self.log.first() || last.0 - first.0 >= LOOKED_AT_MAX {
+            return true;
+        }
+        let mut entries = self.log.slices(pool, first..=last, usize::MAX).flat_map(StoredEntries::new);
+        entries.any(|entry| {
+            let changes_all = || Command::decode(entry.body()).is_ok_and(|command| command.changes_all());
+            match entry.kind() {
+                EntryKind::Command => entry.slot() == slot || changes_all(),
+                // It advances the key clock.
+                EntryKind::View => !entry.body().is_empty(),
+            }
+        })
+    }
+
+    /// Calls `visit` for each entry that is not committed, in order.
+    pub(crate) fn visit_uncommitted(&self, pool: &Pool, visit: impl FnMut(&Entry<'_>)) {
+        self.visit_from(pool, self.commit.next(), visit);
+    }
+
+    /// Calls `visit` for each entry from `first` on, in order.
+    pub(crate) fn visit_from(&self, pool: &Pool, first: LogIndex, visit: impl FnMut(&Entry<'_>)) {
+        self.visit_until(pool, first, self.log.last(), visit);
+    }
+
+    /// Calls `visit` for each entry from `first` through `last`, which must be in the log, in order.
+    pub(crate) fn visit_until(&self, pool: &Pool, first: LogIndex, last: LogIndex, mut visit: impl FnMut(&Entry<'_>)) {
+        if first <= last {
+            let slices = self.log.slices(pool, first..=last, usize::MAX);
+            slices.flat_map(StoredEntries::new).for_each(|entry| visit(&entry));
+        }
+    }
+
+    /// Calls `visit` for each committed entry from `first` on, in order, until it breaks off; `first` must not lie before the log.
+    pub(crate) fn visit_committed(
+        &self,
+        pool: &Pool,
+        first: LogIndex,
+        mut visit: impl FnMut(&Entry<'_>) -> ControlFlow<()>,
+    ) {
+        let last = self.commit.min(self.log.last());
+        if first <= last {
+            let mut entries = self.log.slices(pool, first..=last, usize::MAX).flat_map(StoredEntries::new);
+            while entries.next().is_some_and(|entry| visit(&entry).is_continue()) {}
+        }
+    }
+
+    /// Checks the invariants that cost time.
+    ///
+    /// # Panics
+    /// If one does not hold.
+    pub(crate) fn check(&self) {
+        assert!(self.applied.index <= self.commit, "I1: applied {} past commit {}", self.applied, self.commit);
+        assert!(self.commit <= self.log.last(), "I1: commit {} past last {}", self.commit, self.log.last());
+        assert!(self.log.base().index <= self.applied.index, "unapplied entries were released");
+        assert_eq!(self.slots, self.state.slots());
+        self.state.check();
+    }
+}
+
+/// Applies one entry.
+pub(crate) fn apply(state: &mut State, entry: &Entry<'_>, answer: &mut AnswerSink<'_>) {
+    match entry.kind() {
+        EntryKind::View => {
+            if let Some(clock) = Command::decode(entry.body()).ok().as_ref().and_then(KeyClock::of_tick) {
+                state.set_key_clock(clock);
+            }
+        }
+        EntryKind::Command => {
+            // Checked where it entered the cluster, covered by checksums since: if it does not decode, we are wrong.
+            let command = Command::decode(entry.body()).expect("entries hold checked commands");
+            // Planted bug 28: the replica that answers uses its own clock.
+            let time = if planted::is(28) && answer.is_wanted() { entry.time().after(1) } else { entry.time() };
+            state.apply(entry.id(), entry.slot(), time, &command, answer);
+        }
+    }
+}
+
+/// Whether the entries of an append are what [`Append::entries`] promises, but for their checksums.
+fn is_well_formed(append: &Append<'_>) -> bool {
+    let mut previous = append.prev;
+    Entries::new(append.entries).all(|entry| {
+        let Ok(entry) = entry else { return false };
+        let id = entry.id();
+        let follows = id.index == previous.index.next() && id.epoch >= previous.epoch;
+        previous = id;
+        follows && (entry.kind() != EntryKind::Command || Command::check(entry.body()).is_ok())
+    })
+}

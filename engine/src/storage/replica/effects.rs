@@ -1,0 +1,72 @@
+//! Records which entries changed no key, for example because a condition failed or a lease had another holder.
+//!
+//! The log holds commands, but change feeds need their effects, which each replica learns when it applies them.
+//!
+//! # Bounds
+//! 8 bytes for each such entry that is in the log, and 16 for each such write in a transaction.
+
+use core::hash::{Hash, Hasher};
+use std::collections::VecDeque;
+
+use crate::base::ids::LogIndex;
+use crate::util::lazy_box::LazyBox;
+
+/// The applied entries and transaction writes that changed no key.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// Effects are unknown through this index.
+    unknown: LogIndex,
+    /// Later entries that changed no key, ascending.
+    idle: LazyBox<VecDeque<LogIndex>>,
+    /// Entry and position of the writes that changed nothing, in transactions that changed something.
+    idle_writes: LazyBox<VecDeque<(LogIndex, usize)>>,
+}
+
+/// Equal logs have equal effects.
+impl Hash for Effects {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl Effects {
+    /// Creates the effects of a replica whose state begins behind `base`.
+    pub(crate) fn behind(base: LogIndex) -> Self {
+        Self { unknown: base, ..Self::default() }
+    }
+
+    /// Notes that an entry, the last one applied, has changed no key; those before `first` have left the log.
+    pub(crate) fn note_idle(&mut self, index: LogIndex, first: LogIndex) {
+        while self.idle.front().is_some_and(|idle| *idle < first) {
+            self.idle.pop_front();
+        }
+        self.idle.push_back(index);
+    }
+
+    /// As [`Effects::note_idle`], for some writes of a transaction.
+    #[cold]
+    pub(crate) fn note_idle_writes(&mut self, index: LogIndex, positions: &[usize], first: LogIndex) {
+        while self.idle_writes.pop_front_if(|(idle, _)| *idle < first).is_some() {}
+        self.idle_writes.extend(positions.iter().map(|position| (index, *position)));
+    }
+
+    /// Whether the write at `position` of a transaction is known to have changed nothing.
+    pub(crate) fn is_idle_write(&self, index: LogIndex, position: usize) -> bool {
+        self.idle_writes.binary_search(&(index, position)).is_ok()
+    }
+
+    /// Notes that nothing is known of the entries through `last`, the last one applied.
+    pub(crate) fn forget_through(&mut self, last: LogIndex) {
+        self.idle.clear();
+        self.idle_writes.clear();
+        self.unknown = last;
+    }
+
+    /// Whether an entry may have changed a key: it has, or that is not known.
+    pub(crate) fn may_have_changed(&self, index: LogIndex) -> bool {
+        index <= self.unknown || self.idle.binary_search(&index).is_err()
+    }
+
+    /// Returns the last entry of which nothing is known.
+    pub(crate) fn unknown(&self) -> LogIndex {
+        self.unknown
+    }
+}

@@ -1,0 +1,227 @@
+//! Reads a log, and puts what it holds into a new engine.
+//!
+//! # Bounds
+//! Beside the state it holds one batch, the checkpoints in progress, and as many applied entries as fit the engine's log.
+
+use std::collections::BTreeMap;
+
+use super::files::{Disk, End, WRONG_CHECKSUM, read_batches};
+use super::record::{Head, visit_records};
+use super::replay::Replayed;
+use super::{Tail, WalError};
+use crate::base::ids::GroupId;
+use crate::base::time::Instant;
+use crate::config::Settings;
+use crate::engine::Engine;
+use crate::group::{Description, SavedGroup};
+use crate::machine::leases::renewals::{self, Renewals};
+use crate::machine::state::State;
+use crate::shard::versions::{SavedVersions, Versions};
+
+/// The groups of one CPU, read and verified.
+#[derive(Debug, Default)]
+pub struct Recovery {
+    groups: Vec<SavedGroup>,
+    versions: Vec<SavedVersions>,
+    log: Log,
+}
+
+/// What a [`Recorder`](super::Recorder) must know of the log that it continues.
+#[derive(Clone, Copy, Debug)]
+pub struct Log {
+    /// Where it ends.
+    pub end: End,
+    /// Whether it has the groups of the engine, which has resumed from it.
+    pub(crate) has_groups: bool,
+    /// Whether it has an earlier file that a checkpoint must make obsolete.
+    pub(crate) is_checkpointing: bool,
+}
+
+impl Default for Log {
+    /// One that [`Writer::create`](super::Writer::create) has left.
+    fn default() -> Self {
+        Self { end: End::EMPTY, has_groups: false, is_checkpointing: false }
+    }
+}
+
+/// The process that a [`Recovery`] is for.
+#[derive(Clone, Copy, Debug)]
+pub struct Heir {
+    /// Whether it keeps the incarnation that wrote the log. If not, the replicas serve only as a learner's copies.
+    pub is_same_incarnation: bool,
+    /// Greater than that of any earlier process with this log. It prefixes the numbers that must not repeat.
+    pub start: u32,
+}
+
+/// One log, as far as it has been read.
+struct Reading<'a, F> {
+    settings: &'a Settings,
+    is_wanted: F,
+    listed: Vec<GroupId>,
+    groups: BTreeMap<GroupId, Group>,
+    /// With whether they continue the replica.
+    checkpoints: BTreeMap<GroupId, (Replayed, bool)>,
+    /// Entries that have been read since the applied ones were last counted.
+    new_bytes: usize,
+    versions: SavedVersions,
+}
+
+struct Group {
+    replica: Replayed,
+    /// Whether its checkpoint had the digest that it was written with; `None` if it had none.
+    has_digest: Option<bool>,
+    description: Option<Description>,
+    renewals: Renewals,
+}
+
+impl Recovery {
+    /// Adds the wanted groups of one log, and returns where it ends. The logs are those of other CPUs if their number has changed.
+    ///
+    /// # Errors
+    /// See [`WalError`]. The recovery is of no use then.
+    pub fn read(
+        &mut self,
+        disk: &mut impl Disk,
+        settings: &Settings,
+        is_wanted: impl Fn(GroupId) -> bool,
+    ) -> Result<End, WalError> {
+        let (end, tail) = self.read_after_crash(disk, settings, is_wanted)?;
+        if tail == Tail::Damaged { Err(WRONG_CHECKSUM) } else { Ok(end) }
+    }
+
+    /// As [`Recovery::read`], but drops a damaged last batch. The incarnation that wrote it must not continue then.
+    ///
+    /// # Errors
+    /// See [`WalError`].
+    pub fn read_after_crash(
+        &mut self,
+        disk: &mut impl Disk,
+        settings: &Settings,
+        is_wanted: impl Fn(GroupId) -> bool,
+    ) -> Result<(End, Tail), WalError> {
+        let (listed, groups, checkpoints, versions) = Default::default();
+        let mut log = Reading { settings, is_wanted, listed, groups, checkpoints, new_bytes: 0, versions };
+        let (end, has_two_files, tail) =
+            read_batches(disk, |records| visit_records(records, |head, body| log.handle(head, body)))?;
+        for id in log.listed.iter().filter(|id| (log.is_wanted)(**id)) {
+            let group = log.groups.remove(id).ok_or(WalError::Damaged("the file before it is missing"))?;
+            self.groups.push(group.finish(*id, settings)?);
+        }
+        self.versions.push(log.versions);
+        self.log = Log { end, has_groups: !self.groups.is_empty(), is_checkpointing: has_two_files };
+        Ok((end, tail))
+    }
+
+    /// Checks that it has every slot of a new engine once, or none, and fits its log. Applied entries are dropped if that helps.
+    ///
+    /// # Errors
+    /// See [`WalError`].
+    pub fn fit(&mut self, engine: &Engine) -> Result<(), WalError> {
+        if self.groups.is_empty() { Ok(()) } else { engine.fit_saved(&mut self.groups) }
+    }
+
+    /// Returns how many keys it holds.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.groups.iter().map(|group| group.replica.key_count()).sum()
+    }
+
+    pub(super) fn into_groups(self) -> Vec<SavedGroup> {
+        self.groups
+    }
+
+    /// Describes the log that was read last.
+    #[must_use]
+    pub fn log(&self) -> Log {
+        self.log
+    }
+
+    /// Loads the recovered state into the engine that it [fits](Recovery::fit), before any message or configuration
+    /// update. The core must have confirmed that the log is this node's latest.
+    pub fn resume(self, engine: &mut Engine, versions: &mut Versions, now: Instant, heir: Heir) {
+        engine.resume_groups(now, self.groups, heir);
+        versions.resume_saved(engine, now, self.versions, heir);
+    }
+}
+
+impl<F: Fn(GroupId) -> bool> Reading<'_, F> {
+    /// Records about a group that has no checkpoint yet are skipped: a later one has their effect.
+    fn handle(&mut self, head: Head, body: &[u8]) -> Result<(), WalError> {
+        match head {
+            Head::Start => {
+                self.checkpoints.clear();
+                self.groups.retain(|id, _| self.listed.contains(id));
+            }
+            Head::Groups(listed) => {
+                self.groups.retain(|id, _| listed.contains(id));
+                self.checkpoints.retain(|id, _| listed.contains(id));
+                self.listed = listed;
+            }
+            Head::Begin(id, beginning) if (self.is_wanted)(id) => {
+                let replica = Replayed::begin(beginning, body, self.settings)?;
+                self.checkpoints.insert(id, (replica, beginning.is_continuation));
+            }
+            Head::Begin(..) => {}
+            Head::Chunk { group, at } => {
+                self.checkpoints.get_mut(&group).map_or(Ok(()), |(replica, _)| replica.install(at, body))?;
+            }
+            Head::End { group, digest } => {
+                let Some((mut replica, _)) = self.checkpoints.remove(&group) else { return Ok(()) };
+                let found = replica.finish()?;
+                replica.apply_committed();
+                let has_digest = digest.map(|digest| digest == found);
+                self.groups
+                    .insert(group, Group { replica, has_digest, description: None, renewals: Renewals::default() });
+            }
+            Head::Entries { group, after, commit } => {
+                let checkpoint = self.checkpoints.get_mut(&group);
+                let is_continued = checkpoint.as_ref().is_none_or(|(_, is_continuation)| *is_continuation);
+                checkpoint.map_or(Ok(()), |(replica, _)| replica.extend(after, body, commit))?;
+                if let Some(Group { replica, .. }) = self.groups.get_mut(&group).filter(|_| is_continued) {
+                    replica.extend(after, body, commit)?;
+                    replica.apply_committed();
+                }
+                self.trim(body.len());
+            }
+            Head::Description(id) => {
+                let Some(group) = self.groups.get_mut(&id) else { return Ok(()) };
+                group.description = Some(Description::parse(body, (id, group.replica.slots()))?);
+            }
+            Head::Renewals { .. } if !renewals::is_valid(body) => {
+                return Err(WalError::Damaged("a renewal is malformed"));
+            }
+            Head::Renewals { group, is_all } => {
+                self.groups.get_mut(&group).into_iter().for_each(|group| group.renewals.hear(body, is_all));
+            }
+            Head::Versions => self.versions.read(body)?,
+        }
+        Ok(())
+    }
+
+    fn trim(&mut self, new_bytes: usize) {
+        self.new_bytes += new_bytes;
+        if self.new_bytes > self.settings.log_bytes / 2 {
+            self.new_bytes = 0;
+            if self.groups.values().map(|group| group.replica.applied_bytes()).sum::<usize>() > self.settings.log_bytes
+            {
+                self.groups.values_mut().for_each(|group| group.replica.trim());
+            }
+        }
+    }
+}
+
+impl Group {
+    /// A state that was corrupt is dropped, to be copied from a peer.
+    fn finish(self, id: GroupId, settings: &Settings) -> Result<SavedGroup, WalError> {
+        let Self { mut replica, has_digest, description, renewals } = self;
+        let description = description.ok_or(WalError::Damaged("a group has no description"))?;
+        let is_sound = has_digest.is_some() && !description.is_corrupt();
+        if !is_sound {
+            *replica.state_mut() = State::new(replica.slots()).hosting(settings.machine.as_ref());
+        } else if has_digest == Some(false) {
+            return Err(WalError::Damaged("the digest of a state is wrong"));
+        }
+        *replica.state_mut().renewals_mut() = renewals;
+        Ok(SavedGroup { id, description, replica, is_sound })
+    }
+}

@@ -1,0 +1,165 @@
+//! A replica that is rebuilt from records, as a learner rebuilds one from a snapshot and the entries beside it.
+
+use super::WalError;
+use super::record::{Beginning, entry_id};
+use crate::base::ids::{EntryId, LogIndex};
+use crate::base::slots::SlotRange;
+use crate::base::time::LogTime;
+use crate::config::Settings;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::Command;
+use crate::machine::state::State;
+use crate::protocol::entry::{Entries, EntryKind, StoredEntries};
+use crate::storage::log::{Log, LogFull};
+use crate::storage::replica::{Replica, apply};
+use crate::util::sync::pool::Pool;
+
+const BAD_LOG: WalError = WalError::Damaged("a log is malformed");
+const BAD_STATE: WalError = WalError::Damaged("a part of the state is malformed");
+
+#[derive(Debug)]
+pub(crate) struct Replayed {
+    state: State,
+    time: LogTime,
+    commit: LogIndex,
+    /// The entries before, within and at the end of the log.
+    base: EntryId,
+    applied: EntryId,
+    last: EntryId,
+    entries: Vec<u8>,
+    /// Where the entries begin that are not applied.
+    applied_bytes: usize,
+}
+
+impl Replayed {
+    pub(crate) fn begin(beginning: Beginning, entries: &[u8], settings: &Settings) -> Result<Self, WalError> {
+        let Beginning { slots, base, applied, time, commit, .. } = beginning;
+        if ![base.1, applied.1, commit, LogIndex(u64::MAX / 2)].is_sorted() {
+            return Err(BAD_LOG);
+        }
+        let (state, base) = (State::uncovered(slots).hosting(settings.machine.as_ref()), entry_id(base));
+        let (time, entries_kept) = (LogTime(time), Vec::new());
+        let mut replica = Self {
+            state,
+            time,
+            commit: base.index,
+            base,
+            applied: base,
+            last: base,
+            entries: entries_kept,
+            applied_bytes: 0,
+        };
+        replica.extend(base.index, entries, commit)?;
+        for entry in StoredEntries::new(entries).take_while(|entry| entry.id().index <= applied.1) {
+            (replica.applied, replica.applied_bytes) = (entry.id(), replica.applied_bytes + entry.raw().len());
+        }
+        if replica.applied == entry_id(applied) { Ok(replica) } else { Err(BAD_LOG) }
+    }
+
+    /// Replaces the entries behind `after`.
+    pub(crate) fn extend(&mut self, after: LogIndex, entries: &[u8], commit: LogIndex) -> Result<(), WalError> {
+        if !(self.commit..=self.last.index).contains(&after) {
+            return Err(BAD_LOG);
+        }
+        if after < self.last.index {
+            let unapplied = StoredEntries::new(&self.entries[self.applied_bytes..]);
+            let kept = unapplied.take_while(|entry| entry.id().index <= after);
+            let (last, len) =
+                kept.fold((self.applied, self.applied_bytes), |(_, len), entry| (entry.id(), len + entry.raw().len()));
+            self.last = last;
+            self.entries.truncate(len);
+        }
+        let last = Entries::new(entries).try_fold(self.last, |last, entry| {
+            let entry = entry.ok()?;
+            let is_valid = (entry.id().index == last.index.next() && entry.id().epoch >= last.epoch)
+                && self.state.slots().contains(entry.slot())
+                && (entry.kind() != EntryKind::Command || Command::check(entry.body()).is_ok());
+            is_valid.then(|| entry.id())
+        });
+        self.last = last.filter(|last| last.index >= commit).ok_or(BAD_LOG)?;
+        self.entries.extend_from_slice(entries);
+        self.commit = self.commit.max(commit);
+        Ok(())
+    }
+
+    pub(crate) fn install(&mut self, at: LogIndex, chunk: &[u8]) -> Result<(), WalError> {
+        if !(self.applied.index..=self.commit).contains(&at) {
+            return Err(BAD_STATE);
+        }
+        self.apply_through(at);
+        self.state.install(chunk, false).map_err(|_| BAD_STATE)
+    }
+
+    /// Ends the installation. Returns the digest of the state.
+    pub(crate) fn finish(&mut self) -> Result<u64, WalError> {
+        self.state.install(&[], true).map_err(|_| BAD_STATE)?;
+        Ok(self.state.digest())
+    }
+
+    pub(crate) fn apply_committed(&mut self) {
+        self.apply_through(self.commit);
+    }
+
+    /// Returns how many bytes of its entries only spare a peer the copy of the state.
+    pub(crate) fn applied_bytes(&self) -> usize {
+        self.applied_bytes
+    }
+
+    /// Drops the older half of those.
+    pub(crate) fn trim(&mut self) {
+        let mut len = 0;
+        for entry in StoredEntries::new(&self.entries) {
+            if 2 * len >= self.applied_bytes {
+                break;
+            }
+            (self.base, len) = (entry.id(), len + entry.raw().len());
+        }
+        self.entries = self.entries.split_off(len);
+        self.applied_bytes -= len;
+    }
+
+    pub(crate) fn slots(&self) -> SlotRange {
+        self.state.slots()
+    }
+
+    pub(crate) fn state_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
+
+    /// Returns the state, with the last entry applied and its time.
+    pub(crate) fn into_state(self) -> (State, EntryId, LogTime) {
+        (self.state, self.applied, self.time)
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.state.key_count()
+    }
+
+    /// The same calls have the same results on two new pools of one size.
+    pub(crate) fn build_log(&self, owner: u32, pool: &mut Pool) -> Result<Log, LogFull> {
+        let mut log = Log::starting_after(owner, self.base);
+        StoredEntries::new(&self.entries).try_for_each(|entry| log.append_entry(pool, &entry))?;
+        Ok(log)
+    }
+
+    pub(crate) fn into_replica(self, owner: u32, pool: &mut Pool) -> Result<Replica, LogFull> {
+        let mut log = self.build_log(owner, pool)?;
+        log.publish(self.commit);
+        Ok(Replica { log, commit: self.commit, ..Replica::seeded(owner, self.state, self.applied, self.time) })
+    }
+
+    pub(super) fn last(&self) -> EntryId {
+        self.last
+    }
+
+    pub(super) fn apply_through(&mut self, through: LogIndex) {
+        let unapplied = StoredEntries::new(&self.entries[self.applied_bytes..]);
+        for entry in unapplied.take_while(|entry| entry.id().index <= through) {
+            apply(&mut self.state, &entry, &mut AnswerSink::discard());
+            (self.applied, self.time) = (entry.id(), entry.time());
+            self.applied_bytes += entry.raw().len();
+        }
+        self.state.forget_news();
+        drop(core::mem::take(self.state.garbage_mut()));
+    }
+}

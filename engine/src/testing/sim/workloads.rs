@@ -1,0 +1,15 @@
+//! Simulated clients and operators, one module per feature, each with its oracle.
+
+pub(super) mod counts;
+pub(super) mod cutovers;
+pub(super) mod events;
+pub(super) mod leases;
+pub(super) mod moves;
+pub(super) mod pipelines;
+pub(super) mod quorums;
+pub(super) mod sink;
+pub(super) mod stops;
+pub(super) mod transactions;
+pub(super) mod versions;
+pub(super) mod wal;
+pub(super) mod watchers;

@@ -1,0 +1,100 @@
+//! The workload of [`CUTOVER_SEEDS`]: that of [moves](super::moves), while an operator also splits and merges groups.
+//!
+//! The seeds take turns with what their clients do, so that everything in a slot crosses cutovers: pipelines through the router;
+//! leases, sessions, pending requests, coherent readers and a database; held events; transactions; and version vectors.
+
+use core::ops::Range;
+
+use fastrand::Rng;
+
+use crate::base::ids::Slot;
+use crate::control::balance::{Order, Reshape, describe};
+use crate::testing::sim::Sim;
+use crate::testing::sim::plan::{MS, Plan};
+
+/// The seeds in which groups are split and merged, if there is a consistent core.
+pub const CUTOVER_SEEDS: Range<u64> = 8_000_000..9_000_000;
+
+pub(in crate::testing::sim) const HELD: &str = "a request was held for a cutover";
+pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
+    "a group was split",
+    "two groups were merged",
+    "a cutover was cancelled",
+    "a cutover ended without any fault",
+    HELD,
+];
+
+const WORKLOADS: u64 = 8;
+
+pub(in crate::testing::sim) fn has_cutovers(seed: u64) -> bool {
+    (CUTOVER_SEEDS.start..crate::testing::sim::WAL_SEEDS.end).contains(&seed) && !super::wal::is_async(seed)
+}
+
+pub(in crate::testing::sim) fn has_versions(seed: u64) -> bool {
+    has_cutovers(seed) && seed % WORKLOADS == 7
+}
+
+impl Plan {
+    pub(in crate::testing::sim) fn add_cutovers(&mut self, seed: u64, rng: &mut Rng) {
+        match seed % WORKLOADS {
+            0 | 1 => self.add_pipelines(rng),
+            5 => self.add_producers(rng),
+            6 => self.add_transactors(rng),
+            _ => self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 16),
+        }
+        self.add_balancing(rng);
+        (self.partitions, self.faults.losses) = (rng.u32(1..=2), None);
+        self.faults.changes = Some(rng.u64(10..100) * MS);
+        self.moves.iter_mut().for_each(|moves| moves.has_cutovers = true);
+        if seed >= crate::testing::sim::STOP_SEEDS.start {
+            self.faults.stops = Some(rng.u64(100..600) * MS);
+            self.moves.iter_mut().for_each(|moves| moves.has_faults = true);
+        }
+        // Each group takes a segment of the log.
+        self.config.log_bytes *= 4;
+        if has_versions(seed) {
+            // Its checks read at every node.
+            (self.joiners, self.replicas) = (0, self.nodes.into());
+        }
+    }
+}
+
+impl Sim {
+    /// An operator orders a split or a merge, which may well be invalid.
+    pub(in crate::testing::sim) fn order_cutover(&mut self) {
+        let group = self.any_group();
+        let Some(slots) = self.core.as_ref().and_then(|core| core.active(group)).map(|active| active.slots) else {
+            return;
+        };
+        let reshape = if self.rng.bool() {
+            let mut at: Vec<Slot> =
+                (0..self.rng.u8(1..=2)).map(|_| Slot(self.rng.u16(slots.first.0..=slots.last.0))).collect();
+            at.sort_unstable();
+            Reshape::Split { group, at, leaders: Vec::new() }
+        } else {
+            let mut records = self.core.iter().flat_map(|core| core.state.groups());
+            let next = records.find(|record| record.active().slots.first.0 == slots.last.0 + 1);
+            let other = next.map_or(group, |record| record.active().group);
+            if self.rng.bool() {
+                Reshape::Merge { first: group, second: other }
+            } else {
+                Reshape::Merge { first: other, second: group }
+            }
+        };
+        self.order(&Order::Reshape(reshape));
+    }
+
+    /// Notes the cutovers among the core's events from `next` on.
+    pub(in crate::testing::sim) fn note_cutovers(&mut self, next: u64) {
+        let events = self.core.iter().flat_map(|core| core.state.journal().from(next));
+        for event in events.filter_map(|recorded| describe(&recorded.event)).collect::<Vec<_>>() {
+            match (event["event"].as_str(), event["sources"].as_array().map(Vec::len)) {
+                (Some("cutover"), _) if self.plan.is_faultless() => self.note(SOMETIMES[3]),
+                (Some("cutover"), Some(1)) => self.note(SOMETIMES[0]),
+                (Some("cutover"), _) => self.note(SOMETIMES[1]),
+                (Some("cutover_cancelled"), _) => self.note(SOMETIMES[2]),
+                _ => {}
+            }
+        }
+    }
+}

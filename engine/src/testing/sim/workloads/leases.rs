@@ -1,0 +1,407 @@
+//! Clients that hold leases, retry requests and submit pending requests.
+//!
+//! Their combined observations must satisfy these properties:
+//!
+//! - An accepted write carries the token of the latest lease granted before it (I6).
+//! - A lease is neither lost nor granted to another client while it is valid by its holder's clock, counted from the
+//!   request.
+//! - A retried increment takes effect once: no two increments return the same number, and none exceeds their count.
+//! - A staged write is visible only after its holder requests the release, and then together with all later staged
+//!   writes.
+//!
+//! Other replies are checked only through the replica digests.
+//!
+//! # Time and units
+//! True time, in nanoseconds. A holder shortens its lease by more than the drift between any two clocks.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use crate::base::ids::EntryId;
+use crate::machine::answer::Answer;
+use crate::machine::carried::Carried;
+use crate::machine::command::{Command, Flags, Op, push_item};
+use crate::machine::leases::lease::LeaseVerb;
+use crate::machine::pending::{PendingQuestion, PendingVerb, Said, Terms};
+use crate::testing::sim::plan::MS;
+
+/// Resources, counters and business requests there are.
+const NAMES: u32 = 2;
+
+/// One of them.
+#[derive(Debug, Default)]
+pub(in crate::testing::sim) struct Guest {
+    /// Whether it stages writes, and uses the state machine of the host too.
+    is_hosting: bool,
+    /// The lease that it has, as far as it knows.
+    lease: Option<Held>,
+    /// The resource whose lease it has asked for last, and how many names it has taken before. It takes a new one with another resource, or if
+    /// it does not know what has become of what it asked for: so it has one lease under each.
+    turned_to: (u32, u32),
+    /// What it has asked last, and knows no answer to.
+    last: Option<Deed>,
+    count: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Held {
+    resource: u32,
+    token: EntryId,
+    ttl: u64,
+    /// How many writes it has staged, if that is what it does under this lease.
+    staged: Option<u32>,
+    /// Whether it keeps the lease for as long as it can: then that outlives what the log says of its end.
+    is_kept: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Deed {
+    /// An increment with an id of its own.
+    Once { counter: u32, number: u32 },
+    /// A lease, new or renewed, asked for at this time.
+    Lease { resource: u32, verb: LeaseVerb, asked_at: u64, ttl: u64 },
+    /// All leases under its name, renewed at this time.
+    Renewal { resource: u32, asked_at: u64, ttl: u64 },
+    /// A write that brings a token; the how many-th it is, if it is to be staged.
+    Fenced { resource: u32, token: EntryId, staged: Option<u32> },
+    /// A look at what was staged last.
+    Look { resource: u32 },
+    /// Something that nobody judges.
+    Other,
+}
+
+/// What all of them have seen.
+#[derive(Debug, Default)]
+pub(in crate::testing::sim) struct GuestBook {
+    /// After a loss that was accepted, what was granted before may be granted again.
+    is_lenient: bool,
+    /// How many increments were asked for, by counter; and what each was answered.
+    issued: BTreeMap<u32, i64>,
+    answers: BTreeMap<(u32, i64), (u32, u32)>,
+    grants: BTreeMap<u32, Vec<EntryId>>,
+    fenced: BTreeMap<u32, Vec<(EntryId, EntryId)>>,
+    /// By resource and token, how many writes are known to be staged, and whether their release was asked for.
+    staged: BTreeMap<(u32, EntryId), (u32, bool)>,
+    /// Who may believe to have a lease, and until when.
+    holders: BTreeMap<u32, (u32, u64)>,
+}
+
+impl Guest {
+    pub(in crate::testing::sim) fn new(is_hosting: bool) -> Self {
+        Self { is_hosting, ..Self::default() }
+    }
+
+    /// Returns the next command, and the key that says where it goes.
+    pub(in crate::testing::sim) fn next(
+        &mut self,
+        rng: &mut Rng,
+        me: u32,
+        now: u64,
+        book: &mut GuestBook,
+    ) -> (String, Vec<u8>) {
+        let deed = self.choose(rng, me, now, book);
+        self.last = Some(deed);
+        self.command(rng, me, deed)
+    }
+
+    fn choose(&mut self, rng: &mut Rng, me: u32, now: u64, book: &mut GuestBook) -> Deed {
+        let resource = rng.u32(..NAMES);
+        match (self.last, self.lease, rng.u8(..10)) {
+            // Whoever has heard nothing asks again.
+            (Some(once @ Deed::Once { .. }), _, 0..8) => once,
+            (_, _, 0..3) => {
+                self.count += 1;
+                *book.issued.entry(resource).or_default() += 1;
+                Deed::Once { counter: resource, number: self.count }
+            }
+            (_, Some(Held { resource, token, .. }), 3..7) => {
+                let staged = self.lease.as_mut().and_then(|held| held.staged.as_mut()).map(|count| {
+                    *count += 1;
+                    *count
+                });
+                Deed::Fenced { resource, token, staged }
+            }
+            (_, Some(Held { resource, ttl, is_kept: true, .. }), 7..) => Deed::Renewal { resource, asked_at: now, ttl },
+            (_, Some(Held { resource, ttl, .. }), 7) => {
+                Deed::Lease { resource, verb: LeaseVerb::KeepAlive, asked_at: now, ttl }
+            }
+            (_, Some(Held { resource, token, ttl, staged, .. }), 8) => {
+                // From now on it may be free.
+                book.give_up(resource, me);
+                let is_discarded = staged.is_some() && rng.u8(..4) == 0;
+                let verb = if is_discarded { LeaseVerb::Discard } else { LeaseVerb::Release };
+                if verb == LeaseVerb::Release {
+                    book.staged.entry((resource, token)).or_default().1 = true;
+                }
+                Deed::Lease { resource, verb, asked_at: now, ttl }
+            }
+            (_, None, 3..8) => {
+                // Whoever asks anew gives up what it had.
+                book.give_up(resource, me);
+                let is_open = matches!(self.last, Some(Deed::Lease { .. }));
+                if is_open || self.turned_to.0 != resource {
+                    self.turned_to = (resource, self.turned_to.1 + 1);
+                }
+                let verb = if self.is_hosting && rng.bool() { LeaseVerb::Stage } else { LeaseVerb::Grant };
+                Deed::Lease { resource, verb, asked_at: now, ttl: rng.u64(20..400) * MS }
+            }
+            (..) if self.is_hosting && rng.bool() => Deed::Look { resource },
+            (..) => Deed::Other,
+        }
+    }
+
+    fn command(&self, rng: &mut Rng, me: u32, deed: Deed) -> (String, Vec<u8>) {
+        let fence = self.lease.map(|held| held.token);
+        match deed {
+            Deed::Once { counter, number } => {
+                let (key, id) = (format!("o{counter}"), format!("0-{me}.{number}"));
+                // One of them is counted by the state machine of the host, if there is one.
+                let op = if self.is_hosting && counter == 0 { Op::Hosted } else { Op::Increment };
+                let number = i64::from(op == Op::Increment);
+                let command = Command { number, ..Command::new(op, key.as_bytes()) };
+                let bytes = carried(Carried { fence: None, request: Some(id.as_bytes()) }, command);
+                (key, bytes)
+            }
+            Deed::Lease { resource, verb: verb @ (LeaseVerb::Grant | LeaseVerb::Stage), ttl, .. } => {
+                let (key, holder) = (format!("l{resource}"), self.name(me));
+                let number = i64::try_from(ttl).expect("short");
+                let time = i64::try_from(rng.u64(..3) * 60 * MS).expect("short");
+                let flags = Flags(verb as u8);
+                let command = Command {
+                    flags,
+                    number,
+                    time,
+                    value: holder.as_bytes(),
+                    ..Command::new(Op::Lease, key.as_bytes())
+                };
+                let bytes = encoded(command);
+                (key, bytes)
+            }
+            Deed::Lease { resource, verb, .. } => {
+                let key = format!("l{resource}");
+                let command = Command { flags: Flags(verb as u8), ..Command::new(Op::Lease, key.as_bytes()) };
+                let bytes = carried(Carried { fence, request: None }, command);
+                (key, bytes)
+            }
+            Deed::Renewal { resource, .. } => {
+                let bytes = encoded(Command { value: self.name(me).as_bytes(), ..Command::new(Op::LeaseRenew, b"") });
+                (format!("l{resource}"), bytes)
+            }
+            Deed::Fenced { resource, token, staged } => {
+                let (key, value) = match staged {
+                    Some(number) => (staged_key(resource), format!("{token} {number}")),
+                    None if rng.bool() => (format!("l{resource}"), "v".into()),
+                    None => (format!("{{l{resource}}}x"), "v".into()),
+                };
+                let command = Command { value: value.as_bytes(), ..Command::new(Op::Set, key.as_bytes()) };
+                let bytes = carried(Carried { fence: Some(token), request: None }, command);
+                (key, bytes)
+            }
+            Deed::Look { resource } => {
+                let key = staged_key(resource);
+                let bytes = encoded(Command::new(Op::Get, key.as_bytes()));
+                (key, bytes)
+            }
+            Deed::Other => other(rng),
+        }
+    }
+
+    /// Returns under which name it asks for leases.
+    fn name(&self, me: u32) -> String {
+        format!("{me}.{}", self.turned_to.1)
+    }
+
+    /// Hears the answer to what it has asked last, executed at `id`.
+    ///
+    /// # Panics
+    /// If it cannot be.
+    pub(in crate::testing::sim) fn hear(
+        &mut self,
+        me: u32,
+        id: EntryId,
+        answer: &[u8],
+        now: u64,
+        book: &mut GuestBook,
+    ) {
+        let answer = Answer::read(answer).expect("the engine writes whole answers").0;
+        match (self.last.take(), answer) {
+            (Some(Deed::Once { counter, number }), Answer::Int(told)) => book.count(counter, (me, number), told),
+            (Some(Deed::Once { counter, number }), Answer::Bulk(text)) => {
+                let told = core::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
+                book.count(counter, (me, number), told.expect("a count"));
+            }
+            (Some(Deed::Once { .. }), other) => panic!("an increment was answered {other:?}"),
+            (Some(Deed::Lease { resource, verb, asked_at, ttl }), Answer::Map { .. }) => {
+                let until = asked_at + ttl * 95 / 100;
+                if let LeaseVerb::Grant | LeaseVerb::Stage = verb {
+                    let staged = (verb == LeaseVerb::Stage).then_some(0);
+                    // What lasts for longer than it takes to take over is worth keeping.
+                    let is_kept = ttl > 200 * MS;
+                    self.lease = Some(Held { resource, token: id, ttl, staged, is_kept });
+                    book.grant(resource, id);
+                    if verb == LeaseVerb::Stage {
+                        book.staged.insert((resource, id), (0, false));
+                    }
+                    // An answer that comes too late is a lease that it knows to be over.
+                    if until > now {
+                        book.hold(resource, (me, until), now);
+                    }
+                } else {
+                    book.renew(resource, (me, until));
+                }
+            }
+            (Some(Deed::Renewal { resource, asked_at, ttl }), Answer::Int(1)) => {
+                book.renew(resource, (me, asked_at + ttl * 95 / 100));
+            }
+            (Some(Deed::Renewal { resource, .. }), Answer::Int(0)) => {
+                book.lose(resource, me, now);
+                self.lease = None;
+            }
+            (Some(Deed::Renewal { .. }), other) => panic!("a renewal was answered {other:?}"),
+            (Some(Deed::Fenced { resource, .. }), Answer::Error(text)) if text.starts_with(b"FENCED") => {
+                book.lose(resource, me, now);
+                self.lease = None;
+            }
+            // Refused, or given back.
+            (Some(Deed::Lease { .. }), _) | (Some(Deed::Fenced { .. }), Answer::Error(_)) => self.lease = None,
+            (Some(Deed::Fenced { resource, token, staged }), _) => {
+                book.write(resource, id, token);
+                if let Some(number) = staged {
+                    book.staged.entry((resource, token)).or_default().0 = number;
+                }
+            }
+            (Some(Deed::Look { resource }), Answer::Bulk(text)) => book.see(resource, text),
+            (Some(Deed::Look { .. } | Deed::Other) | None, _) => {}
+        }
+    }
+}
+
+impl GuestBook {
+    pub(in crate::testing::sim) fn new(is_lenient: bool) -> Self {
+        Self { is_lenient, ..Self::default() }
+    }
+
+    fn give_up(&mut self, resource: u32, me: u32) {
+        if self.holders.get(&resource).is_some_and(|(holder, _)| *holder == me) {
+            self.holders.remove(&resource);
+        }
+    }
+
+    /// A holder has its lease for longer, unless it has given it up.
+    fn renew(&mut self, resource: u32, holder: (u32, u64)) {
+        if self.holders.get(&resource).is_some_and(|(known, _)| *known == holder.0) {
+            self.holders.insert(resource, holder);
+        }
+    }
+
+    /// Somebody learns that it has no lease any more.
+    fn lose(&mut self, resource: u32, me: u32, now: u64) {
+        let held = self.holders.get(&resource).filter(|(holder, until)| *holder == me && *until > now);
+        assert!(held.is_none() || self.is_lenient, "{me} has lost {resource} at {now}, which it had until {held:?}");
+    }
+
+    fn count(&mut self, counter: u32, asked: (u32, u32), told: i64) {
+        if self.is_lenient {
+            return;
+        }
+        let before = *self.answers.entry((counter, told)).or_insert(asked);
+        assert_eq!(before, asked, "counter {counter} has answered {told} to two increments");
+        let issued = self.issued.get(&counter).copied().unwrap_or_default();
+        assert!(told <= issued, "counter {counter} is at {told} after {issued} increments");
+    }
+
+    fn hold(&mut self, resource: u32, holder: (u32, u64), now: u64) {
+        let before = self.holders.insert(resource, holder);
+        let other = before.filter(|(other, until)| *other != holder.0 && *until > now && !self.is_lenient);
+        assert_eq!(other, None, "{resource} was granted to {holder:?} at {now}, and another one has it");
+    }
+
+    fn grant(&mut self, resource: u32, id: EntryId) {
+        if self.is_lenient {
+            return;
+        }
+        let is_over = |(at, token): &&(EntryId, EntryId)| *token < id && id < *at;
+        let wrong = self.fenced.get(&resource).into_iter().flatten().find(is_over);
+        assert_eq!(wrong, None, "I6: a write to {resource} was accepted though {id} had been granted");
+        self.grants.entry(resource).or_default().push(id);
+    }
+
+    fn write(&mut self, resource: u32, id: EntryId, token: EntryId) {
+        if self.is_lenient {
+            return;
+        }
+        let later = self.grants.get(&resource).into_iter().flatten().find(|grant| token < **grant && **grant < id);
+        assert_eq!(later, None, "I6: write {id} to {resource} was accepted with {token}");
+        self.fenced.entry(resource).or_default().push((id, token));
+    }
+
+    /// Somebody reads this, which was staged under a lease of `resource`.
+    fn see(&self, resource: u32, text: &[u8]) {
+        if self.is_lenient {
+            return;
+        }
+        let text = core::str::from_utf8(text).expect("written as text");
+        let (token, number) = text.split_once(' ').expect("a token and a number");
+        let is_it = |(of, known): &(u32, EntryId)| *of == resource && known.to_string() == token;
+        let found = self.staged.iter().find(|(lease, _)| is_it(lease));
+        let (_, (count, is_released)) = found.expect("somebody was given the token");
+        assert!(is_released, "{text} is seen, and nobody has released the lease it was staged under");
+        let number: u32 = number.parse().expect("written as a number");
+        assert!(number >= *count, "{text} is seen without what was staged after it, up to {count}");
+    }
+}
+
+/// The key that is written under leases of a resource that stage writes.
+fn staged_key(resource: u32) -> String {
+    format!("{{l{resource}}}s")
+}
+
+/// A step in the life of a business request.
+fn other(rng: &mut Rng) -> (String, Vec<u8>) {
+    let (key, id) = (format!("w{}", rng.u32(..NAMES)), [b'a' + rng.u8(..3)]);
+    let mut value = Vec::new();
+    let on_key = |op| Command::new(op, key.as_bytes());
+    let bytes = match rng.u8(..4) {
+        0 => {
+            let mut parties = Vec::new();
+            [b"x", b"y", b"z"].iter().for_each(|party| push_item(&mut parties, *party));
+            let terms = Terms {
+                id: &id,
+                payload: b"",
+                need: 2,
+                keep: 50 * MS,
+                parties: &parties,
+                must: b"",
+                matching: b"",
+                fields: b"",
+            };
+            terms.encode(&mut value);
+            let time = i64::try_from(rng.u64(..3) * 100 * MS).expect("short");
+            encoded(Command { flags: Flags(PendingVerb::Submit as u8), time, value: &value, ..on_key(Op::Pending) })
+        }
+        1 | 2 => {
+            let by = [b'x' + rng.u8(..3)];
+            let refusal = (rng.u8(..4) == 0).then_some(&b"no"[..]);
+            Said { id: &id, by: &by, refusal, fields: b"" }.encode(&mut value);
+            encoded(Command { flags: Flags(PendingVerb::Confirm as u8), value: &value, ..on_key(Op::Pending) })
+        }
+        _ => {
+            let (flags, time) = (Flags(PendingQuestion::Await as u8), i64::try_from(100 * MS).expect("short"));
+            encoded(Command { flags, time, value: &id, ..on_key(Op::PendingInfo) })
+        }
+    };
+    (key, bytes)
+}
+
+pub(in crate::testing::sim) fn carried(carried: Carried<'_>, command: Command<'_>) -> Vec<u8> {
+    let inner = encoded(command);
+    if carried.is_empty() { inner } else { encoded(carried.around(&inner)) }
+}
+
+fn encoded(command: Command<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.encode_into(&mut bytes);
+    Command::check(&bytes).expect("made well");
+    bytes
+}

@@ -1,0 +1,169 @@
+//! The workload of [`MOVE_SEEDS`]: pipelines go on while nodes join and the balancer and an operator move groups.
+//!
+//! A third of the seeds have no faults, and then no request may fail. In the end the counts must be even, and every removed
+//! replica must be empty.
+
+use core::ops::Range;
+use core::time::Duration;
+
+use fastrand::Rng;
+
+use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use crate::base::time::Instant;
+use crate::control::balance::{BalanceSettings, Balancer, Cause, Decision, Order, OrderError, Transfer};
+use crate::control::core::observe;
+use crate::control::operation::{self, Operation};
+use crate::control::state::Command;
+use crate::engine::LoadSample;
+use crate::testing::sim::Sim;
+use crate::testing::sim::plan::{Faults, MS, Plan};
+
+/// The seeds in which groups are rebalanced, if there is a consistent core.
+pub const MOVE_SEEDS: Range<u64> = 7_000_000..8_000_000;
+
+pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
+    "a group moved to even out the counts",
+    "a group moved because of load",
+    "an operator moved a group",
+    "a move was taken back",
+    "a group moved without any fault",
+];
+
+/// By then a cluster without faults has formed.
+pub(in crate::testing::sim) const FORMED_NS: u64 = 400 * MS;
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::testing::sim) struct Moves {
+    pub(in crate::testing::sim) has_faults: bool,
+    /// The node that reports an overload during the chaos.
+    overloaded: NodeId,
+    /// Whether groups are split and merged too.
+    pub(in crate::testing::sim) has_cutovers: bool,
+}
+
+impl Plan {
+    pub(in crate::testing::sim) fn add_moves(&mut self, rng: &mut Rng) {
+        self.add_pipelines(rng);
+        self.add_balancing(rng);
+    }
+
+    pub(in crate::testing::sim) fn add_balancing(&mut self, rng: &mut Rng) {
+        (self.partitions, self.joiners, self.is_promoting) = (rng.u32(2..=8), rng.u16(1..=2), true);
+        self.clocks.resize(usize::from(self.nodes + self.joiners), (0, 1));
+        self.config.log_bytes *= 2;
+        self.faults = Faults { changes: Some(rng.u64(50..300) * MS), flips: None, ..self.faults };
+        let has_faults = rng.u8(..3) > 0 || self.pipelines == 0;
+        if !has_faults {
+            self.faults = Faults { changes: self.faults.changes, ..Faults::default() };
+            (self.network.delay_ns, self.network.slow_permille) = (self.network.delay_ns.min(MS / 4), 0);
+            (self.suspicion_ns, self.patience_ns, self.chaos_ns) = (200 * MS, 1_000 * MS, self.chaos_ns + FORMED_NS);
+            (self.config.request_timeout, self.config.waiters_max) = (Duration::from_secs(1), 512);
+            (self.config.log_bytes, self.is_decided) = (self.config.segment_bytes * 1024, false);
+        }
+        self.moves = Some(Moves { has_faults, overloaded: NodeId(rng.u16(1..=2 * self.nodes)), has_cutovers: false });
+    }
+
+    pub(in crate::testing::sim) fn is_faultless(&self) -> bool {
+        self.moves.is_some_and(|moves| !moves.has_faults)
+    }
+}
+
+pub(in crate::testing::sim) fn balancer() -> Balancer {
+    let (mut balancer, settle) = (Balancer::default(), Duration::from_millis(60));
+    balancer.configure(BalanceSettings { settle, cool_down: 4 * settle, ..BalanceSettings::default() });
+    balancer
+}
+
+impl Sim {
+    /// Reports the engine's real counts, with a busy time that the plan dictates.
+    pub(in crate::testing::sim) fn report_load(&mut self, from: ReplicaId) {
+        let (Some(moves), Some(core)) = (self.plan.moves, &mut self.core) else { return };
+        let Some(engine) = self.nodes.get_mut(&from.node).and_then(|node| node.engine.as_mut()) else { return };
+        let (elapsed, mut sample) = (Duration::from_nanos(self.plan.suspicion_ns / 4), LoadSample::default());
+        let busy = if moves.overloaded == from.node && !self.is_healed { elapsed } else { elapsed / 10 };
+        engine.sample_load(elapsed, busy, &mut sample);
+        core.balancer.record_load(Instant(self.now), from, vec![sample.summarize()]);
+    }
+
+    pub(in crate::testing::sim) fn balance(&mut self) {
+        let Some(core) = self.core.as_mut().filter(|_| self.plan.moves.is_some()) else { return };
+        if let Some(observed) = observe(&core.state, &core.detector, Instant(self.now)) {
+            self.decide(&observed);
+        }
+        let Some(core) = &mut self.core else { return };
+        let pinned: Vec<GroupId> = core.state.pinned().collect();
+        let unpin = (self.is_healed && !pinned.is_empty()).then_some(Order::Unpin(pinned));
+        if let Some(order) = unpin.or_else(|| core.balancer.step(&core.state, Instant(self.now))) {
+            self.order(&order);
+        }
+    }
+
+    /// An operator orders a move, which may well be invalid, or the core gets another leader.
+    pub(in crate::testing::sim) fn order_move(&mut self) {
+        if self.plan.moves.is_some_and(|moves| moves.has_cutovers) && self.rng.u8(..4) > 0 {
+            return self.order_cutover();
+        }
+        let group = self.any_group();
+        let [from, to] = [(); 2].map(|()| NodeId(self.rng.u16(1..=self.plan.nodes + self.plan.joiners)));
+        match self.rng.u8(..8) {
+            0 => self.core.iter_mut().for_each(|core| core.balancer.restart()),
+            1 | 2 => self.order(&Order::Unpin(vec![group])),
+            3 | 4 => self.order(&Order::MoveLeader(group, to)),
+            _ => self.order(&Order::MoveReplica(group, Transfer { from, to })),
+        }
+    }
+
+    pub(in crate::testing::sim) fn order(&mut self, order: &Order) {
+        let Some(core) = self.core.as_mut().filter(|core| core.state.is_formed()) else { return };
+        let (Some(caller), Operation::Set { key, value, version }) = (core.state.runs().next(), order.operation())
+        else {
+            return;
+        };
+        core.operations += 1;
+        let (number, next) = (core.operations, core.state.journal().next());
+        self.decide(&Command::Operate { caller, number, decision: operation::Decision::Set { key, value, version } });
+        let events = self.core.iter().flat_map(|core| core.state.journal().from(next));
+        let causes: Vec<Cause> = events.filter_map(|recorded| Some(Decision::of(&recorded.event)?.cause)).collect();
+        for cause in causes {
+            match cause {
+                Cause::Placement if self.plan.is_faultless() => self.note(SOMETIMES[4]),
+                Cause::Placement => self.note(SOMETIMES[0]),
+                Cause::Load => self.note(SOMETIMES[1]),
+                Cause::Operator => self.note(SOMETIMES[2]),
+                Cause::Revert => self.note(SOMETIMES[3]),
+                Cause::PopularKey => {}
+            }
+        }
+    }
+
+    /// Whether a node is meant to hold a group in the end.
+    pub(in crate::testing::sim) fn is_holder(&self, node: NodeId, group: GroupId) -> bool {
+        let core = self.core.as_ref().filter(|_| self.plan.moves.is_some());
+        core.is_none_or(|core| core.state.nodes_of(group).contains(&node))
+    }
+
+    /// Whether no group moves, the counts are within one as far as memory allows, and no node keeps a replica that has moved away.
+    pub(in crate::testing::sim) fn is_balanced(&self) -> bool {
+        let Some(core) = &self.core else { return true };
+        let is_even = |is_at: &dyn Fn(NodeId, GroupId) -> bool| {
+            let counts = self.nodes.keys().map(|node| self.groups().filter(|group| is_at(*node, *group)).count());
+            counts.clone().max() <= counts.min().map(|least| least + 1)
+        };
+        let lacks_memory = || {
+            let (balancer, now) = (&core.balancer, Instant(self.now));
+            let is_full = |order| matches!(balancer.check(&core.state, now, &order), Err(OrderError::Full { .. }));
+            let planned = balancer.progress(&core.state, now).planned.into_iter();
+            planned.filter_map(|step| Some(Order::MoveReplica(step.group, step.replica?))).any(is_full)
+        };
+        let has_released = |(id, node): (&NodeId, &crate::testing::sim::Node)| {
+            let mut held = node.engine.iter().flat_map(crate::engine::Engine::status);
+            held.all(|status| self.is_holder(*id, status.group) || status.last == LogIndex(0))
+        };
+        self.groups()
+            .all(|group| core.state.is_at_rest(group) && core.state.nodes_of(group).len() == self.plan.replicas)
+            && ((is_even(&|node, group| self.is_holder(node, group))
+                && is_even(&|node, group| self.leader_of(group) == node))
+                || lacks_memory())
+            && self.nodes.iter().all(has_released)
+    }
+}

@@ -1,0 +1,219 @@
+//! Clients that pipeline appends and reads over one connection to any node, through the [router](crate::testing::sim::routing).
+//!
+//! Each key has one writer, which appends its bytes 0, 1, 2, …; everybody reads it. So a value lists the writes that took
+//! effect, in their order, and each read can be judged when its reply arrives.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use fastrand::Rng;
+
+use crate::base::ids::{NodeId, ReplicaId};
+use crate::group::Level;
+use crate::machine::answer::Answer;
+use crate::machine::command::{Command, Op};
+use crate::testing::sim::node::Inbound;
+use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::routing::{Operation, Outcome};
+use crate::testing::sim::{Event, Sim};
+
+/// The seeds whose clients also send pipelines through the router, if there is a consistent core.
+pub const ROUTER_SEEDS: core::ops::Range<u64> = 6_000_000..7_000_000;
+
+pub(in crate::testing::sim) const SOMETIMES: [&str; 4] = [
+    "a follower answered by read index",
+    "a forwarded write was not answered",
+    "a read saw a write that was in flight when it was sent",
+    "a refused request was parked",
+];
+
+/// After so many writes a client moves on to another key.
+const WRITES_PER_KEY: usize = 100;
+const PIPELINE_MAX: usize = 24;
+
+impl Plan {
+    /// The router relies on ordered connections, and the checks on nothing acknowledged being lost.
+    pub(in crate::testing::sim) fn add_pipelines(&mut self, rng: &mut Rng) {
+        self.pipelines = rng.usize(2..=4);
+        (self.clients, self.guests, self.faults.losses) = (1, 0, None);
+        (self.network.is_ordered, self.network.loss_permille, self.network.duplicate_permille) = (true, 0, 0);
+        self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 18);
+        self.config.waiters_max = self.config.waiters_max.max(16);
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::testing::sim) struct Pipelines {
+    clients: Vec<Pipeline>,
+    keys: Vec<KeyRecord>,
+}
+
+#[derive(Debug)]
+struct Pipeline {
+    rng: Rng,
+    node: Option<ReplicaId>,
+    /// The sequence numbers of the connection's first request, and of the oldest one without a reply.
+    connected_at: u64,
+    first: u64,
+    pending: VecDeque<Pending>,
+    /// Outcomes that wait for earlier ones.
+    outcomes: BTreeMap<u64, Outcome>,
+    keys: [usize; 2],
+}
+
+#[derive(Debug)]
+enum Pending {
+    Write {
+        key: usize,
+        byte: usize,
+    },
+    /// What was known of the key when the read was sent.
+    Read {
+        key: usize,
+        known_len: usize,
+        acknowledged: Vec<usize>,
+        sent_len: usize,
+    },
+}
+
+#[derive(Debug, Default)]
+struct KeyRecord {
+    /// By byte: the write's sequence number, and its outcome once the client has it.
+    writes: Vec<(u64, Option<Outcome>)>,
+    writer: usize,
+    /// The longest value read.
+    longest: Vec<u8>,
+}
+
+impl KeyRecord {
+    fn is_done(&self, byte: usize) -> bool {
+        matches!(self.writes[byte].1, Some(Outcome::Done(..)))
+    }
+
+    fn check_value(&mut self, value: &[u8]) {
+        let (shorter, longer) =
+            if value.len() <= self.longest.len() { (value, &self.longest[..]) } else { (&self.longest[..], value) };
+        assert!(longer.starts_with(shorter), "two histories: {value:?} and {self:?}");
+        self.longest = longer.to_vec();
+        let bytes = || self.longest.iter().map(|byte| usize::from(*byte));
+        for (at, byte) in bytes().enumerate() {
+            assert!(!bytes().take(at).any(|earlier| earlier == byte), "R2: write {byte} ran twice: {self:?}");
+            let is_refused = matches!(self.writes[byte].1, Some(Outcome::Refused(_) | Outcome::NotLeader));
+            assert!(!is_refused, "write {byte} was refused and ran: {self:?}");
+        }
+        assert!(bytes().filter(|byte| self.is_done(*byte)).is_sorted(), "R3: writes were reordered: {self:?}");
+    }
+}
+
+impl Pipelines {
+    pub(in crate::testing::sim) fn new(count: usize, mut rng: Rng) -> Self {
+        let clients = (0..count).map(|client| Pipeline {
+            rng: rng.fork(),
+            node: None,
+            connected_at: 0,
+            first: 0,
+            pending: VecDeque::new(),
+            outcomes: BTreeMap::new(),
+            keys: [2 * client, 2 * client + 1],
+        });
+        let keys = (0..2 * count).map(|key| KeyRecord { writer: key / 2, ..KeyRecord::default() });
+        Self { clients: clients.collect(), keys: keys.collect() }
+    }
+
+    pub(in crate::testing::sim) fn is_idle(&self) -> bool {
+        self.clients.iter().all(|client| client.pending.is_empty())
+    }
+
+    /// Draws a client's next request.
+    fn draw(&mut self, client: usize, write_percent: u8) -> Operation {
+        let all: Vec<usize> = self.clients.iter().flat_map(|other| other.keys).collect();
+        let Pipeline { rng, first, pending, keys, .. } = &mut self.clients[client];
+        let (sequence, own) = (*first + pending.len() as u64, &mut keys[rng.usize(..2)]);
+        let (mut bytes, mut level) = (Vec::new(), Level::Commit);
+        if rng.u8(..100) < write_percent {
+            if self.keys[*own].writes.len() == WRITES_PER_KEY {
+                *own = self.keys.len();
+                self.keys.push(KeyRecord { writer: client, ..KeyRecord::default() });
+            }
+            let (key, byte) = (*own, self.keys[*own].writes.len());
+            let value = [u8::try_from(byte).expect("below WRITES_PER_KEY")];
+            Command { value: &value, ..Command::new(Op::Append, format!("p{key}").as_bytes()) }.encode_into(&mut bytes);
+            // Such a connection never reads by read index again.
+            level = if client == 0 && rng.u8(..8) == 0 { Level::Accepted } else { level };
+            self.keys[key].writes.push((sequence, None));
+            pending.push_back(Pending::Write { key, byte });
+        } else {
+            let key = if rng.bool() { *own } else { all[rng.usize(..all.len())] };
+            let record = &self.keys[key];
+            Command::new(Op::Get, format!("p{key}").as_bytes()).encode_into(&mut bytes);
+            let (known_len, sent_len) = (record.longest.len(), record.writes.len());
+            let acknowledged = (0..sent_len).filter(|byte| record.is_done(*byte)).collect();
+            pending.push_back(Pending::Read { key, known_len, acknowledged, sent_len });
+        }
+        Operation { client, sequence, bytes, level }
+    }
+
+    /// Takes an outcome, and judges the replies that are now in order. Returns whether a read saw a write that was in flight.
+    pub(in crate::testing::sim) fn receive(&mut self, client: usize, sequence: u64, outcome: Outcome) -> bool {
+        let Pipeline { connected_at, first, pending, outcomes, .. } = &mut self.clients[client];
+        let mut saw_in_flight = false;
+        outcomes.insert(sequence, outcome);
+        while let Some(outcome) = outcomes.remove(first) {
+            *first += 1;
+            match (pending.pop_front().expect("an outcome has a request"), outcome) {
+                (Pending::Write { key, byte }, outcome) => {
+                    self.keys[key].writes[byte].1 = Some(outcome);
+                    self.keys[key].check_value(&[]);
+                }
+                (Pending::Read { key, known_len, acknowledged, sent_len }, Outcome::Done(id, answer)) => {
+                    let value = if let Some((Answer::Bulk(value), _)) = Answer::read(&answer) { value } else { &[] };
+                    let (record, has) = (&mut self.keys[key], |byte| value.iter().any(|at| usize::from(*at) == byte));
+                    record.check_value(value);
+                    let is_current = value.len() >= known_len && acknowledged.iter().all(|byte| has(*byte));
+                    assert!(is_current, "a stale read: {value:?} of {record:?}");
+                    let own = record.writes.iter().enumerate().filter(|_| record.writer == client);
+                    for (byte, (_, outcome)) in own.filter(|(_, (sequence, _))| sequence >= connected_at) {
+                        let is_due = matches!(outcome, Some(Outcome::Accepted(own)) if own.epoch == id.epoch)
+                            || record.is_done(byte);
+                        assert!(!is_due || has(byte), "a read missed its connection's write {byte}: {record:?}");
+                        assert!(byte < sent_len || !has(byte), "a read saw its connection's later write {byte}");
+                        saw_in_flight |= record.is_done(byte) && !acknowledged.contains(&byte);
+                    }
+                }
+                (Pending::Read { .. }, _) => {}
+            }
+        }
+        saw_in_flight
+    }
+}
+
+impl Sim {
+    /// Has a client send its next burst, or connect to another node if its own has crashed.
+    pub(in crate::testing::sim) fn pipeline(&mut self, client: usize) {
+        let Pipeline { rng, node, first, pending, outcomes, .. } = &mut self.pipelines.clients[client];
+        let up = |id: NodeId| {
+            let node = &self.nodes[&id];
+            node.engine.as_ref().map(|_| ReplicaId { node: id, incarnation: node.incarnation })
+        };
+        let (pause, write_percent) = (rng.u64(..8 * MS), [0, 0, 30, 100][rng.usize(..4)]);
+        let len = rng.usize(1..=8).min(PIPELINE_MAX - pending.len());
+        match node.filter(|node| up(node.node) == Some(*node)) {
+            Some(ReplicaId { node, .. }) if len > 0 && !self.is_healed => {
+                let operations = (0..len).map(|_| self.pipelines.draw(client, write_percent)).collect();
+                self.deliver(node, Inbound::Operations(operations));
+            }
+            Some(_) => {}
+            None => {
+                let end = *first + pending.len() as u64;
+                let lost: Vec<u64> = (*first..end).filter(|sequence| !outcomes.contains_key(sequence)).collect();
+                *node = up(NodeId(rng.u16(1..=self.plan.nodes)));
+                for sequence in lost {
+                    self.pipelines.receive(client, sequence, Outcome::Unknown);
+                }
+                self.pipelines.clients[client].connected_at = end;
+            }
+        }
+        if !self.is_healed || !self.pipelines.is_idle() {
+            self.schedule(self.now + pause, Event::Pipeline(client));
+        }
+    }
+}

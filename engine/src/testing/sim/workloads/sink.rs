@@ -1,0 +1,210 @@
+//! A simulated database that stalls, disconnects before or after a transaction, and receives some transactions after
+//! the sink has abandoned them.
+//!
+//! It has its own random generator and runs between the nodes' turns, so adding it does not change the cluster's
+//! schedule.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fastrand::Rng;
+
+use crate::base::ids::{EntryId, GroupId, NodeId, ReplicaId};
+use crate::machine::answer::Answer as Shown;
+use crate::shard::sink::{Answer, Ask, Right, Settings, Settled, Sink, State};
+use crate::testing::database::Database;
+use crate::testing::sim::node::Inbound;
+use crate::testing::sim::plan::MS;
+use crate::testing::sim::{Event, LossGen, Sim};
+
+/// The simulated database and the sinks that write to it.
+pub(in crate::testing::sim) struct Outlet {
+    database: Database,
+    /// Which run writes, and what it knows of the database.
+    sinks: BTreeMap<NodeId, (ReplicaId, Sink)>,
+    /// By the entry that has proposed a write: its key, and when it was called.
+    proposed: BTreeMap<(GroupId, EntryId), (String, u64)>,
+    /// Those entries, with each loss generation in which the database has decided on them.
+    decided: BTreeSet<((GroupId, EntryId), LossGen)>,
+    settings: Settings,
+    rng: Rng,
+}
+
+impl Outlet {
+    pub(in crate::testing::sim) fn new(mut rng: Rng) -> Self {
+        let settings = Settings {
+            interval: core::time::Duration::from_micros(rng.u64(..20_000)),
+            // So few that names make room for their slots, and rounds take several batches.
+            changed_bytes_max: 64 << rng.u8(..8),
+            batch_rows_max: 1 << rng.u8(..5),
+            ..Settings::default()
+        };
+        Self {
+            database: Database::default(),
+            sinks: BTreeMap::new(),
+            proposed: BTreeMap::new(),
+            decided: BTreeSet::new(),
+            settings,
+            rng,
+        }
+    }
+}
+
+impl Sim {
+    /// Has a run that has just begun write to the database what it leads, if there is one.
+    pub(in crate::testing::sim) fn begin_sink(&mut self, run: ReplicaId) {
+        let Some(outlet) = &mut self.outlet else { return };
+        outlet.sinks.insert(run.node, (run, Sink::new(outlet.settings.clone())));
+        self.schedule(self.now, Event::SinkTurn(run));
+    }
+
+    /// A node looks at what has changed, and asks the database for what follows from that.
+    pub(in crate::testing::sim) fn turn_sink(&mut self, run: ReplicaId) {
+        let clock = self.clock(run.node);
+        let Some(outlet) = &mut self.outlet else { return };
+        let node = &self.nodes[&run.node];
+        let (Some(engine), Some((_, sink))) = (&node.engine, outlet.sinks.get_mut(&run.node)) else { return };
+        if node.incarnation != run.incarnation {
+            return;
+        }
+        let again_at = self.now + outlet.rng.u64(MS..20 * MS);
+        let (mut asks, mut settled, mut is_foreign) = (Vec::new(), Vec::new(), false);
+        if node.paused_until <= self.now {
+            let mut groups = Vec::new();
+            engine.visit_positions(|group, _, _, _| groups.push(group));
+            sink.groups().collect::<Vec<_>>().into_iter().for_each(|group| sink.leave_if_retired(engine, group));
+            let loss_gen_of = |group, epoch| self.core.as_ref().map_or(0, |core| core.loss_gen(group, epoch));
+            for group in groups {
+                match engine.serves(group) {
+                    Some(epoch) => {
+                        let loss_gen = loss_gen_of(group, epoch);
+                        sink.take(clock, engine, group, Right { epoch, loss_gen, is_leader: true });
+                        sink.look(clock, engine, group);
+                    }
+                    None => sink.leave(group),
+                }
+            }
+            is_foreign = sink.progress().any(|progress| progress.state == State::Foreign);
+            if is_foreign && outlet.rng.bool() {
+                sink.overwrite(clock, engine, None);
+            }
+            while let Some(ask) = sink.next(clock, engine) {
+                let is_cut = !self.is_healed && outlet.rng.u8(..4) == 0;
+                let (there, back) = (outlet.rng.u64(..5 * MS), outlet.rng.u64(..5 * MS));
+                let late = there + outlet.rng.u64(..300 * MS);
+                asks.push((ask, is_cut, (there, back, late), outlet.rng.u8(..3)));
+            }
+            settled = sink.take_settled();
+            for &Settled { group, id, .. } in &settled {
+                outlet.decided.extend(engine.serves(group).map(|epoch| ((group, id), loss_gen_of(group, epoch))));
+            }
+        }
+        for settled in settled {
+            self.note("a database has decided on a write");
+            self.deliver(run.node, Inbound::Settled(settled));
+        }
+        if is_foreign {
+            self.note("a database had what the cluster has lost");
+        }
+        for (ask, is_cut, (there, back, late), how) in asks {
+            let failed = Event::SinkAnswer { run, group: ask.group, number: ask.number, answer: Answer::Failed };
+            if is_cut {
+                self.schedule(self.now + there + back, failed);
+            }
+            match (is_cut, how) {
+                (false, _) => self.schedule(self.now + there, Event::SinkAsk { run, ask, back: Some(back) }),
+                // It never arrives.
+                (true, 0) => {}
+                (true, 1) => self.schedule(self.now + there, Event::SinkAsk { run, ask, back: None }),
+                (true, _) => self.schedule(self.now + late, Event::SinkAsk { run, ask, back: None }),
+            }
+        }
+        self.schedule(again_at, Event::SinkTurn(run));
+    }
+
+    /// The database gets a question; its answer takes `back` nanoseconds, if it arrives.
+    pub(in crate::testing::sim) fn ask_database(&mut self, run: ReplicaId, ask: &Ask, back: Option<u64>) {
+        let Some(outlet) = &mut self.outlet else { return };
+        let answer = outlet.database.answer(ask);
+        if answer == Answer::Fenced {
+            self.note("a database fenced a former leader");
+        }
+        if let Some(back) = back {
+            self.schedule(self.now + back, Event::SinkAnswer { run, group: ask.group, number: ask.number, answer });
+        }
+    }
+
+    pub(in crate::testing::sim) fn hear_database(&mut self, run: ReplicaId, asked: (GroupId, u64), answer: Answer) {
+        let clock = self.clock(run.node);
+        let Some(outlet) = &mut self.outlet else { return };
+        let (Some((writer, sink)), Some(engine)) = (outlet.sinks.get_mut(&run.node), &self.nodes[&run.node].engine)
+        else {
+            return;
+        };
+        if *writer == run {
+            sink.hear(clock, engine, asked, (answer, &[]));
+        }
+    }
+
+    pub(in crate::testing::sim) fn note_proposed(&mut self, client: usize, entry: (GroupId, EntryId)) {
+        if let (Some(outlet), Some((key, called))) = (&mut self.outlet, self.clients[client].call()) {
+            outlet.proposed.insert(entry, (key.to_owned(), called));
+        }
+    }
+
+    /// Tells the histories of writes that a loss has made wait for the database again.
+    pub(in crate::testing::sim) fn revive_writes(&mut self) {
+        let Some(outlet) = &self.outlet else { return };
+        for (entry, loss_gen) in &outlet.decided {
+            if let Some((key, called)) = outlet.proposed.get(entry)
+                && let Some(history) = self.histories.get_mut(key)
+            {
+                history.revive(*loss_gen, *called);
+            }
+        }
+    }
+
+    /// Looks at an answer as it leaves for a client.
+    ///
+    /// # Panics
+    /// If writes wait for the database, and it shows a value which that has never had (I4).
+    pub(in crate::testing::sim) fn check_agreed(&mut self, client: usize, answer: &[u8]) {
+        let client = &self.clients[client];
+        let Some(outlet) = self.outlet.as_ref().filter(|_| self.plan.is_decided && !client.is_guest()) else { return };
+        let (Some((key, _)), Some((Shown::Bulk(text), _))) = (client.call(), Shown::read(answer)) else { return };
+        let has_agreed = outlet.database.has_had(key.as_bytes(), text);
+        assert!(has_agreed, "I4: {key} shows {} before the database has it", text.escape_ascii());
+        self.note("a value was read that had waited for the database");
+    }
+
+    /// Whether the database has all that the groups have, as those think who lead them.
+    pub(in crate::testing::sim) fn is_written(&self) -> bool {
+        let Some(outlet) = &self.outlet else { return true };
+        self.groups().filter(|group| !self.is_orphan(*group)).all(|group| {
+            let leader = self.leader_of(group);
+            let through = outlet.sinks.get(&leader).and_then(|(_, sink)| sink.through(group));
+            let applied = self.nodes[&leader].engine.as_ref().and_then(|engine| engine.applied(group));
+            through.is_some() && through == applied.map(|applied| applied.index)
+        }) && outlet.sinks.values().all(|(_, sink)| sink.progress().all(|progress| progress.waiting == 0))
+    }
+
+    /// Compares the database with the groups.
+    ///
+    /// # Panics
+    /// If they differ.
+    pub(in crate::testing::sim) fn check_database(&self) {
+        let Some(outlet) = &self.outlet else { return };
+        for group in self.groups().filter(|group| !self.is_orphan(*group)) {
+            let engine = self.nodes[&self.leader_of(group)].engine.as_ref().expect("all nodes are up");
+            let slots = engine.slots(group).expect("it leads the group");
+            let mut names = Vec::new();
+            for slot in slots.slots() {
+                names.extend(engine.names_behind(group, slot, None, usize::MAX));
+            }
+            let held = names.iter().map(|name| (&**name, engine.stored(group, name).expect("sound").expect("there")));
+            let held: BTreeMap<_, _> = held.collect();
+            let rows = outlet.database.rows().filter(|(key, _)| slots.contains(crate::base::slots::slot_of(key)));
+            let rows: BTreeMap<_, _> = rows.map(|(key, stored)| (key, stored.clone())).collect();
+            assert_eq!(rows, held, "the database differs from group {group}");
+        }
+    }
+}

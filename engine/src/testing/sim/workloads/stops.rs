@@ -1,0 +1,111 @@
+//! The workload of [`STOP_SEEDS`]: that of [cutovers](super::cutovers), while one node or all of them stop cleanly and resume.
+//!
+//! A stop comes at any moment, without a handover. Other nodes crash meanwhile.
+
+use core::ops::Range;
+
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::{NodeId, ReplicaId};
+use crate::base::time::Instant;
+use crate::control::state::{Resumption, Saved};
+use crate::engine::Engine;
+use crate::shard::versions::Versions;
+use crate::storage::wal::{Heir, Log, Recorder, Recovery};
+use crate::testing::disk::MemoryDisk;
+use crate::testing::sim::plan::MS;
+use crate::testing::sim::{Event, Sim};
+
+/// The seeds in which nodes stop cleanly, if there is a consistent core.
+pub const STOP_SEEDS: Range<u64> = 9_000_000..10_000_000;
+
+pub(in crate::testing::sim) const SOMETIMES: [&str; 3] =
+    ["a node resumed", "all nodes stopped", "a node resumed with its clock reset"];
+
+/// The answers of the database to the old process have arrived by then.
+pub(in crate::testing::sim) const DOWN_MIN_NS: u64 = 30 * MS;
+
+/// What a node that is down has on its disk.
+#[derive(Debug)]
+pub(in crate::testing::sim) struct DataDir {
+    pub(in crate::testing::sim) run: ReplicaId,
+    pub(in crate::testing::sim) nonce: u64,
+    pub(in crate::testing::sim) saved: Saved,
+    pub(in crate::testing::sim) disk: MemoryDisk,
+}
+
+/// A log that a new process has read.
+pub(in crate::testing::sim) struct Loaded {
+    pub(in crate::testing::sim) disk: MemoryDisk,
+    pub(in crate::testing::sim) log: Log,
+}
+
+impl Sim {
+    /// Stops one node, or all: cleanly, or by a power cut if they have write-ahead logs.
+    pub(in crate::testing::sim) fn stop_nodes(&mut self, id: NodeId, length: u64) {
+        if self.is_damaged() || self.core.as_ref().is_none_or(|core| !core.state.is_formed()) {
+            return;
+        }
+        if self.rng.u8(..3) > 0 {
+            return self.stop(id, length);
+        }
+        self.note(SOMETIMES[1]);
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            let length = self.rng.u64(..=length);
+            self.stop(id, length);
+        }
+    }
+
+    fn stop(&mut self, id: NodeId, length: u64) {
+        if self.nodes[&id].wal.is_some() && self.rng.u8(..4) > 0 {
+            return self.end(id, DOWN_MIN_NS + length);
+        }
+        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        let Some(engine) = &mut node.engine else { return };
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        let mut disk = MemoryDisk::default();
+        match node.wal.take() {
+            Some(wal) => disk = wal.close(engine, versions, now),
+            None => _ = Recorder::save(engine, versions, now, &mut disk).expect("memory takes all"),
+        }
+        let run = ReplicaId { node: id, incarnation: node.incarnation };
+        self.disks.insert(id, DataDir { run, nonce: node.nonce, saved: Saved::All, disk });
+        self.end(id, DOWN_MIN_NS + length);
+    }
+
+    /// Registers a process that has a log; `None` if it has none. A log that the core rejects is dropped.
+    pub(in crate::testing::sim) fn register_saved(&mut self, id: NodeId, number: u64) -> Option<ReplicaId> {
+        let DataDir { run: before, nonce: old, saved, .. } = *self.disks.get(&id)?;
+        self.decide(&Resumption { run: before, old, new: FeatureVersion::LATEST.nonce(number), saved }.command());
+        let core = self.core.as_mut()?;
+        let run = core.state.current(id)?;
+        if !core.state.has_accepted_log(run) {
+            assert!(self.plan.faults.losses.is_some(), "nobody was declared dead");
+            self.disks.remove(&id);
+        }
+        core.detector.expect_anew(run, Instant(self.now));
+        self.schedule(self.now, Event::Beat(run, 1));
+        if self.rng.u8(..4) == 0 {
+            self.plan.clocks[usize::from(id.0) - 1].1 = self.rng.u64(1..1 << 40);
+            self.note(SOMETIMES[2]);
+        }
+        Some(run)
+    }
+
+    /// Loads the log of a node into its new engine, if it has one. `start` numbers the process.
+    pub(in crate::testing::sim) fn resume(&mut self, me: ReplicaId, engine: &mut Engine, start: u64) -> Option<Loaded> {
+        let DataDir { run, mut disk, .. } = self.disks.remove(&me.node)?;
+        let (mut recovery, now, mut unused) = (Recovery::default(), self.clock(me.node), Versions::new(""));
+        let settings = self.plan.config.clone().build().expect("plans keep within the limits");
+        recovery.read_after_crash(&mut disk, &settings, |_| true).expect("it was written here");
+        recovery.fit(engine).expect("it has fitted before");
+        let heir = Heir { is_same_incarnation: run == me, start: u32::try_from(start).expect("few starts") };
+        let log = recovery.log();
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.renew(me));
+        recovery.resume(engine, versions, now, heir);
+        // The commit index is not waited for.
+        self.judge.forget_all(me);
+        self.note(if run == me { SOMETIMES[0] } else { super::wal::INHERITED });
+        Some(Loaded { disk, log })
+    }
+}

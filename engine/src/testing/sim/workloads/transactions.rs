@@ -1,0 +1,188 @@
+//! Clients that run transactions and let many keys expire together.
+//!
+//! They check that
+//! - a transaction is atomic: a group of counters that is always written together is always read equal;
+//! - no update is lost: no two transactions that watched the counters commit the same next value;
+//! - a retry with the same request id is not executed again;
+//! - an expired key is gone: once one key of a batch has expired, every other one has too, for reads and writes;
+//! - a counter that was started on an expired key is not swept away.
+//!
+//! The judge compares digests meanwhile, which covers replicas that apply all this during a snapshot. For that they also
+//! write, delete and expire hashes that take many chunks.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::leases::carried;
+use crate::base::ids::EntryId;
+use crate::config::EXPIRIES_PER_TURN;
+use crate::machine::answer::Answer;
+use crate::machine::carried::Carried;
+use crate::machine::command::{Command, Flags, Op, push_item};
+use crate::machine::extension::conditional::Condition;
+use crate::machine::extension::transaction::Transaction;
+use crate::testing::sim::plan::MS;
+
+/// The last one is watched: a snapshot reaches it after the others.
+const COUNTERS: [&[u8]; 3] = [b"{x}a", b"{x}m", b"{x}z"];
+/// Keys that expire together; the sweep needs three turns for them.
+const BATCH_LEN: usize = 2 * EXPIRIES_PER_TURN + 8;
+
+/// What enough seeds must reach together.
+pub(in crate::testing::sim) const SOMETIMES: [&str; 4] = [COMMITTED, ABORTED, RESTARTED, PRECOPIED];
+pub(in crate::testing::sim) const PRECOPIED: &str = "a hash was copied in steps";
+const COMMITTED: &str = "a transaction committed";
+const ABORTED: &str = "a transaction was aborted by a watched key";
+const RESTARTED: &str = "a counter outlived a mass expiry";
+
+/// One client. It repeats a step until that is answered.
+#[derive(Debug)]
+pub(in crate::testing::sim) struct Transactor {
+    number: u32,
+    step: Step,
+    steps_done: u32,
+    rng: Rng,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Read,
+    Commit {
+        value: i64,
+        seen: EntryId,
+    },
+    WriteHash {
+        seed: u64,
+    },
+    Fill {
+        ttl_ns: u64,
+    },
+    /// Polls the key that the sweep removes first.
+    AwaitExpiry,
+    ReadExpired,
+    IncrementExpired,
+    ReadIncremented,
+}
+
+/// The transaction that committed each value of the counters.
+#[derive(Debug, Default)]
+pub(in crate::testing::sim) struct Commits(BTreeMap<i64, EntryId>);
+
+impl Transactor {
+    pub(in crate::testing::sim) fn new(number: u32, rng: Rng) -> Self {
+        Self { number, step: Step::Read, steps_done: 0, rng }
+    }
+
+    fn batch_key(&self, position: usize) -> String {
+        format!("{{e{}}}{position:03}", self.number)
+    }
+
+    /// Returns the routing key and the command of the current step.
+    pub(in crate::testing::sim) fn next(&self) -> (String, Vec<u8>) {
+        let increment = |key| Command { number: 1, ..Command::new(Op::Increment, key) };
+        let [first, late, last] = [0, BATCH_LEN - 2, BATCH_LEN - 1].map(|position| self.batch_key(position));
+        let mut transaction = Transaction::default();
+        match self.step {
+            Step::Read => COUNTERS.iter().for_each(|key| transaction.push(&Command::new(Op::Get, key))),
+            Step::Commit { value, seen } => {
+                transaction.watch(COUNTERS[2], seen);
+                let next = (value + 1).to_string();
+                let set = Command { value: next.as_bytes(), ..Command::new(Op::Set, COUNTERS[1]) };
+                transaction.push(&increment(COUNTERS[0]));
+                transaction.push(&set);
+                // Never takes effect, so readers of changes must not see it.
+                transaction.push(&Condition::Equal(b"never").delete(COUNTERS[1]).command());
+                transaction.push(&increment(COUNTERS[2]));
+            }
+            Step::Fill { ttl_ns } => {
+                for key in (0..BATCH_LEN).map(|position| self.batch_key(position)) {
+                    let set = Command { value: b"5", ..Command::new(Op::Set, key.as_bytes()) };
+                    transaction.push(&Command { flags: Flags::TTL, time: ttl_ns.cast_signed(), ..set });
+                }
+            }
+            Step::WriteHash { seed } => write_hash(&mut transaction, &mut Rng::with_seed(seed)),
+            Step::AwaitExpiry => return self.encode(Command::new(Op::Get, first.as_bytes())),
+            Step::ReadExpired => return self.encode(Command::new(Op::Get, late.as_bytes())),
+            Step::IncrementExpired => return self.encode(increment(last.as_bytes())),
+            Step::ReadIncremented => return self.encode(Command::new(Op::Get, last.as_bytes())),
+        }
+        self.encode(transaction.build().command())
+    }
+
+    fn encode(&self, command: Command<'_>) -> (String, Vec<u8>) {
+        let id = format!("0-{}.{}", self.number, self.steps_done);
+        let request = command.op.is_write().then_some(id.as_bytes());
+        (String::from_utf8_lossy(command.key).into_owned(), carried(Carried { fence: None, request }, command))
+    }
+
+    /// Takes the answer to the current step; returns which of [`SOMETIMES`] has happened.
+    ///
+    /// # Panics
+    /// If the answer breaks one of the rules above.
+    pub(in crate::testing::sim) fn hear(
+        &mut self,
+        id: EntryId,
+        answer: &[u8],
+        commits: &mut Commits,
+    ) -> Option<&'static str> {
+        let (answer, rest) = Answer::read(answer).expect("the engine writes whole answers");
+        let members = core::iter::successors(Answer::read(rest), |(_, rest)| Answer::read(rest));
+        let members: Vec<Answer<'_>> = members.map(|(member, _)| member).collect();
+        let (next, reached) = match (self.step, answer) {
+            (Step::Read, Answer::Array { count: 3, .. }) if members.iter().all(|member| *member == members[0]) => {
+                let text = if let Answer::Bulk(text) = members[0] { text } else { b"0" };
+                (Step::Commit { value: String::from_utf8_lossy(text).parse().expect("a counter"), seen: id }, None)
+            }
+            (Step::Commit { .. }, Answer::Nil) => (Step::WriteHash { seed: self.rng.u64(..) }, Some(ABORTED)),
+            (Step::WriteHash { .. }, Answer::Array { .. }) => (Step::Read, None),
+            (Step::Commit { value, .. }, Answer::Array { .. }) => {
+                let next = Answer::Int(value + 1);
+                assert_eq!(members, [next, Answer::Ok, Answer::Int(0), next], "a watched key changed before {id}");
+                assert_eq!(commits.0.insert(value, id), None, "{id} commits {next:?} again");
+                let fill = Step::Fill { ttl_ns: self.rng.u64(1..20 * MS) };
+                (if self.rng.u8(..16) == 0 { fill } else { Step::Read }, Some(COMMITTED))
+            }
+            (Step::Fill { .. }, Answer::Array { .. }) | (Step::AwaitExpiry, Answer::Bulk(b"5")) => {
+                (Step::AwaitExpiry, None)
+            }
+            (Step::AwaitExpiry, Answer::Nil) if self.rng.bool() => (Step::ReadExpired, None),
+            (Step::AwaitExpiry | Step::ReadExpired, Answer::Nil) => (Step::IncrementExpired, None),
+            (Step::IncrementExpired, Answer::Int(1)) => (Step::ReadIncremented, None),
+            (Step::ReadIncremented, Answer::Bulk(b"1")) if self.rng.bool() => (Step::ReadIncremented, None),
+            (Step::ReadIncremented, Answer::Bulk(b"1")) => (Step::Read, Some(RESTARTED)),
+            (step, _) => panic!("{step:?} was answered {answer:?} {members:?} at {id}"),
+        };
+        (self.step, self.steps_done) = (next, self.steps_done + 1);
+        reached
+    }
+}
+
+/// Adds random writes to a hash that lies between the counters.
+fn write_hash(transaction: &mut Transaction, rng: &mut Rng) {
+    let key = if rng.bool() { b"{x}g" } else { b"{x}h" };
+    for _ in 0..rng.u8(1..=2) {
+        let (first, mut value) = (rng.u8(..30), Vec::new());
+        let mut push = |item: &[u8]| push_item(&mut value, item);
+        let command = match rng.u8(..16) {
+            0 => {
+                push(key);
+                Command::new(Op::Delete, b"")
+            }
+            1 => Command { time: rng.u64(1..50 * MS).cast_signed(), ..Command::new(Op::Expire, key) },
+            2..5 => {
+                (first..first + rng.u8(1..40)).for_each(|field| push(&[field]));
+                Command::new(Op::HashDelete, key)
+            }
+            5..10 => {
+                (first..first + rng.u8(1..40)).flat_map(|field| [field, b'1']).for_each(|byte| push(&[byte]));
+                Command::new(Op::HashSet, key)
+            }
+            _ => {
+                value.push(first);
+                Command { number: 1, ..Command::new(Op::HashIncrement, key) }
+            }
+        };
+        transaction.push(&Command { value: &value, ..command });
+    }
+}

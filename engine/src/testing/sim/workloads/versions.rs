@@ -1,0 +1,382 @@
+//! Clients that write version vectors at random nodes, and an oracle that knows only what they did and saw.
+//!
+//! - Each delta adds a distinct power of four, so a total shows how often each one was counted: never twice, and once
+//!   if it is durable.
+//! - A durable put survives unless some write was based on a read that showed it.
+//! - A value that a durable write overwrote or deleted stays gone.
+//! - After the faults, all replicas answer alike, nothing is pending and every replaced actor is retired.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fastrand::Rng;
+
+use super::cutovers;
+use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
+use crate::base::slots::slot_of;
+use crate::group::output::Token;
+use crate::machine::command::Command;
+use crate::machine::extension::Encoded;
+use crate::machine::versions::clock::Actor;
+use crate::protocol::message::{Message, Renewals};
+use crate::shard::versions::{Acknowledge, Error, Output, Reading, Request, Submission, Versions};
+use crate::testing::sim::network::Parcel;
+use crate::testing::sim::plan::MS;
+use crate::testing::sim::{LossGen, Mode, Sim, VERSION_SEEDS};
+
+// What enough seeds must reach together.
+const ACCEPTED_ALONE: &str = "a versioned write was accepted without the leader";
+const CONFLICT: &str = "versioned writes conflicted";
+const RETIRED: &str = "an actor was retired";
+const FULL: &str = "pending writes were at their limit";
+const SYNCED: &str = "a replica synchronized its versioned writes";
+
+/// Deltas per counter: their powers of four fit 63 bits.
+const DELTAS_PER_KEY: usize = 31;
+/// More than any write of these clients takes while it is pending.
+const WRITE_BYTES_MAX: usize = 4 << 10;
+const REGISTERS: [&str; 3] = ["{a}r", "{a}s", "{b}r"];
+
+pub(in crate::testing::sim) enum Event {
+    Client,
+    Arrive(Parcel),
+}
+
+pub(in crate::testing::sim) struct Workload {
+    rng: Rng,
+    processes: BTreeMap<NodeId, (ReplicaId, Versions)>,
+    restarts: usize,
+    /// Every write that was submitted. Its position is its token, and the value of a put.
+    writes: Vec<Written>,
+    /// The positions of the deltas among them.
+    deltas: Vec<usize>,
+    /// The latest read of each register, at any node.
+    reads: BTreeMap<&'static str, Reading>,
+}
+
+#[derive(Debug)]
+struct Written {
+    key: String,
+    is_put: bool,
+    /// The puts that its context had shown.
+    overwrites: Vec<usize>,
+    origin: ReplicaId,
+    loss_gen: LossGen,
+    restarts: usize,
+    acknowledge: Acknowledge,
+    outcome: Option<Result<(), Error>>,
+}
+
+impl Written {
+    fn is_refused(&self) -> bool {
+        matches!(self.outcome, Some(Err(error)) if error != Error::Unknown)
+    }
+}
+
+const READ: Token = Token(u64::MAX);
+const SYNC: Token = Token(u64::MAX - 1);
+
+impl Workload {
+    pub(in crate::testing::sim) fn of(seed: u64, mode: Mode) -> Option<Self> {
+        let (rng, (processes, writes, deltas, reads)) = (Rng::with_seed(seed ^ 0x7e25_1025), Default::default());
+        let workload = Self { rng, processes, restarts: 0, writes, deltas, reads };
+        (mode == Mode::Core && (VERSION_SEEDS.contains(&seed) || cutovers::has_versions(seed))).then_some(workload)
+    }
+
+    pub(in crate::testing::sim) fn of_node(&mut self, id: NodeId) -> &mut Versions {
+        &mut self.processes.get_mut(&id).expect("it has started").1
+    }
+
+    /// Gives a node a new process that resumes from its log.
+    pub(in crate::testing::sim) fn renew(&mut self, me: ReplicaId) -> &mut Versions {
+        let before = self.processes.insert(me.node, (me, Versions::new("simulated")));
+        self.restarts += usize::from(before.is_some_and(|(before, _)| before != me));
+        self.of_node(me.node)
+    }
+
+    /// Returns a line for each node, for a run that does not come to rest.
+    pub(in crate::testing::sim) fn describe(&self) -> impl Iterator<Item = String> {
+        self.processes.values().map(|(run, versions)| format!("{run:?}: {versions:?}"))
+    }
+
+    fn is_durable(&self, write: &Written, loss_gen: LossGen) -> bool {
+        let has_survivor = match write.acknowledge {
+            Acknowledge::Commit => true,
+            Acknowledge::Copies(copies) => {
+                self.processes[&write.origin.node].0 == write.origin || self.restarts - write.restarts < copies.into()
+            }
+        };
+        write.outcome == Some(Ok(())) && write.loss_gen == loss_gen && has_survivor
+    }
+
+    /// Returns the deltas that a counter's total contains, and checks that each may count and does so once.
+    fn counted(&self, counter: usize, reading: &Reading) -> BTreeSet<usize> {
+        let mut total: u64 = reading.value().map_or(0, number);
+        let mut counted = BTreeSet::new();
+        for delta in self.deltas.iter().skip(counter * DELTAS_PER_KEY).take(DELTAS_PER_KEY) {
+            assert!(
+                total % 4 <= u64::from(!self.writes[*delta].is_refused()),
+                "{:?} counts too often",
+                self.writes[*delta]
+            );
+            counted.extend((total % 4 == 1).then_some(*delta));
+            total /= 4;
+        }
+        assert_eq!(total, 0, "counter {counter} holds more than was added");
+        counted
+    }
+}
+
+fn number<T: core::str::FromStr>(text: &[u8]) -> T {
+    String::from_utf8_lossy(text).parse().ok().expect("only numbers are written")
+}
+
+fn counter_key(counter: usize) -> String {
+    format!("{{{}}}{counter}", ["a", "b", "c"][counter % 3])
+}
+
+impl Sim {
+    pub(in crate::testing::sim) fn start_versions(&mut self, me: ReplicaId) {
+        let Some(workload) = &mut self.versions else { return };
+        let before = workload.processes.insert(me.node, (me, Versions::new("simulated")));
+        workload.restarts += usize::from(before.is_some());
+        if before.is_none() {
+            self.schedule(self.now, crate::testing::sim::Event::Versions(Event::Client));
+        }
+    }
+
+    pub(in crate::testing::sim) fn handle_versions(&mut self, event: Event) {
+        match event {
+            Event::Client if self.is_healed => {}
+            Event::Client => {
+                let wait = self.workload().rng.u64(..10 * MS);
+                self.schedule(self.now + wait, crate::testing::sim::Event::Versions(Event::Client));
+                self.use_versions();
+            }
+            Event::Arrive(parcel) => {
+                let (id, clock) = (parcel.to(), self.clock(parcel.to()));
+                let node = self.nodes.get_mut(&id).expect("a node of the plan");
+                let (Some(engine), Some(workload)) = (&mut node.engine, &mut self.versions) else { return };
+                if node.paused_until > self.now {
+                    let at = node.paused_until;
+                    return self.schedule(at, crate::testing::sim::Event::Versions(Event::Arrive(parcel)));
+                }
+                let (me, versions) = workload.processes.get_mut(&id).expect("it has started");
+                let envelope = parcel.envelope();
+                if let (true, Message::Renewals(carrier)) = (self.links.reaches(&parcel, *me), envelope.message) {
+                    let message = Command::check(carrier.told).expect("messages are commands");
+                    versions.receive(engine, clock, (envelope.from, envelope.group), &message);
+                    self.want_turn(id, self.now + 1_000);
+                }
+            }
+        }
+    }
+
+    /// Follows the turn of a node's engine.
+    pub(in crate::testing::sim) fn turn_versions(&mut self, id: NodeId) {
+        let clock = self.clock(id);
+        let Some((_, versions)) = self.versions.as_mut().and_then(|workload| workload.processes.get_mut(&id)) else {
+            return;
+        };
+        versions.set_nodes(self.core.iter().flat_map(|core| core.state.runs()).map(|run| run.node));
+        versions.review();
+        let Some(engine) = self.nodes.get_mut(&id).and_then(|node| node.engine.as_mut()) else { return };
+        versions.end_turn(engine, clock);
+        let wake_at = if engine.has_work() { Some(clock) } else { versions.wake_at() };
+        let stats = versions.stats(engine);
+        let bytes_max = self.plan.config.memory_bytes_max / 4 + self.plan.partitions as usize * WRITE_BYTES_MAX;
+        assert!(stats.pending_bytes <= bytes_max, "{stats:?}");
+        for (count, what) in [(stats.conflicts, CONFLICT), (stats.retirements, RETIRED)] {
+            if count > 0 {
+                self.report.sometimes.insert(what);
+            }
+        }
+        self.perform_versions(id);
+        if let Some(at) = wake_at {
+            self.want_turn(id, self.true_time(id, at).max(self.now + 1_000));
+        }
+    }
+
+    pub(in crate::testing::sim) fn are_versions_settled(&self) -> bool {
+        let Some(workload) = &self.versions else { return true };
+        let is_retired = |site: crate::shard::versions::Site<'_>| {
+            let floors = workload.processes.values().map(|(run, _)| Actor::new(*run, site.news.active.loss_gen));
+            let slots = ["a", "b", "c"].map(|tag| slot_of(tag.as_bytes()));
+            let mut places = floors.flat_map(|floor| slots.map(|slot| (slot, floor)));
+            site.news.active.counts(site.me)
+                && site.store.is_some_and(|store| !places.any(|(slot, floor)| store.has_before(slot, floor)))
+        };
+        workload.processes.values().all(|(_, versions)| versions.is_idle())
+            && self.nodes.values().flat_map(|node| &node.engine).all(|engine| engine.sites().all(is_retired))
+    }
+
+    pub(in crate::testing::sim) fn check_versions(&mut self) {
+        let Some(workload) = &self.versions else { return };
+        let counters = (0..workload.deltas.len().div_ceil(DELTAS_PER_KEY)).map(|at| (counter_key(at), Some(at)));
+        for (key, counter) in counters.chain(REGISTERS.map(|key| (key.to_owned(), None))) {
+            let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
+            let readings: Vec<_> = nodes.into_iter().map(|id| self.read_versioned(id, &key)).collect();
+            assert!(readings.iter().all(|other| *other == readings[0]), "replicas differ on {key}: {readings:?}");
+            let reading = readings[0].as_ref().expect("every node serves");
+            let loss_gen = self.core.as_ref().map_or(0, |core| core.latest_loss_gen(self.owner_of(key.as_bytes())));
+            let workload = &*self.workload();
+            let present: BTreeSet<usize> = match counter {
+                Some(counter) => workload.counted(counter, reading),
+                None => reading.siblings().iter().map(|value| number(value)).collect(),
+            };
+            let writes = || workload.writes.iter().enumerate().filter(|(_, write)| write.key == key);
+            let may_be_gone =
+                writes().filter(|(_, write)| !write.is_refused()).flat_map(|(_, write)| &write.overwrites);
+            let may_be_gone: BTreeSet<usize> = may_be_gone.copied().collect();
+            for (at, write) in writes() {
+                assert!(!(write.is_refused() && present.contains(&at)), "{write:?} was refused and took effect");
+                if workload.is_durable(write, loss_gen) {
+                    let must_stay = (write.is_put || counter.is_some()) && !may_be_gone.contains(&at);
+                    assert!(!must_stay || present.contains(&at), "write {at} is lost: {write:?}, {reading:?}");
+                    let returned = write.overwrites.iter().find(|old| present.contains(old));
+                    assert_eq!(returned, None, "a value has returned that {write:?} removed");
+                }
+            }
+        }
+    }
+
+    fn workload(&mut self) -> &mut Workload {
+        self.versions.as_mut().expect("only seeds with a workload schedule its events")
+    }
+
+    /// Returns the group of a key, as far as a node has heard.
+    fn group_at(&self, id: NodeId, key: &[u8]) -> GroupId {
+        self.nodes[&id].engine.as_ref().and_then(|engine| engine.group_of(slot_of(key))).unwrap_or_default()
+    }
+
+    /// Has a client do one thing at a random node.
+    fn use_versions(&mut self) {
+        let mut rng = self.workload().rng.fork();
+        let Some((&id, node)) = rng.choice(&self.nodes) else { return };
+        if node.engine.is_none() || node.paused_until > self.now {
+            return;
+        }
+        let register = REGISTERS[rng.usize(..REGISTERS.len())];
+        let acknowledge =
+            [Acknowledge::Commit, Acknowledge::Copies(2)].get(rng.usize(..5)).copied().unwrap_or_default();
+        let Workload { writes, deltas, reads, .. } = self.workload();
+        let (at, counter) = (writes.len(), deltas.len() / DELTAS_PER_KEY);
+        let read = reads.get(register).filter(|_| rng.u8(..4) > 0).cloned();
+        match (rng.u8(..16), read) {
+            (0, _) => {
+                let slots =
+                    self.placement.slots().slots_of(self.placement.slots().group_of(slot_of(register.as_bytes())));
+                self.submit_versioned(id, SYNC, &Request::sync(slots));
+            }
+            (1..=3, _) => {
+                let reading = self.read_versioned(id, register);
+                self.workload().reads.extend(reading.map(|reading| (register, reading)));
+            }
+            (4, _) => {
+                if let Some(reading) = self.read_versioned(id, &counter_key(counter)) {
+                    self.workload().counted(counter, &reading);
+                }
+            }
+            (5..=6, Some(read)) => {
+                let delete = Request::delete(register.as_bytes(), Some(read.context()), acknowledge);
+                self.write_versioned(id, &delete, (false, Some(&read)), acknowledge);
+            }
+            (5..=10, read) => {
+                let context = read.as_ref().map(Reading::context);
+                let put = Request::put(register.as_bytes(), at.to_string().as_bytes(), context, acknowledge);
+                self.write_versioned(id, &put, (true, read.as_ref()), acknowledge);
+            }
+            _ => {
+                let amount = 1 << (2 * (deltas.len() % DELTAS_PER_KEY));
+                deltas.push(at);
+                let delta = Request::delta(counter_key(counter).as_bytes(), amount, acknowledge);
+                self.write_versioned(id, &delta, (false, None), acknowledge);
+            }
+        }
+        self.perform_versions(id);
+        self.want_turn(id, self.now + 1_000);
+    }
+
+    fn write_versioned(
+        &mut self,
+        id: NodeId,
+        request: &Encoded,
+        (is_put, read): (bool, Option<&Reading>),
+        acknowledge: Acknowledge,
+    ) {
+        let key = request.command().key;
+        let site = self.nodes[&id].engine.as_ref().and_then(|engine| engine.site(self.group_at(id, key)));
+        let loss_gen = site.map_or(0, |site| site.news.active.loss_gen);
+        let is_alone = site
+            .is_some_and(|site| !site.leads && site.connected.iter().all(|peer| peer.node != site.news.active.leader));
+        let token = Token(self.workload().writes.len() as u64);
+        let is_taken = self.submit_versioned(id, token, request);
+        if is_taken && is_alone {
+            self.report.sometimes.insert(ACCEPTED_ALONE);
+        }
+        let Workload { writes, processes, restarts, .. } = self.workload();
+        writes.push(Written {
+            key: String::from_utf8_lossy(key).into_owned(),
+            is_put,
+            overwrites: read.iter().flat_map(|read| read.siblings()).map(|value| number(value)).collect(),
+            origin: processes[&id].0,
+            loss_gen,
+            restarts: *restarts,
+            acknowledge,
+            outcome: (!is_taken).then_some(Err(Error::Unavailable)),
+        });
+    }
+
+    fn read_versioned(&mut self, id: NodeId, key: &str) -> Option<Reading> {
+        // The answer would wait for the disk.
+        if !self.workload().of_node(id).is_synced() {
+            return None;
+        }
+        self.perform_versions(id);
+        self.submit_versioned(id, READ, &Request::get(key.as_bytes()));
+        self.perform_versions(id)
+    }
+
+    /// Returns whether the node took the request.
+    fn submit_versioned(&mut self, id: NodeId, token: Token, request: &Encoded) -> bool {
+        let (command, clock) = (request.command(), self.clock(id));
+        let submission = Submission::new(token, self.group_at(id, command.key), command, clock.0);
+        let (Some(engine), Some(workload)) = (&self.nodes[&id].engine, &mut self.versions) else { return false };
+        let (_, versions) = workload.processes.get_mut(&id).expect("it has started");
+        versions.submit(engine, clock, &submission).is_ok()
+    }
+
+    /// Returns the answer to a read, if there is one among the outputs.
+    fn perform_versions(&mut self, id: NodeId) -> Option<Reading> {
+        let mut reading = None;
+        loop {
+            let (me, versions) = self.workload().processes.get_mut(&id).expect("it has started");
+            let (me, Some(output)) = (*me, versions.next_output()) else { return reading };
+            match output {
+                Output::Send { to, group, message } => {
+                    let mut told = Vec::new();
+                    message.command().encode_into(&mut told);
+                    // The simulated network carries engine messages, and this one holds any bytes.
+                    let carrier = Message::Renewals(Renewals { after: 0, through: 0, told: &told });
+                    let Some((parcel, times)) = self.links.send(self.now, me, to, (group, Epoch(0)), &carrier) else {
+                        continue;
+                    };
+                    for at in times {
+                        self.schedule(at, crate::testing::sim::Event::Versions(Event::Arrive(parcel.clone())));
+                    }
+                }
+                Output::Reply { token: READ, result, .. } => {
+                    reading = result.ok().and_then(|bytes| Reading::of(&bytes))
+                }
+                Output::Reply { token: SYNC, result: Ok(_), .. } => self.report.sometimes.extend([SYNCED]),
+                Output::Reply { token: SYNC, .. } => {}
+                Output::Reply { token, result, .. } => {
+                    if result == Err(Error::PendingFull) {
+                        self.report.sometimes.insert(FULL);
+                    }
+                    let write = &mut self.workload().writes[usize::try_from(token.0).expect("a position")];
+                    assert_eq!(write.outcome.replace(result.map(drop)), None, "{write:?} was answered twice");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! The workload of [`WAL_SEEDS`]: that of [clean stops](super::stops), on nodes with write-ahead logs, and with power cuts.
+//!
+//! In `sync` nothing may be lost. A power cut comes at any write, sync or removal; a sync fails now and then, which ends the
+//! process and leaves the page cache. In an eighth of the seeds the logs are `async`, and an operator accepts the losses.
+//! In odd seeds, a bit may flip in the last synced batch of a node that is down, if the other disks are enough to go on.
+
+use core::ops::Range;
+use core::time::Duration;
+
+use fastrand::Rng;
+
+use super::stops::{DOWN_MIN_NS, DataDir, Loaded};
+use crate::base::ids::{NodeId, ReplicaId};
+use crate::base::time::Instant;
+use crate::control::state::Saved;
+use crate::engine::Engine;
+use crate::shard::versions::Versions;
+use crate::storage::wal::files::read_batches;
+use crate::storage::wal::{Batch, End, Limits, Log, Mode, Recorder, Tail, Writer};
+use crate::testing::disk::MemoryDisk;
+use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::{Event, Sim};
+
+/// The seeds in which nodes have write-ahead logs, if there is a consistent core.
+pub const WAL_SEEDS: Range<u64> = 10_000_000..11_000_000;
+
+pub(in crate::testing::sim) const INHERITED: &str = "a new incarnation took over a log";
+pub(in crate::testing::sim) const SOMETIMES: [&str; 7] = [
+    INHERITED,
+    "the power was cut during a batch",
+    "a sync failed",
+    "a file of a log was replaced",
+    "a node started during a checkpoint",
+    "a bit flipped in the last batch",
+    "a batch was torn",
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::testing::sim) struct WalPlan {
+    mode: Mode,
+    limits: Limits,
+    sync_ns: u64,
+    /// One of so many syncs fails.
+    failure_odds: u32,
+    has_flips: bool,
+}
+
+/// The log of a node that is up.
+#[derive(Debug)]
+pub(in crate::testing::sim) struct Wal {
+    recorder: Recorder,
+    writer: Writer,
+    disk: MemoryDisk,
+    in_flight: Option<Batch>,
+    /// The last batch with records and their length, unless the log cannot be read without it.
+    last: Option<(End, usize)>,
+}
+
+pub(in crate::testing::sim) fn is_async(seed: u64) -> bool {
+    WAL_SEEDS.contains(&seed) && seed % 8 == 2
+}
+
+impl Plan {
+    pub(in crate::testing::sim) fn add_wal(&mut self, seed: u64, rng: &mut Rng) {
+        let limits = Limits {
+            interval: Duration::from_micros(rng.u64(1..20_000)),
+            file_bytes: 16 << rng.u8(10..16),
+            slice_bytes: 1 << rng.u8(4..12),
+        };
+        let mode = if is_async(seed) { Mode::Async } else { Mode::Sync };
+        self.wal = Some(WalPlan {
+            mode,
+            limits,
+            sync_ns: 10_000 << rng.u8(..9),
+            failure_odds: 200 << rng.u8(..8),
+            has_flips: seed % 2 == 1,
+        });
+        (self.faults.stops, self.faults.flips) = (Some(rng.u64(100..600) * MS), None);
+        if mode == Mode::Async {
+            self.faults.losses = Some(rng.u64(500..2_000) * MS);
+        }
+    }
+}
+
+impl Wal {
+    pub(in crate::testing::sim) fn close(
+        mut self,
+        engine: &mut Engine,
+        versions: &mut Versions,
+        now: Instant,
+    ) -> MemoryDisk {
+        if let Some(mut batch) = self.in_flight {
+            self.writer.append(&mut self.disk, &mut batch).expect("memory takes all");
+            self.recorder.on_synced(engine, versions, now, batch);
+        }
+        self.recorder.close(engine, versions, now, (&mut self.writer, &mut self.disk)).expect("memory takes all");
+        self.disk
+    }
+}
+
+impl Sim {
+    /// Has a node that has just started record its changes, if the plan says so.
+    pub(in crate::testing::sim) fn open_wal(&mut self, id: NodeId, loaded: Option<Loaded>) {
+        let Some(WalPlan { mode, limits, .. }) = self.plan.wal else { return };
+        let Loaded { mut disk, log } = loaded.unwrap_or_else(|| {
+            let mut disk = MemoryDisk::default();
+            Writer::create(&mut disk).expect("memory takes all");
+            Loaded { disk, log: Log::default() }
+        });
+        if log.is_checkpointing {
+            self.note(SOMETIMES[4]);
+        }
+        let (node, mut unused) = (self.nodes.get_mut(&id).expect("a node of the plan"), Versions::new(""));
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        let engine = node.engine.as_mut().expect("it has started");
+        let recorder = Recorder::start((engine, versions), (mode, limits), log);
+        let writer = Writer::open(&mut disk, log.end).expect("memory takes all");
+        node.wal = Some(Wal { recorder, writer, disk, in_flight: None, last: None });
+    }
+
+    /// Follows the turn of a node's engine and of its version vectors.
+    pub(in crate::testing::sim) fn turn_wal(&mut self, id: NodeId) {
+        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        let (Some(engine), Some(wal), Some(plan)) = (&mut node.engine, &mut node.wal, self.plan.wal) else { return };
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        let batch = wal.recorder.end_turn(engine, versions, now);
+        let (wake_at, nonce) = (if engine.has_work() { Some(now) } else { wal.recorder.wake_at(versions) }, node.nonce);
+        if let Some(batch) = batch {
+            wal.in_flight = Some(batch);
+            let is_stalled = !self.is_healed && self.rng.u16(..500) == 0;
+            let at = self.now + self.rng.u64(..if is_stalled { 600 * MS } else { plan.sync_ns });
+            self.schedule(at, Event::Synced(id, nonce));
+        }
+        if let Some(at) = wake_at {
+            self.want_turn(id, self.true_time(id, at).max(self.now + 1_000));
+        }
+    }
+
+    /// Writes the batch of the process with this nonce.
+    pub(in crate::testing::sim) fn sync_wal(&mut self, id: NodeId, nonce: u64) {
+        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let is_formed = self.core.as_ref().is_some_and(|core| core.state.is_formed());
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.nonce == nonce) else { return };
+        let (Some(engine), Some(wal), Some(plan)) = (&mut node.engine, &mut node.wal, self.plan.wal) else { return };
+        if node.paused_until > self.now {
+            let at = node.paused_until;
+            return self.schedule(at, Event::Synced(id, nonce));
+        }
+        if is_formed && !self.is_healed && self.rng.u32(..plan.failure_odds) == 0 {
+            wal.disk.fail_next_sync();
+        }
+        let mut batch = wal.in_flight.take().expect("it was scheduled");
+        let len = batch.records().len();
+        if wal.writer.append(&mut wal.disk, &mut batch).is_err() {
+            wal.last = None;
+            self.keep_wal(id, false);
+            self.note(SOMETIMES[2]);
+            let length = self.rng.u64(..50 * MS);
+            return self.end(id, DOWN_MIN_NS + length);
+        }
+        let has_replaced_file = batch.ends_checkpoint;
+        if len > 0 || has_replaced_file {
+            wal.writer.confirm(&mut wal.disk).expect("memory takes all");
+            wal.last = (!has_replaced_file).then(|| (wal.writer.end(), len));
+        }
+        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        wal.recorder.on_synced(engine, versions, now, batch);
+        if has_replaced_file {
+            self.note(SOMETIMES[3]);
+        }
+        self.want_turn(id, self.now);
+    }
+
+    /// Leaves the log of a process that ends without a clean stop to the next one.
+    pub(in crate::testing::sim) fn keep_wal(&mut self, id: NodeId, is_power_cut: bool) {
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        let (Some(Wal { mut writer, mut disk, in_flight, last, .. }), Some(plan)) = (node.wal.take(), self.plan.wal)
+        else {
+            return;
+        };
+        let (run, nonce) = (ReplicaId { node: id, incarnation: node.incarnation }, node.nonce);
+        let flipped = last.filter(|_| plan.has_flips && self.can_lose_disk(id) && self.rng.u8(..3) == 0);
+        if let Some(mut batch) = in_flight.filter(|_| flipped.is_none()) {
+            disk.fail_after(self.rng.u32(..if batch.begins_file || batch.ends_checkpoint { 10 } else { 3 }));
+            let _ = writer.append(&mut disk, &mut batch);
+            self.note(SOMETIMES[1]);
+        }
+        if is_power_cut {
+            disk.cut_power(&mut self.rng)
+        } else {
+            disk.restart()
+        }
+        if let Some((End { file, batch: [start, _] }, len)) = flipped {
+            let at = usize::try_from(start).expect("it fits memory") + self.rng.usize(..len);
+            disk.edit(file, |bytes| bytes[at] ^= 1 << self.rng.u8(..8));
+            self.note(SOMETIMES[5]);
+        }
+        let (.., tail) = read_batches(&mut disk, |_| Ok(())).expect("it was written here");
+        assert!(tail != Tail::Damaged || flipped.is_some(), "a power cut is taken for damage");
+        if tail == Tail::Torn {
+            self.note(SOMETIMES[6]);
+        }
+        let saved = if plan.mode == Mode::Sync && tail != Tail::Damaged { Saved::Acknowledged } else { Saved::Part };
+        self.disks.insert(id, DataDir { run, nonce, saved, disk });
+    }
+
+    fn can_lose_disk(&self, id: NodeId) -> bool {
+        let is_saved = |node| self.disks.get(&node).is_some_and(|dir| dir.saved != Saved::Part);
+        let has_data = |node| self.nodes[&node].engine.is_some() || is_saved(node);
+        self.core.as_ref().is_some_and(|core| core.can_lose(id, has_data))
+    }
+}

@@ -1,0 +1,129 @@
+//! Change stream readers, each of which mirrors one group's strings while switching between replicas.
+//!
+//! At the end each mirror must equal the state. This checks that no change is missed, duplicated or spurious, even
+//! across losses.
+//!
+//! Readers have their own random generator and run between the nodes' turns, so they do not change the cluster's
+//! schedule.
+
+use std::collections::BTreeMap;
+
+use crate::base::ids::{GroupId, NodeId};
+use crate::engine::Engine;
+use crate::group::changes::{Change, ChangeId, State, Untold, Wanted};
+use crate::machine::keys::stored::StoredValue;
+use crate::testing::sim::Sim;
+
+/// A change stream reader and its mirror of one group.
+pub(in crate::testing::sim) struct Watcher {
+    group: GroupId,
+    after: ChangeId,
+    copy: Copy,
+}
+
+/// Strings by their keys.
+type Copy = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Of so many turns of nodes a watcher sees one, on average.
+const TURNS: u32 = 16;
+
+impl Watcher {
+    /// Creates one for each group.
+    pub(in crate::testing::sim) fn all(groups: impl Iterator<Item = GroupId>) -> Vec<Self> {
+        groups.map(|group| Self { group, after: ChangeId::START, copy: Copy::new() }).collect()
+    }
+
+    /// Asks a replica for up to `count` changes; returns what there is more.
+    fn read(&mut self, engine: &Engine, count: u64) -> Result<State, Untold> {
+        let wanted = Wanted { count, ..Wanted::behind(self.after) };
+        let mut is_rewritten = false;
+        let progress = engine.changes(self.group, &wanted, |id, change| {
+            assert!(id > self.after, "{id} comes behind {}", self.after);
+            self.after = id;
+            is_rewritten |= !follow(&mut self.copy, change);
+        })?;
+        self.after = progress.after;
+        if progress.state == State::Lost || is_rewritten {
+            // What it keeps is read anew, behind everything.
+            let all = engine.changes(self.group, &Wanted::behind(ChangeId::END), |_, _| ())?;
+            (self.after, self.copy) = (all.after, copy_of(engine, self.group));
+        }
+        Ok(progress.state)
+    }
+}
+
+/// Does to a copy what was done to the keys; `false` if that does not say which ones.
+fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool {
+    let detail = |name: &str| details.iter().find(|(known, _)| *known == name).map(|(_, value)| value.to_vec());
+    let number = |text: Vec<u8>| String::from_utf8(text).expect("digits").parse::<i64>().expect("a number");
+    let Some(key) = key.map(<[u8]>::to_vec) else {
+        copy.clear();
+        return *event == "flushall";
+    };
+    match *event {
+        "set" => _ = copy.insert(key, detail("value").expect("the value")),
+        "append" => copy.entry(key).or_default().extend(detail("part").expect("the part")),
+        "incrby" => {
+            let before = copy.get(&key).map_or(0, |text| number(text.clone()));
+            copy.insert(key, (before + number(detail("by").expect("a number"))).to_string().into_bytes());
+        }
+        "del" | "expired" => _ = copy.remove(&key),
+        // Only strings are compared.
+        "expire" | "persist" | "hset" | "hdel" | "hincrby" => {}
+        event => panic!("nobody does {event} here"),
+    }
+    true
+}
+
+fn copy_of(engine: &Engine, group: GroupId) -> Copy {
+    let slots = engine.slots(group).expect("it has told of the group");
+    let names = slots.slots().flat_map(|slot| engine.names_behind(group, slot, None, usize::MAX));
+    let stored = names.filter_map(|name| {
+        // One that is damaged is found later.
+        let stored = engine.stored(group, &name).ok()??;
+        let StoredValue::Text(text) = stored.value else { return None };
+        Some((name.to_vec(), text))
+    });
+    stored.collect()
+}
+
+impl Sim {
+    /// Has those who watch a group read at a node, now and then.
+    pub(in crate::testing::sim) fn watch(&mut self, id: NodeId) {
+        let Some(engine) = &self.nodes[&id].engine else { return };
+        let mut has_lost = false;
+        for watcher in self.watchers.iter_mut().filter(|watcher| engine.has_group(watcher.group)) {
+            if self.watchers_rng.u32(..TURNS) == 0 {
+                let count = 1 << self.watchers_rng.u8(..8);
+                has_lost |= watcher.read(engine, count) == Ok(State::Lost);
+            }
+        }
+        if has_lost {
+            self.note("a reader of changes could not go on");
+        }
+    }
+
+    /// Compares what was told with the groups.
+    ///
+    /// # Panics
+    /// If they differ.
+    pub(in crate::testing::sim) fn check_watchers(&mut self) {
+        for mut watcher in core::mem::take(&mut self.watchers) {
+            let group = watcher.group;
+            if self.is_orphan(group) || self.groups().all(|live| live != group) {
+                continue;
+            }
+            let engine = self.nodes[&self.leader_of(group)].engine.as_ref().expect("all nodes are up");
+            if let Err(Untold::Ahead { .. }) = watcher.read(engine, 100) {
+                // What it has seen last is lost for good: it does as it is told then.
+                assert!(self.plan.faults.losses.is_some(), "{} is ahead, and nothing was lost", watcher.after);
+                watcher = Watcher { group, after: ChangeId::START, copy: Copy::new() };
+            }
+            while watcher.read(engine, 100).expect("the leader can tell") != State::AtEnd {}
+            let is_meant = |(key, _): &(Vec<u8>, Vec<u8>)| !key.starts_with(b"flip");
+            let told: Copy = watcher.copy.into_iter().filter(is_meant).collect();
+            let held: Copy = copy_of(engine, group).into_iter().filter(is_meant).collect();
+            assert_eq!(told, held, "what was told of group {group} does not come to what it holds");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Data structures that know nothing of replication: queues, the timer wheel and lock-free primitives.
+
+pub(crate) mod delay_queue;
+pub(crate) mod inline_queue;
+pub(crate) mod lazy_box;
+pub(crate) mod slab;
+pub mod sync;
+pub mod wheel;

@@ -1,0 +1,12 @@
+//! Subcommands that inspect or change a running cluster.
+
+pub mod core;
+pub mod drain;
+pub mod event_summary;
+pub mod events;
+pub(super) mod partition;
+pub(super) mod safe_to_stop;
+pub mod status;
+pub(super) mod stop;
+pub(super) mod top;
+pub(super) mod upgrade;

@@ -1,0 +1,206 @@
+//! `quorate core`: what an operator has the consistent core do.
+
+mod status;
+
+use std::io::IsTerminal as _;
+
+use clap::{Args, Subcommand};
+
+use super::status::ask::{AskError, Reply};
+use super::status::failure;
+use crate::cli::endpoint::Door;
+use crate::cli::terminal::{escaped, write_output};
+use crate::cli::{Exit, Failure};
+
+/// Arguments of `quorate core`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Recover a group from its surviving replicas (may lose acknowledged writes)
+    ///
+    /// A group is lost when its leader and so many other replicas are gone that the survivors may lack acknowledged
+    /// writes. Requests then fail with UNAVAILABLE and the missing incarnations. A paused or partitioned process still
+    /// has its data, so wait for it if you can. This command permanently discards writes that only the missing
+    /// incarnations held, increments the group's loss generation, and makes those incarnations exit if they are still
+    /// running.
+    AcceptLoss(AcceptLoss),
+    /// Restore the vote of a core node that lost its disk
+    ///
+    /// First start the node with an empty node.data_dir and without --create. It serves data, but does not vote until
+    /// this command registers its new core store. The old store becomes invalid: a node started with it exits.
+    Replace(Replace),
+    /// Permanently remove a drained node from the cluster
+    ///
+    /// The node exits if it is still running. Its id cannot be reused, so give its replacement a new node.id. Core
+    /// nodes cannot be removed.
+    Remove(Remove),
+    /// Show one node's view of the consistent core and cluster membership
+    Status(Status),
+    /// Print a metadata value and its version
+    Get(Get),
+    /// Store a metadata value durably in the consistent core and print its version
+    Set(Set),
+}
+
+#[derive(Debug, Args)]
+struct AcceptLoss {
+    /// Group number
+    #[arg(value_name = "GROUP", required_unless_present = "all", conflicts_with = "all")]
+    group: Option<u32>,
+    /// Recover every lost group
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    door: Door,
+}
+
+#[derive(Debug, Args)]
+struct Replace {
+    /// Node id
+    #[arg(value_name = "NODE")]
+    node: u16,
+    #[command(flatten)]
+    door: Door,
+}
+
+#[derive(Debug, Args)]
+struct Remove {
+    /// Node id
+    #[arg(value_name = "NODE")]
+    node: u16,
+    #[command(flatten)]
+    door: Door,
+}
+
+#[derive(Debug, Args)]
+struct Status {
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    door: Door,
+}
+
+#[derive(Debug, Args)]
+struct Get {
+    /// Metadata key
+    key: String,
+    #[command(flatten)]
+    door: Door,
+}
+
+#[derive(Debug, Args)]
+struct Set {
+    /// Metadata key
+    key: String,
+    /// Value to store
+    value: String,
+    /// Write only if the key has this version; 0 means that the key must not exist
+    #[arg(long = "if", value_name = "VERSION")]
+    version: Option<u64>,
+    #[command(flatten)]
+    door: Door,
+}
+
+/// Runs the verb.
+///
+/// # Errors
+/// [`Exit::Unreachable`] if the node does not answer, [`Exit::NoQuorum`] if too few of the core do, [`Exit::Conflict`] if somebody
+/// else was first, [`Exit::Failed`] if it is refused for another reason.
+pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    let text = match &arguments.verb {
+        Verb::AcceptLoss(AcceptLoss { group, door, .. }) => {
+            let scope = group.map_or("ALL".to_owned(), |group| group.to_string());
+            let reply = ask(door, &[b"CORE", b"ACCEPTLOSS", scope.as_bytes()])?;
+            losses(&reply)
+        }
+        Verb::Replace(Replace { node, door }) => {
+            ask(door, &[b"CORE", b"REPLACE", node.to_string().as_bytes()])?;
+            format!("node {node} votes again, with its new store")
+        }
+        Verb::Remove(Remove { node, door }) => {
+            ask(door, &[b"CORE", b"REMOVE", node.to_string().as_bytes()])?;
+            format!("node {node} was removed from the cluster")
+        }
+        Verb::Status(Status { json, door }) => status::page(&ask(door, &[b"CORE", b"STATUS", b"JSON"])?, *json),
+        Verb::Get(Get { key, door }) => match ask(door, &[b"CORE.GET", key.as_bytes()])? {
+            Reply::Nil => {
+                return Err(Failure::new(Exit::Failed, anyhow::anyhow!("the consistent core has no key {key:?}")));
+            }
+            reply => {
+                let (value, version) = (text_of(&field(&reply, "value")), text_of(&field(&reply, "version")));
+                // Scripts get the value as stored.
+                let value = if std::io::stdout().is_terminal() { escaped(&value) } else { value };
+                format!("{value}\nversion {version}")
+            }
+        },
+        Verb::Set(Set { key, value, version, door }) => {
+            let version = version.map(|version| version.to_string());
+            let mut question: Vec<&[u8]> = vec![b"CORE.SET", key.as_bytes(), value.as_bytes()];
+            if let Some(version) = &version {
+                question.extend([&b"IF"[..], version.as_bytes()]);
+            }
+            format!("version {}", text_of(&ask(door, &question)?))
+        }
+    };
+    write_output(&text)?;
+    Ok(Exit::Done)
+}
+
+/// Asks a node to have the core do something.
+///
+/// # Errors
+/// As [`run`].
+pub(in crate::cli) fn ask(door: &Door, question: &[&[u8]]) -> Result<Reply, Failure> {
+    let asked = door.open_for(TIMEOUT).and_then(|mut asker| asker.ask(question));
+    asked.map_err(|error| {
+        let exit = match &error {
+            AskError::Refused { text, .. } if text.starts_with("CONFLICT") => Exit::Conflict,
+            AskError::Refused { text, .. }
+                if ["UNAVAILABLE", "UNKNOWN", "NOQUORUM"].iter().any(|code| text.starts_with(code)) =>
+            {
+                Exit::NoQuorum
+            }
+            _ => return failure(error),
+        };
+        Failure::new(exit, error)
+    })
+}
+
+/// Says what was given up, a line for each group.
+fn losses(reply: &Reply) -> String {
+    let Reply::Array(losses) = reply else { return text_of(reply) };
+    let line = |loss: &Reply| {
+        let missing = match field(loss, "missing") {
+            Reply::Array(runs) => runs.iter().map(text_of).collect::<Vec<_>>().join(" "),
+            other => text_of(&other),
+        };
+        let (group, loss_gen) = (text_of(&field(loss, "group")), text_of(&field(loss, "loss_gen")));
+        format!("group {group} continues without incarnations {missing}; its loss generation is now {loss_gen}")
+    };
+    losses.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns the value behind a name in a map, which is an array of both in turn.
+pub(in crate::cli) fn field(reply: &Reply, name: &str) -> Reply {
+    let Reply::Array(items) = reply else { return Reply::Nil };
+    let found = items.chunks_exact(2).find(|pair| text_of(&pair[0]) == name);
+    found.map_or(Reply::Nil, |pair| pair[1].clone())
+}
+
+pub(in crate::cli) fn text_of(reply: &Reply) -> String {
+    match reply {
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Word(text) | Reply::Error(text) => text.clone(),
+        Reply::Int(number) => number.to_string(),
+        Reply::Nil | Reply::Array(_) => String::new(),
+    }
+}
+
+/// Longer than a node waits for the core.
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);

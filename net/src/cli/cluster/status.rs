@@ -1,0 +1,132 @@
+//! `quorate status`: the state of a cluster, asked of all its nodes.
+
+pub mod ask;
+
+mod modes;
+mod stream;
+mod table;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::cli::endpoint::Door;
+use crate::cli::terminal::{Paint, Stream, write_output};
+use crate::cli::{Exit, Failure};
+use crate::protocol::report::{Answer, Report};
+use ask::{AskError, Asker};
+use modes::Modes;
+
+/// Arguments of `quorate status`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    door: Door,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs the verb.
+///
+/// # Errors
+/// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
+pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
+    let (asked, answers) = ask_nodes(&arguments.door).map_err(failure)?;
+    let modes = Modes::of(&asked, &answers);
+    let mut report = asked.join(&answers);
+    if let Some(weakest) = modes.weakest(&report.groups) {
+        weakest.clone_into(&mut report.durability);
+    }
+    let text = if arguments.json {
+        let mut json = serde_json::to_value(&report).map_err(|error| Failure::new(Exit::Failed, error))?;
+        for (index, node) in report.nodes.iter().enumerate() {
+            json["nodes"][index]["durability"] = modes.get(node.id).into();
+        }
+        json.to_string()
+    } else {
+        table::render(&report, &modes, Paint::of(Stream::Output))
+    };
+    write_output(&text)?;
+    Ok(if report.is_serving() { Exit::Done } else { Exit::NoQuorum })
+}
+
+/// Gives an error of asking the exit code it means.
+#[must_use]
+pub fn failure(error: AskError) -> Failure {
+    let exit = match error {
+        AskError::Resolve { .. } | AskError::Url => Exit::Usage,
+        AskError::Refused { .. } => Exit::Failed,
+        _ => Exit::Unreachable,
+    };
+    Failure::new(exit, error)
+}
+
+/// Asks one node for its state.
+///
+/// # Errors
+/// See [`AskError`]; [`AskError::NotResp`] for a state that is none.
+pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
+    let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
+    Report::parse(&text).map_err(|error| AskError::NotResp {
+        address: asker.address().to_owned(),
+        found: format!("a status that this release cannot read: {error}"),
+    })
+}
+
+/// As [`ask_node`], but fails unless the node has the `expected` cluster and id.
+pub(in crate::cli) fn ask_expected_node(asker: &mut Asker, expected: Option<(&str, u16)>) -> Result<Report, AskError> {
+    let report = ask_node(asker)?;
+    if expected.is_some_and(|expected| expected != (&report.cluster, report.node)) {
+        let text = format!("this address belongs to node {} of cluster {}", report.node, report.cluster);
+        return Err(AskError::Refused { address: asker.address().to_owned(), text });
+    }
+    Ok(report)
+}
+
+/// Asks one node, then at the same time all the nodes it knows, and puts the answers together.
+pub(in crate::cli) fn ask_cluster(door: &Door) -> Result<Report, AskError> {
+    ask_nodes(door).map(|(report, answers)| report.join(&answers))
+}
+
+/// Returns the report of the given node, and the answers of the others.
+fn ask_nodes(door: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskError> {
+    let mut report = ask_node(&mut door.open()?)?;
+    let own = report.node;
+    for node in &mut report.nodes {
+        if node.id == own && !is_reachable(&node.address) {
+            door.address().clone_into(&mut node.address);
+        }
+    }
+    let others: Vec<(u16, String)> =
+        report.nodes.iter().filter(|node| node.id != own).map(|node| (node.id, node.address.clone())).collect();
+    let answers: BTreeMap<u16, Answer> = std::thread::scope(|scope| {
+        let asked: Vec<_> =
+            others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, door)))).collect();
+        let joined = asked
+            .into_iter()
+            .map(|(id, thread)| (id, thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()))));
+        joined.collect()
+    });
+    Ok((report, answers))
+}
+
+fn ask_other(id: u16, address: &str, door: &Door) -> Answer {
+    let asked = door.open_at(address, TIMEOUT).and_then(|mut asker| ask_node(&mut asker));
+    match asked {
+        Ok(report) if report.node == id => Ok(report),
+        Ok(report) => Err(format!("{address}: node {} of cluster {} answers there", report.node, report.cluster)),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Whether others can connect to an address: a node that listens everywhere tells no address of its own.
+fn is_reachable(address: &str) -> bool {
+    let ip = address.parse::<SocketAddr>().map(|address| address.ip());
+    ip.is_ok_and(|ip| !IpAddr::is_unspecified(&ip))
+}
+
+/// How long to wait for one node; all but the first are asked at the same time.
+pub const TIMEOUT: Duration = Duration::from_secs(1);

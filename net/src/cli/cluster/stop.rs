@@ -1,0 +1,96 @@
+//! `quorate stop`: stops a node or all of them, and waits until they have saved their data.
+
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use clap::Args;
+
+use super::status::ask::{AskError, Asker, Reply};
+use super::status::{TIMEOUT, ask_expected_node, ask_node, failure};
+use crate::cli::endpoint::Door;
+use crate::cli::terminal::write_output;
+use crate::cli::{Exit, Failure};
+
+const POLL_EVERY: Duration = Duration::from_millis(50);
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Arguments {
+    /// Stop every node, and none if one of them could not save its data
+    #[arg(long)]
+    cluster: bool,
+    /// Fail if a node is still saving after this many seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    timeout: u64,
+    #[command(flatten)]
+    door: Door,
+}
+
+/// A node that has said that it can save its data.
+struct Ready {
+    node: u16,
+    asker: Asker,
+    /// Its admin listener, if that can be reached from here.
+    admin: Option<SocketAddr>,
+}
+
+pub(in crate::cli) fn run(Arguments { cluster, timeout, door }: &Arguments) -> Result<Exit, Failure> {
+    let report = door.open_for(ANSWER_WITHIN).and_then(|mut asker| ask_node(&mut asker)).map_err(failure)?;
+    let others = report.nodes.iter().filter(|node| *cluster && node.id != report.node);
+    let (mut ready, mut unknown) = (Vec::new(), Vec::new());
+    for (node, address) in
+        [(report.node, door.address())].into_iter().chain(others.map(|node| (node.id, &*node.address)))
+    {
+        match check(address, door, (&report.cluster, node)) {
+            Ok(checked) => ready.push(checked),
+            Err(error @ AskError::Refused { .. }) => {
+                return Err(Failure::new(Exit::Failed, anyhow!("node {node}: {error}\nno node was stopped")));
+            }
+            Err(error) => unknown.push(format!("node {node} was not reached, and may be running: {error}")),
+        }
+    }
+    // All are asked before any has exited, so that none hands its groups to another.
+    let asked: Vec<_> = ready.iter_mut().map(|ready| ready.asker.ask(&[b"NODE.STOP"])).collect();
+    let started = Instant::now();
+    for (Ready { node, admin, .. }, asked) in ready.into_iter().zip(asked) {
+        let is_late = || started.elapsed().as_secs() >= *timeout;
+        match asked.map(|_| admin.map(|admin| wait_until_closed(admin, is_late))) {
+            Ok(Some(true)) => write_output(&format!("node {node} has stopped"))?,
+            Ok(Some(false)) => {
+                unknown.push(format!("node {node} has not finished saving after {timeout} s; see its log"))
+            }
+            Ok(None) => unknown.push(format!(
+                "node {node} is stopping; its listen.admin cannot be reached from here, so wait for its process to exit"
+            )),
+            Err(error) => unknown.push(format!("node {node} may be running: {error}")),
+        }
+    }
+    if unknown.is_empty() { Ok(Exit::Done) } else { Err(Failure::new(Exit::Unreachable, anyhow!(unknown.join("\n")))) }
+}
+
+fn check(address: &str, door: &Door, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
+    let mut asker = door.open_at(address, ANSWER_WITHIN)?;
+    ask_expected_node(&mut asker, Some((cluster, node)))?;
+    let port =
+        if let Reply::Int(port) = asker.ask(&[b"NODE.STOP", b"CHECK"])? { u16::try_from(port).ok() } else { None };
+    let hosts = address.to_socket_addrs().into_iter().flatten();
+    let admin = hosts.filter_map(|host| Some(SocketAddr::new(host.ip(), port?))).find(|admin| connect(*admin).is_ok());
+    Ok(Ready { node, asker, admin })
+}
+
+/// Returns `false` if the time is over first.
+fn wait_until_closed(admin: SocketAddr, is_late: impl Fn() -> bool) -> bool {
+    while connect(admin).err().is_none_or(|error| error.kind() != ErrorKind::ConnectionRefused) {
+        if is_late() {
+            return false;
+        }
+        std::thread::sleep(POLL_EVERY);
+    }
+    true
+}
+
+fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    TcpStream::connect_timeout(&address, TIMEOUT)
+}

@@ -1,0 +1,9 @@
+//! Subcommands that move data into or out of a cluster.
+
+pub(super) mod backup;
+pub(super) mod export;
+pub mod ingest;
+pub mod replay;
+pub mod replay_options;
+pub(super) mod restore;
+pub(super) mod sink;

@@ -1,0 +1,100 @@
+//! `quorate backup`: copies a running cluster into a directory, or verifies such a copy.
+
+pub(in crate::cli) mod catalog;
+mod salvage;
+mod source;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow};
+use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate_engine::ids::Slot;
+use quorate_engine::slots::SLOT_COUNT;
+
+use self::catalog::Catalog;
+use self::source::Source;
+use super::replay::tally::grouped;
+use crate::cli::endpoint::Door;
+use crate::cli::terminal::{escaped, write_output};
+use crate::cli::{Exit, Failure};
+use crate::server::control::store::draw;
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(in crate::cli) struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// A new or empty directory
+    #[arg(required = true)]
+    dir: Option<PathBuf>,
+    #[command(flatten)]
+    door: Door,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Read a whole backup, and check its checksums and the digest of every group
+    Verify {
+        /// The directory of the backup
+        dir: PathBuf,
+    },
+    /// Make a backup from the data of stopped nodes, after every core node has lost its disk
+    Salvage(salvage::Arguments),
+}
+
+pub(in crate::cli) fn run(Arguments { command, dir, door }: &Arguments) -> Result<Exit, Failure> {
+    let (catalog, done) = match (command, dir) {
+        (Some(Command::Verify { dir }), _) => (verify(dir).map_err(failed)?, "verified"),
+        (Some(Command::Salvage(arguments)), _) => (salvage::run(arguments).map_err(failed)?, "salvaged"),
+        (None, dir) => (create(dir.as_ref().expect("it is required"), door)?, "backed up"),
+    };
+    let (keys, cluster) = (grouped(catalog.key_count()), escaped(&catalog.cluster));
+    write_output(&format!("{done} {keys} keys of cluster {cluster} as of {}", catalog.began()))?;
+    Ok(Exit::Done)
+}
+
+pub(in crate::cli) fn failed(error: anyhow::Error) -> Failure {
+    Failure::new(Exit::Failed, error)
+}
+
+/// Returns a bar that counts slots.
+pub(in crate::cli) fn progress(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {wide_bar} {percent}%").expect("a valid template");
+    ProgressBar::new(SLOT_COUNT.into())
+        .with_style(style)
+        .with_message(what)
+        .with_finish(indicatif::ProgressFinish::AndClear)
+}
+
+fn create(dir: &Path, door: &Door) -> Result<Catalog, Failure> {
+    let (mut source, report) = Source::connect(door)?;
+    create_empty(dir).map_err(failed)?;
+    let id = draw().context("cannot read /dev/urandom").map_err(failed)?;
+    let (mut catalog, bar) = (Catalog::new(dir, id, report.cluster, source.partitions()?), progress("backing up"));
+    while let Some(slot) = catalog.next_slot() {
+        bar.set_position(slot.0.into());
+        let slots = source.copy_group(slot, |first: Slot| catalog.begin_group(first))?;
+        catalog.add_group(slots).map_err(failed)?;
+    }
+    catalog.finish(source.core_keys()?).map_err(failed)?;
+    Ok(catalog)
+}
+
+fn create_empty(dir: &Path) -> anyhow::Result<()> {
+    let is_empty = std::fs::create_dir_all(dir).and_then(|()| io::Result::Ok(std::fs::read_dir(dir)?.next().is_none()));
+    if !is_empty.with_context(|| format!("cannot create {}", dir.display()))? {
+        return Err(anyhow!("{} is not empty; give each backup a directory of its own", dir.display()));
+    }
+    Ok(())
+}
+
+fn verify(dir: &Path) -> anyhow::Result<Catalog> {
+    let (catalog, bar) = (Catalog::open(dir)?, progress("verifying"));
+    for slots in catalog.slots() {
+        catalog.read_group(slots)?;
+        bar.set_position(slots.last.0.into());
+    }
+    Ok(catalog)
+}

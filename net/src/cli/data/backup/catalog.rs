@@ -1,0 +1,127 @@
+//! The directory of a backup: a log for each group, named by its first slot, and a [manifest](crate::server::wal::manifest) that is written last.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use jiff::Timestamp;
+use quorate_engine::control::keyspace::Page;
+use quorate_engine::control::state::{JUMP, Saved};
+use quorate_engine::ids::Slot;
+use quorate_engine::slots::{SLOT_COUNT, SlotRange};
+use quorate_engine::wal::backup::{Floors, GroupBackup};
+use quorate_engine::wal::{Disk as _, WalError};
+use serde::{Deserialize, Serialize};
+
+use crate::io::clock;
+use crate::server::wal::disk::FileDisk;
+use crate::server::wal::manifest;
+
+/// The manifest of a backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::cli) struct Catalog {
+    #[serde(skip)]
+    dir: PathBuf,
+    /// It stamps the logs.
+    id: u64,
+    pub(in crate::cli) cluster: String,
+    pub(in crate::cli) partitions: u16,
+    /// In milliseconds since the Unix epoch.
+    began_ms: u64,
+    /// In slot order, each with the number of its keys.
+    groups: Vec<(SlotRange, u64)>,
+    floors: Floors,
+    pub(in crate::cli) core_keys: Vec<(String, Vec<u8>)>,
+}
+
+impl Catalog {
+    pub(super) fn new(dir: &Path, id: u64, cluster: String, partitions: u16) -> Self {
+        let (groups, floors, core_keys) = Default::default();
+        Self { dir: dir.to_owned(), id, cluster, partitions, began_ms: now_ms(), groups, floors, core_keys }
+    }
+
+    pub(in crate::cli) fn open(dir: &Path) -> anyhow::Result<Self> {
+        let path = dir.join(manifest::NAME);
+        let catalog = match manifest::load(dir) {
+            Err(WalError::Io(error)) if error.kind() == ErrorKind::NotFound => {
+                bail!("{} is missing, so this is not a backup or an unfinished one; use another backup", path.display())
+            }
+            loaded => Self { dir: dir.to_owned(), ..loaded.map_err(|error| unusable(&path, &error))? },
+        };
+        let is_whole = catalog.slots().flat_map(|slots| slots.slots()).eq((0..SLOT_COUNT).map(Slot));
+        ensure!(is_whole, unusable(&path, &WalError::Damaged("it does not list every slot once")));
+        Ok(catalog)
+    }
+
+    /// Returns the first slot that it does not have yet.
+    pub(super) fn next_slot(&self) -> Option<Slot> {
+        Some(Slot(self.groups.last().map_or(0, |(slots, _)| slots.last.0 + 1))).filter(|slot| slot.0 < SLOT_COUNT)
+    }
+
+    /// Returns the disk for the group that begins at a slot, which must be [next](Self::next_slot). If it is an earlier one, groups have
+    /// been merged meanwhile: those that the new one overlaps are dropped, and `None` is returned.
+    pub(super) fn begin_group(&mut self, first: Slot) -> io::Result<Option<FileDisk>> {
+        let is_next = self.next_slot() == Some(first);
+        while let Some((slots, _)) = self.groups.pop_if(|(slots, _)| slots.last >= first) {
+            self.disk(slots.first).remove(0)?;
+        }
+        Ok(is_next.then(|| self.disk(first)))
+    }
+
+    /// Verifies the log that has been written for these slots, and lists it.
+    pub(super) fn add_group(&mut self, slots: Option<SlotRange>) -> anyhow::Result<()> {
+        let Some(slots) = slots else { return Ok(()) };
+        let group = self.read_group(slots)?;
+        self.floors = self.floors.max(group.floors());
+        self.groups.push((slots, group.key_count() as u64));
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self, Page { version, keys }: Page) -> anyhow::Result<()> {
+        (self.floors.key_version, self.core_keys) = (version, keys);
+        manifest::store(&self.dir, self).with_context(|| format!("cannot write the manifest in {}", self.dir.display()))
+    }
+
+    pub(in crate::cli) fn slots(&self) -> impl Iterator<Item = SlotRange> {
+        self.groups.iter().map(|(slots, _)| *slots)
+    }
+
+    pub(in crate::cli) fn read_group(&self, slots: SlotRange) -> anyhow::Result<GroupBackup> {
+        let mut disk = self.disk(slots.first);
+        let group = GroupBackup::read(&mut disk).map_err(|error| unusable(&disk.path(), &error))?;
+        ensure!(group.slots() == slots, unusable(&disk.path(), &WalError::Damaged("it holds other slots")));
+        Ok(group)
+    }
+
+    pub(in crate::cli) fn key_count(&self) -> u64 {
+        self.groups.iter().map(|(_, keys)| keys).sum()
+    }
+
+    pub(in crate::cli) fn began(&self) -> Timestamp {
+        i64::try_from(self.began_ms / 1000)
+            .ok()
+            .and_then(|seconds| Timestamp::from_second(seconds).ok())
+            .unwrap_or_default()
+    }
+
+    /// Returns what a founder tells the core. The cluster may have counted on since the backup, and so may an earlier restore of it.
+    pub(in crate::cli) fn saved(&self) -> Saved {
+        let jump = JUMP.saturating_add(now_ms().saturating_sub(self.began_ms));
+        // Version 2 restores a state without a key clock and sends the plain id, so founders cannot mix the two.
+        Saved::Backup { id: !self.id, floors: self.floors.advanced_by(jump) }
+    }
+
+    fn disk(&self, first: Slot) -> FileDisk {
+        FileDisk::new(&self.dir, self.id, first.0.into())
+    }
+}
+
+fn now_ms() -> u64 {
+    clock::wall_clock_ns() / 1_000_000
+}
+
+fn unusable(path: &Path, error: &WalError) -> anyhow::Error {
+    let remedy =
+        if let WalError::Newer(_) = error { "use the release that has written it" } else { "use another backup" };
+    anyhow!("{}: {error}; {remedy}", path.display())
+}

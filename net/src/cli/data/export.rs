@@ -1,0 +1,111 @@
+//! `quorate export`: publishes committed changes to a Kafka topic, in order per key and at least once.
+//!
+//! A batch is read from the change streams and published; only then do the positions move. They are saved in the cluster, so a
+//! restart repeats at most what came after the last save.
+
+mod positions;
+mod records;
+mod streams;
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use clap::Args;
+
+use super::ingest::{patience, source};
+use super::replay_options::warn;
+use crate::cli::cluster::status::failure;
+use crate::cli::dev::stop_flag;
+use crate::cli::endpoint::Door;
+use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
+use crate::cli::{Exit, Failure};
+use crate::connectors::kafka::{Address, Trouble};
+use records::Publisher;
+use streams::Streams;
+
+/// The keys that hold positions. Their changes are not exported.
+const KEY_PREFIX: &str = "quorate-export:";
+const SAVE_EVERY: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Arguments {
+    /// kafka://HOST[:PORT][,..]/TOPIC, or kafka+tls:// for TLS. The topic must exist. Credentials come from KAFKA_USER,
+    /// KAFKA_PASSWORD and KAFKA_SASL_MECHANISM; TLS files from KAFKA_CA, KAFKA_CERT and KAFKA_KEY
+    #[arg(value_name = "URL")]
+    url: String,
+    /// Export only keys that begin with this
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Name under which the position is saved [default: the topic and the prefix]
+    #[arg(long, value_parser = source)]
+    name: Option<String>,
+    /// Exit with an error when Kafka or the cluster has been unavailable this long; 0 retries forever
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    retry_for: u64,
+    #[command(flatten)]
+    door: Door,
+}
+
+pub(in crate::cli) fn run(Arguments { url, prefix, name, retry_for, door }: &Arguments) -> Result<Exit, Failure> {
+    let address = Address::parse(url).map_err(|why| Failure::new(Exit::Usage, anyhow!(why)))?;
+    let failed = |why: String| Failure::new(Exit::Failed, anyhow!(escaped(&why)));
+    let name = name.clone().unwrap_or_else(|| format!("{}:{prefix}", address.topic()));
+    let mut streams = Streams::open(door, format!("{KEY_PREFIX}{name}")).map_err(failure)?;
+    let mut publisher =
+        Publisher::connect(address, prefix, |available| streams.kafka_partitions(available)).map_err(failed)?;
+    streams.save().map_err(|trouble| failed(trouble.into()))?;
+    let is_interrupted = stop_flag()?;
+    let retry = Retry { patience: patience(*retry_for), is_over: &|| is_interrupted.load(Ordering::Relaxed) };
+    let result = export(&mut streams, &mut publisher, &retry);
+    let saved = streams.save().map_err(String::from);
+    let (published, losses) = (publisher.published(), streams.losses());
+    write_output(&format!("changes exported: {published}, gaps: {losses}"))?;
+    result.and(saved).map_err(failed)?;
+    Ok(if losses == 0 { Exit::Done } else { Exit::Failed })
+}
+
+fn export(streams: &mut Streams<'_>, publisher: &mut Publisher, retry: &Retry<'_>) -> Result<(), String> {
+    let mut saved_at = Instant::now();
+    while !(retry.is_over)() {
+        let batch = retry.run(|| streams.read(retry.patience))?;
+        publisher.queue(&batch);
+        retry.run(|| publisher.flush())?;
+        for loss in streams.advance(batch) {
+            eprintln!("{} {loss}", Paint::of(Stream::Error).text(Tone::Bad, "error:"));
+        }
+        if saved_at.elapsed() >= SAVE_EVERY {
+            retry.run(|| streams.save())?;
+            saved_at = Instant::now();
+        }
+    }
+    Ok(())
+}
+
+struct Retry<'a> {
+    patience: Duration,
+    is_over: &'a dyn Fn() -> bool,
+}
+
+impl Retry<'_> {
+    /// Repeats `attempt` through an outage.
+    fn run<T>(&self, mut attempt: impl FnMut() -> Result<T, Trouble>) -> Result<T, String> {
+        let (started, mut is_reported) = (Instant::now(), false);
+        loop {
+            let why = match attempt() {
+                Ok(done) => return Ok(done),
+                Err(Trouble::Transient(why)) => why,
+                Err(fatal) => return Err(fatal.into()),
+            };
+            if (self.is_over)() {
+                return Err(format!("stopped during an outage: {why}"));
+            } else if started.elapsed() >= self.patience {
+                return Err(format!("{why}; gave up after {} s (--retry-for)", self.patience.as_secs()));
+            } else if !std::mem::replace(&mut is_reported, true) {
+                warn([format!("{}; retrying", escaped(&why))]);
+            }
+            std::thread::sleep(RETRY_AFTER);
+        }
+    }
+}

@@ -1,0 +1,566 @@
+//! Runs a cluster of child processes on this machine, for experiments, demos and tests.
+//!
+//! Each node is this binary running `quorate start`. All its files, including its configuration and log, are in the
+//! cluster's temporary directory. Each cluster has a unique name, so nodes cannot join the wrong one.
+//!
+//! [`LocalCluster::stop`] shuts the nodes down gracefully, and dropping the cluster kills them. On Linux the kernel
+//! also kills them if this process dies (see [`follow_parent`]). The kernel treats the spawning thread as the parent,
+//! so that thread must outlive the cluster.
+//!
+//! # Bounds
+//! 1 to [`NODES_MAX`] nodes, including any cache node, each with 1 to [`CPUS_MAX`] CPUs. More nodes would have
+//! overlapping ports.
+
+mod child;
+mod folder;
+mod ports;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use quorate_engine::time::Instant;
+use thiserror::Error;
+
+use crate::cli::cluster::status::ask::{AskError, Asker};
+use crate::cli::cluster::status::ask_node;
+use crate::io::clock;
+use crate::protocol::report::Report;
+use crate::server::node::Birth;
+use child::Child;
+use folder::Folder;
+use ports::{PortPlan, Taken};
+
+pub use child::{Ended, follow_parent};
+pub use folder::random_number;
+pub use ports::{BASE_DEFAULT, CPUS_MAX, NODES_MAX, PortBase};
+
+/// Options of a local cluster.
+#[derive(Clone, Debug)]
+pub struct LocalOptions {
+    /// How many nodes, 1 to [`NODES_MAX`].
+    pub nodes: u16,
+    /// Data threads per node, 1 to [`CPUS_MAX`].
+    pub cpus: u16,
+    /// The transport: `auto`, `uring` or `mio`.
+    pub io: String,
+    /// The RESP port of the first node; the others follow 20 apart.
+    pub port_base: PortBase,
+    /// Whether the nodes serve `DEBUG`, which can damage a replica on purpose.
+    pub has_debug_commands: bool,
+    /// The client password, if any.
+    pub password: Option<String>,
+    /// The address of the sink database, if any.
+    pub database: Option<String>,
+    /// Key patterns for an additional cache node. If empty, there is no cache node.
+    pub cache: Vec<String>,
+    /// Keys that every node answers for, as in `reads.any`.
+    pub reads_any: Vec<String>,
+    /// The binary to run; `None`: this one.
+    pub binary: Option<PathBuf>,
+    /// Set to `true` to abort startup.
+    pub is_interrupted: Arc<AtomicBool>,
+}
+
+impl Default for LocalOptions {
+    fn default() -> Self {
+        Self {
+            nodes: 3,
+            cpus: 1,
+            io: "auto".to_owned(),
+            port_base: PortBase::Usual,
+            has_debug_commands: false,
+            password: None,
+            database: None,
+            cache: Vec::new(),
+            reads_any: Vec::new(),
+            binary: None,
+            is_interrupted: Arc::default(),
+        }
+    }
+}
+
+/// A cluster that starts with only some of its nodes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    /// How many nodes form it; also its replica count.
+    pub(crate) founders: u16,
+    pub(crate) partitions: u32,
+    /// The busy time above which groups are moved and split, in percent; `None` for the defaults.
+    pub(crate) split_at_percent: Option<u64>,
+}
+
+/// Why a cluster did not start.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum LocalError {
+    /// The path of this binary is not known.
+    #[error("cannot locate this executable: {error}; start each node with `quorate start`")]
+    Binary {
+        /// The underlying error.
+        error: io::Error,
+    },
+    /// The temporary folder cannot be written.
+    #[error("cannot write {}: {error}; set TMPDIR to a writable directory", path.display())]
+    Folder {
+        /// The folder or a file in it.
+        path: PathBuf,
+        /// The underlying error.
+        error: io::Error,
+    },
+    /// A process cannot be started.
+    #[error("cannot run {}: {error}", binary.display())]
+    Spawn {
+        /// The executable.
+        binary: PathBuf,
+        /// The underlying error.
+        error: io::Error,
+    },
+    /// The ports asked for do not lie between 1 and 65535.
+    #[error(
+        "--port-base {base} is out of range: node {node} would need port {port} for {key}, outside 1 to 65535; \
+         choose another, like {BASE_DEFAULT}"
+    )]
+    PortRange {
+        /// The first port.
+        base: u16,
+        /// Which node.
+        node: u16,
+        /// Its port.
+        port: u32,
+        /// The key that sets it.
+        key: &'static str,
+    },
+    /// A requested port is in use.
+    #[error(
+        "port {port} ({key} of node {node}) is taken by another process; stop that one, or choose other ports with --port-base"
+    )]
+    PortTaken {
+        /// The port.
+        port: u16,
+        /// The key that sets it.
+        key: &'static str,
+        /// Which node.
+        node: u16,
+    },
+    /// No free ports were found.
+    #[error("no free ports for {nodes} nodes after {attempts} attempts; choose some with --port-base")]
+    NoFreePorts {
+        /// How many nodes.
+        nodes: u16,
+        /// How many times.
+        attempts: u32,
+    },
+    /// A node exited during startup.
+    #[error("node {node} exited during startup ({ended}); its log ends with:\n{log}")]
+    Ended {
+        /// Which node.
+        node: u16,
+        /// Its exit status.
+        ended: Ended,
+        /// The end of its log.
+        log: String,
+    },
+    /// The nodes started but did not become ready in time.
+    #[error("the nodes are not ready after {waited:?}: {missing}; their logs end with:\n{log}")]
+    NotReady {
+        /// How long we waited.
+        waited: Duration,
+        /// What is missing.
+        missing: String,
+        /// The ends of their logs.
+        log: String,
+    },
+    /// Startup was interrupted.
+    #[error("interrupted before the nodes were ready")]
+    Interrupted,
+}
+
+/// A running cluster.
+#[derive(Debug)]
+pub struct LocalCluster {
+    name: String,
+    nodes: Vec<LocalNode>,
+    /// The nodes that [`Self::grow`] starts.
+    waiting: Vec<(u16, ports::NodePorts)>,
+    /// How long it took until all groups were served.
+    ready_after: Duration,
+    /// The selected transport and the reason for it.
+    io: String,
+    /// Declared after `nodes`, so that it is dropped after them.
+    folder: Folder,
+    is_interrupted: Arc<AtomicBool>,
+}
+
+/// A node of a local cluster.
+#[derive(Debug)]
+pub struct LocalNode {
+    id: u16,
+    child: Child,
+    ports: ports::NodePorts,
+    cpus: u16,
+    config: PathBuf,
+    is_cache: bool,
+}
+
+impl LocalOptions {
+    fn find_binary(&self) -> Result<PathBuf, LocalError> {
+        match &self.binary {
+            Some(path) => Ok(path.clone()),
+            None => std::env::current_exe().map_err(|error| LocalError::Binary { error }),
+        }
+    }
+}
+
+impl LocalCluster {
+    /// Returns [`LocalOptions::is_interrupted`], as it was given.
+    #[must_use]
+    pub fn is_interrupted(&self) -> &Arc<AtomicBool> {
+        &self.is_interrupted
+    }
+
+    /// Starts a cluster and waits until all its groups are served.
+    ///
+    /// # Errors
+    /// See [`LocalError`]; nothing is left running.
+    pub fn start(options: &LocalOptions) -> Result<Self, LocalError> {
+        Self::start_with(options, None)
+    }
+
+    /// Like [`Self::start`]; with `growth`, only the founders start.
+    pub(crate) fn start_with(options: &LocalOptions, growth: Option<Growth>) -> Result<Self, LocalError> {
+        let caches = u16::from(!options.cache.is_empty());
+        let nodes = options.nodes.clamp(1, NODES_MAX - caches) + caches;
+        let cpus = options.cpus.clamp(1, CPUS_MAX);
+        for attempt in 0..PORT_ATTEMPTS_MAX {
+            let plan = PortPlan::new(options.port_base, attempt, nodes, cpus)?;
+            let is_fixed = matches!(options.port_base, PortBase::Fixed(_));
+            match plan.find_taken() {
+                None => {}
+                Some(taken) if is_fixed => return Err(taken.into()),
+                Some(_) => continue,
+            }
+            match Self::start_at(options, &plan, growth) {
+                // Another process took a port after the check.
+                Err(LocalError::PortTaken { .. }) if !is_fixed => {}
+                ended => return ended,
+            }
+        }
+        Err(LocalError::NoFreePorts { nodes, attempts: PORT_ATTEMPTS_MAX })
+    }
+
+    /// Returns the cluster's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns its nodes, by number.
+    #[must_use]
+    pub fn nodes(&self) -> &[LocalNode] {
+        &self.nodes
+    }
+
+    /// Returns its temporary folder.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Returns how long it took from the start until all groups were served.
+    #[must_use]
+    pub fn ready_after(&self) -> Duration {
+        self.ready_after
+    }
+
+    /// Returns the selected transport and the reason for it.
+    #[must_use]
+    pub fn io(&self) -> &str {
+        &self.io
+    }
+
+    /// Returns the native listener addresses of all nodes.
+    #[must_use]
+    pub fn native_addresses(&self) -> Vec<String> {
+        self.nodes.iter().map(LocalNode::native_address).collect()
+    }
+
+    /// Returns the id and exit status of a node that has exited. Each exit is reported once.
+    pub fn try_ended(&mut self) -> Option<(u16, Ended)> {
+        self.nodes.iter_mut().find_map(|node| node.child.try_ended().map(|ended| (node.id, ended)))
+    }
+
+    /// Whether any node runs.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.nodes.iter().any(|node| node.child.is_running())
+    }
+
+    /// Returns the ends of the logs of all nodes.
+    #[must_use]
+    pub fn log_tails(&self) -> String {
+        self.nodes.iter().map(|node| format!("node {}:\n{}", node.id, node.child.log_tail())).collect()
+    }
+
+    /// Kills a node with `SIGKILL`.
+    ///
+    /// # Panics
+    /// If there is no such node.
+    pub fn kill(&mut self, id: u16) {
+        self.node_mut(id).child.kill();
+    }
+
+    /// Suspends a node until [`Self::resume`], keeping its memory and connections. Returns once all its threads have
+    /// stopped.
+    ///
+    /// # Panics
+    /// If there is no such node.
+    pub fn pause(&self, id: u16) {
+        self.node(id).child.pause();
+    }
+
+    /// Resumes a paused node.
+    ///
+    /// # Panics
+    /// If there is no such node.
+    pub fn resume(&self, id: u16) {
+        self.node(id).child.signal(Signal::SIGCONT);
+    }
+
+    /// Starts a node that was killed, from the same configuration; returns at once.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    ///
+    /// # Panics
+    /// If there is no such node.
+    pub fn start_again(&mut self, id: u16, options: &LocalOptions) -> Result<(), LocalError> {
+        let binary = options.find_binary()?;
+        let log = self.folder.path().join(format!("node-{id}.log"));
+        let node = self.node_mut(id);
+        node.child = Child::spawn(&binary, &node.config, log, Birth::Join)?;
+        Ok(())
+    }
+
+    fn node(&self, id: u16) -> &LocalNode {
+        self.nodes.iter().find(|node| node.id == id).expect("it is one of ours")
+    }
+
+    fn node_mut(&mut self, id: u16) -> &mut LocalNode {
+        self.nodes.iter_mut().find(|node| node.id == id).expect("it is one of ours")
+    }
+
+    /// Stops all nodes gracefully, killing those that time out. Returns the ids of nodes that are still running because
+    /// they were restarted manually; their files are kept.
+    pub fn stop(mut self) -> Vec<u16> {
+        for node in &mut self.nodes {
+            node.child.ask_to_end();
+        }
+        let deadline = clock::now().saturating_add(STOP_TIME_MAX);
+        while self.is_running() && clock::now() < deadline {
+            while self.try_ended().is_some() {}
+            thread::sleep(POLL_INTERVAL);
+        }
+        self.nodes.iter_mut().filter(|node| node.child.is_running()).for_each(|node| node.child.kill());
+        let runs = |node: &&LocalNode| {
+            let report =
+                Asker::connect(&node.resp_address(), None, ASK_TIMEOUT).and_then(|mut asker| ask_node(&mut asker));
+            report.is_ok_and(|report| report.cluster == self.name)
+        };
+        let left: Vec<u16> = self.nodes.iter().filter(runs).map(LocalNode::id).collect();
+        if !left.is_empty() {
+            self.folder.keep();
+        }
+        left
+    }
+
+    fn start_at(options: &LocalOptions, plan: &PortPlan, growth: Option<Growth>) -> Result<Self, LocalError> {
+        let started = clock::now();
+        let name = format!("local-{:08x}", random_number() & 0xFFFF_FFFF);
+        let folder = Folder::create(&name)?;
+        let nodes = Vec::with_capacity(plan.nodes().len());
+        let is_interrupted = Arc::clone(&options.is_interrupted);
+        let mut cluster = Self {
+            name,
+            nodes,
+            waiting: Vec::new(),
+            ready_after: Duration::ZERO,
+            io: String::new(),
+            folder,
+            is_interrupted,
+        };
+        let last = plan.nodes().last().map_or(0, |(id, _)| *id);
+        for (id, ports) in plan.nodes() {
+            let config = cluster.folder.path().join(format!("node-{id}.toml"));
+            cluster.folder.write(&config, &plan.config(&cluster.name, *id, cluster.folder.path(), options, growth))?;
+            if growth.is_some_and(|growth| *id > growth.founders) {
+                cluster.waiting.push((*id, *ports));
+            } else {
+                let is_cache = !options.cache.is_empty() && *id == last;
+                cluster.spawn((*id, *ports), options, if is_cache { Birth::Join } else { Birth::Create })?;
+            }
+        }
+        cluster.wait_until_ready(started, options)?;
+        Ok(cluster)
+    }
+
+    /// Starts the nodes that are not founders; returns at once.
+    pub(crate) fn grow(&mut self, options: &LocalOptions) -> Result<(), LocalError> {
+        core::mem::take(&mut self.waiting).into_iter().try_for_each(|node| self.spawn(node, options, Birth::Join))
+    }
+
+    fn spawn(
+        &mut self,
+        (id, ports): (u16, ports::NodePorts),
+        options: &LocalOptions,
+        birth: Birth,
+    ) -> Result<(), LocalError> {
+        let [config, log] = ["toml", "log"].map(|kind| self.folder.path().join(format!("node-{id}.{kind}")));
+        let is_cache = !options.cache.is_empty() && matches!(birth, Birth::Join);
+        let child = Child::spawn(&options.find_binary()?, &config, log, birth)?;
+        self.nodes.push(LocalNode { id, child, ports, cpus: options.cpus, config, is_cache });
+        Ok(())
+    }
+
+    fn wait_until_ready(&mut self, started: Instant, options: &LocalOptions) -> Result<(), LocalError> {
+        let mut askers: Vec<Option<Asker>> = self.nodes.iter().map(|_| None).collect();
+        let deadline = started.saturating_add(READY_TIME_MAX);
+        loop {
+            self.check_children()?;
+            if options.is_interrupted.load(Ordering::Relaxed) {
+                return Err(LocalError::Interrupted);
+            }
+            let Some(missing) = self.find_missing(&mut askers, options.password.as_deref()) else {
+                self.ready_after = clock::now().since(started);
+                return Ok(());
+            };
+            if clock::now() >= deadline {
+                return Err(LocalError::NotReady { waited: READY_TIME_MAX, missing, log: self.log_tails() });
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns an error if a node has ended.
+    fn check_children(&mut self) -> Result<(), LocalError> {
+        let Some((id, ended)) = self.try_ended() else { return Ok(()) };
+        let node = self.nodes.iter().find(|node| node.id == id).expect("it is one of ours");
+        let log = node.child.log_tail();
+        match node.ports.taken_in(&log, id, node.cpus) {
+            Some(taken) => Err(taken.into()),
+            None => Err(LocalError::Ended { node: id, ended, log }),
+        }
+    }
+
+    /// Returns why the first unready node is not ready.
+    fn find_missing(&mut self, askers: &mut [Option<Asker>], password: Option<&str>) -> Option<String> {
+        for (node, asker) in self.nodes.iter().zip(askers) {
+            let report = match ask_kept(asker, &node.resp_address(), password) {
+                Ok(report) => report,
+                Err(error) => return Some(format!("node {}: {error}", node.id)),
+            };
+            if report.cluster != self.name {
+                return Some(format!("node {}: its port is in use by cluster {}", node.id, report.cluster));
+            }
+            if !report.is_settled() {
+                let group = report.groups.iter().find(|group| !matches!(group.state.as_str(), "serving" | "following"));
+                let group = group.map_or(String::new(), |group| format!(", group {} is {}", group.group, group.state));
+                return Some(format!("node {} has not connected to all peers{group}", node.id));
+            }
+            self.io = format!("{} ({})", report.io_driver.unwrap_or_default(), report.io_reason.unwrap_or_default());
+        }
+        None
+    }
+}
+
+impl LocalNode {
+    /// Returns the node id.
+    #[must_use]
+    pub fn id(&self) -> u16 {
+        self.id
+    }
+
+    /// Whether this is a cache node, which holds no groups.
+    #[must_use]
+    pub fn is_cache(&self) -> bool {
+        self.is_cache
+    }
+
+    /// Returns the process id.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.pid()
+    }
+
+    /// Returns the address of the RESP listener.
+    #[must_use]
+    pub fn resp_address(&self) -> String {
+        ports::local(self.ports.resp)
+    }
+
+    /// Returns the RESP address of the CPU that serves `group`.
+    #[must_use]
+    pub fn resp_address_of(&self, group: u32) -> String {
+        let cpu = u16::try_from(group % u32::from(self.cpus.max(1))).expect("below a 16-bit number");
+        ports::local(self.ports.resp + 1 + cpu)
+    }
+
+    /// Returns the address of the native listener.
+    #[must_use]
+    pub fn native_address(&self) -> String {
+        ports::local(self.ports.native)
+    }
+
+    /// Returns the address of the peer listener.
+    #[must_use]
+    pub fn peer_address(&self) -> String {
+        ports::local(self.ports.peer)
+    }
+
+    /// Returns the address of the admin HTTP listener.
+    #[must_use]
+    pub fn admin_address(&self) -> String {
+        ports::local(self.ports.admin)
+    }
+
+    /// Returns its configuration file.
+    #[must_use]
+    pub fn config(&self) -> &Path {
+        &self.config
+    }
+
+    /// Returns the end of its log.
+    #[must_use]
+    pub fn log_tail(&self) -> String {
+        self.child.log_tail()
+    }
+}
+
+impl From<Taken> for LocalError {
+    fn from(taken: Taken) -> Self {
+        Self::PortTaken { port: taken.port, key: taken.key, node: taken.node }
+    }
+}
+
+/// Fetches a node's report, reusing the connection until it fails.
+fn ask_kept(asker: &mut Option<Asker>, address: &str, password: Option<&str>) -> Result<Report, AskError> {
+    let mut kept = match asker.take() {
+        Some(kept) => kept,
+        None => Asker::connect(address, password, ASK_TIMEOUT)?,
+    };
+    let report = ask_node(&mut kept)?;
+    *asker = Some(kept);
+    Ok(report)
+}
+
+/// How long nodes may take until they serve. They need some tenths of a second; this is for machines that are busy.
+const READY_TIME_MAX: Duration = Duration::from_secs(20);
+/// Timeout of a graceful stop; longer than the request timeout.
+const STOP_TIME_MAX: Duration = Duration::from_secs(7);
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const PORT_ATTEMPTS_MAX: u32 = 20;

@@ -1,0 +1,5 @@
+//! Data from and to other systems: files, Kafka, NATS and MQTT.
+
+pub mod feed;
+pub mod ingest;
+pub(crate) mod kafka;

@@ -1,0 +1,308 @@
+//! Writes the messages of an external feed to a cluster.
+//!
+//! ```text
+//!  a broker or standard input ── events ──▶ writer ── one write at a time per slot ──▶ cluster
+//!               ▲                              │
+//!               └────── acknowledgements ──────┘
+//! ```
+//!
+//! A message is acknowledged to its broker after the cluster has acknowledged all its writes. An interrupted message is
+//! therefore redelivered, and deduplicated by its number (see [`quorate_engine::machine::source`]).
+//!
+//! # Bounds
+//! [`AHEAD_MAX`] messages are being written, and twice as many events wait. Beyond that the reader blocks.
+//!
+//! # Threads
+//! A reader thread receives and maps messages. The caller's thread writes them.
+
+pub(crate) mod address;
+mod checkpoint;
+mod history;
+mod kafka;
+mod lanes;
+mod marks;
+mod mqtt;
+mod nats;
+mod rows;
+mod writer;
+
+use std::borrow::Cow;
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fmt, thread};
+
+use crate::client::polling::Client;
+use crate::connectors::feed::{Dialect, Format, Write, WriteText};
+use crate::protocol::wire::Level;
+use checkpoint::Checkpoints;
+use marks::Marks;
+use writer::Writer;
+
+/// The maximum number of messages being written at once.
+pub const AHEAD_MAX: u16 = 1024;
+
+/// Where messages come from.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Origin {
+    /// Standard input: a JSON object a line.
+    Lines,
+    /// A stream of NATS JetStream: server, and name of the stream.
+    Nats(String, String),
+    /// An MQTT broker: `[USER:PASSWORD@]HOST`, port and topic filter.
+    Mqtt(String, u16, String),
+}
+
+/// Omits the addresses, which may hold credentials.
+impl fmt::Debug for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Lines => "Lines",
+            Self::Nats(..) => "Nats(..)",
+            Self::Mqtt(..) => "Mqtt(..)",
+        })
+    }
+}
+
+/// Where messages come from. [`Origin`] cannot grow.
+pub(crate) enum Source {
+    Kafka(crate::connectors::kafka::Address),
+    Other(Origin),
+}
+
+/// How messages are mapped, deduplicated and written.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The writes to make for each message.
+    pub writes: Vec<WriteText>,
+    /// The column with the sequence number; `None` uses the origin's own number, if any.
+    pub sequence: Option<String>,
+    /// The name that scopes sequence numbers, which must increase, and identifies this reader to brokers. `None`
+    /// derives it from the origin.
+    pub source: Option<String>,
+    /// The acknowledgement level of writes.
+    pub level: Level,
+    /// Whether messages that make no write are acknowledged before any other has made one.
+    pub skips: bool,
+}
+
+/// Ingest counters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Messages that were written.
+    pub messages: u64,
+    /// Writes that the cluster had already applied.
+    pub duplicates: u64,
+    /// Unusable messages, refused writes and gaps in the feed. None of them is retried.
+    pub problems: u64,
+}
+
+/// Ingests until the feed ends or `is_over`, retrying through outages. Errors and warnings go to `complain`, and progress
+/// to `show` ten times a second.
+///
+/// # Errors
+/// The feed cannot be read, the templates do not fit its messages, or it was stopped during an outage.
+pub fn run(
+    origin: &Origin,
+    plan: &Plan,
+    client: Client,
+    is_over: &dyn Fn() -> bool,
+    complain: &mut dyn FnMut(&str),
+    show: &mut dyn FnMut(&Tally),
+) -> Result<Tally, String> {
+    let tuning = Tuning { format: Format::Ndjson, dialect: Dialect::default(), retry_for: Duration::MAX };
+    run_with(&Source::Other(origin.clone()), (plan, tuning), client, is_over, &mut |notice| match notice {
+        Notice::Progress(tally) => show(tally),
+        Notice::Rejected(text) | Notice::Loss(text) | Notice::Warning(text) => complain(text),
+    })
+}
+
+pub(crate) fn run_with(
+    source: &Source,
+    (plan, tuning): (&Plan, Tuning),
+    mut client: Client,
+    is_over: &dyn Fn() -> bool,
+    notify: &mut dyn FnMut(Notice<'_>),
+) -> Result<Tally, String> {
+    // Room for a gap before each unacknowledged message.
+    let (events, received) = mpsc::sync_channel(2 * usize::from(AHEAD_MAX));
+    let cluster = client.cluster().map_or_else(String::new, |cluster| cluster.name.clone());
+    let setup = Setup { plan, cluster, marks: Marks::new(&mut client, is_over, tuning.retry_for, notify), events };
+    let mut link = match source {
+        Source::Kafka(address) => kafka::open(setup, address)?,
+        Source::Other(Origin::Lines) => open_standard_input(setup, tuning),
+        Source::Other(Origin::Nats(server, stream)) => nats::open(setup, server, stream)?,
+        Source::Other(Origin::Mqtt(host, port, filter)) => mqtt::open(setup, host, *port, filter)?,
+    };
+    let result = Writer::new(client, &mut link, plan, notify).run(received, is_over, tuning.retry_for);
+    link.close();
+    result
+}
+
+/// Settings beyond a [`Plan`].
+#[derive(Clone, Copy)]
+pub(crate) struct Tuning {
+    /// The format of standard input.
+    pub(crate) format: Format,
+    pub(crate) dialect: Dialect,
+    /// How long the broker or the cluster may be unavailable.
+    pub(crate) retry_for: Duration,
+}
+
+/// Something the user should see.
+#[derive(Clone, Copy)]
+pub(crate) enum Notice<'a> {
+    Progress(&'a Tally),
+    /// One message was not written.
+    Rejected(&'a str),
+    /// Messages never arrived.
+    Loss(&'a str),
+    Warning(&'a str),
+}
+
+/// What a reader starts with.
+struct Setup<'a> {
+    plan: &'a Plan,
+    cluster: String,
+    marks: Marks<'a>,
+    events: mpsc::SyncSender<Event>,
+}
+
+impl Setup<'_> {
+    /// Returns the consumer name or client id. Brokers and clusters store it, so the default must never change.
+    fn reader_name(&self, feed: &str) -> String {
+        let identity = format!("{feed}\n{}\n{:?}", self.cluster, self.plan.writes);
+        self.plan.source.clone().unwrap_or_else(|| format!("quorate-{:08x}", crc32c::crc32c(identity.as_bytes())))
+    }
+
+    /// Returns the source name for the numbers of [`Plan::sequence`].
+    fn source(&self) -> String {
+        self.plan.source.clone().unwrap_or_default()
+    }
+}
+
+/// The writer's link to a running reader.
+struct Link {
+    /// The name under which the cluster deduplicates.
+    source: String,
+    /// Takes a [`Position::sequence`] and never blocks. Dropping it stops the reader.
+    acknowledge: Box<dyn FnMut(u64)>,
+    checkpoints: Option<Checkpoints>,
+    /// Disconnects when the reader has ended.
+    ended: Option<mpsc::Receiver<()>>,
+}
+
+impl Link {
+    fn record_received(&mut self, position: Option<Position>) {
+        if let Some((checkpoints, position)) = self.checkpoints.as_mut().zip(position) {
+            checkpoints.of(position.partition).record_received(position);
+        }
+    }
+
+    fn record_handled(&mut self, position: Position) {
+        match &mut self.checkpoints {
+            Some(checkpoints) => checkpoints.of(position.partition).record_handled(position),
+            None => (self.acknowledge)(position.sequence),
+        }
+    }
+
+    fn acknowledge_checkpoint(&mut self, partition: Option<i32>) {
+        for position in self.checkpoints.iter_mut().flat_map(|checkpoints| checkpoints.of(partition).end_update()) {
+            (self.acknowledge)(position.sequence);
+        }
+    }
+
+    /// Returns the name under which the cluster deduplicates a partition. Clusters store it, so it must never change.
+    fn source_of(&self, partition: Option<i32>) -> Cow<'_, str> {
+        partition.map_or(Cow::Borrowed(&self.source), |partition| format!("{}.{partition}", self.source).into())
+    }
+
+    /// Gives the reader a moment to send the last acknowledgements.
+    fn close(self) {
+        drop(self.acknowledge);
+        if let Some(ended) = self.ended {
+            let _ = ended.recv_timeout(CLOSE_TIME);
+        }
+    }
+}
+
+/// What a reader sends to the writer.
+enum Event {
+    Message(Message),
+    /// A message that the templates do not fit.
+    Unmapped {
+        why: String,
+        position: Option<Position>,
+    },
+    /// A message that no template could use.
+    Malformed {
+        why: String,
+        position: Position,
+    },
+    /// Messages were lost, the last of them at `position`.
+    Gap {
+        why: String,
+        position: Option<Position>,
+    },
+    /// A position that holds no message.
+    Vacant(Position),
+    Warning(String),
+    /// The broker cannot be read until the next [`Event::Connected`].
+    Outage(String),
+    Connected,
+    End(Result<(), String>),
+}
+
+struct Message {
+    /// Identifies it in errors.
+    label: String,
+    /// The number by which it is deduplicated.
+    number: Option<u64>,
+    position: Option<Position>,
+    retained: Option<Retained>,
+    writes: Vec<Write>,
+}
+
+/// Where a message stands in its broker's feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    sequence: u64,
+    /// When the server stored it, since the Unix epoch; 0 for MQTT.
+    time_ns: u64,
+    /// Of a Kafka topic.
+    partition: Option<i32>,
+}
+
+/// The session in which an MQTT broker sent a retained copy.
+#[derive(Clone, Copy)]
+enum Retained {
+    /// The copy is the latest known state.
+    NewSession,
+    /// Newer messages may have been written, so the copy overwrites only if its number is higher.
+    ResumedSession,
+}
+
+fn open_standard_input(setup: Setup<'_>, tuning: Tuning) -> Link {
+    let (source, plan, events) = (setup.source(), setup.plan.clone(), setup.events.clone());
+    spawn_reader(setup.events, move || {
+        rows::read_standard_input(&plan, &tuning, &events).map_err(|error| error.to_string())
+    });
+    Link { source, acknowledge: Box::new(drop), checkpoints: None, ended: None }
+}
+
+/// Runs `read` on a thread and sends its result as the last event. The returned channel disconnects when it has ended.
+fn spawn_reader(
+    events: mpsc::SyncSender<Event>,
+    read: impl FnOnce() -> Result<(), String> + Send + 'static,
+) -> mpsc::Receiver<()> {
+    let (running, ended) = mpsc::channel();
+    thread::spawn(move || {
+        let _ = events.send(Event::End(read()));
+        drop(running);
+    });
+    ended
+}
+
+/// The pause before a failed write is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const CLOSE_TIME: Duration = Duration::from_secs(2);
+const STALL_REPORTED_AFTER: Duration = Duration::from_secs(5);

@@ -1,0 +1,164 @@
+//! High-water marks that ingest keeps in the cluster, outside the keyspace.
+//!
+//! A mark is the deduplication record of a source of its own (see [`quorate_engine::machine::source`]). So it needs no
+//! operation that older nodes lack, never shows in `KEYS` or a database, and is flushed with the records it describes.
+//!
+//! - To raise a mark, send its id with a write that changes nothing.
+//! - To test one, send its id with a fencing token that no lease has. The answer is `DUPLICATE` at or below the mark and
+//!   `FENCED` above it, and neither is recorded.
+
+use std::time::Duration;
+
+use quorate_engine::ids::{EntryId, Slot};
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::carried::Carried;
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::source::DUPLICATE;
+use quorate_engine::slots::slot_of;
+use sha2::{Digest as _, Sha256};
+
+use super::{Notice, RETRY_PAUSE, STALL_REPORTED_AFTER};
+use crate::client::Outcome;
+use crate::client::polling::Client;
+use crate::io::clock;
+
+/// A number in the cluster that only grows.
+pub(super) struct Mark {
+    /// Also the key that selects the slot, so the marks of one owner are written in order.
+    owner: String,
+    name: &'static str,
+}
+
+impl Mark {
+    pub(super) fn new(owner: &str, name: &'static str) -> Self {
+        Self { owner: short_name(owner), name }
+    }
+
+    pub(super) fn slot(&self) -> Slot {
+        slot_of(self.owner.as_bytes())
+    }
+
+    /// Returns the command that raises the mark.
+    pub(super) fn raise(&self, number: u64) -> Vec<u8> {
+        encode(&Command::new(Op::SessionTime, self.owner.as_bytes()), Some(&self.id(number)))
+    }
+
+    fn id(&self, number: u64) -> String {
+        format!("{}.{}#{number}", self.owner, self.name)
+    }
+}
+
+/// Blocking access to marks, for use before the feed starts.
+pub(super) struct Marks<'a> {
+    client: &'a mut Client,
+    is_over: &'a dyn Fn() -> bool,
+    retry_for: Duration,
+    notify: &'a mut dyn FnMut(Notice<'_>),
+}
+
+impl<'a> Marks<'a> {
+    pub(super) fn new(
+        client: &'a mut Client,
+        is_over: &'a dyn Fn() -> bool,
+        retry_for: Duration,
+        notify: &'a mut dyn FnMut(Notice<'_>),
+    ) -> Self {
+        Self { client, is_over, retry_for, notify }
+    }
+
+    /// Raises a mark; `false` if it was that high already, possibly through a retry of this call.
+    pub(super) fn raise(&mut self, mark: &Mark, number: u64) -> Result<bool, String> {
+        Ok(!self.is_duplicate(&mark.raise(number))?)
+    }
+
+    pub(super) fn has_reached(&mut self, mark: &Mark, number: u64) -> Result<bool, String> {
+        self.is_duplicate(&probe(mark.owner.as_bytes(), &mark.id(number)))
+    }
+
+    /// Reads a mark by bisection; `None` if it was never raised. Cost: 65 round trips.
+    pub(super) fn read(&mut self, mark: &Mark) -> Result<Option<u64>, String> {
+        if !self.has_reached(mark, 0)? {
+            return Ok(None);
+        }
+        let mut number = 0;
+        for bit in (0..u64::BITS).rev() {
+            number |= u64::from(self.has_reached(mark, number | 1 << bit)?) << bit;
+        }
+        Ok(Some(number))
+    }
+
+    fn is_duplicate(&mut self, command: &[u8]) -> Result<bool, String> {
+        let (command, started) = (Command::decode(command).expect("it was encoded here"), clock::now());
+        let mut is_reported = false;
+        loop {
+            self.client.submit(&command).map_err(|error| error.to_string())?;
+            let mut result = Ok(false);
+            // The client's request timeout bounds this wait.
+            while self.client.poll(|completion| result = verdict(completion.outcome)) == 0 {
+                self.client.wait(RETRY_PAUSE);
+            }
+            let Err(why) = result else { return result };
+            let (why, waited) =
+                (format!("cannot access the feed's position in the cluster: {why}"), clock::now().since(started));
+            if (self.is_over)() || waited >= self.retry_for {
+                return Err(why);
+            }
+            if waited >= STALL_REPORTED_AFTER && !std::mem::replace(&mut is_reported, true) {
+                (self.notify)(Notice::Warning(&format!("{why}; retrying")));
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+}
+
+fn verdict(outcome: Outcome<'_>) -> Result<bool, String> {
+    match outcome {
+        Outcome::Done { answer: Answer::Error(text), .. } if !is_fenced(text) => {
+            Err(String::from_utf8_lossy(text).into_owned())
+        }
+        Outcome::Done { answer, .. } => Ok(is_duplicate(answer)),
+        Outcome::Refused(refused) => Err(refused.text.to_owned()),
+        Outcome::Unknown(cause) => Err(cause.to_string()),
+        Outcome::Accepted { .. } | Outcome::Status { .. } => Err("unexpected reply".to_owned()),
+    }
+}
+
+pub(super) fn is_duplicate(answer: Answer<'_>) -> bool {
+    answer == Answer::Word(DUPLICATE.as_bytes())
+}
+
+pub(super) fn is_fenced(error: &[u8]) -> bool {
+    error.starts_with(b"FENCED")
+}
+
+/// Encodes a command, with a source id if it is to be deduplicated.
+pub(super) fn encode(command: &Command<'_>, id: Option<&str>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    command.encode_into(&mut bytes);
+    match id {
+        Some(id) => encode(&Carried { fence: None, request: Some(id.as_bytes()) }.around(&bytes), None),
+        None => bytes,
+    }
+}
+
+/// Returns a command without effect that tests whether the slot of `key` knows `id`.
+pub(super) fn probe(key: &[u8], id: &str) -> Vec<u8> {
+    let write = encode(&Command::new(Op::Persist, key), None);
+    encode(&Carried { fence: Some(EntryId::START), request: Some(id.as_bytes()) }.around(&write), None)
+}
+
+/// Returns a source name that leaves room for any number in an id. Clusters store it, so it must never change.
+pub(super) fn short_name(text: &str) -> String {
+    let hash = Sha256::digest(text).into_iter().take(8).fold(0, |hash, byte| hash << 8 | u64::from(byte));
+    format!("ingest-{hash:016x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ids_of_marks_are_stable() {
+        assert_eq!(Mark::new("abc", "time").id(7), "ingest-ba7816bf8f01cfea.time#7");
+    }
+}

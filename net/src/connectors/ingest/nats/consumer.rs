@@ -1,0 +1,95 @@
+//! The durable consumer of a stream.
+//!
+//! A server redelivers in no particular order, so each (re)start replaces the consumer. Two names alternate, and the old
+//! consumer is deleted after the new one exists: a stream with interest retention discards what no consumer wants.
+
+use std::time::Duration;
+
+use async_nats::jetstream::ErrorCode;
+use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, Info, pull};
+use async_nats::jetstream::context::ConsumerInfoErrorKind;
+use async_nats::jetstream::stream::{ConsumerError, ConsumerErrorKind, RetentionPolicy, Stream};
+
+use super::Trouble;
+use crate::connectors::ingest::AHEAD_MAX;
+
+pub(super) struct Consumer {
+    /// The name in use, and the spare one.
+    names: [String; 2],
+    info: Option<Info>,
+}
+
+impl Consumer {
+    /// Looks up the consumer of the reader `name`.
+    pub(super) async fn find(stream: &Stream, name: &str) -> Result<Self, Trouble> {
+        let name = name.replace('.', "-");
+        let look_up = async |names: [String; 2]| match stream.consumer_info(&names[0]).await {
+            Err(error) if error.kind() != ConsumerInfoErrorKind::NotFound => Err(Trouble::transient(error)),
+            info => Ok(Self { names, info: info.ok() }),
+        };
+        let first = look_up([name.clone(), format!("{name}-2")]).await?;
+        let second = look_up([format!("{name}-2"), name]).await?;
+        Ok(if second.floor() > first.floor() { second } else { first })
+    }
+
+    /// Returns the sequence through which the server needs no more acknowledgements; `None` without a consumer.
+    pub(super) fn floor(&self) -> Option<u64> {
+        let info = self.info.as_ref()?;
+        let start = if let DeliverPolicy::ByStartSequence { start_sequence } = info.config.deliver_policy {
+            start_sequence
+        } else {
+            0
+        };
+        Some(info.ack_floor.stream_sequence.max(start.saturating_sub(1)))
+    }
+
+    /// Returns the highest sequence that was delivered.
+    pub(super) fn delivered(&self) -> Option<u64> {
+        self.info.as_ref().map(|info| info.delivered.stream_sequence)
+    }
+
+    /// Replaces the consumer with one that starts at `start_sequence`.
+    pub(super) async fn replace(self, stream: &Stream, start_sequence: u64) -> Result<pull::Stream, Trouble> {
+        let [current, spare] = self.names;
+        let retention = stream.cached_info().config.retention;
+        // A work queue holds only unacknowledged messages, and allows one consumer, which starts at the first.
+        let is_queue = retention == RetentionPolicy::WorkQueue;
+        let config = pull::Config {
+            durable_name: Some(spare.clone()),
+            deliver_policy: if is_queue {
+                DeliverPolicy::All
+            } else {
+                DeliverPolicy::ByStartSequence { start_sequence }
+            },
+            ack_policy: AckPolicy::Explicit,
+            ack_wait: ACK_WAIT,
+            max_ack_pending: i64::from(AHEAD_MAX),
+            ..pull::Config::default()
+        };
+        // Deleting fails if the consumer does not exist. Any other failure shows when the new one is created.
+        let _ = stream.delete_consumer(&spare).await;
+        if is_queue {
+            let _ = stream.delete_consumer(&current).await;
+        }
+        let mut created = stream.create_consumer(config.clone()).await;
+        if created.as_ref().is_err_and(is_at_limit) && retention != RetentionPolicy::Interest {
+            let _ = stream.delete_consumer(&current).await;
+            created = stream.create_consumer(config).await;
+        }
+        if created.as_ref().is_err_and(is_at_limit) {
+            return Err(Trouble::Fatal(
+                "the NATS stream allows no further consumer; raise its max_consumers by one".into(),
+            ));
+        }
+        let consumer = created.map_err(Trouble::transient)?;
+        let _ = stream.delete_consumer(&current).await;
+        consumer.messages().await.map_err(Trouble::transient)
+    }
+}
+
+fn is_at_limit(error: &ConsumerError) -> bool {
+    matches!(error.kind(), ConsumerErrorKind::JetStream(error) if error.error_code() == ErrorCode::MAXIMUM_CONSUMERS_LIMIT)
+}
+
+/// Long enough to outlast a failover without redelivery.
+const ACK_WAIT: Duration = Duration::from_secs(600);

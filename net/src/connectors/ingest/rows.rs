@@ -1,0 +1,99 @@
+//! Maps lines of standard input and broker messages to writes.
+
+use std::path::Path;
+use std::sync::mpsc::SyncSender;
+
+use super::{Event, Message, Plan, Position, Retained, Tuning};
+use crate::connectors::feed::error::shown;
+use crate::connectors::feed::{
+    Feed as _, FeedError, MessageReader, Options, ROW_BYTES_MAX, Reader, Row, RowProblem, WRITES_MAX, WriteText,
+};
+
+/// Maps the messages of a broker.
+pub(super) struct Mapper {
+    reader: MessageReader,
+    has_sequence: bool,
+}
+
+/// What a broker says about a message.
+pub(super) struct Delivery {
+    pub(super) label: String,
+    /// The broker's own sequence number.
+    pub(super) number: Option<u64>,
+    pub(super) position: Position,
+    pub(super) retained: Option<Retained>,
+}
+
+impl Mapper {
+    pub(super) fn new(plan: &Plan) -> Result<Self, String> {
+        let reader = MessageReader::new("feed", &options(plan)).map_err(|error| error.to_string())?;
+        Ok(Self { reader, has_sequence: plan.sequence.is_some() })
+    }
+
+    pub(super) fn map(&mut self, body: &[u8], Delivery { label, number, position, retained }: Delivery) -> Event {
+        if body.len() >= ROW_BYTES_MAX {
+            let why = format!("{label}: {} bytes is too large; a message must be below {ROW_BYTES_MAX}", body.len());
+            return Event::Malformed { why, position };
+        }
+        match self.reader.read(body) {
+            Ok(row) => {
+                let message =
+                    Message { label, number, position: Some(position), retained, writes: row.writes().to_vec() };
+                numbered(message, self.has_sequence)
+            }
+            Err(problem @ RowProblem::NotJson { .. }) => {
+                Event::Malformed { why: format!("{label}: {problem}"), position }
+            }
+            Err(problem) => Event::Unmapped { why: format!("{label}: {problem}"), position: Some(position) },
+        }
+    }
+}
+
+/// Reads standard input until it ends or the receiver is gone.
+pub(super) fn read_standard_input(plan: &Plan, tuning: &Tuning, events: &SyncSender<Event>) -> Result<(), FeedError> {
+    let options = Options { format: Some(tuning.format), ..options(plan) };
+    let mut reader = Reader::open_with(Path::new("-"), &options, &tuning.dialect)?;
+    let mut row = Row::default();
+    loop {
+        let read = reader.read(&mut row);
+        reader.take_warnings().into_iter().for_each(|warning| _ = events.send(Event::Warning(warning)));
+        let event = match read {
+            Ok(true) => {
+                let (label, writes) = (format!("standard input:{}", row.number), row.writes().to_vec());
+                numbered(
+                    Message { label, number: None, position: None, retained: None, writes },
+                    plan.sequence.is_some(),
+                )
+            }
+            Ok(false) => return Ok(()),
+            Err(error @ FeedError::Row { .. }) => Event::Unmapped { why: error.to_string(), position: None },
+            Err(error) => return Err(error),
+        };
+        if events.send(event).is_err() {
+            return Ok(());
+        }
+    }
+}
+
+/// The sequence field is extracted as the value of one extra write, which [`numbered`] removes.
+fn options(plan: &Plan) -> Options {
+    let sequence = plan.sequence.iter().map(|field| WriteText { key: "{@line}".into(), value: Some(field.clone()) });
+    Options { writes: plan.writes.iter().cloned().chain(sequence).collect(), ..Options::default() }
+}
+
+fn numbered(mut message: Message, has_sequence: bool) -> Event {
+    if let Some(write) = message.writes.pop_if(|_| has_sequence) {
+        let text = String::from_utf8_lossy(&write.value);
+        message.number = text.trim().parse().ok().filter(|number| *number <= NUMBER_MAX);
+        if message.number.is_none() {
+            let (label, text) = (message.label, shown(&text));
+            let why =
+                format!("{label}: invalid sequence number \"{text}\"; expected an integer from 0 to {NUMBER_MAX}");
+            return Event::Unmapped { why, position: message.position };
+        }
+    }
+    Event::Message(message)
+}
+
+/// Leaves room in 64 bits for a number per write.
+const NUMBER_MAX: u64 = u64::MAX / WRITES_MAX as u64 - 1;

@@ -1,0 +1,339 @@
+//! Writes the messages of a feed, acknowledges them, and reports whatever is lost or stuck.
+
+use std::collections::HashMap;
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::time::Duration;
+
+use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::slots::slot_of;
+use quorate_engine::time::Instant;
+
+use super::checkpoint::Checkpoints;
+use super::history::History;
+use super::lanes::{Job, Lanes, Verdict};
+use super::marks::{encode, probe, short_name};
+use super::{AHEAD_MAX, Event, Link, Message, Notice, Plan, Position, Retained, STALL_REPORTED_AFTER, Tally};
+use crate::client::polling::Client;
+use crate::connectors::feed::{WRITES_MAX, Write};
+use crate::io::clock;
+use crate::protocol::wire::Level;
+
+pub(super) struct Writer<'a> {
+    lanes: Lanes<Owner>,
+    link: &'a mut Link,
+    level: Level,
+    pending: HashMap<u64, Pending>,
+    next_id: u64,
+    history: History,
+    /// Messages that wrote nothing, until the first write succeeds. The templates may be at fault, so they are not
+    /// acknowledged yet.
+    held: Option<Vec<Position>>,
+    /// Since when and why the broker cannot be read.
+    outage: Option<(Instant, String)>,
+    /// When the reader reconnected. The outage ends with the next message, or once the connection has lasted.
+    reconnected_at: Option<Instant>,
+    is_stall_reported: bool,
+    tally: Tally,
+    notify: &'a mut dyn FnMut(Notice<'_>),
+}
+
+#[derive(Clone, Copy)]
+enum Owner {
+    Message(u64),
+    CheckpointTime,
+    CheckpointSequence(Option<i32>),
+}
+
+/// A message with writes in flight.
+struct Pending {
+    label: String,
+    position: Option<Position>,
+    writes_left: usize,
+    /// Its sequence number and the earlier one that it does not exceed.
+    disorder: Option<(u64, u64)>,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(client: Client, link: &'a mut Link, plan: &Plan, notify: &'a mut dyn FnMut(Notice<'_>)) -> Self {
+        Self {
+            lanes: Lanes::new(client),
+            link,
+            level: plan.level,
+            pending: HashMap::new(),
+            next_id: 0,
+            history: History::default(),
+            held: (!plan.skips).then(Vec::new),
+            outage: None,
+            reconnected_at: None,
+            is_stall_reported: false,
+            tally: Tally::default(),
+            notify,
+        }
+    }
+
+    /// Runs until the feed ends or `is_over`, and finishes the writes in flight.
+    pub(super) fn run(
+        mut self,
+        events: Receiver<Event>,
+        is_over: &dyn Fn() -> bool,
+        retry_for: Duration,
+    ) -> Result<Tally, String> {
+        let result = self.write_all(&events, is_over, retry_for);
+        (self.notify)(Notice::Progress(&self.tally));
+        result.map(|()| self.tally)
+    }
+
+    fn write_all(
+        &mut self,
+        events: &Receiver<Event>,
+        is_over: &dyn Fn() -> bool,
+        retry_for: Duration,
+    ) -> Result<(), String> {
+        let (mut end, mut stopped_at, mut checked_at) = (None, None, clock::now());
+        loop {
+            let now = clock::now();
+            let ended = self.lanes.poll(now);
+            let (mut is_idle, mut is_drained) = (ended.is_empty(), false);
+            ended.into_iter().try_for_each(|(owner, verdict)| self.on_ended(owner, verdict))?;
+            for _ in self.pending.len()..usize::from(AHEAD_MAX) {
+                if end.is_some() || self.held.as_ref().is_some_and(|held| held.len() >= usize::from(AHEAD_MAX)) {
+                    break;
+                }
+                match events.try_recv() {
+                    Ok(event) => end = self.handle(event, now),
+                    Err(TryRecvError::Empty) => {
+                        is_drained = true;
+                        break;
+                    }
+                    Err(TryRecvError::Disconnected) => end = Some(Err("the feed reader stopped unexpectedly".into())),
+                }
+                is_idle = false;
+            }
+            self.update_checkpoint();
+            self.check_templates()?;
+            if is_over() {
+                let waited = now.since(*stopped_at.get_or_insert(now));
+                end = end.or_else(|| self.stop_result(is_drained, waited));
+                if waited > DRAIN_TIME {
+                    let count = self.pending.len();
+                    return Err(format!(
+                        "stopped before the cluster confirmed all writes ({count} messages in flight)"
+                    ));
+                }
+            }
+            if let Some(end) = end.take_if(|_| self.lanes.is_empty()) {
+                return end;
+            }
+            if now.since(checked_at) >= CHECK_INTERVAL {
+                checked_at = now;
+                (self.notify)(Notice::Progress(&self.tally));
+                self.check_outages(now, retry_for)?;
+            }
+            if is_idle {
+                self.lanes.wait(IDLE_TIME);
+            }
+        }
+    }
+
+    /// Returns the result of the feed once it has ended.
+    fn handle(&mut self, event: Event, now: Instant) -> Option<Result<(), String>> {
+        match event {
+            Event::Message(message) => {
+                self.end_outage();
+                self.begin(message);
+            }
+            Event::Unmapped { why, position } => {
+                self.reject(&why);
+                self.link.record_received(position);
+                self.settle(position);
+            }
+            Event::Malformed { why, position } => {
+                self.reject(&why);
+                self.link.record_handled(position);
+            }
+            Event::Gap { why, position } => {
+                self.tally.problems += 1;
+                (self.notify)(Notice::Loss(&why));
+                position.into_iter().for_each(|position| self.link.record_handled(position));
+            }
+            Event::Vacant(position) => self.link.record_handled(position),
+            Event::Warning(text) => (self.notify)(Notice::Warning(&text)),
+            Event::Outage(why) => {
+                self.reconnected_at = None;
+                let since = self.outage.take().map(|(since, _)| since);
+                if since.is_none() {
+                    (self.notify)(Notice::Warning(&format!("{why}; retrying")));
+                }
+                self.outage = Some((since.unwrap_or(now), why));
+            }
+            Event::Connected => self.reconnected_at = Some(now),
+            Event::End(result) => return Some(result),
+        }
+        None
+    }
+
+    fn begin(&mut self, Message { label, number, position, retained, writes }: Message) {
+        let partition = position.and_then(|position| position.partition);
+        let live = number.filter(|_| retained.is_none() && partition.is_none());
+        let disorder = live.and_then(|number| Some((number, self.history.record(number, &writes)?)));
+        self.link.record_received(position);
+        self.pending.insert(self.next_id, Pending { label, position, writes_left: writes.len(), disorder });
+        let source = self.link.source_of(partition);
+        for (index, write) in (0..).zip(&writes) {
+            let number = number.map(|number| u128::from(number) * WRITES_MAX as u128 + index);
+            let job = self.job(write, (&source, number), retained);
+            self.lanes.push(slot_of(&write.key), job);
+        }
+        self.next_id += 1;
+    }
+
+    fn job(
+        &self,
+        Write { key, value }: &Write,
+        (source, number): (&str, Option<u128>),
+        retained: Option<Retained>,
+    ) -> Job<Owner> {
+        // Clusters store these ids, so their form must never change.
+        let id = |source: &str| number.map(|number| format!("{source}#{number}"));
+        let set = Command { value, ..Command::new(Op::Set, key) };
+        let if_absent = Command { flags: Flags::IF_ABSENT, ..set };
+        let (command, unless) = match (retained, id(source)) {
+            // Retained messages come in any order, so their numbers are compared with the slot's but recorded per key.
+            (Some(session), Some(slot_id)) => {
+                let key_id = id(&short_name(&format!("{source}\n{}", key.escape_ascii())));
+                let if_older = match session {
+                    Retained::NewSession => encode(&if_absent, key_id.as_deref()),
+                    Retained::ResumedSession => encode(&set, Some(slot_id.as_str())),
+                };
+                (encode(&set, key_id.as_deref()), Some((probe(key, &slot_id), if_older)))
+            }
+            (Some(Retained::ResumedSession), None) => (encode(&if_absent, None), None),
+            (_, slot_id) => (encode(&set, slot_id.as_deref()), None),
+        };
+        Job { owner: Owner::Message(self.next_id), level: self.level, command, unless }
+    }
+
+    fn on_ended(&mut self, owner: Owner, verdict: Verdict) -> Result<(), String> {
+        match (owner, verdict) {
+            (Owner::Message(_), Verdict::Unsupported(why)) if self.held.is_some() => return Err(why),
+            (Owner::Message(id), verdict) => self.on_write_ended(id, verdict),
+            (_, Verdict::Refused(why) | Verdict::Unsupported(why)) => {
+                return Err(format!("cannot store the feed's position in the cluster: {why}"));
+            }
+            (Owner::CheckpointTime, _) => {}
+            (Owner::CheckpointSequence(partition), _) => self.link.acknowledge_checkpoint(partition),
+        }
+        Ok(())
+    }
+
+    fn on_write_ended(&mut self, id: u64, verdict: Verdict) {
+        let mut pending = self.pending.remove(&id).expect("a message is pending until its last write ends");
+        if matches!(verdict, Verdict::Written | Verdict::Duplicate) {
+            self.held.take().into_iter().flatten().for_each(|position| self.link.record_handled(position));
+        }
+        let label = &pending.label;
+        match (verdict, pending.disorder) {
+            (Verdict::Written, _) => {}
+            (Verdict::Duplicate, None) => self.tally.duplicates += 1,
+            (Verdict::Duplicate, Some((number, highest))) => self.reject(&format!(
+                "{label}: not written, because the sequence went backwards or was reused ({number} after {highest}); \
+                 numbers must increase, so use a new --source if the producer restarted its count"
+            )),
+            (Verdict::Refused(why) | Verdict::Unsupported(why), _) => self.reject(&format!("{label}: {why}")),
+        }
+        pending.writes_left -= 1;
+        if pending.writes_left > 0 {
+            self.pending.insert(id, pending);
+        } else {
+            self.tally.messages += 1;
+            self.settle(pending.position);
+        }
+    }
+
+    fn end_outage(&mut self) {
+        if let Some(at) = self.reconnected_at.take()
+            && let Some((since, _)) = self.outage.take()
+        {
+            (self.notify)(Notice::Warning(&format!("the feed resumed after {:.1?}", at.since(since))));
+        }
+    }
+
+    /// Returns the result of a run that was asked to stop `waited` ago; `None` while queued input is still to be taken.
+    fn stop_result(&self, is_drained: bool, waited: Duration) -> Option<Result<(), String>> {
+        // Everything above a checkpoint is read again.
+        if !is_drained && self.link.checkpoints.is_none() {
+            let why = "stopped with input still queued; standard input and QoS 0 messages are not redelivered";
+            return (waited > DRAIN_TIME / 2).then(|| Err(why.to_owned()));
+        }
+        let outage = self.outage.as_ref().filter(|_| self.reconnected_at.is_none());
+        Some(outage.map_or(Ok(()), |(_, why)| Err(format!("stopped during an outage: {why}"))))
+    }
+
+    fn settle(&mut self, position: Option<Position>) {
+        let Some(position) = position else { return };
+        match &mut self.held {
+            Some(held) => held.push(position),
+            None => self.link.record_handled(position),
+        }
+    }
+
+    fn reject(&mut self, why: &str) {
+        self.tally.problems += 1;
+        (self.notify)(Notice::Rejected(why));
+    }
+
+    fn update_checkpoint(&mut self) {
+        for (partition, checkpoint) in self.link.checkpoints.iter_mut().flat_map(Checkpoints::iter_mut) {
+            let Some((slot, commands)) = checkpoint.begin_update() else { continue };
+            for (owner, command) in
+                [Owner::CheckpointTime, Owner::CheckpointSequence(partition)].into_iter().zip(commands)
+            {
+                self.lanes.push(slot, Job { owner, level: Level::Commit, command, unless: None });
+            }
+        }
+    }
+
+    fn check_templates(&self) -> Result<(), String> {
+        let count = self.held.as_ref().map_or(0, Vec::len);
+        if count < HELD_MAX || !self.pending.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the first {count} messages produced no write, so none was acknowledged; check --key and --value, or pass --skip \
+             to discard them"
+        ))
+    }
+
+    fn check_outages(&mut self, now: Instant, retry_for: Duration) -> Result<(), String> {
+        let give_up = |why: &str| Err(format!("{why}; gave up after {} s (--retry-for)", retry_for.as_secs()));
+        if self.reconnected_at.is_some_and(|at| now.since(at) >= HEALTHY_AFTER) {
+            self.end_outage();
+        }
+        if self.reconnected_at.is_none()
+            && let Some((_, why)) = self.outage.as_ref().filter(|(since, _)| now.since(*since) >= retry_for)
+        {
+            return give_up(why);
+        }
+        if let Some(stall) = self.lanes.stalls().find(|stall| !stall.is_lease && now.since(stall.since) >= retry_for) {
+            return give_up(&format!("cannot write to the cluster: {}", stall.why));
+        }
+        let stall = self.lanes.stalls().find(|stall| now.since(stall.since) >= STALL_REPORTED_AFTER);
+        if let Some(stall) = stall.filter(|_| !self.is_stall_reported) {
+            (self.notify)(Notice::Warning(&format!(
+                "a write keeps failing and delays later ones: {}; retrying",
+                stall.why
+            )));
+        }
+        self.is_stall_reported = stall.is_some();
+        Ok(())
+    }
+}
+
+/// After this many messages without any write, the templates are assumed wrong. It is below the number of unacknowledged
+/// messages that brokers send.
+const HELD_MAX: usize = 10;
+const IDLE_TIME: Duration = Duration::from_millis(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long queued input and writes in flight may take after a request to stop.
+const DRAIN_TIME: Duration = Duration::from_secs(8);
+const HEALTHY_AFTER: Duration = Duration::from_secs(3);

@@ -1,0 +1,170 @@
+//! Encrypts connections and authenticates nodes: TLS for clients, and mutual TLS, a shared secret or both between nodes.
+//!
+//! Each port takes every method that is enabled, and tells them apart by the first byte. A node dials with its strongest
+//! method. While weaker ones are still allowed, a failed handshake makes it use the next for a moment, so that a cluster can be
+//! switched over node by node.
+//!
+//! # Bounds
+//! A warning is repeated at most once per [`WARN_EVERY`], and [`WARNINGS_MAX`] different ones are logged in that time. The
+//! owner of a connection closes it if [`Layer::is_handshaking`] stays true.
+//!
+//! # Threads
+//! Shared by all threads of a node. The locks are taken once per connection.
+
+pub(crate) mod certificates;
+mod handshake;
+mod secret;
+mod secret_in_tls;
+pub(crate) mod tls;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::NodeId;
+use quorate_engine::time::Instant;
+use ring::hmac;
+
+use crate::config::security::{Mode, Protection};
+use crate::config::{Door, Settings};
+use crate::io::clock;
+use crate::io::transport::{Layer, PeerAddr};
+use certificates::{Credentials, TlsError};
+use handshake::Handshake;
+
+/// Longer than the pause between two attempts to dial.
+const FALL_BACK_FOR: Duration = Duration::from_secs(3);
+const WARN_EVERY: Duration = Duration::from_secs(10);
+const WARNINGS_MAX: usize = 32;
+
+/// How the other end of a connection is authenticated, strongest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Method {
+    Tls,
+    Secret,
+    Plaintext,
+}
+
+#[derive(Debug)]
+pub(crate) struct Security {
+    node: NodeId,
+    protection: Protection,
+    secret: Option<hmac::Key>,
+    /// Whether every node of the cluster can prove the secret inside TLS. Relaxed: it guards no other memory.
+    is_upgraded: AtomicBool,
+    credentials: RwLock<Option<Credentials>>,
+    /// The weakest method that has failed with a node, and until when it is skipped.
+    failed: Mutex<HashMap<NodeId, (Method, Instant)>>,
+    /// In the order of [`Door::ALL`].
+    failure_counts: [AtomicU64; 4],
+    warned: Mutex<HashMap<String, Instant>>,
+}
+
+impl Security {
+    /// Reads no files; see [`Security::load`].
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let protection = settings.protection().clone();
+        let key = |secret: &crate::config::Secret| hmac::Key::new(hmac::HMAC_SHA256, secret.expose().as_bytes());
+        Self {
+            node: settings.node().id,
+            secret: protection.secret.as_ref().map(key),
+            protection,
+            is_upgraded: AtomicBool::new(false),
+            credentials: RwLock::default(),
+            failed: Mutex::default(),
+            failure_counts: Default::default(),
+            warned: Mutex::default(),
+        }
+    }
+
+    /// Reads the files of `[tls]` for new connections; `false` if there are none. After an error the previous ones stay in use.
+    pub(crate) fn load(&self) -> Result<bool, TlsError> {
+        let Some(files) = &self.protection.files else { return Ok(false) };
+        let credentials = Credentials::load(files, (self.protection.peer_tls != Mode::Off).then_some(self.node))?;
+        credentials.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        *self.credentials.write() = Some(credentials);
+        Ok(true)
+    }
+
+    pub(crate) fn record_version(&self, version: FeatureVersion) {
+        self.is_upgraded.store(version >= FeatureVersion::V3, Ordering::Relaxed);
+    }
+
+    /// Returns the layer for a connection that `listener` has accepted, if it needs one.
+    pub(crate) fn accept(self: &Arc<Self>, listener: Door, peer: PeerAddr) -> Option<Box<dyn Layer>> {
+        // File permissions guard a Unix socket.
+        let is_local_client = peer == PeerAddr::Unix && listener != Door::Peer;
+        let is_protected = self.allows(listener, Method::Tls) || self.allows(listener, Method::Secret);
+        (is_protected && !is_local_client).then(|| Box::new(Handshake::accept(Arc::clone(self), listener, peer)) as _)
+    }
+
+    /// Returns the layer for a connection to `node`, if it needs one.
+    pub(crate) fn dial(self: &Arc<Self>, node: NodeId) -> Option<Box<dyn Layer>> {
+        let failed = self.recent_failure(node);
+        let allowed =
+            [Method::Tls, Method::Secret, Method::Plaintext].into_iter().filter(|it| self.allows(Door::Peer, *it));
+        let method = allowed.clone().find(|method| Some(*method) > failed).or(allowed.max())?;
+        (method != Method::Plaintext).then(|| Box::new(Handshake::dial(Arc::clone(self), node, method)) as _)
+    }
+
+    pub(crate) fn client_tls(&self) -> Mode {
+        self.protection.client_tls
+    }
+
+    pub(crate) fn credentials(&self) -> Option<Credentials> {
+        self.credentials.read().clone()
+    }
+
+    pub(crate) fn failure_counts(&self) -> impl Iterator<Item = (Door, u64)> {
+        Door::ALL.into_iter().zip(self.failure_counts.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+
+    /// Counts and logs a failed handshake. `why` must not depend on the other end's address.
+    pub(crate) fn record_failure(&self, listener: Door, from: &dyn std::fmt::Display, why: &str) {
+        let counts = Door::ALL.iter().zip(&self.failure_counts);
+        counts
+            .filter(|(known, _)| **known == listener)
+            .for_each(|(_, count)| _ = count.fetch_add(1, Ordering::Relaxed));
+        self.warn(from, format!("handshake failed on the {} port: {why}", listener.name()));
+    }
+
+    /// Whether a node is refused whose release cannot prove the secret inside TLS.
+    fn refuses_old_releases(&self) -> bool {
+        self.protection.is_secret_required && self.is_upgraded.load(Ordering::Relaxed)
+    }
+
+    fn warn(&self, from: &dyn std::fmt::Display, text: String) {
+        let (now, mut warned) = (clock::now(), self.warned.lock());
+        warned.retain(|_, at| now.since(*at) < WARN_EVERY);
+        if warned.len() < WARNINGS_MAX && !warned.contains_key(&text) {
+            tracing::warn!(remote = %from, "{text}");
+            warned.insert(text, now);
+        }
+    }
+
+    fn allows(&self, listener: Door, method: Method) -> bool {
+        let protection = &self.protection;
+        match (listener, method) {
+            (Door::Peer, Method::Tls) => protection.peer_tls != Mode::Off,
+            (Door::Peer, Method::Secret) => self.secret.is_some() && protection.peer_tls != Mode::Required,
+            (Door::Peer, Method::Plaintext) => !protection.authenticates_peers(),
+            (_, Method::Tls) => protection.client_tls != Mode::Off,
+            (_, Method::Secret) => false,
+            (_, Method::Plaintext) => protection.client_tls != Mode::Required,
+        }
+    }
+
+    fn recent_failure(&self, node: NodeId) -> Option<Method> {
+        self.failed.lock().get(&node).filter(|(_, until)| clock::now() < *until).map(|(method, _)| *method)
+    }
+
+    /// The time is not extended by repeated failures, so that the strongest method is tried again.
+    fn fall_back(&self, node: NodeId, method: Method) {
+        if self.recent_failure(node) < Some(method) {
+            self.failed.lock().insert(node, (method, clock::now().saturating_add(FALL_BACK_FOR)));
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! The [`Layer`] of one connection: chooses the method, runs its handshake, and reports a failure.
+
+use std::fmt;
+use std::sync::Arc;
+
+use quorate_engine::ids::NodeId;
+
+use super::certificates::{is_for_node, node_name};
+use super::secret::{self, Exchange, Side};
+use super::secret_in_tls::{EXPORTER_LABEL, PROTOCOL, Proofs};
+use super::tls::{self, Session};
+use super::{Method, Security};
+use crate::config::Door;
+use crate::io::transport::{Layer, PeerAddr, Progress};
+use crate::protocol::wire::{Reject, RejectCode};
+
+#[derive(Debug)]
+pub(super) struct Handshake {
+    security: Arc<Security>,
+    listener: Door,
+    remote: Remote,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Remote {
+    Accepted(PeerAddr),
+    Dialled(NodeId, Method),
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// Nothing was received yet.
+    Silent,
+    Tls(Box<Session>, SecretCheck),
+    Secret(Box<Exchange>),
+    /// It has been removed, or its failure has been reported.
+    Over,
+}
+
+/// How far `cluster.secret` is checked inside TLS.
+#[derive(Debug)]
+enum SecretCheck {
+    AwaitsTls,
+    AwaitsProof(Box<Proofs>),
+    /// The other node's release cannot prove it.
+    Unsupported,
+    /// It has passed, or the other end is a client.
+    Done,
+}
+
+impl SecretCheck {
+    fn is_pending(&self) -> bool {
+        matches!(self, Self::AwaitsTls | Self::AwaitsProof(_))
+    }
+}
+
+impl Handshake {
+    pub(super) fn accept(security: Arc<Security>, listener: Door, peer: PeerAddr) -> Self {
+        Self { security, listener, remote: Remote::Accepted(peer), stage: Stage::Silent }
+    }
+
+    pub(super) fn dial(security: Arc<Security>, node: NodeId, method: Method) -> Self {
+        let remote = Remote::Dialled(node, method);
+        let mut handshake = Self { security, listener: Door::Peer, remote, stage: Stage::Silent };
+        if let Err(why) = handshake.begin(method) {
+            handshake.fail(&why);
+        }
+        handshake
+    }
+
+    fn begin(&mut self, method: Method) -> Result<(), String> {
+        let security = &self.security;
+        if let Some(key) = security.secret.clone().filter(|_| method == Method::Secret) {
+            let exchange = match self.remote {
+                Remote::Accepted(_) => Exchange::new(key, Side::Listener, security.node),
+                Remote::Dialled(node, _) => Exchange::new(key, Side::Dialer, node),
+            };
+            self.stage = Stage::Secret(Box::new(exchange?));
+            return Ok(());
+        }
+        let credentials = security.credentials().ok_or("no certificate is loaded")?;
+        let session = match (self.remote, credentials.peers.filter(|_| self.listener == Door::Peer)) {
+            (Remote::Dialled(node, _), Some((_, config))) => Session::client(config, node_name(node)),
+            (Remote::Accepted(_), Some((config, _))) => Session::server(config),
+            (_, None) => Session::server(credentials.clients),
+        };
+        let check = if self.listener == Door::Peer { SecretCheck::AwaitsTls } else { SecretCheck::Done };
+        self.stage = Stage::Tls(Box::new(session.map_err(|error| tls::explain(&error))?), check);
+        Ok(())
+    }
+
+    fn advance(&mut self, bytes: &[u8], plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Result<Progress, String> {
+        match &mut self.stage {
+            Stage::Silent => {
+                let method = match bytes[0] {
+                    tls::FIRST_BYTE => Method::Tls,
+                    byte if byte == secret::MAGIC[0] => Method::Secret,
+                    _ => Method::Plaintext,
+                };
+                if !self.security.allows(self.listener, method) {
+                    return Err(self.refuse(method, wire).to_owned());
+                }
+                if method == Method::Plaintext {
+                    plain.extend_from_slice(bytes);
+                    return Ok(Progress::Remove);
+                }
+                self.begin(method)?;
+                self.advance(bytes, plain, wire)
+            }
+            Stage::Tls(session, check) => {
+                let has_ended = session.receive(bytes, plain, wire).map_err(|error| tls::explain(&error))?;
+                if !matches!(check, SecretCheck::Done) && !session.is_handshaking() {
+                    self.check_secret(plain, wire)?;
+                }
+                Ok(if has_ended { Progress::End } else { Progress::Continue })
+            }
+            Stage::Secret(exchange) => {
+                let rest = exchange.receive(bytes)?;
+                exchange.drain_output(wire);
+                plain.extend_from_slice(rest.unwrap_or_default());
+                Ok(if rest.is_some() { Progress::Remove } else { Progress::Continue })
+            }
+            Stage::Over => Ok(Progress::Fail),
+        }
+    }
+
+    /// Advances the check of the secret after the TLS handshake. `plain` stays empty until it is over.
+    fn check_secret(&mut self, plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Result<(), String> {
+        let Self { security, remote, stage: Stage::Tls(session, check), .. } = self else { return Ok(()) };
+        let side = if let Remote::Dialled(..) = remote { Side::Dialer } else { Side::Listener };
+        let is_required = security.protection.is_secret_required;
+        match check {
+            SecretCheck::AwaitsTls if session.protocol() == Some(PROTOCOL) => {
+                let material = session.keying_material(EXPORTER_LABEL).map_err(|error| tls::explain(&error))?;
+                let proofs = Proofs::new(security.secret.clone(), side, material);
+                if side == Side::Dialer {
+                    session.send(&proofs.own(), wire);
+                }
+                *check = SecretCheck::AwaitsProof(Box::new(proofs));
+            }
+            SecretCheck::AwaitsTls => {
+                if is_required && !security.refuses_old_releases() {
+                    let text =
+                        "cluster.secret is not checked for a node that runs an older release; finish the upgrade";
+                    security.warn(remote, text.to_owned());
+                }
+                *check = SecretCheck::Unsupported;
+            }
+            _ => {}
+        }
+        if let SecretCheck::AwaitsProof(proofs) = check
+            && proofs.receive(plain)
+        {
+            if is_required && !proofs.is_proved() {
+                return Err("wrong or missing cluster.secret; set the same one on all nodes".to_owned());
+            }
+            if side == Side::Listener {
+                session.send(&proofs.own(), wire);
+            }
+            *check = SecretCheck::Done;
+        }
+        // Checked on every receive: a node that has just started learns the feature version later.
+        if matches!(check, SecretCheck::Unsupported) && security.refuses_old_releases() {
+            let text = "an older release cannot prove cluster.secret over TLS; run the current release on all nodes";
+            let mut frame = Vec::new();
+            Reject { code: RejectCode::WrongVersion, theirs: 0, ours: 0, text }.encode(&mut frame);
+            session.send(&frame, wire);
+            return Err(text.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Tells the other end, in the protocol of the port, that it has used the wrong method.
+    fn refuse(&self, method: Method, wire: &mut Vec<u8>) -> &'static str {
+        let text = match (self.listener, method) {
+            (Door::Peer, Method::Tls) => "this node does not use TLS between nodes; set [tls] on all nodes",
+            (Door::Peer, _) if self.security.allows(Door::Peer, Method::Secret) => {
+                "this node requires cluster.secret; set the same one on all nodes"
+            }
+            (Door::Peer, _) => "this node requires TLS with a node certificate; set [tls] on all nodes",
+            _ => {
+                "this port requires TLS; connect with TLS and the cluster's CA (--tls-ca, or redis-cli --tls --cacert)"
+            }
+        };
+        match self.listener {
+            Door::Resp => wire.extend_from_slice(format!("-ERR {text}\r\n").as_bytes()),
+            _ => Reject { code: RejectCode::NoSuchDoor, theirs: 0, ours: 0, text }.encode(wire),
+        }
+        text
+    }
+
+    fn fail(&mut self, why: &str) {
+        self.stage = Stage::Over;
+        self.security.record_failure(self.listener, &self.remote, why);
+        if let Remote::Dialled(node, method) = self.remote {
+            self.security.fall_back(node, method);
+        }
+    }
+}
+
+impl Layer for Handshake {
+    fn receive(&mut self, bytes: &[u8], plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Progress {
+        let progress = self.advance(bytes, plain, wire).unwrap_or_else(|why| {
+            self.fail(&why);
+            Progress::Fail
+        });
+        if progress == Progress::Remove {
+            self.stage = Stage::Over;
+        }
+        progress
+    }
+
+    fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> bool {
+        match &mut self.stage {
+            Stage::Tls(session, check) if check.is_pending() => session.drain(wire),
+            Stage::Tls(session, _) => return session.send(plain, wire),
+            Stage::Secret(exchange) => exchange.drain_output(wire),
+            Stage::Silent | Stage::Over => {}
+        }
+        false
+    }
+
+    fn close(&mut self, wire: &mut Vec<u8>) {
+        if let Stage::Tls(session, _) = &mut self.stage {
+            session.close(wire);
+        }
+    }
+
+    fn is_handshaking(&self) -> bool {
+        match &self.stage {
+            // A plaintext client may be idle from the start.
+            Stage::Silent => !self.security.allows(self.listener, Method::Plaintext),
+            Stage::Tls(session, check) => session.is_handshaking() || check.is_pending(),
+            Stage::Secret(_) | Stage::Over => true,
+        }
+    }
+
+    fn permits(&self, node: NodeId) -> bool {
+        let Stage::Tls(session, _) = &self.stage else { return false };
+        session.peer_certificate().is_some_and(|certificate| is_for_node(certificate, node))
+    }
+}
+
+/// Reports a connection that has ended or timed out during its handshake. One that has sent nothing is a port check.
+impl Drop for Handshake {
+    fn drop(&mut self) {
+        match &self.stage {
+            Stage::Tls(session, _) if session.is_handshaking() => {
+                self.fail("the TLS handshake was closed or timed out")
+            }
+            Stage::Secret(_) | Stage::Tls(_, SecretCheck::AwaitsProof(_)) => {
+                self.fail("the handshake was closed or timed out; check that cluster.secret is the same on all nodes");
+            }
+            _ => {}
+        }
+    }
+}
+
+impl fmt::Display for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Accepted(address) => address.fmt(f),
+            Self::Dialled(node, _) => write!(f, "node {node}"),
+        }
+    }
+}

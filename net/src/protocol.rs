@@ -1,0 +1,5 @@
+//! Encodings: RESP, the native protocol and status reports.
+
+pub mod report;
+pub mod resp;
+pub mod wire;

@@ -1,0 +1,217 @@
+//! The encoded engine commands of one request.
+
+use std::sync::Arc;
+
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{EntryId, Slot};
+use quorate_engine::machine::command::{Command, HEAD_BYTES, push_item};
+use quorate_engine::machine::extension::{Encoded, decimal};
+use quorate_engine::slots::slot_of;
+
+use super::PlanError;
+use crate::protocol::resp::render::QueuedReply;
+
+/// A reusable buffer for the encoded engine commands of one request.
+///
+/// # Bounds
+/// Capacity beyond 1 MiB or 4,096 parts is released when the buffer is cleared.
+#[derive(Debug, Default)]
+pub struct Parts {
+    /// All commands, one behind the other.
+    bytes: Vec<u8>,
+    /// Slot of each command, and where it ends in `bytes`.
+    ends: Vec<(Slot, usize)>,
+    pattern: Vec<u8>,
+    has_writes: bool,
+    has_illegal: bool,
+    fence: Option<EntryId>,
+    request: Vec<u8>,
+    /// For `EXEC`: how each element of the reply is made.
+    queued: Option<Arc<[QueuedReply]>>,
+    version: FeatureVersion,
+    /// Whether the node has yet to learn the cluster's feature version.
+    is_starting: bool,
+}
+
+/// One engine command, for the keys of one slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part<'a> {
+    /// The slot that decides which group it goes to.
+    pub slot: Slot,
+    /// The encoded command.
+    pub command: &'a [u8],
+}
+
+impl Parts {
+    /// Creates parts that may hold the commands of this feature version. The default is version 1.
+    #[must_use]
+    pub fn for_version(version: FeatureVersion) -> Self {
+        Self { version, ..Self::default() }
+    }
+
+    pub(crate) fn set_version(&mut self, version: FeatureVersion, is_starting: bool) {
+        (self.version, self.is_starting) = (version, is_starting);
+    }
+
+    /// Resets the buffer for the next request.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.bytes.shrink_to(KEPT_BYTES_MAX);
+        self.ends.clear();
+        self.ends.shrink_to(KEPT_PARTS_MAX);
+        self.pattern.clear();
+        self.pattern.shrink_to(KEPT_BYTES_MAX);
+        self.has_writes = false;
+        self.has_illegal = false;
+        self.fence = None;
+        self.request.clear();
+        self.queued = None;
+    }
+
+    /// Returns the number of parts.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Whether there are no parts.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    /// Returns part `n`, from 0.
+    ///
+    /// # Panics
+    /// If `n` is out of range.
+    #[must_use]
+    pub fn get(&self, n: usize) -> Part<'_> {
+        let start = n.checked_sub(1).map_or(0, |before| self.ends[before].1);
+        let (slot, end) = self.ends[n];
+        Part { slot, command: &self.bytes[start..end] }
+    }
+
+    /// Iterates over the parts in their order.
+    pub fn iter(&self) -> impl Iterator<Item = Part<'_>> {
+        (0..self.len()).map(|n| self.get(n))
+    }
+
+    /// Whether any part goes through the log. The command table does not know: GETEX writes with some options only.
+    #[must_use]
+    pub fn has_writes(&self) -> bool {
+        self.has_writes
+    }
+
+    /// Returns the pattern of `KEYS` and `MATCH`, which the shape applies to the answers; empty if nothing is filtered.
+    #[must_use]
+    pub fn pattern(&self) -> &[u8] {
+        &self.pattern
+    }
+
+    /// Returns the request's fencing token, if it has one.
+    #[must_use]
+    pub fn fence(&self) -> Option<EntryId> {
+        self.fence
+    }
+
+    /// Returns the request's idempotency id, if it has one.
+    #[must_use]
+    pub fn request(&self) -> Option<&[u8]> {
+        (!self.request.is_empty()).then_some(&self.request[..])
+    }
+
+    /// Returns the length of all commands.
+    pub(crate) fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn set_request(&mut self, id: &[u8]) {
+        self.request = id.to_vec();
+    }
+
+    pub(crate) fn queued(&self) -> Option<&Arc<[QueuedReply]>> {
+        self.queued.as_ref()
+    }
+
+    pub(super) fn set_queued(&mut self, replies: Vec<QueuedReply>) {
+        self.queued = Some(replies.into());
+    }
+
+    /// Checks that every node understands extension commands.
+    pub(crate) fn check_extensions(&self) -> Result<(), PlanError> {
+        PlanError::check_version(self.version, self.is_starting)
+    }
+
+    /// Appends an extension command. Planners add them only this way, so that the feature version is checked.
+    pub(crate) fn push_extension(&mut self, extension: &Encoded) -> Result<(), PlanError> {
+        let command = extension.command();
+        if command.needs_upgrade(self.version) {
+            return Err(PlanError::below_version(command.min_version(), self.is_starting));
+        }
+        if command.encoded_len() > EXTENSION_BYTES_MAX || command.validate().is_err() {
+            return Err(PlanError::TooLarge);
+        }
+        self.push(slot_of(command.key), &command);
+        Ok(())
+    }
+
+    /// Whether every node understands a command.
+    pub(super) fn allows(&self, command: &Command<'_>) -> bool {
+        !command.needs_upgrade(self.version)
+    }
+
+    /// Appends a floating-point increment, in decimal arithmetic if the feature version allows.
+    pub(super) fn push_float(&mut self, increment: &Command<'_>) {
+        if self.push_extension(&decimal::exact(increment)).is_err() {
+            self.push(slot_of(increment.key), increment);
+        }
+    }
+
+    pub(super) fn set_fence(&mut self, token: EntryId) {
+        self.fence = Some(token);
+    }
+
+    /// Whether any command fails validation, so that another node would reject it if it were forwarded.
+    pub(super) fn has_illegal(&self) -> bool {
+        self.has_illegal
+    }
+
+    pub(super) fn push(&mut self, slot: Slot, command: &Command<'_>) {
+        self.has_illegal |= command.validate().is_err();
+        command.encode_into(&mut self.bytes);
+        self.has_writes |= command.op.is_write();
+        self.ends.push((slot, self.bytes.len()));
+    }
+
+    /// Appends `command` with its value replaced by `items`, which are packed in place.
+    pub(super) fn push_list<'a>(&mut self, slot: Slot, command: Command<'_>, items: impl Iterator<Item = &'a [u8]>) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&[0; HEAD_BYTES]);
+        let key = start + HEAD_BYTES;
+        self.bytes.extend_from_slice(command.key);
+        let value = key + command.key.len();
+        items.for_each(|item| push_item(&mut self.bytes, item));
+        let head = Command { value: &self.bytes[value..], ..command }.head();
+        self.bytes[start..key].copy_from_slice(&head);
+        self.has_writes |= command.op.is_write();
+        self.ends.push((slot, self.bytes.len()));
+    }
+
+    #[cfg(test)]
+    pub(super) fn capacity_bytes(&self) -> usize {
+        self.bytes.capacity() + self.ends.capacity() * size_of::<(Slot, usize)>() + self.pattern.capacity()
+    }
+
+    pub(super) fn set_pattern(&mut self, pattern: &[u8]) {
+        self.pattern.clear();
+        self.pattern.extend_from_slice(pattern);
+    }
+}
+
+/// Bytes of buffer kept from one request to the next: more than almost any request needs.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+
+/// Parts for which there is room from one request to the next.
+const KEPT_PARTS_MAX: usize = 4096;
+/// The largest command that one node can forward to another.
+const EXTENSION_BYTES_MAX: usize = 16 << 20;

@@ -1,0 +1,74 @@
+//! Combines the plans of the commands between `MULTI` and `EXEC` into one engine command.
+
+use quorate_engine::Level;
+use quorate_engine::ids::{EntryId, Slot};
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::extension::transaction::Transaction;
+use quorate_engine::slots::slot_of;
+
+use super::{Parts, Plan, PlanError, Request, commit};
+use crate::protocol::resp::render::{QueuedReply, Shape};
+
+/// What all commands of a transaction must agree on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Scope {
+    slot: Option<Slot>,
+    fence: Option<EntryId>,
+    level: Option<Level>,
+}
+
+impl Scope {
+    pub(crate) fn add_key(&mut self, key: &[u8]) -> Result<(), PlanError> {
+        agree(&mut self.slot, Some(slot_of(key)), PlanError::TransactionSlots)
+    }
+
+    /// Checks that a planned command can join the transaction; returns its engine command and the shape of its reply.
+    pub(crate) fn add<'a>(
+        &mut self,
+        name: &'static str,
+        plan: Plan,
+        parts: &'a Parts,
+    ) -> Result<(Command<'a>, Shape), PlanError> {
+        let command = parts.iter().next().and_then(|part| Command::decode(part.command).ok());
+        let (Plan::Parts { level, shape }, Some(command)) = (plan, command.filter(Transaction::accepts)) else {
+            return Err(PlanError::NotInTransaction { command: name });
+        };
+        // Keys of one slot make one part.
+        parts.iter().try_for_each(|part| agree(&mut self.slot, Some(part.slot), PlanError::TransactionSlots))?;
+        agree(&mut self.fence, parts.fence(), PlanError::TransactionOption { option: "FENCE" })?;
+        let level = Some(level).filter(|level| !matches!(level, Level::Commit | Level::Accepted));
+        agree(&mut self.level, level, PlanError::TransactionOption { option: "ACK" })?;
+        Ok((command, shape))
+    }
+
+    /// Plans `EXEC`.
+    pub(crate) fn plan(
+        self,
+        transaction: &Transaction,
+        replies: Vec<QueuedReply>,
+        parts: &mut Parts,
+    ) -> Result<Plan, PlanError> {
+        parts.clear();
+        parts.push_extension(&transaction.build())?;
+        parts.set_queued(replies);
+        if let Some(token) = self.fence {
+            parts.set_fence(token);
+        }
+        Ok(Plan::Parts { level: self.level.unwrap_or(Level::Commit), shape: Shape::Reply })
+    }
+}
+
+fn agree<T: Copy + Eq>(known: &mut Option<T>, new: Option<T>, error: PlanError) -> Result<(), PlanError> {
+    if new.is_none_or(|new| *known.get_or_insert(new) == new) { Ok(()) } else { Err(error) }
+}
+
+/// Plans `WATCH` as a read that only the leader answers. The log position of its reply is what `EXEC` compares with.
+pub(crate) fn watch(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let (mut read, mut scope) = (Transaction::default(), Scope::default());
+    for key in request.args.skip(1).iter() {
+        scope.add_key(key)?;
+        read.push(&Command::new(Op::Type, key));
+    }
+    parts.push_extension(&read.build())?;
+    Ok(commit(Shape::Done))
+}

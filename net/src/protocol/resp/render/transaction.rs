@@ -1,0 +1,38 @@
+//! The reply to `EXEC`.
+
+use quorate_engine::machine::answer::{Answer, DEPTH_MAX};
+
+use super::walk::split;
+use super::{Shape, write_one};
+use crate::protocol::resp::Encoder;
+
+/// How one element of the reply is made.
+#[derive(Clone, Debug)]
+pub(crate) enum QueuedReply {
+    /// From the next answer, with the pattern of the request.
+    Answer(Shape, Box<[u8]>),
+    Simple(&'static str),
+    Bulk(Box<[u8]>),
+}
+
+/// Writes one reply per queued command, a null array if a watched key has changed, or the error that refused them all.
+pub(crate) fn write_exec(replies: &[QueuedReply], answer: &[u8], wall_now_ns: u64, out: &mut Encoder<'_, Vec<u8>>) {
+    let mut rest = match Answer::read(answer) {
+        Some((Answer::Array { .. }, rest)) => rest,
+        Some((Answer::Nil, _)) => return out.null_array(),
+        _ => return write_one(Shape::Reply, answer, b"", wall_now_ns, out),
+    };
+    out.array(replies.len());
+    for reply in replies {
+        match reply {
+            QueuedReply::Answer(shape, pattern) => {
+                // A missing answer is rendered as an error.
+                let (answer, behind) = split(rest, DEPTH_MAX).unwrap_or_default();
+                write_one(*shape, answer, pattern, wall_now_ns, out);
+                rest = behind;
+            }
+            QueuedReply::Simple(text) => out.simple(text),
+            QueuedReply::Bulk(bytes) => out.bulk(bytes),
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! The daemon: its threads, and what they share.
+
+pub(crate) mod access;
+pub(crate) mod admin;
+pub(crate) mod context;
+pub mod control;
+pub(crate) mod cpu;
+pub(crate) mod driver;
+pub mod node;
+pub(crate) mod scheduler;
+pub(crate) mod sink;
+pub(crate) mod wal;

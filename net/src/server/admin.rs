@@ -1,0 +1,225 @@
+//! The admin HTTP server: Prometheus metrics, liveness and readiness.
+//!
+//! ```text
+//!   GET /metrics ─┐                    ┌─ counters of the CPUs, read as they are
+//!   GET /healthz ─┼─▶ thread `admin` ──┼─ the exchange: what the core has said
+//!   GET /readyz  ─┘                    └─ a census: each CPU says once in its turn how its groups are
+//! ```
+//!
+//! The server has its own thread and runtime, and no CPU waits for it. A CPU that does not answer in time is left out
+//! of the result, and `/healthz` names it.
+//!
+//! # Time and units
+//! The runtime's monotonic clock. A connection carries one request and lasts at most `CONNECTION_TIME_MAX`. The request
+//! head must arrive within `HEAD_TIME_MAX`, and a CPU must answer within `ANSWER_TIME_MAX`.
+//!
+//! # Bounds
+//! Beyond `CONNECTIONS_MAX` connections, the oldest is closed. A request has at most `HEAD_BYTES_MAX` bytes and
+//! `HEADERS_MAX` headers; its body is not read. One census is in flight at a time.
+//!
+//! # Threads
+//! One, named `admin`. It observes other threads through relaxed counters and the exchange.
+
+mod health;
+mod metrics;
+mod tls;
+
+use std::collections::VecDeque;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use quorate_engine::ids::CpuId;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, oneshot};
+
+use crate::io::security::Security;
+use crate::server::context::Shared;
+use crate::server::context::census::Census;
+use crate::server::context::facts::Facts;
+
+/// Enough for a few scrapers and operators.
+const CONNECTIONS_MAX: usize = 32;
+/// The smallest buffer that the HTTP library works with.
+const HEAD_BYTES_MAX: usize = 8 << 10;
+const HEADERS_MAX: usize = 64;
+const ACCEPT_RETRY: Duration = Duration::from_millis(5);
+const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
+/// Enough for a slow reader of some hundred kilobytes.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long a CPU may take to answer, or to turn once: hundreds of times what it takes under full load.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// A handle to the admin thread.
+#[derive(Debug)]
+pub(crate) struct Admin {
+    thread: JoinHandle<()>,
+    end: oneshot::Sender<()>,
+}
+
+impl Admin {
+    /// Serves what comes to `listener` until it is stopped.
+    ///
+    /// # Errors
+    /// The thread or its runtime cannot be set up.
+    pub(crate) fn start(listener: TcpListener, facts: Arc<Facts>, shared: Arc<Shared>) -> Result<Self, std::io::Error> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build()?;
+        let (end, ended) = oneshot::channel();
+        let node = Arc::new(NodeView { facts, shared, census: Mutex::new(()), was_ready: AtomicBool::new(false) });
+        let thread = std::thread::Builder::new().name("admin".to_owned()).spawn(move || {
+            runtime.spawn(serve(listener, node));
+            // Requests in flight end with the runtime. The sender always signals before it is dropped.
+            let _ = runtime.block_on(ended);
+        })?;
+        Ok(Self { thread, end })
+    }
+
+    /// Stops the thread and aborts requests in flight.
+    pub(crate) fn stop(self) {
+        // Sending fails only if the thread has already ended.
+        let _ = self.end.send(());
+        let _ = self.thread.join();
+    }
+}
+
+/// Binds the admin listener.
+///
+/// # Errors
+/// The socket cannot be bound or configured.
+pub(crate) fn listen(address: SocketAddr) -> Result<TcpListener, std::io::Error> {
+    let listener = TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+async fn serve(listener: TcpListener, node: Arc<NodeView>) {
+    let listener = match tokio::net::TcpListener::from_std(listener) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(%error, "the admin port cannot be served"),
+    };
+    let security = Arc::clone(&node.shared.security);
+    let router = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/healthz", get(healthz))
+        .route("/readyz", get(readyz))
+        .fallback(elsewhere)
+        .method_not_allowed_fallback(only_get)
+        .with_state(node);
+    let mut connections: VecDeque<tokio::task::JoinHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // Most likely a burst of clients holds all file descriptors until they are refused.
+            tokio::time::sleep(ACCEPT_RETRY).await;
+            continue;
+        };
+        connections.retain(|connection| !connection.is_finished());
+        // Idle connections must not lock out a health check.
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = connections.pop_front()
+        {
+            oldest.abort();
+            let _ = oldest.await;
+        }
+        connections.push_back(tokio::spawn(accept(stream, Arc::clone(&security), router.clone())));
+    }
+}
+
+async fn accept(stream: TcpStream, security: Arc<Security>, router: Router) {
+    match tls::accept(stream, &security, HEAD_TIME_MAX).await {
+        Some(tls::Accepted::Tls(stream)) => answer(stream, router).await,
+        Some(tls::Accepted::Plaintext(stream)) => answer(stream, router).await,
+        Some(tls::Accepted::Refused(stream)) => {
+            answer(stream, Router::new().fallback(async || (StatusCode::BAD_REQUEST, format!("{}\n", tls::REQUIRED))))
+                .await;
+        }
+        None => {}
+    }
+}
+
+/// Answers the one request of a connection.
+async fn answer(stream: impl AsyncRead + AsyncWrite + Unpin, router: Router) {
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX);
+    http.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX).keep_alive(false);
+    let connection = http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+    // A malformed, slow or missing request needs no further handling.
+    let _ = tokio::time::timeout(CONNECTION_TIME_MAX, connection).await;
+}
+
+async fn metrics(State(node): State<Arc<NodeView>>) -> Response {
+    let census = node.census().await;
+    match metrics::encode(&node.facts, &node.shared, &census) {
+        Ok(text) => ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+    }
+}
+
+async fn healthz(State(node): State<Arc<NodeView>>) -> Response {
+    let stuck = health::stuck_cpus(&node.shared, ANSWER_TIME_MAX).await;
+    let lines = stuck.iter().map(|cpu| format!("cpu {} has been unresponsive for {ANSWER_TIME_MAX:?}", cpu.0));
+    verdict(lines.collect())
+}
+
+async fn readyz(State(node): State<Arc<NodeView>>) -> Response {
+    let census = node.census().await;
+    let mut reasons = health::obstacles(&node.facts, &node.shared, &census);
+    // Only at first: later, one lost follower or full disks would take all nodes out of service.
+    if reasons.is_empty() && !node.was_ready.load(Ordering::Relaxed) {
+        reasons = health::startup_obstacles(&node.facts, &node.shared, &census);
+        node.was_ready.store(reasons.is_empty(), Ordering::Relaxed);
+    }
+    verdict(reasons)
+}
+
+/// Responds with success, or with one failure reason per line.
+fn verdict(reasons: Vec<String>) -> Response {
+    if reasons.is_empty() {
+        return "ok\n".into_response();
+    }
+    (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n").into_response()
+}
+
+async fn elsewhere(uri: Uri) -> Response {
+    let text = format!("{} not found; the admin listener serves /metrics, /healthz and /readyz\n", uri.path());
+    (StatusCode::NOT_FOUND, text).into_response()
+}
+
+async fn only_get() -> Response {
+    (StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET\n").into_response()
+}
+
+/// The state shared by the request handlers.
+struct NodeView {
+    facts: Arc<Facts>,
+    shared: Arc<Shared>,
+    /// Held while one census is under way, which bounds the work of the CPUs.
+    census: Mutex<()>,
+    /// Whether `/readyz` has answered 200 before. Relaxed: only this thread uses it.
+    was_ready: AtomicBool,
+}
+
+impl NodeView {
+    /// Asks all CPUs; `None` stands for one that does not answer in time.
+    async fn census(&self) -> Vec<Option<Census>> {
+        let _turn = self.census.lock().await;
+        let cpus = (0..self.facts.cpu_count).map(CpuId);
+        let answers: Vec<_> = cpus.map(|cpu| self.shared.exchange.ask_census(cpu)).collect();
+        let deadline = tokio::time::Instant::now() + ANSWER_TIME_MAX;
+        let mut census = Vec::with_capacity(answers.len());
+        for answer in answers {
+            census.push(tokio::time::timeout_at(deadline, answer).await.ok().and_then(Result::ok));
+        }
+        census
+    }
+}

@@ -1,0 +1,147 @@
+//! Liveness and readiness checks.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_engine::GroupState;
+use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
+
+use crate::server::context::census::{Census, GroupCensus, Lead, run_names};
+use crate::server::context::exchange::CorePart;
+use crate::server::context::facts::Facts;
+use crate::server::context::{Counters, Shared};
+
+/// How often the CPUs' progress is polled.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Returns the CPUs that do not turn once within `time`, although they were woken.
+pub(super) async fn stuck_cpus(shared: &Shared, time: Duration) -> Vec<CpuId> {
+    let turns = || shared.all_counters().map(Counters::progress);
+    let before: Vec<u64> = turns().collect();
+    let stuck = || (0..).map(CpuId).zip(before.iter().zip(turns())).filter(|(_, (before, now))| *before == now);
+    let deadline = tokio::time::Instant::now() + time;
+    // An idle CPU makes progress only if it is woken.
+    shared.exchange.wake_cpus();
+    while stuck().next().is_some() && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    stuck().map(|(cpu, _)| cpu).collect()
+}
+
+/// Returns why the node is not ready; nothing if it is.
+pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    if shared.is_handing_over.load(Ordering::Acquire) || shared.is_stopping.load(Ordering::Acquire) {
+        return vec!["the node is stopping".to_owned()];
+    }
+    let missing = (0..).map(CpuId).zip(census).filter(|(_, census)| census.is_none());
+    let mut reasons: Vec<String> = missing.map(|(cpu, _)| format!("cpu {} does not answer", cpu.0)).collect();
+    reasons.extend(shared.conflict.describe());
+    let part = shared.exchange.core().part;
+    if census.iter().flatten().any(|census| census.run.is_none()) {
+        reasons.push(not_registered(part));
+        return reasons;
+    }
+    if part == CorePart::Joining {
+        reasons
+            .push(format!("the node lost its core store and does not vote; run `quorate core replace {}`", facts.node));
+    }
+    reasons.extend(unavailable_groups(facts, shared, census));
+    let copying = groups(census).filter(|group| is_copying(group)).count();
+    if copying > 0 {
+        reasons.push(format!("the node is not a full member yet; groups left to copy: {copying}"));
+    }
+    reasons
+}
+
+/// Returns one reason for each group that does not serve through this node.
+pub(super) fn unavailable_groups(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    let nodes = shared.exchange.nodes();
+    let is_down = |node: NodeId| nodes.get(&node).is_some_and(|run| !run.is_up);
+    groups(census).filter_map(|group| obstacle(facts.node, group, is_down)).collect()
+}
+
+/// Returns what keeps a node from becoming ready for the first time, beside [`obstacles`].
+pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    let mut reasons = unconnected_members(shared, census);
+    if shared.exchange.core().part == CorePart::Suspended {
+        reasons.push("the node cannot write its core store; free space in node.data_dir".to_owned());
+    }
+    // A version 1 core sends a node its incarnation, then its groups, and the event of its registration last.
+    let recorded = shared.exchange.nodes().get(&facts.node).map(|known| known.incarnation);
+    let own = census.iter().flatten().find_map(|census| census.run);
+    if recorded.zip(own).is_some_and(|(recorded, own)| recorded < own.incarnation) {
+        reasons.push("the node has not received its groups yet".to_owned());
+    }
+    reasons
+}
+
+/// Names the running members of this node's groups that it is not connected to. It would need them if the leader stopped next.
+fn unconnected_members(shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
+    let nodes = shared.exchange.nodes();
+    let is_up = |member: &ReplicaId| {
+        nodes.get(&member.node).is_some_and(|run| run.is_up && run.incarnation == member.incarnation)
+    };
+    let members = groups(census).filter(|group| group.is_member).flat_map(|group| &group.other_members);
+    let unconnected = members.filter(|member| !member.is_connected && is_up(&member.replica));
+    let unconnected: BTreeSet<NodeId> = unconnected.map(|member| member.replica.node).collect();
+    unconnected.iter().map(|node| format!("the node is not connected to node {node} yet")).collect()
+}
+
+fn groups(census: &[Option<Census>]) -> impl Iterator<Item = &GroupCensus> {
+    census.iter().flatten().flat_map(|census| &census.groups)
+}
+
+/// A takeover with too few survivors makes a node a member before it has the data.
+fn is_copying(group: &GroupCensus) -> bool {
+    let lacks_data = group.held.as_ref().is_none_or(|status| {
+        status.last.0 == 0 || matches!(status.state, GroupState::Installing | GroupState::Diverged { why: None })
+    });
+    group.is_rejoining || (group.is_member && lacks_data)
+}
+
+fn not_registered(part: CorePart) -> String {
+    let why = match part {
+        CorePart::Meeting => "creating the cluster needs every core node; start the others",
+        CorePart::Restoring => "restoring the consistent core needs every core node; start the others",
+        _ => "no majority of the consistent core is reachable",
+    };
+    format!("the node has not been registered: {why}")
+}
+
+/// Returns why a group cannot be reached through this node, if it cannot.
+fn obstacle(own: NodeId, census: &GroupCensus, is_down: impl Fn(NodeId) -> bool) -> Option<String> {
+    let group = census.group;
+    let state = census.held.as_ref().map(|status| status.state);
+    match &census.lead {
+        Lead::Unformed => Some(format!("group {group} has not been formed")),
+        Lead::Lost(missing) => Some(format!(
+            "group {group} is unavailable: replicas {} (node.incarnation) lost their data; `quorate core accept-loss {group}` \
+             recovers it from the remaining replicas",
+            run_names(missing)
+        )),
+        _ if matches!(state, Some(GroupState::Diverged { why: Some(_) })) => {
+            Some(format!("group {group} has diverged on this node; restart the node"))
+        }
+        Lead::Node { leader, .. } if *leader == own => {
+            (state != Some(GroupState::Serving)).then(|| format!("group {group} is led here but {}", why_not(state)))
+        }
+        Lead::Node { leader, .. } if is_down(*leader) => {
+            Some(format!("group {group} has no leader: node {leader} is down and failover has not finished"))
+        }
+        Lead::Node { leader, is_reached: false } => {
+            Some(format!("group {group} is led by node {leader}, which is not connected to this node"))
+        }
+        Lead::Node { .. } => None,
+    }
+}
+
+/// Says why a group that is led here does not serve.
+fn why_not(state: Option<GroupState>) -> String {
+    match state {
+        Some(GroupState::Waiting { have, need }) => format!("reaches only {have} of the {need} replicas it needs"),
+        Some(GroupState::Diverged { .. }) => "has diverged".to_owned(),
+        Some(GroupState::Unavailable { .. }) => "its replicas follow an earlier incarnation of this node".to_owned(),
+        _ => "is not serving yet".to_owned(),
+    }
+}

@@ -1,0 +1,323 @@
+//! Renders `/metrics` in the OpenMetrics text format.
+//!
+//! Each scrape is computed from existing counters. Unknown values are omitted, such as the log of a group without a
+//! local replica, or the groups of an unresponsive CPU.
+
+mod latency;
+mod versions;
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use quorate_engine::control::balance::Cause;
+use quorate_engine::ids::NodeId;
+use quorate_engine::machine::events::EventCounts;
+use quorate_engine::{GroupState, GroupStatus};
+
+use super::health::unavailable_groups;
+use crate::cli::version::{COMMIT, VERSION};
+use crate::io::clock;
+use crate::server::context::census::{Census, GroupCensus, Lead, replica_lags};
+use crate::server::context::exchange::{CoreLog, CorePart, CoreView};
+use crate::server::context::facts::Facts;
+use crate::server::context::{Counters, Shared};
+
+/// The media type of the response.
+pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Returns the text of one scrape.
+///
+/// # Errors
+/// The library refuses a name of ours.
+pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Result<String, fmt::Error> {
+    let mut page = Page::default();
+    page.node(facts, shared);
+    page.security(shared);
+    page.cpus(shared);
+    page.core(shared);
+    page.sink(shared);
+    page.quorums(facts, shared);
+    let groups: Vec<&GroupCensus> = census.iter().flatten().flat_map(|census| &census.groups).collect();
+    page.versions(census);
+    page.groups(&groups);
+    page.availability(facts, shared, census);
+    page.replicas(facts.node, census);
+    page.events(census.iter().flatten().map(|census| census.events).sum());
+    let mut registry = Registry::with_prefix("quorate");
+    registry.register_collector(Box::new(page));
+    registry.register_collector(Box::new(latency::Requests::of(shared)));
+    let mut out = String::new();
+    text::encode(&mut out, &registry)?;
+    Ok(out)
+}
+
+/// All metrics of one scrape.
+#[derive(Debug, Default)]
+struct Page(Vec<Metric>);
+
+#[derive(Debug)]
+struct Metric {
+    name: &'static str,
+    help: &'static str,
+    kind: Kind,
+    samples: Vec<(Labels, f64)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    /// It only grows, until the process ends or `CONFIG RESETSTAT` sets it back.
+    Counter,
+    Gauge,
+}
+
+type Labels = Vec<(&'static str, String)>;
+
+impl Page {
+    fn counter(&mut self, name: &'static str, help: &'static str, samples: impl IntoIterator<Item = (Labels, f64)>) {
+        self.0.push(Metric { name, help, kind: Kind::Counter, samples: samples.into_iter().collect() });
+    }
+
+    fn gauge(&mut self, name: &'static str, help: &'static str, samples: impl IntoIterator<Item = (Labels, f64)>) {
+        self.0.push(Metric { name, help, kind: Kind::Gauge, samples: samples.into_iter().collect() });
+    }
+
+    fn one(&mut self, name: &'static str, help: &'static str, value: f64) {
+        self.gauge(name, help, [(Labels::new(), value)]);
+    }
+
+    fn node(&mut self, facts: &Facts, shared: &Shared) {
+        let driver = shared.io.get().map_or_else(String::new, |choice| choice.driver.to_string());
+        let build = vec![("version", VERSION.to_owned()), ("commit", COMMIT.to_owned()), ("io_driver", driver)];
+        self.gauge("build_info", "Version, commit and I/O driver", [(build, 1.0)]);
+        let uptime = clock::now().since(facts.started).as_secs_f64();
+        self.one("uptime_seconds", "Time since the process started, on the monotonic clock", uptime);
+        let clients = shared.clients.len();
+        self.one("clients", "RESP clients that are connected", whole(clients as u64));
+        let clients_max = facts.settings.limits().clients_len_max;
+        self.one("clients_max", "Limit on RESP clients (limits.clients_max)", whole(clients_max as u64));
+        let memory_max = facts.settings.node().memory_bytes_max;
+        self.one("memory_max_bytes", "Bytes that keys and values may take (node.memory_max)", whole(memory_max));
+        let log_bytes = facts.settings.node().log_bytes;
+        self.one("log_memory_bytes", "Bytes set aside for logs (node.log_memory)", whole(log_bytes));
+        if let Some(bytes) = resident_bytes() {
+            self.one("resident_memory_bytes", "Resident memory of the process", whole(bytes));
+        }
+        if let Ok(usage) = nix::sys::resource::getrusage(nix::sys::resource::UsageWho::RUSAGE_SELF) {
+            let seconds = |time: nix::sys::time::TimeVal| time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6;
+            let modes = [("user", usage.user_time()), ("system", usage.system_time())];
+            let modes = modes.map(|(mode, time)| (vec![("mode", mode.to_owned())], seconds(time)));
+            self.counter("processor_seconds", "Processor time that all threads of the process have taken", modes);
+        }
+    }
+
+    fn security(&mut self, shared: &Shared) {
+        let failures =
+            shared.security.failure_counts().map(|(listener, count)| (labelled("port", listener.name()), whole(count)));
+        self.counter("handshake_failures", "Connections that failed TLS or the cluster secret", failures);
+        if let Some(credentials) = shared.security.credentials() {
+            let help = "When this node's certificate or its CA expires, in seconds since the Unix epoch";
+            self.one("tls_certificate_expiry_timestamp_seconds", help, credentials.expires_at as f64);
+        }
+    }
+
+    fn cpus(&mut self, shared: &Shared) {
+        let of_each = |counter: fn(&Counters) -> &AtomicU64| {
+            let counters = shared.all_counters().map(|counters| counter(counters).load(Ordering::Relaxed));
+            (0..).zip(counters).map(|(cpu, count)| (labelled("cpu", cpu), whole(count))).collect::<Vec<_>>()
+        };
+        self.counter("commands", "Commands of RESP clients", of_each(|counters| &counters.commands));
+        self.counter("engine_replies", "Requests that the engine has answered", of_each(|c| &c.engine_replies));
+        let reads = of_each(|counters| &counters.follower_reads);
+        self.counter("follower_reads", "Reads answered from memory of groups that other nodes lead", reads);
+        self.counter("line_reads", "Reads served from another CPU's shared cache", of_each(|c| &c.line_reads));
+        self.counter("connections", "Connections of RESP clients accepted", of_each(|c| &c.connections));
+        self.counter("turns", "Event loop iterations", of_each(|counters| &counters.turns));
+        let busy = of_each(|counters| &counters.busy_us).into_iter().map(|(labels, us)| (labels, us / 1e6));
+        self.counter("busy_seconds", "Time that a data thread had work, without idle polling", busy);
+        self.gauge("keys", "Keys held, brought up to date every 20 ms", of_each(|counters| &counters.keys));
+        let used = of_each(|counters| &counters.used_bytes);
+        self.gauge("memory_used_bytes", "Bytes of keys and values, with overhead", used);
+        let under_way = of_each(|counters| &counters.under_way);
+        self.gauge("requests_under_way", "Requests in flight", under_way);
+    }
+
+    fn sink(&mut self, shared: &Shared) {
+        let Some(outlet) = &shared.outlet else { return };
+        let (board, groups) = (outlet.board(), outlet.progress());
+        let waiting = groups.iter().map(|group| group.waiting as u64).sum();
+        self.one("sink_queue_entries", "Keys that the database has still to get from this node", whole(waiting));
+        let is_stuck = f64::from(u8::from(outlet.is_stuck()));
+        self.one("sink_stuck", "Whether nothing can be written to the database: it fails, or that is paused", is_stuck);
+        for (name, help, count) in [
+            ("sink_transactions", "Transactions of this node that the database has committed", board.transactions),
+            ("sink_rows", "Rows written in them", board.rows),
+            ("sink_errors", "Attempts that have failed", board.failures),
+            ("sink_refused_rows", "Rows that the database does not take", board.refused_count),
+        ] {
+            self.counter(name, help, [(Labels::new(), whole(count))]);
+        }
+    }
+
+    fn quorums(&mut self, facts: &Facts, shared: &Shared) {
+        let config = shared.exchange.quorums.config(facts);
+        let sizes = [("n", config.replicas()), ("r", config.read_quorum()), ("w", config.write_quorum())];
+        let sizes = sizes.map(|(name, size)| (labelled("parameter", name), whole(size as u64)));
+        self.gauge("quorum_config", "The cluster's replica count, read quorum and write quorum", sizes);
+        let measured = shared.exchange.quorums.measured();
+        let (counts, outcome) = (measured.counts, |(name, count)| (labelled("outcome", name), whole(count)));
+        let reads = [
+            ("confirmed", counts.reads_confirmed),
+            ("stale", measured.stale_reads),
+            ("noquorum", counts.reads_refused),
+        ];
+        self.counter("quorum_reads", "QUORUM.GET requests that this node has led or polled", reads.map(outcome));
+        let writes = [
+            ("committed", counts.writes_committed),
+            ("accepted", counts.writes_accepted),
+            ("underreplicated", counts.writes_underreplicated),
+        ];
+        self.counter("quorum_writes", "QUORUM.SET requests that this node has led", writes.map(outcome));
+        let help = "Replicas that caught up while a quorum read waited for them";
+        self.counter("quorum_repairs", help, [(Labels::new(), whole(counts.repairs))]);
+    }
+
+    fn core(&mut self, shared: &Shared) {
+        let CoreView { part, leader, log, said, .. } = shared.exchange.core();
+        self.gauge(
+            "core_part",
+            "The node's role in the consistent core",
+            [(vec![("part", part.word().to_owned())], 1.0)],
+        );
+        if let CorePart::Voting(era) = part {
+            self.one(
+                "core_era",
+                "Configuration number of the consistent core; grows with each replace or restore",
+                f64::from(era),
+            );
+        }
+        if let Some(CoreLog { round, applied, hears_majority }) = log {
+            let help = "Highest consensus round promised; grows with every election";
+            self.one("core_round", help, f64::from(round));
+            let help = "Core log entries applied in this configuration";
+            self.one("core_applied_index", help, whole(applied));
+            let help = "Whether this core node reaches a core majority; if 0, its view of the cluster may be stale";
+            self.one("core_majority_heard", help, f64::from(u8::from(hears_majority)));
+            let said = [("log", said.log), ("election", said.election), ("news", said.news), ("events", said.events)];
+            let said = said.map(|(about, count)| (labelled("about", about), whole(count)));
+            let help = "Messages sent as a core node, by subject";
+            self.counter("core_messages", help, said);
+        }
+        if let Some(leader) = leader {
+            self.one("core_leader", "The node that leads the core, as far as this one knows", f64::from(leader.0));
+        }
+        let events = shared.exchange.journal().next() - 1;
+        self.one("core_events", "Index of the last event of the cluster that is known here", whole(events));
+        let nodes = shared.exchange.nodes();
+        let nodes = nodes.iter().map(|(node, run)| (labelled("node", node), if run.is_up { 1.0 } else { 0.0 }));
+        self.gauge("node_up", "Whether a node is up, according to the consistent core", nodes);
+        let takeovers = shared.exchange.takeovers();
+        let takeovers = takeovers.map(|(reason, count)| (vec![("reason", reason.to_owned())], whole(count)));
+        let help = "Leader changes started in the cluster, as seen by this process";
+        self.counter("takeovers", help, takeovers);
+        let decisions = shared.exchange.decisions();
+        let count =
+            |cause: &Cause| (labelled("cause", cause.name()), whole(decisions.get(cause).copied().unwrap_or(0)));
+        let help = "Moves started and hot keys reported in the cluster, as seen by this process";
+        self.counter("rebalance_decisions", help, Cause::ALL.iter().map(count));
+    }
+
+    fn availability(&mut self, facts: &Facts, shared: &Shared, census: &[Option<Census>]) {
+        let unavailable = unavailable_groups(facts, shared, census).len();
+        self.one("groups_unavailable", "Groups that do not serve through this node", whole(unavailable as u64));
+        let unresponsive = census.iter().filter(|census| census.is_none()).count();
+        self.one("cpus_unresponsive", "Data threads that did not answer this scrape", whole(unresponsive as u64));
+        let groups = || census.iter().flatten().flat_map(|census| &census.groups);
+        // The highest of only some groups would rise again after a restart, which looks like a new loss.
+        if unresponsive == 0 && groups().all(|group| group.lead != Lead::Unformed) {
+            let loss_gen = groups().map(|group| group.loss_gen).max().unwrap_or(0);
+            self.one("loss_gen", "Highest number of accepted data losses of any group", whole(loss_gen));
+        }
+    }
+
+    fn groups(&mut self, groups: &[&GroupCensus]) {
+        let held = || groups.iter().filter_map(|group| group.held.as_ref());
+        let led = || held().filter(|status| status.state == GroupState::Serving);
+        self.one("groups_held", "Groups of which there is a replica here", whole(held().count() as u64));
+        self.one("groups_led", "Groups that are led here, and served", whole(led().count() as u64));
+        let leases = led().map(|status| status.lease_count as u64).sum();
+        self.one("leases_held", "Active leases in groups led by this node", whole(leases));
+        let waiting = held().map(|status| status.waiter_count as u64).sum();
+        self.one("requests_waiting_for_quorum", "Requests at leaders here that wait for their quorum", whole(waiting));
+        let mut of_each = |name, help, value: fn(&GroupStatus) -> u64| {
+            self.gauge(name, help, held().map(|status| (labelled("group", status.group), whole(value(status)))));
+        };
+        of_each("group_epoch", "The epoch of a group", |status| status.epoch.0);
+        of_each("log_last_index", "The last entry in the log of a replica here", |status| status.last.0);
+        of_each("log_commit_index", "The last entry known to be committed", |status| status.commit.0);
+        of_each("log_applied_index", "The last entry that a replica here has executed", |status| status.applied.0);
+    }
+
+    /// Gauges, because they move with leadership and fall when a stream is dropped.
+    fn events(&mut self, counts: EventCounts) {
+        let EventCounts { applied, side, rejected, held, .. } = counts;
+        let states = [("applied", applied), ("side", side), ("rejected", rejected), ("held", held)];
+        let states = states.map(|(state, count)| (labelled("state", state), whole(count)));
+        self.gauge("delay_buffer_events", "Events of the streams led by this node, by state", states);
+    }
+
+    /// Adds the lag of followers in the groups that this node leads.
+    fn replicas(&mut self, node: NodeId, census: &[Option<Census>]) {
+        let lags = replica_lags(census.iter().flatten().flat_map(|census| census.led(node)), node);
+        let lags = lags.into_iter().map(|(peer, lag)| (labelled("peer", peer), whole(lag)));
+        let help = "Largest replication lag of a peer over the groups led by this node";
+        self.gauge("replica_lag_entries", help, lags);
+    }
+}
+
+impl Collector for Page {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        for Metric { name, help, kind, samples } in self.0.iter().filter(|metric| !metric.samples.is_empty()) {
+            let kind_of_library = match kind {
+                Kind::Counter => MetricType::Counter,
+                Kind::Gauge => MetricType::Gauge,
+            };
+            let mut metric = encoder.encode_descriptor(name, help, None, kind_of_library)?;
+            for (labels, value) in samples {
+                // Without labels there are no braces either.
+                match labels.is_empty() {
+                    true => write(*kind, *value, &mut metric)?,
+                    false => write(*kind, *value, &mut metric.encode_family(labels)?)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn write(kind: Kind, value: f64, metric: &mut MetricEncoder<'_>) -> Result<(), fmt::Error> {
+    match kind {
+        Kind::Counter => metric.encode_counter::<NoLabelSet, f64, f64>(&value, None),
+        Kind::Gauge => metric.encode_gauge(&value),
+    }
+}
+
+fn labelled(name: &'static str, value: impl fmt::Display) -> Labels {
+    vec![(name, value.to_string())]
+}
+
+/// Returns a count as the number that goes out; beyond 2^53 the last digits are lost.
+fn whole(count: u64) -> f64 {
+    count as f64
+}
+
+/// Returns the resident memory of this process, where the system tells it.
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let kibibytes: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
+}

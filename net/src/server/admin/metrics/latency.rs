@@ -1,0 +1,61 @@
+//! The histogram of request latencies, over all CPUs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+
+use super::whole;
+use crate::server::context::Shared;
+use crate::server::context::latency::Histogram;
+
+/// The exported buckets are the powers of two in this range, in microseconds.
+const BOUNDS_US: (u64, u64) = (1 << 4, 1 << 23);
+
+#[derive(Debug)]
+pub(super) struct Requests([(&'static str, Summed); 2]);
+
+#[derive(Debug, Default)]
+struct Summed {
+    sum_us: u64,
+    /// By upper bound; the last has `u64::MAX`.
+    counts: BTreeMap<u64, u64>,
+}
+
+impl Requests {
+    pub(super) fn of(shared: &Shared) -> Self {
+        let reads = shared.all_counters().map(|counters| &counters.reads).fold(Summed::default(), Summed::with);
+        let writes = shared.all_counters().map(|counters| &counters.writes).fold(Summed::default(), Summed::with);
+        Self([("read", reads), ("write", writes)])
+    }
+}
+
+impl Summed {
+    fn with(mut self, histogram: &Histogram) -> Self {
+        self.sum_us += histogram.sum_us();
+        for (bound_us, count) in histogram.buckets() {
+            let bound_us =
+                if bound_us > BOUNDS_US.1 { u64::MAX } else { bound_us.max(BOUNDS_US.0).next_power_of_two() };
+            *self.counts.entry(bound_us).or_default() += count;
+        }
+        self
+    }
+}
+
+impl Collector for Requests {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let help = "Time from receipt to reply of clients' data requests that cannot block";
+        let mut metric = encoder.encode_descriptor("request_duration_seconds", help, None, MetricType::Histogram)?;
+        for (kind, Summed { sum_us, counts }) in &self.0 {
+            let seconds = |bound_us: u64| if bound_us == u64::MAX { f64::INFINITY } else { whole(bound_us) / 1e6 };
+            let buckets: Vec<(f64, u64)> =
+                counts.iter().map(|(bound_us, count)| (seconds(*bound_us), *count)).collect();
+            let labels = [("kind", *kind)];
+            let mut family = metric.encode_family(&labels)?;
+            family.encode_histogram::<NoLabelSet>(whole(*sum_us) / 1e6, counts.values().sum(), &buckets, None)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,245 @@
+//! What the threads of a node share: its configuration, counters, and the mailboxes between CPUs and the control thread.
+//!
+//! [`node`](crate::server::node) builds this and starts the threads. They depend on this module, never on `node`.
+
+pub(crate) mod bell;
+pub(crate) mod census;
+mod client_slots;
+pub(crate) mod conflict;
+mod declines;
+pub(crate) mod exchange;
+pub mod facts;
+pub(crate) mod greeting;
+mod huge_pages;
+pub(crate) mod key_counters;
+pub(crate) mod latency;
+pub(crate) mod members;
+pub(crate) mod pubsub;
+mod quorums;
+pub(crate) mod slow_log;
+mod tally;
+mod upgrade;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use crossbeam::utils::CachePadded;
+use dashmap::{DashMap, DashSet};
+use parking_lot::{Mutex, RwLock};
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{CpuId, GroupId};
+use quorate_engine::sync::lines::leased::LeasedReader;
+
+use crate::io::security::Security;
+use crate::io::transport::Choice;
+use crate::protocol::resp::session::{ClientRecord, Password, Pause};
+use crate::server::access::Directory;
+use crate::server::access::log::AclLog;
+use crate::server::sink::Outlet;
+
+use bell::Bell;
+use client_slots::ClientSlots;
+use exchange::Exchange;
+use facts::Facts;
+use huge_pages::HugePages;
+use key_counters::KeyCounters;
+use latency::Histogram;
+use pubsub::Channels;
+use slow_log::SlowLog;
+use upgrade::UpgradeView;
+
+/// How long shutdown may take beyond the request timeout.
+pub const STOP_GRACE: Duration = Duration::from_millis(500);
+
+/// What the CPUs of a node share. On the data path each touches counters of its own, and looks whether commands are paused.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// All RESP clients, by number.
+    pub clients: DashMap<u64, ClientRecord>,
+    /// Subscriber counts by channel.
+    pub channels: Channels,
+    /// The password of RESP clients.
+    pub password: RwLock<Option<Password>>,
+    /// The users besides `default`.
+    pub users: Directory,
+    /// The user of each RESP client that is not `default`.
+    pub client_users: DashMap<u64, String>,
+    /// Requests that took long.
+    pub slow_log: SlowLog,
+    /// TLS and the cluster secret.
+    pub security: Arc<Security>,
+    /// The ids of clients to disconnect.
+    pub kills: Mutex<Vec<u64>>,
+    /// Grows with each change of `kills`.
+    pub kill_count: AtomicU64,
+    /// Logins and commands that were refused, newest first.
+    pub denials: Mutex<AclLog>,
+    /// The number of clients that use client-side caching.
+    pub trackers: AtomicUsize,
+    /// By first group of a partition: whether the CPU on which it lives hears of all its changes.
+    heard: Box<[AtomicBool]>,
+    /// The successors of which that is true.
+    heard_successors: DashSet<GroupId>,
+    /// By first group of a partition: the published values that other CPUs may read. Set once its CPU runs.
+    pub lines: Box<[std::sync::OnceLock<LeasedReader>]>,
+    pause_until_us: AtomicU64,
+    is_pause_for_writes: AtomicBool,
+    /// Set once, when the node is to stop.
+    pub is_stopping: AtomicBool,
+    /// Set while leadership moves to other nodes. The CPUs keep running until it is cleared.
+    pub is_handing_over: AtomicBool,
+    /// Whether `NODE.STOP` may end the process, and whether it has been used.
+    pub accepts_stop: AtomicBool,
+    pub is_stop_requested: AtomicBool,
+    /// The file descriptors that clients may use.
+    pub client_slots: ClientSlots,
+    /// The chosen transport and the reason; set once the first CPU runs.
+    pub io: std::sync::OnceLock<Choice>,
+    /// The mailboxes between the CPUs and the control thread.
+    pub exchange: Exchange,
+    /// Whether a second cluster of this name has been noticed.
+    pub conflict: conflict::Conflict,
+    /// The cluster's feature version and upgrade progress.
+    pub upgrade: UpgradeView,
+    /// Set when the process is registered, before the CPUs hear of that.
+    pub wal: std::sync::OnceLock<crate::server::wal::Verdict>,
+    /// Whether the kernel may give it huge pages.
+    pub huge_pages: HugePages,
+    /// The queue to the database sink, if there is one.
+    pub outlet: Option<Outlet>,
+    counters: Vec<CachePadded<Counters>>,
+}
+
+impl Shared {
+    pub(crate) fn new(facts: &Facts, bells: &[Arc<Bell>], outlet: Option<Outlet>) -> Self {
+        Self {
+            clients: DashMap::new(),
+            channels: Channels::default(),
+            password: RwLock::new(
+                facts.settings.security().requirepass.as_ref().map(|secret| Password::new(secret.expose().as_bytes())),
+            ),
+            users: Directory::default(),
+            client_users: DashMap::new(),
+            slow_log: SlowLog::new(facts.settings.slowlog_after()),
+            security: Arc::new(Security::new(&facts.settings)),
+            kills: Mutex::new(Vec::new()),
+            kill_count: AtomicU64::new(0),
+            denials: Mutex::default(),
+            trackers: AtomicUsize::new(0),
+            heard: facts.groups().map(|_| AtomicBool::new(false)).collect(),
+            heard_successors: DashSet::new(),
+            lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
+            pause_until_us: AtomicU64::new(0),
+            is_pause_for_writes: AtomicBool::new(false),
+            conflict: conflict::Conflict::default(),
+            is_stopping: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
+            accepts_stop: AtomicBool::new(false),
+            is_stop_requested: AtomicBool::new(false),
+            client_slots: ClientSlots::new(facts),
+            io: std::sync::OnceLock::new(),
+            upgrade: UpgradeView::new(),
+            wal: std::sync::OnceLock::new(),
+            exchange: Exchange::new(bells),
+            huge_pages: HugePages::default(),
+            outlet,
+            counters: bells.iter().map(|_| CachePadded::default()).collect(),
+        }
+    }
+
+    /// Returns the cluster's feature version as known here. It gates what this node proposes and sends.
+    pub(crate) fn feature_version(&self) -> FeatureVersion {
+        self.upgrade.version()
+    }
+
+    /// Whether this node hears of all changes of a group.
+    pub(crate) fn is_heard(&self, group: GroupId) -> bool {
+        self.heard
+            .get(group.0 as usize)
+            .map_or_else(|| self.heard_successors.contains(&group), |heard| heard.load(Ordering::Acquire))
+    }
+
+    /// Sets the value of `is_heard` and returns the previous one.
+    pub(crate) fn set_heard(&self, group: GroupId, is_heard: bool) -> bool {
+        match self.heard.get(group.0 as usize) {
+            Some(heard) => heard.swap(is_heard, Ordering::AcqRel),
+            None if is_heard => !self.heard_successors.insert(group),
+            None => self.heard_successors.remove(&group).is_some(),
+        }
+    }
+
+    /// Returns the counters of one CPU.
+    #[must_use]
+    pub(crate) fn counters(&self, cpu: CpuId) -> &Counters {
+        &self.counters[usize::from(cpu.0)]
+    }
+
+    /// Returns the counters of all CPUs.
+    pub(crate) fn all_counters(&self) -> impl Iterator<Item = &Counters> {
+        self.counters.iter().map(|counters| &**counters)
+    }
+
+    /// Holds commands back; a pause that is longer stays.
+    pub(crate) fn pause(&self, pause: Pause) {
+        self.is_pause_for_writes.store(pause.is_writes_only, Ordering::Relaxed);
+        self.pause_until_us.fetch_max(pause.until_us, Ordering::Relaxed);
+    }
+
+    /// Ends a pause.
+    pub(crate) fn unpause(&self) {
+        self.pause_until_us.store(0, Ordering::Relaxed);
+    }
+
+    /// Whether a pause holds a command back at `now_us`, microseconds since the Unix epoch.
+    #[must_use]
+    pub(crate) fn pause_holds(&self, is_write: bool, now_us: u64) -> bool {
+        self.pause_until_us.load(Ordering::Relaxed) > now_us
+            && (is_write || !self.is_pause_for_writes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the sum of one counter over all CPUs.
+    pub(crate) fn sum(&self, counter: impl Fn(&Counters) -> &AtomicU64) -> u64 {
+        self.all_counters().map(|counters| counter(counters).load(Ordering::Relaxed)).sum()
+    }
+}
+
+/// Counters written by one CPU and read by any thread. Relaxed: they are independent.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    /// Commands of RESP clients.
+    pub commands: AtomicU64,
+    /// Requests that the engine has answered.
+    pub engine_replies: AtomicU64,
+    /// Reads answered from memory of groups that others lead.
+    pub follower_reads: AtomicU64,
+    /// Reads answered from values that other CPUs publish.
+    pub line_reads: AtomicU64,
+    /// Connections of RESP clients accepted.
+    pub connections: AtomicU64,
+    /// Hits, misses and expiry.
+    pub keyspace: KeyCounters,
+    /// Keys held.
+    pub keys: AtomicU64,
+    /// Bytes of keys and values.
+    pub used_bytes: AtomicU64,
+    /// Requests under way.
+    pub under_way: AtomicU64,
+    /// Turns of the loop.
+    pub turns: AtomicU64,
+    /// Large replies, which show progress within a long turn.
+    pub large_replies: AtomicU64,
+    /// Microseconds of turns with work.
+    pub busy_us: AtomicU64,
+    /// How long reads of clients took.
+    pub reads: Histogram,
+    /// How long their writes took.
+    pub writes: Histogram,
+}
+
+impl Counters {
+    /// Returns a number that grows unless the CPU is stuck.
+    pub(crate) fn progress(&self) -> u64 {
+        self.turns.load(Ordering::Relaxed) + self.large_replies.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,151 @@
+//! Builds and validates the handshake of peer and native connections.
+
+use quorate_engine::ids::{CpuId, Incarnation, ReplicaId};
+
+use super::facts::Facts;
+use super::members::Members;
+use crate::io::transport::{ConnId, Outbox};
+use crate::protocol::resp::session::Password;
+use crate::protocol::wire::{AddressList, Hello, RejectCode, Role, Welcome};
+
+/// What a listener is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DoorKind {
+    /// RESP clients.
+    Resp,
+    /// Native clients.
+    Native,
+    /// CPUs of other nodes.
+    Peer,
+    /// Control threads of other nodes.
+    Control,
+}
+
+/// A handshake rejection: the code, the remote and local values, and a readable message.
+pub(crate) type Objection = (RejectCode, [u64; 2], String);
+
+/// Returns the dialler's opening message. `run` is `None` until this process is registered.
+pub(crate) fn hello(facts: &Facts, role: Role, run: Option<ReplicaId>, cpu: CpuId) -> Hello<'_> {
+    let placement = &facts.placement;
+    Hello {
+        cluster: &facts.settings.cluster().id,
+        role,
+        node: facts.node,
+        incarnation: run.map_or(Incarnation(0), |run| run.incarnation),
+        cpu,
+        cpu_count: facts.cpu_count,
+        partitions: placement.slots().partition_count(),
+        replicas: u16::try_from(placement.replicas()).expect("at most 15"),
+        write_quorum: u16::try_from(placement.write_quorum()).expect("at most 15"),
+        fingerprint: facts.fingerprint,
+        password: b"",
+    }
+}
+
+/// Returns the reply to an accepted handshake.
+pub(crate) fn welcome<'a>(
+    facts: &'a Facts,
+    run: Option<ReplicaId>,
+    cpu: CpuId,
+    addresses: AddressList<'a>,
+) -> Welcome<'a> {
+    let placement = &facts.placement;
+    Welcome {
+        cluster: &facts.settings.cluster().id,
+        node: facts.node,
+        incarnation: run.map_or(Incarnation(0), |run| run.incarnation),
+        cpu,
+        cpu_count: facts.cpu_count,
+        partitions: placement.slots().partition_count(),
+        replicas: u16::try_from(placement.replicas()).expect("at most 15"),
+        write_quorum: u16::try_from(placement.write_quorum()).expect("at most 15"),
+        fingerprint: facts.fingerprint,
+        addresses,
+    }
+}
+
+/// Returns the reason to reject `hello`, if any. On the control listener, the membership check is left to the core.
+pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
+    let own = &facts.settings.cluster().id;
+    let is_any_cluster = hello.cluster.is_empty() && hello.role == Role::Client;
+    if hello.cluster != own && !is_any_cluster {
+        let text = format!("this node belongs to cluster {own:?}, not to {:?}: check cluster.id", hello.cluster);
+        return Some((RejectCode::WrongCluster, [0; 2], text));
+    }
+    let listen = facts.settings.listen();
+    let wrong_door = match (hello.role, door) {
+        (Role::Client, DoorKind::Native | DoorKind::Resp) => return None,
+        (Role::Client, DoorKind::Peer | DoorKind::Control) => {
+            Some(format!("clients connect to port {}", listen.native.port()))
+        }
+        (Role::Peer | Role::Control, DoorKind::Native | DoorKind::Resp) => {
+            Some(format!("nodes connect to port {}", listen.peer.port()))
+        }
+        (Role::Peer, DoorKind::Control) => {
+            Some(format!("replication connections use port {} and above", listen.peer.port().saturating_add(1)))
+        }
+        (Role::Control, DoorKind::Peer) => {
+            Some(format!("control threads of nodes connect to port {}", listen.peer.port()))
+        }
+        (Role::Control, DoorKind::Control) if !facts.settings.is_core() => Some(format!(
+            "node {} does not belong to the consistent core: core = true must be the same everywhere",
+            facts.node
+        )),
+        (Role::Peer, DoorKind::Peer) | (Role::Control, DoorKind::Control) => None,
+    };
+    if let Some(text) = wrong_door {
+        return Some((RejectCode::NoSuchDoor, [0; 2], text));
+    }
+    if hello.node == facts.node {
+        let text = format!("this is node {} itself: two nodes have the same node.id", facts.node);
+        return Some((RejectCode::OwnNode, [0; 2], text));
+    }
+    if door == DoorKind::Peer && !members.contains(hello.node) {
+        let text = format!(
+            "node {} is not in the member list of node {}: it is still joining or was removed",
+            hello.node, facts.node
+        );
+        return Some((RejectCode::UnknownNode, [u64::from(hello.node.0), 0], text));
+    }
+    if hello.fingerprint != facts.fingerprint {
+        let placement = &facts.placement;
+        let text = format!(
+            "cluster.partitions, replicas, write_quorum, which nodes are the core (core = true), \
+             replication.read_lease and suspicion, and reads.any must be the same everywhere: node {} has {}, {}, {}; node {} has {}, {}, {}; \
+             `quorate config print` shows the others",
+            hello.node,
+            hello.partitions,
+            hello.replicas,
+            hello.write_quorum,
+            facts.node,
+            placement.slots().partition_count(),
+            placement.replicas(),
+            placement.write_quorum()
+        );
+        return Some((RejectCode::WrongSettings, [hello.fingerprint, facts.fingerprint], text));
+    }
+    None
+}
+
+/// Rejects a node whose certificate was issued for another one.
+pub(crate) fn check_certificate(outbox: &Outbox, conn: ConnId, hello: &Hello<'_>) -> Option<Objection> {
+    (hello.role != Role::Client && !outbox.permits(conn, hello.node)).then(|| {
+        let text = format!("the certificate is not that of node {}; give each node its own", hello.node);
+        (RejectCode::UnknownNode, [u64::from(hello.node.0), 0], text)
+    })
+}
+
+/// Rejects a native client that does not present `password`, the node's current password for all client ports.
+pub(crate) fn authenticate(hello: &Hello<'_>, password: Option<Password>) -> Option<Objection> {
+    let is_wrong = hello.role == Role::Client && password.is_some_and(|password| !password.is(hello.password));
+    let text = "wrong password: give the one in security.requirepass, or the one last set on this node with CONFIG SET";
+    is_wrong.then(|| (RejectCode::WrongPassword, [0; 2], text.to_owned()))
+}
+
+/// Whether `welcome` comes from the dialled node, with the same cluster and settings.
+pub(crate) fn is_expected(facts: &Facts, welcome: &Welcome<'_>, node: quorate_engine::ids::NodeId) -> bool {
+    welcome.node == node
+        && welcome.cluster == facts.settings.cluster().id
+        && welcome.fingerprint == facts.fingerprint
+        && welcome.cpu_count > 0
+}

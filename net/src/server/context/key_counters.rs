@@ -1,0 +1,70 @@
+//! The keyspace counters of `INFO`.
+//!
+//! Hits and misses are counted from the reply on the client's own CPU, so they cover forwarded and cached reads alike and
+//! cost no second lookup.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::stats::KeyStats;
+
+use crate::protocol::resp::CommandId;
+
+/// Written by one CPU and read by any. Relaxed: the counters are independent.
+#[derive(Debug, Default)]
+pub(crate) struct KeyCounters {
+    hits: AtomicU64,
+    misses: AtomicU64,
+    expired: AtomicU64,
+    published: Mutex<KeyStats>,
+}
+
+impl KeyCounters {
+    /// Counts each value in the answer of a [lookup](is_lookup).
+    #[inline]
+    pub(crate) fn record_lookup(&self, mut answer: &[u8]) {
+        while let Some((head, rest)) = Answer::read(answer) {
+            answer = if let Answer::Map { .. } = head { &[] } else { rest };
+            let counter = match head {
+                Answer::Nil | Answer::Map { count: 0, .. } => &self.misses,
+                Answer::Bulk(_) | Answer::Map { .. } => &self.hits,
+                _ => continue,
+            };
+            counter.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Publishes the totals of this CPU's replicas.
+    pub(crate) fn publish(&self, stats: KeyStats) {
+        let previous = std::mem::replace(&mut *self.published.lock(), stats);
+        // A replica that installs a snapshot counts from zero again; the published counter never falls.
+        self.expired.fetch_add(stats.expired.saturating_sub(previous.expired), Relaxed);
+    }
+
+    pub(crate) fn reset(&self) {
+        [&self.hits, &self.misses, &self.expired].into_iter().for_each(|counter| counter.store(0, Relaxed));
+    }
+
+    pub(crate) fn stats(&self) -> KeyStats {
+        *self.published.lock()
+    }
+
+    pub(crate) fn hits(&self) -> &AtomicU64 {
+        &self.hits
+    }
+
+    pub(crate) fn misses(&self) -> &AtomicU64 {
+        &self.misses
+    }
+
+    pub(crate) fn expired(&self) -> &AtomicU64 {
+        &self.expired
+    }
+}
+
+/// Whether a command counts toward `keyspace_hits` and `keyspace_misses`.
+pub(crate) fn is_lookup(id: CommandId) -> bool {
+    use CommandId::{Get, Getdel, Getex, Getset, Hget, Hgetall, Hmget, Mget};
+    matches!(id, Get | Getdel | Getex | Getset | Mget | Hget | Hmget | Hgetall)
+}

@@ -1,0 +1,106 @@
+//! Deduplicates group configuration updates, and keeps the maps of split partitions for a core that is restored from
+//! before a cutover.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_engine::control::balance::Order;
+use quorate_engine::control::operation::Operation;
+use quorate_engine::control::record::ChangeKind;
+use quorate_engine::ids::{GroupId, ReplicaId};
+use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
+use quorate_engine::router::GroupNews;
+use quorate_engine::slots::SlotMap;
+
+use crate::server::context::census::run_names;
+
+#[derive(Debug)]
+pub(super) struct Known {
+    partitions: SlotMap,
+    /// The version of the last news of each group; 0 before the first.
+    versions: ByGroup<u64>,
+    /// By first group.
+    maps: BTreeMap<GroupId, Arc<PartitionMap>>,
+    /// Those that the core may lack.
+    to_offer: BTreeSet<GroupId>,
+    is_core_restored: bool,
+    /// The groups that wait for `accept-loss`.
+    lost: BTreeSet<GroupId>,
+}
+
+impl Known {
+    pub(super) fn new(partitions: SlotMap) -> Self {
+        let versions = ByGroup::new(partitions.partition_count());
+        Self {
+            partitions,
+            versions,
+            maps: BTreeMap::new(),
+            to_offer: BTreeSet::new(),
+            is_core_restored: false,
+            lost: BTreeSet::new(),
+        }
+    }
+
+    /// Returns whether the update is new, and about a live group.
+    pub(super) fn record(&mut self, group: GroupId, update: &GroupNews) -> bool {
+        let first = first_group(self.partitions, group);
+        update.map.iter().for_each(|map| self.record_map(map));
+        if !self.maps.get(&first).map_or(group == first, |map| map.get(group).is_some()) {
+            let is_salvaged = update.news.pending.as_ref().is_some_and(|change| change.kind == ChangeKind::Salvage);
+            self.to_offer.extend(is_salvaged.then_some(first));
+            return false;
+        }
+        let known = self.versions.entry(group);
+        let is_new = core::mem::replace(known, update.news.version.max(*known)) < update.news.version;
+        if is_new {
+            self.record_loss(group, &update.missing);
+        }
+        is_new
+    }
+
+    /// Warns once for all groups that are lost at the same time.
+    fn record_loss(&mut self, group: GroupId, missing: &[ReplicaId]) {
+        if missing.is_empty() {
+            self.lost.remove(&group);
+        } else if self.lost.insert(group) && self.lost.len() == 1 {
+            tracing::warn!(
+                missing = %run_names(missing),
+                "groups refuse reads and writes because too many replicas lost their data; `quorate status` lists them; run \
+                 `quorate core accept-loss --all` to continue with what is left"
+            );
+        }
+    }
+
+    fn record_map(&mut self, map: &Arc<PartitionMap>) {
+        let first = first_group(self.partitions, map.newest());
+        if map.fits(self.partitions) && self.maps.get(&first).is_none_or(|known| known.newest() < map.newest()) {
+            let before = self.maps.insert(first, Arc::clone(map));
+            let retired = before.iter().flat_map(|before| before.groups()).filter(|old| map.get(old.group).is_none());
+            retired.for_each(|old| self.versions.remove(old.group));
+        }
+    }
+
+    pub(super) fn maps(&self) -> impl Iterator<Item = &PartitionMap> {
+        self.maps.values().map(|map| &**map)
+    }
+
+    /// Adds the maps that were known before a clean stop.
+    pub(super) fn restore(&mut self, maps: &[PartitionMap]) {
+        maps.iter().for_each(|map| self.record_map(&Arc::new(map.clone())));
+        if self.is_core_restored {
+            self.offer_all();
+        }
+    }
+
+    /// To be called when the core has been restored.
+    pub(super) fn offer_all(&mut self) {
+        self.is_core_restored = true;
+        self.to_offer.extend(self.maps.keys());
+    }
+
+    /// Returns the next map to give to the core.
+    pub(super) fn take_offer(&mut self) -> Option<Operation> {
+        let map = self.maps.get(&self.to_offer.pop_first()?)?;
+        Some(Order::Adopt(PartitionMap::clone(map)).operation())
+    }
+}

@@ -1,0 +1,101 @@
+//! Encodes configuration updates, from feature version 3 on in batches.
+//!
+//! Every core node sends every update to every node, so decoding them is most of what a recovery costs a control thread. A batch is
+//! therefore binary: postcard, in base64 because control frames are JSON. The order of the fields of [`Update`] and of the types in it
+//! is part of the format.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quorate_engine::control::record::News;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::ReplicaId;
+use quorate_engine::partition::PartitionMap;
+use quorate_engine::router::GroupNews;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+
+use super::messages::FromCore;
+
+/// Keeps a frame within the 32 KiB that a control thread reads in one turn.
+const BATCH_LEN_MAX: usize = 256;
+
+/// The updates of several groups, in the order in which they were decided.
+#[derive(Debug)]
+pub(super) struct Batch(pub(super) Vec<GroupNews>);
+
+type Update = (News, Vec<ReplicaId>, bool, Option<PartitionMap>);
+
+/// Returns the messages that carry `updates` in a cluster of this feature version.
+pub(super) fn messages(updates: &[GroupNews], version: FeatureVersion) -> Vec<FromCore> {
+    if version < FeatureVersion::V3 {
+        return updates.iter().map(FromCore::from).collect();
+    }
+    updates.chunks(BATCH_LEN_MAX).map(|batch| FromCore::Updates(Batch(batch.to_vec()))).collect()
+}
+
+impl Serialize for Batch {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let updates = self.0.iter().map(|it| (&*it.news, &*it.missing, it.is_closing, it.map.as_deref()));
+        let bytes = postcard::to_allocvec(&updates.collect::<Vec<_>>()).map_err(ser::Error::custom)?;
+        serializer.serialize_str(&STANDARD.encode(bytes))
+    }
+}
+
+impl<'de> Deserialize<'de> for Batch {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = STANDARD.decode(String::deserialize(deserializer)?).map_err(de::Error::custom)?;
+        let updates: Vec<Update> = postcard::from_bytes(&bytes).map_err(de::Error::custom)?;
+        let updates = updates.into_iter().map(|(news, missing, is_closing, map)| GroupNews {
+            news: news.into(),
+            missing: missing.into(),
+            is_closing,
+            map: map.map(Into::into),
+        });
+        Ok(Self(updates.collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// A batch of one update in which every optional part is present.
+    const BATCH: &[&[u8]] = &[
+        &[1, 9],
+        &[64, 0, 99, 4, 0, 1, 1, 1, 1, 7, 1],
+        &[1, 64, 0, 99, 5, 0, 1, 1, 1, 1, 7, 1, 1],
+        &[1, 2, 8],
+        &[1, 3, 6, 1],
+        &[1, 1, 64, 0, 99, 1, 0, 3, 0],
+    ];
+
+    fn frame(bytes: &[u8]) -> Value {
+        json!({ "Updates": STANDARD.encode(bytes) })
+    }
+
+    #[test]
+    fn a_batch_keeps_its_format_and_is_sent_only_from_version_3_on() {
+        let Ok(FromCore::Updates(Batch(updates))) = serde_json::from_value(frame(&BATCH.concat())) else { panic!() };
+        assert_eq!(json!(messages(&updates, FeatureVersion::V3)), json!([frame(&BATCH.concat())]));
+        let replica = |node, incarnation| json!({ "node": node, "incarnation": incarnation });
+        let config = |epoch| {
+            json!({
+                "group": 64, "slots": [0, 99], "epoch": epoch, "loss_gen": 0, "leader": 1, "members": [replica(1, 7)],
+                "write_quorum": 1,
+            })
+        };
+        let pending = json!({ "config": config(5), "kind": "Live" });
+        let news = json!({ "version": 9, "active": config(4), "pending": pending, "learners": [replica(2, 8)] });
+        let map = json!([{ "group": 64, "slots": [0, 99], "origin": { "sources": [[0, 3]], "loss_gen": 0 } }]);
+        let single = json!({ "group": 64, "news": news, "missing": [replica(3, 6)], "is_closing": true, "map": map });
+        assert_eq!(json!(messages(&updates, FeatureVersion::V2)), json!([{ "News": single }]));
+        assert_eq!(messages(&vec![updates[0].clone(); 1024], FeatureVersion::V3).len(), 4);
+    }
+
+    #[test]
+    fn a_truncated_batch_is_refused() {
+        let bytes = BATCH.concat();
+        assert!((0..bytes.len()).all(|len| serde_json::from_value::<FromCore>(frame(&bytes[..len])).is_err()));
+    }
+}

@@ -1,0 +1,66 @@
+//! `BACKUP.READ` and `BACKUP.KEYS`, from which `quorate backup` assembles a backup.
+
+use quorate_engine::control::keyspace::{KEY_BYTES_MAX, Page};
+use quorate_engine::ids::Slot;
+use quorate_engine::slots::SLOT_COUNT;
+use quorate_engine::wal::Batch;
+
+use super::{Family, row};
+use crate::io::transport::ConnId;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::table::{Argument, CommandSpec, Flags};
+use crate::server::cpu::Cpu;
+use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::requests::origin::Origin;
+
+pub(super) struct Backup;
+
+static SPECS: &[CommandSpec] = &[
+    row("backup.read", -2, &[Flags::ADMIN])
+        .docs("0.2.0", "O(1)", "Returns a page of the group that holds a slot, from its leader: first slot, last slot, next cursor, bytes.")
+        .args(&[Argument::integer("slot"), Argument::string("cursor").optional()]),
+    row("backup.keys", 2, &[Flags::ADMIN])
+        .docs("0.2.0", "O(1)", "Returns the next keys of the consistent core after this one, as JSON.")
+        .args(&[Argument::string("after")]),
+];
+
+impl Family for Backup {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
+        let serve = if name == "backup.read" { read_page } else { read_keys };
+        let served =
+            cpu.front.check_extensions().map_err(|error| error.to_string()).and_then(|()| serve(cpu, conn, args));
+        if let Err(text) = served {
+            cpu.front.reply_now(conn, |out| out.error(&text));
+        }
+        Step::Handled
+    }
+}
+
+fn read_page(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
+    let slot = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse().ok());
+    let slot = slot.filter(|slot| *slot < SLOT_COUNT && args.len() <= 3);
+    let table = cpu.front.router.table();
+    let group = table.group_of(Slot(slot.ok_or("ERR syntax error; use BACKUP.READ slot [cursor]")?));
+    let (slots, mut page) = (table.slots_around(group), Batch::default());
+    let cursor =
+        cpu.engine.read_backup(cpu.front.now, (group, args.get(2)), &mut page).map_err(|error| error.to_string())?;
+    cpu.front.reply_now(conn, |out| {
+        out.array(4);
+        [slots.first, slots.last].into_iter().for_each(|slot| out.integer(slot.0.into()));
+        out.bulk(&cursor.unwrap_or_default());
+        out.bulk(page.records());
+    });
+    Ok(())
+}
+
+fn read_keys(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
+    let after = std::str::from_utf8(&args[1]).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
+    let operation = Page::operation(after.ok_or("ERR that is not a key of the consistent core")?);
+    let place = cpu.expect_answer(conn);
+    cpu.front.ask_of_core(Origin::Resp { conn, place, part: 0 }, operation);
+    Ok(())
+}

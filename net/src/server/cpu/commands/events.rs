@@ -1,0 +1,222 @@
+//! `EVENT.*`: the delay buffer.
+
+mod specs;
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use quorate_engine::Level;
+use quorate_engine::machine::command::Command;
+use quorate_engine::machine::events::{
+    self, Heartbeat, InvalidEvent, LatePolicy, List, Logged, MissingPolicy, NewEvent, StreamOptions,
+};
+use quorate_engine::machine::extension::Encoded;
+
+use super::{CATALOG, Family};
+use crate::protocol::resp::plan::{self, Options, Parts, Plan, PlanError, Planner, Request};
+use crate::protocol::resp::render::Shape;
+use crate::protocol::resp::{Args, CommandSpec};
+use crate::server::cpu::introspection::log_read::words;
+
+const COUNT_DEFAULT: usize = 100;
+const LATE: [(&str, LatePolicy); 3] =
+    [("reject", LatePolicy::Reject), ("apply", LatePolicy::Apply), ("side", LatePolicy::Side)];
+const MISSING: [(&str, MissingPolicy); 2] = [("side", MissingPolicy::Side), ("apply", MissingPolicy::Apply)];
+
+pub(super) struct Events;
+
+impl Family for Events {
+    fn specs(&self) -> &'static [CommandSpec] {
+        specs::SPECS
+    }
+
+    fn planner(&self, name: &str) -> Option<Planner> {
+        Some(match name {
+            "event.add" => add,
+            "event.config" => configure,
+            "event.drop" => |request, parts| submit(events::drop_stream(request.key()), Level::Commit, parts),
+            "event.late" => |request, parts| read(List::Side, request, parts),
+            "event.pending" => pending,
+            "event.read" => |request, parts| read(List::Applied, request, parts),
+            "event.watermark" => watermark,
+            "event.why" => why,
+            _ => return None,
+        })
+    }
+
+    fn log_args<'a>(&self, command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+        let (name, args) = match Logged::of(command)? {
+            Logged::Configure(options) => ("EVENT.CONFIG", option_args(&options)),
+            Logged::Add(event) => {
+                let mut args = origin_args(&event.origin, command.time);
+                args.insert(1, event.payload.into());
+                args.extend(event.id.into_iter().flat_map(|id| [text("ID"), id.into()]));
+                args.extend(event.dependencies.into_iter().flat_map(|id| [text("AFTER"), id.into()]));
+                args.extend(
+                    event
+                        .write
+                        .and_then(|write| words(&write))
+                        .into_iter()
+                        .flat_map(|write| [vec![text("DO")], write].concat()),
+                );
+                ("EVENT.ADD", args)
+            }
+            Logged::Heartbeat(heartbeat) => ("EVENT.WATERMARK", origin_args(&heartbeat, command.time)),
+            Logged::Drop => ("EVENT.DROP", Vec::new()),
+            _ => return None,
+        };
+        Some([vec![text(name), command.key.into()], args].concat())
+    }
+}
+
+fn submit(command: Result<Encoded, InvalidEvent>, level: Level, parts: &mut Parts) -> Result<Plan, PlanError> {
+    parts.push_extension(&command.map_err(invalid)?)?;
+    Ok(Plan::Parts { level, shape: Shape::Reply })
+}
+
+fn invalid(error: InvalidEvent) -> PlanError {
+    PlanError::Terms { fault: error.cause() }
+}
+
+fn timestamp(text: &[u8]) -> Result<Option<u64>, PlanError> {
+    if text == b"*" { Ok(None) } else { plan::unsigned(text).map(Some).map_err(|_| invalid(InvalidEvent::TIMESTAMP)) }
+}
+
+fn configure(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    if request.args.len() == 2 {
+        return submit(events::options(request.key()), Level::Commit, parts);
+    }
+    let known = "SOURCES, LAG, IDLE, GAP, HOLD, AHEAD, UNTIL, MEMORY, LATE reject|apply|side and MISSING side|apply";
+    let (mut options, mut changes) = (Options::new(request.args.skip(2), known), StreamOptions::default());
+    while let Some(name) = options.next_name() {
+        match name.as_bytes() {
+            b"SOURCES" => {
+                changes.sources = Some(options.value()?.split(|byte| *byte == b',').map(<[u8]>::to_vec).collect())
+            }
+            b"LAG" => changes.lag = Some(options.milliseconds()?),
+            b"IDLE" => changes.idle = Some(options.milliseconds()?),
+            b"GAP" => changes.gap = Some(options.milliseconds()?),
+            b"HOLD" => changes.hold = Some(options.milliseconds()?),
+            b"AHEAD" => changes.ahead = Some(options.milliseconds()?),
+            b"UNTIL" => changes.until = Some(options.unsigned()?),
+            b"MEMORY" => changes.memory = Some(options.unsigned()?),
+            b"LATE" => changes.late = Some(options.one_of(&LATE)?),
+            b"MISSING" => changes.missing = Some(options.one_of(&MISSING)?),
+            _ => return Err(options.unknown()),
+        }
+    }
+    submit(changes.build(request.key()), Level::Commit, parts)
+}
+
+fn add(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let mut options = Options::new(request.args.skip(4), "ID, SOURCE, SEQ, AFTER and DO command");
+    let (mut event, mut write) = (NewEvent::new(request.arg(3)), None);
+    event.origin.ts = timestamp(request.arg(2))?;
+    while let Some(name) = options.next_name() {
+        match name.as_bytes() {
+            b"ID" => event.id = Some(options.value()?),
+            b"SOURCE" => event.origin.source = Some(options.value()?),
+            b"SEQ" => event.origin.sequence = Some(options.unsigned()?),
+            b"AFTER" => event.dependencies.push(options.value()?),
+            b"DO" => write = Some(plan_write(options.rest()?, request, parts)?),
+            _ => return Err(options.unknown()),
+        }
+    }
+    event.write = write.as_deref().map(|write| Command::decode(write).expect("planners encode commands"));
+    parts.clear();
+    submit(event.build(request.key()), Level::Commit, parts)
+}
+
+/// Returns the encoded command behind `DO`. The engine's builder checks what kind of write it is.
+fn plan_write(args: Args<'_>, request: &Request<'_>, parts: &mut Parts) -> Result<Vec<u8>, PlanError> {
+    let refused = |fault| Err(PlanError::Terms { fault });
+    let Ok(spec) = CATALOG.resolve(args) else {
+        return refused("DO names an unknown command, or one with the wrong number of arguments");
+    };
+    // Also bounds the recursion.
+    if spec.name == request.spec.name {
+        return refused("DO takes one write to strings or hashes");
+    }
+    match super::plan(spec, args, request.context, parts)? {
+        Plan::Parts { .. } if parts.len() > 1 => Err(PlanError::CrossSlot),
+        Plan::Parts { level: Level::Commit, .. } if parts.fence().is_none() && parts.request().is_none() => {
+            Ok(parts.get(0).command.to_vec())
+        }
+        Plan::Parts { .. } => refused("DO cannot take ACK, FENCE or a request id"),
+        Plan::EveryGroup { .. } | Plan::AnyGroup { .. } | Plan::Elsewhere => {
+            refused("DO takes one write to strings or hashes")
+        }
+    }
+}
+
+fn watermark(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let Some(ts) = request.args.get(2) else { return submit(events::watermark(request.key()), Level::Commit, parts) };
+    let (mut options, mut heartbeat) = (Options::new(request.args.skip(3), "SOURCE and SEQ"), Heartbeat::default());
+    heartbeat.ts = timestamp(ts)?;
+    while let Some(name) = options.next_name() {
+        match name.as_bytes() {
+            b"SOURCE" => heartbeat.source = Some(options.value()?),
+            b"SEQ" => heartbeat.sequence = Some(options.unsigned()?),
+            _ => return Err(options.unknown()),
+        }
+    }
+    submit(heartbeat.build(request.key()), Level::Commit, parts)
+}
+
+/// Reads `COUNT` and `BLOCK`, as far as `known` names them.
+fn count_and_timeout(args: Args<'_>, known: &'static str) -> Result<(usize, Duration), PlanError> {
+    let (mut options, mut count, mut timeout) = (Options::new(args, known), COUNT_DEFAULT, Duration::ZERO);
+    while let Some(name) = options.next_name() {
+        match name.as_bytes() {
+            b"COUNT" if known.contains("COUNT") => count = usize::try_from(options.unsigned()?).unwrap_or(usize::MAX),
+            b"BLOCK" if known.contains("BLOCK") => timeout = options.block_timeout()?,
+            _ => return Err(options.unknown()),
+        }
+    }
+    Ok((count, timeout))
+}
+
+/// Coherent, like `why`: a client that has seen an event applied then reads its write on any node.
+fn read(list: List, request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let (count, timeout) = count_and_timeout(request.args.skip(3), "COUNT and BLOCK")?;
+    let cursor = String::from_utf8_lossy(request.arg(2));
+    submit(events::read(request.key(), (list, &cursor), count, timeout), Level::Coherent, parts)
+}
+
+fn why(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let (_, timeout) = count_and_timeout(request.args.skip(3), "BLOCK")?;
+    submit(events::why(request.key(), request.arg(2), timeout), Level::Coherent, parts)
+}
+
+fn pending(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let (count, _) = count_and_timeout(request.args.skip(2), "COUNT")?;
+    submit(events::pending(request.key(), count), Level::Commit, parts)
+}
+
+fn text<'a>(value: impl ToString) -> Cow<'a, [u8]> {
+    value.to_string().into_bytes().into()
+}
+
+fn origin_args<'a>(origin: &Heartbeat<'a>, wall_ns: i64) -> Vec<Cow<'a, [u8]>> {
+    let mut args = vec![text(origin.ts.unwrap_or(wall_ns.unsigned_abs()))];
+    args.extend(origin.source.into_iter().flat_map(|source| [text("SOURCE"), source.into()]));
+    args.extend(origin.sequence.into_iter().flat_map(|sequence| [text("SEQ"), text(sequence)]));
+    args
+}
+
+fn option_args<'a>(options: &StreamOptions) -> Vec<Cow<'a, [u8]>> {
+    let milliseconds = |duration: Option<Duration>| duration.map(|duration| text(duration.as_millis()));
+    let values = [
+        ("SOURCES", options.sources.as_ref().map(|sources| sources.join(&b',').into())),
+        ("LAG", milliseconds(options.lag)),
+        ("IDLE", milliseconds(options.idle)),
+        ("GAP", milliseconds(options.gap)),
+        ("HOLD", milliseconds(options.hold)),
+        ("AHEAD", milliseconds(options.ahead)),
+        ("UNTIL", options.until.map(text)),
+        ("MEMORY", options.memory.map(text)),
+        ("LATE", LATE.iter().find(|(_, late)| options.late == Some(*late)).map(|(name, _)| text(name))),
+        ("MISSING", MISSING.iter().find(|(_, missing)| options.missing == Some(*missing)).map(|(name, _)| text(name))),
+    ];
+    values.into_iter().filter_map(|(name, value)| Some([text(name), value?])).flatten().collect()
+}

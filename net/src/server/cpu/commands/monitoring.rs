@@ -1,0 +1,94 @@
+//! `SLOWLOG` and `NODE STATS`.
+
+use std::sync::Arc;
+
+use super::users::admin;
+use super::{Family, row};
+use crate::io::transport::ConnId;
+use crate::protocol::report::stats::Stats;
+use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group};
+use crate::protocol::resp::{Args, Encoder};
+use crate::server::context::Shared;
+use crate::server::context::slow_log::SlowRequest;
+use crate::server::cpu::Cpu;
+use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::introspection::status;
+use crate::server::cpu::requests::origin::Origin;
+
+pub(super) struct Monitoring;
+
+static SPECS: &[CommandSpec] = &[
+    row("node|stats", 2, &[Flags::LOADING, Flags::STALE]).docs(
+        "0.2.0",
+        "O(N) in the groups",
+        "Returns the latencies, load and replica lag of each CPU of this node, as JSON.",
+    ),
+    CommandSpec::named("slowlog", -2, Group::Server).docs(
+        "2.2.12",
+        "Depends on subcommand.",
+        "A container for slow log commands.",
+    ),
+    admin("slowlog|get", -2)
+        .docs("2.2.12", "O(N) in the entries returned", "Returns this node's latest slow requests, newest first.")
+        .args(&[Argument::integer("count").optional()]),
+    CommandSpec::named("slowlog|help", 2, Group::Server).flags(&[Flags::LOADING, Flags::STALE]).docs(
+        "6.2.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+    admin("slowlog|len", 2).docs("2.2.12", "O(1)", "Returns the number of entries in the slow log."),
+    admin("slowlog|reset", 2).docs("2.2.12", "O(N) in the entries", "Clears the slow log."),
+];
+
+const COUNT_DEFAULT: i64 = 10;
+
+impl Family for Monitoring {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
+        // Earlier requests of the connection are to be counted.
+        if cpu.front.conns.resp_mut(conn).is_some_and(|resp| !resp.replies.is_empty()) {
+            return Step::Stall;
+        }
+        cpu.front.record_timings();
+        let shared = Arc::clone(&cpu.front.shared);
+        match name {
+            "node|stats" => cpu.ask_all(conn, status::View::Stats, b""),
+            "slowlog|get" => cpu.front.reply_now(conn, |out| write_newest(&shared, args, out)),
+            "slowlog|len" => cpu.front.reply_now(conn, |out| out.count(shared.slow_log.len() as u64)),
+            _ => {
+                shared.slow_log.clear();
+                cpu.front.reply_now(conn, |out| out.ok());
+            }
+        }
+        Step::Handled
+    }
+}
+
+impl Cpu {
+    pub(crate) fn report_stats(&mut self, origin: Origin) {
+        let stats = Stats::of(&self.census(), self.front.shared.counters(self.front.id), self.front.facts.node);
+        self.answer_text(origin, &serde_json::to_string(&stats).expect("plain data"));
+    }
+}
+
+fn write_newest(shared: &Shared, args: Args<'_>, out: &mut Encoder<'_, Vec<u8>>) {
+    let count = args.get(2).map_or(Some(COUNT_DEFAULT), |count| str::from_utf8(count).ok()?.parse().ok());
+    let Some(count) = count.filter(|count| *count >= -1 && args.len() <= 3) else {
+        return out.error("ERR count should be greater than or equal to -1");
+    };
+    let entries = shared.slow_log.newest(usize::try_from(count).unwrap_or(usize::MAX));
+    out.array(entries.len());
+    for (id, SlowRequest { unix_seconds, latency_us, name, key, client, address }) in entries {
+        out.array(6);
+        [id, unix_seconds, latency_us].into_iter().for_each(|number| out.count(number));
+        let words = name.split('|').map(|word| word.to_ascii_uppercase().into_bytes());
+        let words: Vec<Vec<u8>> = words.chain(Some(key.to_vec()).filter(|key| !key.is_empty())).collect();
+        out.array(words.len());
+        words.iter().for_each(|word| out.bulk(word));
+        out.text(&address.map_or_else(String::new, |address| address.to_string()));
+        out.text(&shared.clients.get(&client).map_or_else(String::new, |row| row.name.clone()));
+    }
+}

@@ -1,0 +1,235 @@
+//! `PARTITION`: where groups are, how busy they are, and moving, splitting and merging them.
+
+use quorate_engine::control::balance::{Decision, Order, Query, Reshape, Transfer};
+use quorate_engine::control::journal::Recorded;
+use quorate_engine::control::operation::Operation;
+use quorate_engine::ids::{GroupId, NodeId, Slot};
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::partition::GROUPS_MAX;
+use quorate_engine::slots::slot_of;
+use serde_json::{Value, json};
+
+use super::{Family, row};
+use crate::io::transport::ConnId;
+use crate::protocol::resp::render::Shape;
+use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group};
+use crate::protocol::resp::{Args, Encoder};
+use crate::server::cpu::Cpu;
+use crate::server::cpu::commands::server::Finish;
+use crate::server::cpu::connections::replies::{Parts, Waiting};
+use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::front::Front;
+use crate::server::cpu::requests::origin::Origin;
+use crate::server::cpu::subscriptions::core_events::{flat, write_value};
+
+pub(super) struct Partitions;
+
+const DECISIONS_SHOWN_MAX: usize = 100;
+
+static SPECS: &[CommandSpec] = &[
+    CommandSpec::named("partition", -2, Group::Quorate).docs(
+        "0.2.0",
+        "Depends on subcommand.",
+        "A container for placement and rebalancing commands.",
+    ),
+    row("partition|map", -2, LOCAL)
+        .docs("0.2.0", "O(N) in the groups", "Returns the slots, leader, members and learners of every group.")
+        .args(&[JSON]),
+    row("partition|of", -3, LOCAL)
+        .docs("0.2.0", "O(1)", "Returns the slot of a key, and the group that holds it.")
+        .args(&[Argument::string("key"), JSON]),
+    row("partition|load", -2, LOCAL)
+        .docs("0.2.0", "O(N) in the CPUs", "Returns the busy time and memory of every CPU, with its busiest groups.")
+        .args(&[JSON]),
+    row("partition|plan", -2, LOCAL)
+        .docs(
+            "0.2.0",
+            "O(N) in the groups",
+            "Returns the moves, splits and merges in progress, and the moves that are left.",
+        )
+        .args(&[JSON]),
+    row("partition|explain", -2, LOCAL)
+        .docs("0.2.0", "O(N) in the events", "Returns the last 100 rebalancing decisions with their reasons.")
+        .args(&[JSON]),
+    row("partition|move", -4, &[Flags::ADMIN])
+        .docs("0.2.0", "O(1)", "Starts moving a group's leader or one replica and pins the group; AUTO unpins it.")
+        .args(&[Argument::integer("group"), Argument::one_of("target", TARGETS)]),
+    row("partition|split", -3, &[Flags::ADMIN])
+        .docs("0.2.0", "O(N) in the group's keys", "Starts replacing a group by several, by default by its two halves.")
+        .args(&[Argument::integer("group"), Argument::one_of("parts", PARTS).optional()]),
+    row("partition|merge", 4, &[Flags::ADMIN])
+        .docs(
+            "0.2.0",
+            "O(N) in the deadlines and records",
+            "Starts replacing two neighboring groups by one, on the nodes of the first.",
+        )
+        .args(&[Argument::integer("first"), Argument::integer("second")]),
+    row("partition|pause", 2, &[Flags::ADMIN]).docs(
+        "0.2.0",
+        "O(1)",
+        "Stops automatic moves; those in progress finish.",
+    ),
+    row("partition|resume", 2, &[Flags::ADMIN]).docs("0.2.0", "O(1)", "Resumes automatic moves."),
+    CommandSpec::named("partition|help", 2, Group::Quorate).flags(LOCAL).docs(
+        "0.2.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+];
+
+const LOCAL: &[Flags] = &[Flags::LOADING, Flags::STALE];
+const JSON: Argument = Argument::word("json", "JSON").optional();
+const TARGETS: &[Argument] = &[
+    Argument::integer("node").token("LEADER"),
+    Argument::block("replica", &[Argument::integer("source").token("FROM"), Argument::integer("target").token("TO")]),
+    Argument::word("auto", "AUTO"),
+];
+
+const PARTS: &[Argument] =
+    &[Argument::integer("count").token("INTO"), Argument::integer("slot").token("AT").multiple()];
+
+/// How a report is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    Maps,
+    Json,
+}
+
+enum Request {
+    Local(Value, Format),
+    Core(Operation, Finish),
+}
+
+impl Family for Partitions {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
+        let front = &mut cpu.front;
+        match request(front, name, args) {
+            Ok(Request::Local(value, format)) => front.reply_now(conn, |out| format.write(&value, out)),
+            Ok(Request::Core(operation, finish)) => {
+                let Some(resp) = front.conns.resp_mut(conn) else { return Step::Close };
+                let place = resp.replies.add(Waiting::new(finish, Parts::One));
+                front.ask_of_core(Origin::Resp { conn, place, part: 0 }, operation);
+            }
+            Err(text) => front.reply_now(conn, |out| out.error(&text)),
+        }
+        Step::Handled
+    }
+}
+
+fn request(front: &Front, name: &str, args: Args<'_>) -> Result<Request, String> {
+    let format = |at: usize| match args.len() - at {
+        0 => Ok(Format::Maps),
+        1 if args[at].eq_ignore_ascii_case(b"json") => Ok(Format::Json),
+        _ => Err(String::from("ERR syntax error; the only option is JSON")),
+    };
+    let query = |query: Query| format(2).map(|format| (query.operation(), Finish::Report(format)));
+    let order = |order: Order| (order.operation(), Finish::Render(Shape::Reply));
+    let (operation, finish) = match name {
+        "partition|map" => {
+            return Ok(Request::Local(
+                front.router.table().groups().map(|group| describe(front, group)).collect(),
+                format(2)?,
+            ));
+        }
+        "partition|of" => {
+            let slot = slot_of(&args[2]);
+            let mut group = describe(front, front.router.table().group_of(slot));
+            group["slot"] = slot.0.into();
+            return Ok(Request::Local(group, format(3)?));
+        }
+        "partition|explain" => return Ok(Request::Local(decisions(front), format(2)?)),
+        "partition|load" => query(Query::Load)?,
+        "partition|plan" => query(Query::Plan)?,
+        "partition|move" => order(parse_move(front.group_named(&args[2])?, args)?),
+        "partition|split" => order(Order::Reshape(parse_split(front, args)?)),
+        "partition|merge" => order(Order::Reshape(Reshape::Merge {
+            first: front.group_named(&args[2])?,
+            second: front.group_named(&args[3])?,
+        })),
+        _ => order(Order::Pause(name == "partition|pause")),
+    };
+    front.check_extensions().map_err(|error| error.to_string())?;
+    Ok(Request::Core(operation, finish))
+}
+
+fn parse_move(group: GroupId, args: Args<'_>) -> Result<Order, String> {
+    let is = |at: usize, word: &[u8]| args[at].eq_ignore_ascii_case(word);
+    let node = |at: usize| {
+        let id = std::str::from_utf8(&args[at]).ok().and_then(|text| text.parse().ok());
+        id.map(NodeId).ok_or("ERR invalid node id; `quorate status` lists the nodes")
+    };
+    match args.len() {
+        4 if is(3, b"auto") => Ok(Order::Unpin(vec![group])),
+        5 if is(3, b"leader") => Ok(Order::MoveLeader(group, node(4)?)),
+        7 if is(3, b"from") && is(5, b"to") => Ok(Order::MoveReplica(group, Transfer { from: node(4)?, to: node(6)? })),
+        _ => Err(String::from("ERR syntax error; use PARTITION MOVE group LEADER node, FROM node TO node, or AUTO")),
+    }
+}
+
+fn parse_split(front: &Front, args: Args<'_>) -> Result<Reshape, String> {
+    let group = front.group_named(&args[2])?;
+    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u16>().ok();
+    let equal_parts = |count: u16| {
+        let slots = front.router.table().slots_around(group);
+        (1..usize::from(count)).filter_map(|part| slots.slots().nth(part * slots.len() / usize::from(count))).collect()
+    };
+    let at = match (args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref(), args.len()) {
+        (None, _) => equal_parts(2),
+        (Some(b"into"), 5) => {
+            let count = number(&args[4]).filter(|count| (2..=GROUPS_MAX).contains(&usize::from(*count)));
+            equal_parts(count.ok_or_else(|| format!("ERR invalid count; use 2 to {GROUPS_MAX}"))?)
+        }
+        (Some(b"at"), 5..) => {
+            let slots = args.iter().skip(4).take(GROUPS_MAX).map(|text| number(text).map(Slot));
+            slots.collect::<Option<_>>().ok_or("ERR invalid slot; PARTITION MAP lists the slots of each group")?
+        }
+        _ => return Err(String::from("ERR syntax error; use PARTITION SPLIT group [INTO count | AT slot [slot ...]]")),
+    };
+    Ok(Reshape::Split { group, at, leaders: Vec::new() })
+}
+
+/// Describes a group as this CPU last heard of it.
+fn describe(front: &Front, group: GroupId) -> Value {
+    let (slots, news) = (front.router.table().slots_around(group), front.router.table().news(group));
+    let members: Vec<NodeId> = news.iter().flat_map(|news| &news.active.members).map(|member| member.node).collect();
+    let learners: Vec<NodeId> = news.iter().flat_map(|news| &news.learners).map(|learner| learner.node).collect();
+    json!({
+        "group": group,
+        "partition": front.router.table().first_group(group),
+        "slots": [slots.first.0, slots.last.0],
+        "epoch": news.map(|news| news.active.epoch),
+        "leader": news.map(|news| news.active.leader),
+        "members": members,
+        "learners": learners,
+    })
+}
+
+fn decisions(front: &Front) -> Value {
+    let journal = front.shared.exchange.journal();
+    let events: Vec<&Recorded> = journal.from(1).collect();
+    let newest = events.into_iter().rev().filter(|recorded| Decision::of(&recorded.event).is_some());
+    let mut decisions: Vec<Value> = newest.take(DECISIONS_SHOWN_MAX).map(flat).collect();
+    decisions.reverse();
+    decisions.into()
+}
+
+impl Format {
+    fn write(self, value: &Value, out: &mut Encoder<'_, Vec<u8>>) {
+        match self {
+            Self::Maps => write_value(value, out),
+            Self::Json => out.text(&value.to_string()),
+        }
+    }
+
+    /// Writes the core's answer to a [`Query`].
+    pub(crate) fn write_report(self, answer: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+        match Answer::read(answer) {
+            Some((Answer::Bulk(json), _)) if let Ok(value) = serde_json::from_slice(json) => self.write(&value, out),
+            _ => out.error("UNAVAILABLE the leader of the consistent core sent no report; retry"),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! `QUORUM.GET`, `QUORUM.SET`, `QUORUM CONFIG` and `QUORUM ADVISE`.
+
+use quorate_engine::machine::extension::quorum::QuorumCommand;
+
+use super::{Family, row};
+use crate::io::transport::ConnId;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::plan::{Planner, quorums};
+use crate::protocol::resp::render::Shape;
+use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
+use crate::server::cpu::Cpu;
+use crate::server::cpu::commands::server::Finish;
+use crate::server::cpu::connections::replies::{Parts, Waiting};
+use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::requests::origin::Origin;
+
+pub(super) struct Quorums;
+
+static SPECS: &[CommandSpec] = &[
+    row("quorum.get", -2, &[Flags::READONLY, Flags::FAST])
+        .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
+        .docs("0.2.0", "O(1)", "Returns a string once R replicas have confirmed it, without relying on clocks.")
+        .args(&[KEY, Argument::one_of("r", &[COUNT, MAJORITY, ALL]).token("R").optional(), STALE]),
+    row("quorum.set", -3, &[Flags::WRITE, Flags::DENYOOM])
+        .one_key(&[KeyFlags::OW, KeyFlags::UPDATE])
+        .docs("0.2.0", "O(1)", "Sets a string and replies once W replicas hold it.")
+        .args(&[
+            KEY,
+            Argument::string("value"),
+            Argument::one_of("w", &[COUNT, MAJORITY, ALL, LOCAL, EACH]).token("W").optional(),
+        ]),
+    CommandSpec::named("quorum", -2, Group::Quorate).docs(
+        "0.2.0",
+        "Depends on subcommand.",
+        "A container for quorum configuration commands.",
+    ),
+    row("quorum|config", -2, &[Flags::ADMIN])
+        .docs("0.2.0", "O(N) in the groups", "Returns or changes the replica count and the read and write quorums.")
+        .args(&[Argument::block("config", CONFIG).optional()]),
+    row("quorum|advise", 2, &[Flags::LOADING, Flags::STALE]).docs(
+        "0.2.0",
+        "O(N) in the latency samples",
+        "Returns the measured latency and the fault tolerance of each write quorum.",
+    ),
+    CommandSpec::named("quorum|help", 2, Group::Quorate).flags(&[Flags::LOADING, Flags::STALE]).docs(
+        "0.2.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+];
+
+const KEY: Argument = Argument::key("key");
+const COUNT: Argument = Argument::integer("count");
+const MAJORITY: Argument = Argument::word("majority", "MAJORITY");
+const ALL: Argument = Argument::word("all", "ALL");
+const LOCAL: Argument = Argument::word("local", "LOCAL");
+const EACH: Argument = Argument::word("each", "EACH");
+const STALE: Argument = Argument::word("stale", "STALE").optional();
+const CONFIG: &[Argument] = &[
+    Argument::integer("replicas").token("N"),
+    Argument::integer("read-quorum").token("R"),
+    Argument::integer("write-quorum").token("W"),
+    STALE,
+];
+
+impl Family for Quorums {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn planner(&self, name: &str) -> Option<Planner> {
+        match name {
+            "quorum.get" => Some(quorums::get),
+            "quorum.set" => Some(quorums::set),
+            _ => None,
+        }
+    }
+
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
+        let command = cpu.front.check_extensions().and_then(|()| match name {
+            "quorum|advise" => Ok(QuorumCommand::Advise),
+            _ if args.len() == 2 => Ok(QuorumCommand::Status),
+            _ => quorums::config(args).map(QuorumCommand::Configure),
+        });
+        let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Step::Close };
+        match command {
+            // A pipelined query must see the change before it.
+            Ok(_) if !resp.replies.is_empty() => return Step::Stall,
+            Ok(command) => {
+                let shape = if let QuorumCommand::Configure(_) = command { Shape::Done } else { Shape::Reply };
+                let place = resp.replies.add(Waiting::new(Finish::Render(shape), Parts::One));
+                cpu.administer_quorums(Origin::Resp { conn, place, part: 0 }, command);
+            }
+            Err(error) => cpu.front.reply_now(conn, |out| out.error(&error.to_string())),
+        }
+        Step::Handled
+    }
+}

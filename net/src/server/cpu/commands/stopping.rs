@@ -1,0 +1,74 @@
+//! `NODE.STOP`: stops the process as SIGTERM does, if it can save its data.
+
+use std::sync::atomic::Ordering;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::getpid;
+use rustix::fs::{Access, access, statvfs};
+
+use super::{Family, row};
+use crate::io::transport::ConnId;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::plan::PlanError;
+use crate::protocol::resp::table::{Argument, CommandSpec, Flags};
+use crate::server::cpu::Cpu;
+use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::front::Front;
+use crate::server::node::saving::obstacle;
+
+pub(super) struct Stopping;
+
+static SPECS: &[CommandSpec] = &[row("node.stop", -1, &[Flags::ADMIN, Flags::LOADING, Flags::STALE])
+    .docs("0.2.0", "O(1)", "Stops this node and saves its data; CHECK only tests that it could. Returns the admin port, which closes last.")
+    .args(&[Argument::word("check", "CHECK").optional()])];
+
+impl Family for Stopping {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, _name: &str, args: Args<'_>) -> Step {
+        let front = &mut cpu.front;
+        // Whether it saves depends on the feature version.
+        if let Err(starting @ PlanError::Starting) = front.check_extensions()
+            && check(front).is_err()
+        {
+            front.reply_now(conn, |out| out.error(&starting.to_string()));
+            return Step::Handled;
+        }
+        let done = match args.len() {
+            1 => check(front).and_then(|()| {
+                front.shared.is_stop_requested.store(true, Ordering::Relaxed);
+                kill(getpid(), Signal::SIGTERM).map_err(|error| format!("cannot signal the process: {error}"))
+            }),
+            2 if args[1].eq_ignore_ascii_case(b"check") => check(front),
+            _ => Err(String::from("syntax error; use NODE.STOP [CHECK]")),
+        };
+        let port = front.facts.settings.listen().admin.port();
+        front.reply_now(conn, |out| match &done {
+            Ok(()) => out.integer(port.into()),
+            Err(why) => out.error_args(format_args!("ERR {why}")),
+        });
+        Step::Handled
+    }
+}
+
+fn check(Front { facts, shared, .. }: &Front) -> Result<(), String> {
+    let node = facts.settings.node();
+    if !shared.accepts_stop.load(Ordering::Relaxed) {
+        return Err(String::from("this node is embedded or still starting; only its own process can stop it"));
+    } else if !node.cache.is_empty() || facts.settings.wal_mode().is_some() {
+        return Ok(());
+    } else if let Some(why) = obstacle(facts, shared) {
+        return Err(format!("this node would not save its data: {why}; send SIGTERM to stop it anyway"));
+    }
+    let dir = node.data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(".".as_ref());
+    let disk = access(dir, Access::WRITE_OK).and_then(|()| statvfs(dir));
+    let disk = disk.map_err(|error| format!("node.data_dir cannot be written: {error}"))?;
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let need = shared.sum(|counters| &counters.used_bytes) + facts.engine.log_bytes as u64 * u64::from(facts.cpu_count);
+    if free < need {
+        return Err(format!("saving may take {need} bytes, and node.data_dir has {free} free; free space there"));
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! The `ACL` commands about users other than `default`. `cpu::permissions` enforces their rules.
+
+use std::sync::Arc;
+
+use quorate_engine::control::operation::Operation;
+use quorate_engine::control::users::{self, Rules, USERS_MAX, UserError};
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use super::{CATALOG, Family};
+use crate::io::transport::ConnId;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::render::Shape;
+use crate::protocol::resp::session::{DEFAULT_USER, Password, described, shown_rule, write_user};
+use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, is_missing};
+use crate::server::access::in_use::RightsInUse;
+use crate::server::cpu::Cpu;
+use crate::server::cpu::commands::server::Finish;
+use crate::server::cpu::connections::replies::{Parts, Waiting};
+use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::requests::origin::Origin;
+
+pub(super) struct Users;
+
+static SPECS: &[CommandSpec] = &[
+    admin("acl|deluser", -3)
+        .docs("6.0.0", "O(N) in the users", "Deletes users and closes their connections on all nodes.")
+        .args(&[Argument::string("username").multiple()]),
+    admin("acl|dryrun", -4)
+        .docs("7.0.0", "O(1)", "Returns whether a user may run a command, without running it.")
+        .args(&[
+            Argument::string("username"),
+            Argument::string("command"),
+            Argument::string("arg").optional().multiple(),
+        ]),
+    CommandSpec::named("acl|genpass", -2, Group::Server)
+        .flags(&[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE])
+        .docs("6.0.0", "O(1)", "Returns a random password in hexadecimal.")
+        .args(&[Argument::integer("bits").optional()]),
+    admin("acl|users", 2).docs("6.0.0", "O(N) in the users", "Lists the names of all users."),
+];
+
+/// Categories of Redis without any command here. Rules may name them, so that existing ones load.
+const ABSENT_CATEGORIES: [&str; 7] = ["bitmap", "geo", "hyperloglog", "list", "scripting", "set", "sortedset"];
+
+pub(super) const fn admin(name: &'static str, arity: i16) -> CommandSpec {
+    CommandSpec::named(name, arity, Group::Server).flags(&[Flags::ADMIN, Flags::NOSCRIPT, Flags::LOADING, Flags::STALE])
+}
+
+impl Family for Users {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
+        serve(cpu, conn, name, args);
+        Step::Handled
+    }
+}
+
+pub(crate) fn serve(cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) {
+    let served = match name {
+        "acl|setuser" => set_user(cpu, conn, args),
+        "acl|deluser" => delete_users(cpu, conn, args.skip(2)),
+        "acl|dryrun" | "acl|getuser" | "acl|list" | "acl|users" if cpu.front.run.is_none() => cpu.front.check_started(),
+        "acl|dryrun" => dry_run(cpu, conn, args),
+        "acl|genpass" => generate_password(args).map(|password| cpu.front.reply_now(conn, |out| out.text(&password))),
+        "acl|getuser" => return get_user(cpu, conn, &args[2]),
+        _ => return list(cpu, conn, name == "acl|list"),
+    };
+    if let Err(text) = served {
+        cpu.front.reply_now(conn, |out| out.error(&text));
+    }
+}
+
+fn set_user(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
+    let rule = |rule| {
+        let shown = shown_rule(rule).escape_ascii();
+        checked_rule(rule).map_err(|why| format!("ERR Error in ACL SETUSER modifier '{shown}': {why}"))
+    };
+    let rules = args.skip(3).iter().map(rule).collect::<Result<Vec<_>, _>>()?;
+    submit(cpu, conn, Shape::Done, [users::operation(&args[2], Some(rules.join(" ")))])
+}
+
+/// Returns a rule as the core takes it. A password leaves the node only as its hash.
+fn checked_rule(rule: &[u8]) -> Result<String, &'static str> {
+    let rule = match rule {
+        [b'>', password @ ..] => format!("#{}", Password::new(password).to_hex()),
+        [b'<', password @ ..] => format!("!{}", Password::new(password).to_hex()),
+        [b'(', ..] => return Err("selectors are not supported; create one user for each"),
+        [b'+' | b'-', name @ ..] if !is_known(name) => return Err("Unknown command or category name in ACL"),
+        _ => String::from_utf8(rule.to_vec()).map_err(|_| "patterns must be UTF-8")?,
+    };
+    let is_one_rule = !rule.is_empty() && !rule.contains(' ') && Rules::default().with(&rule) != Err(UserError::Syntax);
+    if is_one_rule { Ok(rule) } else { Err("Syntax error") }
+}
+
+fn is_known(name: &[u8]) -> bool {
+    let is = |known: &&str, name: &[u8]| known.as_bytes().eq_ignore_ascii_case(name);
+    match name {
+        [b'@', category @ ..] => {
+            Categories::named(category).is_some()
+                || ABSENT_CATEGORIES.iter().chain(&["all"]).any(|known| is(known, category))
+        }
+        _ => CATALOG.find_full(name).is_some() || is_missing(&String::from_utf8_lossy(name).to_ascii_lowercase()),
+    }
+}
+
+fn delete_users(cpu: &mut Cpu, conn: ConnId, names: Args<'_>) -> Result<(), String> {
+    if names.iter().any(|name| name == DEFAULT_USER) {
+        return Err("ERR The 'default' user cannot be removed".to_owned());
+    }
+    if names.len() > USERS_MAX {
+        return Err(format!("ERR more than {USERS_MAX} users"));
+    }
+    submit(cpu, conn, Shape::Sum, names.iter().map(|name| users::operation(name, None)))
+}
+
+/// Submits all operations, or none.
+fn submit(
+    cpu: &mut Cpu,
+    conn: ConnId,
+    shape: Shape,
+    operations: impl IntoIterator<Item = Result<Operation, UserError>>,
+) -> Result<(), String> {
+    cpu.front.check_extensions().map_err(|error| error.to_string())?;
+    let operations = operations.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Ok(()) };
+    let place = resp.replies.add(Waiting::new(Finish::Render(shape), Parts::of(operations.len())));
+    for (part, operation) in (0..).zip(operations) {
+        cpu.front.ask_of_core(Origin::Resp { conn, place, part }, operation);
+    }
+    Ok(())
+}
+
+fn dry_run(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
+    let user = cpu.front.users.get(&args[2]).cloned();
+    if user.is_none() && &args[2] != DEFAULT_USER {
+        return Err(format!("ERR User '{}' not found", shown_rule(&args[2]).escape_ascii()));
+    }
+    let request = args.skip(3);
+    let denial = |spec| cpu.check_request((&*user?, &mut RightsInUse::default()), spec, request).err();
+    match CATALOG.resolve(request).map(denial) {
+        Ok(None) => cpu.front.reply_now(conn, |out| out.ok()),
+        Ok(Some(denial)) => cpu.front.reply_now(conn, |out| out.text(&denial.text)),
+        Err(reject) if reject.closes() => return Err("ERR unknown command".to_owned()),
+        Err(reject) => cpu.front.reply_now(conn, |out| reject.write(request, out)),
+    }
+    Ok(())
+}
+
+fn generate_password(args: Args<'_>) -> Result<String, String> {
+    let bits = args.get(2).map_or(Some(256), |bits| str::from_utf8(bits).ok()?.parse::<usize>().ok());
+    let bits = bits.filter(|bits| (1..=4096).contains(bits) && args.len() <= 3);
+    let mut bytes = vec![0; bits.ok_or("ERR ACL GENPASS takes a number of bits from 1 to 4096")?.div_ceil(4)];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| "ERR the system gives no random numbers")?;
+    Ok(bytes.iter().filter_map(|byte| char::from_digit(u32::from(byte % 16), 16)).collect())
+}
+
+fn get_user(cpu: &mut Cpu, conn: ConnId, name: &[u8]) {
+    let Some(user) = cpu.front.users.get(name).cloned() else { return cpu.front.reply_now(conn, |out| out.null()) };
+    let (rules, sections) = (user.rules(), user.rules().sections());
+    let flags = [if rules.is_enabled { "on" } else { "off" }, "nopass"];
+    let flags = &flags[..=usize::from(rules.needs_no_password)];
+    cpu.front.reply_now(conn, |out| write_user(flags, &rules.passwords, sections.each_ref().map(String::as_str), out));
+}
+
+fn list(cpu: &mut Cpu, conn: ConnId, has_rules: bool) {
+    let (users, password) = (Arc::clone(&cpu.front.users), *cpu.front.shared.password.read());
+    cpu.front.reply_now(conn, |out| {
+        out.array(1 + users.iter().len());
+        if has_rules {
+            out.text(&described(password));
+            users.iter().for_each(|user| out.text(&format!("user {} {}", user.name(), user.rules())));
+        } else {
+            out.bulk(DEFAULT_USER);
+            users.iter().for_each(|user| out.text(user.name()));
+        }
+    });
+}

@@ -1,0 +1,252 @@
+//! The `VV.*` commands. `cpu::versions` executes them.
+
+use std::borrow::Cow;
+use std::str::FromStr;
+
+use quorate_engine::Level;
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::machine::command::Command;
+use quorate_engine::machine::extension::Encoded;
+use quorate_engine::versions::{Acknowledge, ParseError, Request as Versioned, VersionVector, describe_entry};
+
+use super::{Family, row};
+use crate::io::transport::ConnId;
+use crate::protocol::resp::plan::{Parts, Plan, PlanError, Planner, Request};
+use crate::protocol::resp::render::Shape;
+use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
+use crate::protocol::resp::{Args, Encoder};
+use crate::server::cpu::commands::server::Finish;
+use crate::server::cpu::connections::replies::{Parts as ReplyParts, Waiting};
+use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::front::Front;
+use crate::server::cpu::requests::origin::Origin;
+use crate::server::cpu::{Cpu, Task};
+
+pub(super) struct VersionVectors;
+
+static SPECS: &[CommandSpec] = &[
+    write("vv.put", -3)
+        .docs("0.2.0", SIBLINGS, "Writes a versioned value at any replica, and returns the key's vector.")
+        .args(&[KEY, Argument::string("value"), CONTEXT, W]),
+    write("vv.del", -2)
+        .docs("0.2.0", SIBLINGS, "Deletes the versioned values that were seen, or a counter.")
+        .args(&[KEY, CONTEXT, W]),
+    write("vv.delta", -3)
+        .docs("0.2.0", "O(1)", "Adds to a versioned counter at any replica, and returns the key's vector.")
+        .args(&[KEY, Argument::integer("amount"), W]),
+    row("vv.get", 2, &[Flags::READONLY])
+        .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
+        .docs("0.2.0", SIBLINGS, "Returns a key's value, siblings, vector, conflict count and context at this node.")
+        .args(&[KEY]),
+    write("vv.policy", -2)
+        .docs("0.2.0", "O(1)", "Returns or sets the rule that chooses a key's value among concurrent writes.")
+        .args(&[KEY, RULE]),
+    row("vv.compare", 4, &[Flags::READONLY, Flags::FAST])
+        .one_key(&[KeyFlags::RO])
+        .docs("0.2.0", "O(N) for N nodes", "Compares two vectors of a key: EQUAL, BEFORE, AFTER or CONCURRENT.")
+        .args(&[KEY, Argument::string("vector1"), Argument::string("vector2")]),
+    CommandSpec::named("vv", -2, Group::Quorate).docs(
+        "0.2.0",
+        "Depends on subcommand.",
+        "A container for commands on all versioned keys of a node.",
+    ),
+    row("vv|conflicts", -2, &[Flags::READONLY])
+        .docs("0.2.0", "O(N) in the count, for each group", "Lists keys that have several siblings at this node.")
+        .args(&[Argument::integer("count").token("COUNT").optional()]),
+    row("vv|sync", -2, &[])
+        .docs(
+            "0.2.0",
+            "O(N) for N groups",
+            "Waits until this node's pending writes are logged and it has caught up, or pauses or resumes sending them.",
+        )
+        .args(&[
+            Argument::one_of("mode", &[Argument::word("pause", "PAUSE"), Argument::word("resume", "RESUME")]).optional()
+        ]),
+    CommandSpec::named("vv|help", 2, Group::Quorate).flags(&[Flags::LOADING, Flags::STALE]).docs(
+        "0.2.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
+];
+
+const SIBLINGS: &str = "O(N) in the siblings";
+const KEY: Argument = Argument::key("key");
+const CONTEXT: Argument = Argument::string("context").token("CONTEXT").optional();
+const W: Argument =
+    Argument::one_of("w", &[Argument::integer("copies"), Argument::word("commit", "COMMIT")]).token("W").optional();
+const RULE: Argument = Argument::one_of(
+    "rule",
+    &[
+        Argument::word("siblings", "SIBLINGS"),
+        Argument::word("sum", "SUM"),
+        Argument::word("max", "MAX"),
+        Argument::word("min", "MIN"),
+        Argument::word("union", "UNION"),
+        Argument::word("lww", "LWW"),
+        Argument::string("nodes").token("PRIORITY"),
+    ],
+)
+.optional();
+
+const CONFLICTS_DEFAULT: u32 = 100;
+const CONFLICTS_MAX: u32 = 10_000;
+
+const fn write(name: &'static str, arity: i16) -> CommandSpec {
+    row(name, arity, &[Flags::WRITE]).one_key(&[KeyFlags::RW, KeyFlags::UPDATE])
+}
+
+impl Family for VersionVectors {
+    fn specs(&self) -> &'static [CommandSpec] {
+        SPECS
+    }
+
+    fn planner(&self, name: &str) -> Option<Planner> {
+        Some(match name {
+            "vv.put" => |request, parts| {
+                let (context, acknowledge) = options(request.args.skip(3))?;
+                one(&Versioned::put(request.key(), request.arg(2), context, acknowledge), parts)
+            },
+            "vv.del" => |request, parts| {
+                let (context, acknowledge) = options(request.args.skip(2))?;
+                one(&Versioned::delete(request.key(), context, acknowledge), parts)
+            },
+            "vv.delta" => |request, parts| {
+                let amount = parse(request.arg(2)).ok_or(PlanError::NotInteger)?;
+                let (None, acknowledge) = options(request.args.skip(3))? else { return Err(PlanError::Syntax) };
+                one(&Versioned::delta(request.key(), amount, acknowledge), parts)
+            },
+            "vv.get" => |request, parts| one(&Versioned::get(request.key()), parts),
+            "vv.policy" => policy,
+            "vv|sync" => sync,
+            _ => return None,
+        })
+    }
+
+    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
+        let served = cpu.front.check_extensions().and_then(|()| {
+            if name == "vv|conflicts" {
+                return list_conflicts(cpu, conn, args);
+            }
+            let [left, right] = [2, 3].map(|at| parse::<VersionVector>(&args[at]).ok_or(ParseError::Vector));
+            let order = left?.compare(&right?).to_string();
+            cpu.front.reply_now(conn, |out| out.simple(&order));
+            Ok(())
+        });
+        if let Err(error) = served {
+            cpu.front.reply_now(conn, |out| out.error(&error.to_string()));
+        }
+        Step::Handled
+    }
+
+    fn log_args<'a>(&self, command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+        Some(describe_entry(command)?.into_iter().map(Cow::Owned).collect())
+    }
+}
+
+impl Front {
+    /// Whether a `VV` command must wait for the connection's earlier replies. Most take effect in the order in which they
+    /// are submitted. Those that may go through the log first run alone, so that later ones cannot overtake them.
+    #[inline]
+    pub(crate) fn delays_versioned(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
+        if !spec.name.starts_with("vv") {
+            return false;
+        }
+        let Some(resp) = self.conns.resp_mut(conn) else { return false };
+        if resp.awaits_versioned && !resp.replies.is_empty() {
+            return true;
+        }
+        let runs_alone = matches!(spec.name, "vv.del" | "vv.policy" | "vv|sync");
+        let is_delayed = runs_alone && !resp.replies.is_empty();
+        resp.awaits_versioned = runs_alone && !is_delayed;
+        is_delayed
+    }
+}
+
+fn parse<T: FromStr>(text: &[u8]) -> Option<T> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+fn one(request: &Encoded, parts: &mut Parts) -> Result<Plan, PlanError> {
+    parts.push_extension(request)?;
+    Ok(Plan::Parts { level: Level::Commit, shape: Shape::Reply })
+}
+
+/// Parses `[CONTEXT c] [W k|COMMIT]`, in any order.
+fn options(args: Args<'_>) -> Result<(Option<&[u8]>, Acknowledge), PlanError> {
+    let (mut context, mut acknowledge) = (None, None);
+    let mut words = args.iter();
+    while let Some(word) = words.next() {
+        let value = words.next().ok_or(PlanError::Syntax)?;
+        if word.eq_ignore_ascii_case(b"context") && context.is_none() {
+            context = Some(value);
+        } else if word.eq_ignore_ascii_case(b"w") && acknowledge.is_none() {
+            let commit = value.eq_ignore_ascii_case(b"commit").then_some(Acknowledge::Commit);
+            let fault = "W is out of range; use 1 to the number of replicas, or COMMIT";
+            acknowledge = Some(commit.or(parse(value).map(Acknowledge::Copies)).ok_or(PlanError::Terms { fault })?);
+        } else {
+            return Err(PlanError::Syntax);
+        }
+    }
+    Ok((context, acknowledge.unwrap_or_default()))
+}
+
+fn policy(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    match request.args.len() {
+        2 => one(&Versioned::rule(request.key()), parts),
+        3 | 4 => {
+            let words: Vec<&[u8]> = request.args.skip(2).iter().collect();
+            one(&Versioned::set_rule(request.key(), parse(&words.join(&b' ')).ok_or(ParseError::Rule)?), parts)
+        }
+        _ => Err(request.arity()),
+    }
+}
+
+fn sync(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+    let build = match (request.args.len(), request.arg(2).to_ascii_lowercase().as_slice()) {
+        (2, _) => Versioned::sync,
+        (3, b"pause") => Versioned::pause,
+        (3, b"resume") => Versioned::resume,
+        _ => return Err(PlanError::Syntax),
+    };
+    let map = request.context.map;
+    for group in (0..map.group_count()).map(quorate_engine::ids::GroupId) {
+        parts.push_extension(&build(map.slots_of(group)))?;
+    }
+    Ok(Plan::Parts { level: Level::Commit, shape: Shape::Done })
+}
+
+fn list_conflicts(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), PlanError> {
+    let count = match args.len() {
+        2 => CONFLICTS_DEFAULT,
+        4 if args[2].eq_ignore_ascii_case(b"count") => parse(&args[3])
+            .filter(|count| (1..=CONFLICTS_MAX).contains(count))
+            .ok_or(PlanError::Terms { fault: "COUNT is out of range; use 1 to 10000" })?,
+        _ => return Err(PlanError::Syntax),
+    };
+    let (facts, map) = (std::sync::Arc::clone(&cpu.front.facts), cpu.front.facts.placement.slots());
+    let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Ok(()) };
+    let place = resp.replies.add(Waiting::new(Finish::Conflicts(count), ReplyParts::of(map.group_count() as usize)));
+    for group in facts.groups() {
+        let (slots, mut command) = (map.slots_of(group), Vec::new());
+        Versioned::conflicts(slots, count).command().encode_into(&mut command);
+        let task = Task::new(group, slots.first, &command);
+        cpu.execute(Origin::Resp { conn, place, part: group.0 }, &task);
+    }
+    Ok(())
+}
+
+/// Writes the first `count` keys of the groups' lists.
+pub(crate) fn write_conflicts(answers: &[Vec<u8>], count: u32, out: &mut Encoder<'_, Vec<u8>>) {
+    let members =
+        answers.iter().flat_map(|list| std::iter::successors(Answer::read(list), |(_, rest)| Answer::read(rest)));
+    let mut keys = Vec::new();
+    for (member, _) in members {
+        match member {
+            Answer::Bulk(key) if keys.len() < count as usize => keys.push(key),
+            Answer::Error(text) => return out.error(&String::from_utf8_lossy(text)),
+            _ => {}
+        }
+    }
+    out.array(keys.len());
+    keys.into_iter().for_each(|key| out.bulk(key));
+}

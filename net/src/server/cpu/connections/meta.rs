@@ -1,0 +1,120 @@
+//! `CLIENT META`: attaches log positions to replies.
+//!
+//! When enabled, an attribute precedes each reply from a group. It holds the loss generation and the group, epoch and
+//! index of the entry that decided a write, or of the last entry that a read observed. Replies from several groups or
+//! from none (refusals, node commands) have no attribute.
+
+use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex};
+
+use crate::protocol::resp::Encoder;
+use crate::protocol::wire::About;
+
+use crate::server::cpu::requests::outcome::Ending;
+
+/// The log position of a reply, accumulated as its answers arrive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Meta {
+    /// The client has not asked for it.
+    Unwanted,
+    /// No answer has come yet.
+    Awaited,
+    /// All answers so far come from one group; this is their latest position.
+    At(Place),
+    /// There is no single position.
+    Nowhere,
+}
+
+/// A position in a group's log. Later positions compare greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    group: GroupId,
+    loss_gen: u64,
+    epoch: Epoch,
+    index: LogIndex,
+}
+
+impl Meta {
+    /// Returns the initial state for a request.
+    pub(crate) fn begin(is_wanted: bool) -> Self {
+        if is_wanted { Self::Awaited } else { Self::Unwanted }
+    }
+
+    /// Returns the position of one entry.
+    pub(crate) fn at(group: GroupId, loss_gen: u64, EntryId { epoch, index }: EntryId) -> Self {
+        Self::At(Place { group, loss_gen, epoch, index })
+    }
+
+    /// Adds an answer.
+    pub(crate) fn note(&mut self, ending: &Ending<'_>) {
+        let place = match *ending {
+            Ending::Done { about, loss_gen, index, .. } | Ending::Accepted { about, loss_gen, index }
+                if about != About::NOTHING =>
+            {
+                Some(Place { group: about.group, loss_gen, epoch: about.epoch, index })
+            }
+            Ending::Done { .. } | Ending::Accepted { .. } | Ending::Failed(_) => None,
+        };
+        *self = match (*self, place) {
+            (Self::Unwanted, _) => Self::Unwanted,
+            (Self::Awaited, Some(place)) => Self::At(place),
+            (Self::At(known), Some(place)) if known.group == place.group => Self::At(known.max(place)),
+            (Self::Awaited | Self::At(_) | Self::Nowhere, _) => Self::Nowhere,
+        };
+    }
+
+    /// Writes what goes before the reply. Cost: no allocation beside what `out` takes.
+    pub(crate) fn write(self, out: &mut Encoder<'_, Vec<u8>>) {
+        let Self::At(Place { group, loss_gen, epoch, index }) = self else { return };
+        if out.attribute(4) {
+            for (name, value) in
+                [("group", u64::from(group.0)), ("epoch", epoch.0), ("index", index.0), ("loss_gen", loss_gen)]
+            {
+                out.text(name);
+                out.count(value);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::resp::Protocol;
+    use crate::protocol::wire::RefusalCode;
+
+    fn done(group: u32, epoch: u64, index: u64) -> Ending<'static> {
+        let about = About { group: GroupId(group), epoch: Epoch(epoch) };
+        Ending::Done { about, loss_gen: 7, index: LogIndex(index), answer: b"" }
+    }
+
+    fn written(endings: &[Ending<'_>], protocol: Protocol) -> String {
+        let mut meta = Meta::begin(true);
+        endings.iter().for_each(|ending| meta.note(ending));
+        let mut bytes = Vec::new();
+        meta.write(&mut Encoder::new(&mut bytes, protocol));
+        String::from_utf8(bytes).expect("names and numbers")
+    }
+
+    #[test]
+    fn a_reply_of_one_group_tells_its_latest_place() {
+        let text = "|4\r\n$5\r\ngroup\r\n:3\r\n$5\r\nepoch\r\n:2\r\n$5\r\nindex\r\n:9\r\n$8\r\nloss_gen\r\n:7\r\n";
+        assert_eq!(written(&[done(3, 2, 9)], Protocol::V3), text);
+        assert_eq!(written(&[done(3, 2, 8), done(3, 2, 9), done(3, 1, 12)], Protocol::V3), text);
+        assert_eq!(written(&[done(3, 2, 9)], Protocol::V2), "");
+    }
+
+    #[test]
+    fn what_no_single_group_has_answered_tells_none() {
+        let failed = || {
+            Ending::Failed(crate::server::cpu::requests::outcome::Failed::never(RefusalCode::Unavailable, [0; 2], "X"))
+        };
+        let of_the_node = Ending::of_node(b"");
+        assert_eq!(written(&[done(3, 2, 9), done(4, 2, 9)], Protocol::V3), "");
+        assert_eq!(written(&[done(3, 2, 9), failed()], Protocol::V3), "");
+        assert_eq!(written(&[failed(), done(3, 2, 9)], Protocol::V3), "");
+        assert_eq!(written(&[of_the_node], Protocol::V3), "");
+        let mut unwanted = Meta::begin(false);
+        unwanted.note(&done(3, 2, 9));
+        assert_eq!(unwanted, Meta::Unwanted);
+    }
+}

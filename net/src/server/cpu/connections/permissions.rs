@@ -1,0 +1,191 @@
+//! Enforces the permissions of named users on the connections of one CPU. Connections of `default` pay one branch per request.
+//!
+//! A request is checked when it is dispatched. A connection is closed when its user is deleted or disabled, when it loses a right
+//! that a request in flight has used, and when it loses any right while it has a subscription, tracking, or an open transaction.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use quorate_engine::machine::command::Command;
+use quorate_engine::router::leaders;
+
+use super::resp::{Resp, Step};
+use crate::io::clock;
+use crate::io::transport::{Close, ConnId};
+use crate::protocol::resp::plan::Plan;
+use crate::protocol::resp::session::{AclLogEntry, AclLogRecord, DEFAULT_USER};
+use crate::protocol::resp::{Args, CommandId, CommandSpec};
+use crate::protocol::wire::{Body, Frame, Hello, RefusalCode, RejectCode, Request, Role, split_login};
+use crate::server::access::in_use::RightsInUse;
+use crate::server::access::needs::{self, Need, Right};
+use crate::server::access::{Denial, User};
+use crate::server::context::greeting::{self, Objection};
+use crate::server::cpu::Cpu;
+use crate::server::cpu::commands::{CATALOG, plan};
+use crate::server::cpu::front::Front;
+use crate::server::cpu::requests::outcome::{Ending, Failed};
+
+impl Cpu {
+    /// Refuses a RESP request that `user` may not make; `None` if it is to be dispatched.
+    #[inline(never)]
+    pub(crate) fn deny_request(&mut self, conn: ConnId, user: &User, args: Args<'_>) -> Option<Step> {
+        // The session refuses what is unknown.
+        let spec = CATALOG.resolve(args).ok()?;
+        let mut rights = core::mem::take(&mut self.front.conns.admitted(conn).rights);
+        let checked = self.check_request((user, &mut rights), spec, args);
+        // A user who revokes its own rights gets the reply. `ACL` starts only once all earlier requests are answered.
+        if spec.id == CommandId::AclSetuser {
+            rights.clear();
+        }
+        self.front.conns.admitted(conn).rights = rights;
+        let Denial { reason, object, text } = checked.err()?;
+        let resp = self.front.conns.resp_mut(conn)?;
+        let context = if resp.transaction.is_open() { "multi" } else { "toplevel" };
+        resp.transaction.record_denial(spec, resp.is_pipelined);
+        // A write must not run without the id that its client has sent for it.
+        resp.brings.set_request((spec.id == CommandId::RequestId).then(Vec::new));
+        let session = resp.session_mut()?;
+        let client = session.record().line_as(Some(user.name()), clock::wall_clock_ns() / 1000).to_string();
+        if session.skip_request() {
+            self.front.reply_now(conn, |out| out.error_args(format_args!("NOPERM {text}")));
+        }
+        let record = log_record((reason, spec.name), user.name().as_bytes(), client);
+        self.front.shared.denials.lock().record(AclLogRecord { object, context, ..record });
+        Some(Step::Handled)
+    }
+
+    pub(crate) fn check_request(
+        &mut self,
+        (user, rights): (&User, &mut RightsInUse),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), Denial> {
+        let rights = RefCell::new(rights);
+        let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
+        if needs::of_request(spec, args, &CATALOG, &check)? || rights.borrow_mut().try_use(user, ALL_KEYS) {
+            return Ok(());
+        }
+        let context = self.plan_context();
+        // A request that cannot be planned now fails the same way when it is dispatched.
+        if plan(spec, args, &context, &mut self.parts).is_ok_and(|plan| plan != Plan::Elsewhere) {
+            let check_key = |need: Need<'_>| if let Need::Command(_) = need { Ok(()) } else { check(need) };
+            for part in self.parts.iter() {
+                needs::of_command(&Command::decode(part.command).expect("planners encode commands"), &check_key)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Front {
+    /// Refuses a request of a native client that its user may not make. Returns whether it did.
+    #[inline(never)]
+    pub(crate) fn deny_frame(&mut self, conn: ConnId, user: &User, frame: &Frame<'_>) -> bool {
+        let admitted = self.conns.admitted(conn);
+        let rights = RefCell::new(&mut admitted.rights);
+        let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
+        let (number, checked) = match &frame.body {
+            Body::Request(Request { head, command, .. }) if leaders::known_version(command).is_none() => {
+                (head.number, needs::of_command(command, &check).map_err(|denial| (needs::label(command), denial)))
+            }
+            // Every client may ask where the leaders are.
+            Body::Request(request) => (request.head.number, Ok(())),
+            Body::Status(status) => (status.number, check(Need::Command(STATUS)).map_err(|denial| (STATUS, denial))),
+            _ => return false,
+        };
+        let Err((name, Denial { reason, object, text })) = checked else {
+            admitted.native_count += usize::from(matches!(frame.body, Body::Request(_)));
+            return false;
+        };
+        // The protocol has no code for this. Clients do not retry the one that is used.
+        let ending = Ending::Failed(Failed::never(RefusalCode::NotBuilt, [0; 2], format!("NOPERM {text}")));
+        self.send_frame(conn, |out| ending.encode(number, out));
+        let record = log_record((reason, name), user.name().as_bytes(), NATIVE_CLIENT.to_owned());
+        self.shared.denials.lock().record(AclLogRecord { object, ..record });
+        true
+    }
+
+    /// Returns the user of a native connection; `None` for `default` and for nodes.
+    pub(crate) fn log_in(&self, hello: &Hello<'_>) -> Result<Option<Arc<User>>, Objection> {
+        let login = split_login(hello.password).filter(|_| hello.role == Role::Client);
+        let (name, password) = login.unwrap_or((DEFAULT_USER, hello.password));
+        if name == DEFAULT_USER {
+            return greeting::authenticate(&Hello { password, ..*hello }, *self.shared.password.read())
+                .map_or(Ok(None), Err);
+        }
+        match self.run.and_then(|_| self.users.authenticate(name, password)) {
+            Some(user) => Ok(Some(Arc::clone(user))),
+            None if self.run.is_none() => {
+                Err((RejectCode::NotRegistered, [0; 2], "this node has not loaded the users yet; retry".to_owned()))
+            }
+            None => {
+                self.shared.denials.lock().record(log_record(("auth", "HELLO"), name, NATIVE_CLIENT.to_owned()));
+                Err((RejectCode::WrongPassword, [0; 2], "wrong user or password, or the user is disabled".to_owned()))
+            }
+        }
+    }
+
+    /// Applies changes of users to the open connections.
+    #[inline]
+    pub(crate) fn follow_users(&mut self) {
+        if let Some(users) = self.shared.users.newer_than(&self.users) {
+            self.users = users;
+            self.rebind_all();
+        }
+    }
+
+    #[cold]
+    fn rebind_all(&mut self) {
+        let named = self.conns.iter_mut().filter_map(|(conn, state)| Some((conn, state.user_mut().clone()?)));
+        for (conn, before) in named.collect::<Vec<_>>() {
+            match self.users.get(before.name().as_bytes()).filter(|user| user.rules().is_enabled) {
+                Some(user) => self.rebind(conn, Some(Arc::clone(user))),
+                None => self.outbox.close(conn, Close::Now),
+            }
+        }
+    }
+
+    /// Follows a RESP session that may have logged in as another user.
+    #[cold]
+    pub(crate) fn follow_login(&mut self, conn: ConnId) {
+        let id = self.client_number(conn);
+        let Some(session) = self.conns.resp_mut(conn).and_then(Resp::session_mut) else { return };
+        // It was authenticated against this snapshot, and its connection is closed if a later one lacks the user.
+        let user = session.user().and_then(|name| self.users.get(name.as_bytes())).cloned();
+        match &user {
+            Some(user) => _ = self.shared.client_users.insert(id, user.name().to_owned()),
+            None => _ = self.shared.client_users.remove(&id),
+        }
+        self.rebind(conn, user);
+    }
+
+    fn rebind(&mut self, conn: ConnId, user: Option<Arc<User>>) {
+        let Some(state) = self.conns.get_mut(conn) else { return };
+        let before = core::mem::replace(state.user_mut(), user.clone());
+        let rights = core::mem::take(&mut self.conns.admitted(conn).rights);
+        if let Some((before, after)) = before.as_ref().zip(user.as_ref()) {
+            let Some(rights) = rights.after_change(before, after) else { return self.outbox.close(conn, Close::Now) };
+            self.conns.admitted(conn).rights = rights;
+        }
+        let has_lost_rights = user.is_some_and(|user| before.is_none_or(|before| !user.includes(&before)));
+        let Some(resp) = self.conns.resp_mut(conn) else { return };
+        let holds_grant = !resp.subscriptions.is_empty()
+            || resp.is_tracking
+            || resp.transaction.is_open()
+            || resp.transaction.has_watches()
+            || self.watchers.contains(conn);
+        if has_lost_rights && holds_grant {
+            self.outbox.close(conn, Close::Now);
+        }
+    }
+}
+
+fn log_record((reason, command): (&'static str, &'static str), user: &[u8], client: String) -> AclLogRecord {
+    let (username, at_us) = (String::from_utf8_lossy(user).into_owned(), clock::wall_clock_ns() / 1000);
+    AclLogRecord::new(AclLogEntry { reason, object: command, username, at_us, client })
+}
+
+const ALL_KEYS: Need<'static> = Need::Prefix(b"", Right::Both);
+/// What `ACL LOG` shows in place of a row of `CLIENT LIST`.
+const NATIVE_CLIENT: &str = "protocol=native";
+const STATUS: &str = "node|status";

@@ -1,0 +1,485 @@
+//! The outstanding replies of a RESP connection, in request order.
+//!
+//! Requests go to different groups and nodes, and complete in any order. Each has a sequence number, its `place`. The
+//! reply at the front is written straight to the connection; the others are buffered until they reach the front.
+//!
+//! # Bounds
+//! `resp` limits the number of outstanding replies. If the answers of a multi-part reply exceed their size limit, they
+//! are dropped and the reply is an error. Buffered bytes also count toward a limit for the whole CPU; see `budget`.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::router::{Effect, Session};
+
+use super::meta::Meta;
+use super::timing::Started;
+use crate::io::clock;
+use crate::protocol::resp::render::{QueuedReply, write_exec};
+use crate::protocol::resp::{Encoder, Protocol};
+use crate::protocol::wire::Certainty;
+use crate::server::cpu::commands::server::Finish;
+use crate::server::cpu::requests::outcome::{Ending, Failed};
+
+/// The reply queue of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct Replies {
+    /// The sequence number of the front.
+    first: u64,
+    queue: VecDeque<Reply>,
+    session: Session,
+    /// Bytes of the replies that are ready, and of the answers that wait for others.
+    held: Held,
+    spare: Vec<Vec<u8>>,
+    /// Tracked reads that are answered but perhaps not sent, by sequence number.
+    read: Vec<(u64, Read)>,
+    /// The sequence number after the last request that reads keys.
+    behind_reads: u64,
+    /// Whether the client wants no reply to the request that is being handled.
+    pub(crate) is_muted: bool,
+}
+
+/// What was read of which keys.
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub(crate) keys: Vec<Vec<u8>>,
+    /// The last entry that the answer has seen, if there is one.
+    pub(crate) at: Option<(GroupId, LogIndex)>,
+}
+
+/// One reply.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "boxing would allocate for every request")]
+pub(crate) enum Reply {
+    /// It can leave as soon as it is the first.
+    Ready(Vec<u8>),
+    /// Its request is in flight.
+    Waiting(Waiting),
+}
+
+/// A request in flight.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    /// How the answers become the reply.
+    pub(crate) finish: Finish,
+    pub(crate) effect: Effect,
+    /// Whether it may change keys, and the client wants no invalidations for its own writes.
+    pub(crate) is_spared: bool,
+    /// Whether the client wants the reply.
+    pub(crate) is_wanted: bool,
+    /// Whether its answers count as keyspace hits and misses.
+    pub(crate) is_lookup: bool,
+    /// For scans: which names are wanted. Empty for all.
+    pub(crate) pattern: Box<[u8]>,
+    /// For `EXEC`: how each element of the reply is made.
+    pub(crate) queued: Option<Arc<[QueuedReply]>>,
+    pub(crate) parts: Parts,
+    /// Where in a log it stands, if the client wants to know.
+    pub(crate) meta: Meta,
+    /// The resource whose lease it asks for.
+    pub(crate) lease: Option<Box<[u8]>>,
+    /// The tracked keys that each part reads.
+    pub(crate) kept: Vec<(u32, Vec<Vec<u8>>)>,
+    /// Unless it may block, or is not about data.
+    pub(crate) started: Option<Started>,
+}
+
+impl Waiting {
+    /// Writes the reply once all answers are there.
+    #[inline]
+    pub(crate) fn write_reply(&self, ending: &Ending<'_>, protocol: Protocol, buffer: &mut Vec<u8>) {
+        if let Ending::Done { answer, .. } = ending {
+            // Growing by doubling would copy a large reply several times. RESP is a little longer than the answer.
+            buffer.reserve(answer.len() + answer.len() / 4);
+        }
+        let out = &mut Encoder::new(buffer, protocol);
+        self.meta.write(out);
+        match (&self.parts, ending) {
+            (Parts::Many { error: Some(text), .. }, _) => out.error(text),
+            (_, Ending::Accepted { .. }) => out.simple("ACCEPTED"),
+            (Parts::Many { answers, .. }, _) => self.finish.write_many(answers, &self.pattern, out),
+            (Parts::One, Ending::Done { answer, .. }) => match &self.queued {
+                None => self.finish.write_one(answer, &self.pattern, out),
+                Some(replies) => write_exec(replies, answer, clock::wall_clock_ns(), out),
+            },
+            (Parts::One, Ending::Failed(failed)) => out.error(&failed.text),
+        }
+    }
+
+    /// A request for something that the node itself answers, and that changes nothing.
+    pub(crate) fn new(finish: Finish, parts: Parts) -> Self {
+        Self {
+            finish,
+            effect: Effect::None,
+            is_spared: false,
+            is_wanted: true,
+            is_lookup: false,
+            pattern: Box::default(),
+            queued: None,
+            parts,
+            meta: Meta::Unwanted,
+            lease: None,
+            kept: Vec::new(),
+            started: None,
+        }
+    }
+}
+
+/// How many answers a reply is made of.
+#[derive(Debug)]
+pub(crate) enum Parts {
+    /// One.
+    One,
+    /// Several: those that have come, in their order.
+    Many {
+        /// How many are still to come.
+        missing: usize,
+        /// The answers.
+        answers: Vec<Vec<u8>>,
+        /// How many bytes they have.
+        bytes: usize,
+        /// The first error among them; then the answers are dropped.
+        error: Option<String>,
+        /// Whether some of it has happened, or may have.
+        is_begun: bool,
+    },
+}
+
+/// Bytes that one connection holds back, counted in what all connections of the CPU do.
+#[derive(Debug, Default)]
+struct Held {
+    bytes: usize,
+    all: Rc<Cell<usize>>,
+}
+
+impl Held {
+    fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.all.set(self.all.get() + bytes);
+    }
+
+    fn remove(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.all.set(self.all.get() - bytes);
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.remove(self.bytes);
+    }
+}
+
+impl Parts {
+    /// Returns the parts of a request with `count` of them, none of which has been answered.
+    pub(crate) fn of(count: usize) -> Self {
+        if count == 1 { Self::One } else { Self::all_of(count) }
+    }
+
+    /// As [`Parts::of`], for answers that are looked at together even if there is one.
+    pub(crate) fn all_of(count: usize) -> Self {
+        Self::Many { missing: count, answers: vec![Vec::new(); count], bytes: 0, error: None, is_begun: false }
+    }
+
+    /// Returns how many bytes of answers wait for others.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::One => 0,
+            Self::Many { bytes, .. } => *bytes,
+        }
+    }
+}
+
+/// Most buffers kept for reuse by one connection, and the largest one worth keeping.
+const SPARE_MAX: usize = 128;
+const SPARE_BYTES_MAX: usize = 1024;
+
+impl Replies {
+    /// Creates the replies of a new connection; `all` counts what all connections hold back.
+    pub(crate) fn new(all: Rc<Cell<usize>>) -> Self {
+        Self { held: Held { bytes: 0, all }, ..Self::default() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Returns how many bytes wait for earlier replies, or for other answers, except those of the request at `place`.
+    pub(crate) fn held_beside(&mut self, place: u64) -> usize {
+        let own = self.waiting(place).map_or(0, |waiting| waiting.parts.bytes());
+        self.held.bytes - own
+    }
+
+    /// Returns how many bytes wait for earlier replies or for other answers.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.held.bytes
+    }
+
+    /// Returns the order of the requests, which counts those that wait here.
+    pub(crate) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    pub(crate) fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    /// Adds a request in flight and returns its sequence number.
+    pub(crate) fn add(&mut self, mut waiting: Waiting) -> u64 {
+        waiting.is_wanted &= !self.is_muted;
+        self.session.begin(waiting.effect);
+        self.queue.push_back(Reply::Waiting(waiting));
+        self.first + self.queue.len() as u64 - 1
+    }
+
+    /// Returns a buffer for a reply that has to wait for others.
+    pub(crate) fn buffer(&mut self) -> Vec<u8> {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    /// Adds a reply that only waits for those before it.
+    pub(crate) fn add_ready(&mut self, reply: Vec<u8>) {
+        self.held.add(reply.len());
+        self.queue.push_back(Reply::Ready(reply));
+    }
+
+    /// Returns the request at `place`, if it is under way.
+    pub(crate) fn waiting(&mut self, place: u64) -> Option<&mut Waiting> {
+        let position = usize::try_from(place.checked_sub(self.first)?).ok()?;
+        match self.queue.get_mut(position)? {
+            Reply::Waiting(waiting) => Some(waiting),
+            Reply::Ready(_) => None,
+        }
+    }
+
+    /// Takes the resources whose leases are asked for, with the places of the requests.
+    pub(crate) fn take_leases(&mut self) -> impl Iterator<Item = (u64, Box<[u8]>)> {
+        (self.first..).zip(&mut self.queue).filter_map(|(place, reply)| match reply {
+            Reply::Waiting(waiting) => waiting.lease.take().map(|resource| (place, resource)),
+            Reply::Ready(_) => None,
+        })
+    }
+
+    /// Takes the answer to part `part` of the request at `place`. Returns whether that was the last one; `None` if there is
+    /// no such request. Of answers that come to more than `bytes_max` none is kept.
+    pub(crate) fn record(&mut self, place: u64, part: u32, ending: &Ending<'_>, bytes_max: usize) -> Option<bool> {
+        let position = usize::try_from(place.checked_sub(self.first)?).ok()?;
+        let Some(Reply::Waiting(waiting)) = self.queue.get_mut(position) else { return None };
+        let Parts::Many { missing, answers, bytes, error, is_begun } = &mut waiting.parts else { return Some(true) };
+        *missing -= 1;
+        *is_begun |= !matches!(ending, Ending::Failed(Failed { certainty: Certainty::Never, .. }));
+        match ending {
+            Ending::Accepted { .. } => {}
+            Ending::Done { .. } if error.is_some() => {}
+            Ending::Done { answer, .. } if *bytes + answer.len() > bytes_max => {
+                *error = Some(too_long(bytes_max));
+            }
+            Ending::Done { answer, .. } => {
+                answers[part as usize].extend_from_slice(answer);
+                *bytes += answer.len();
+                self.held.add(answer.len());
+            }
+            Ending::Failed(failed) => {
+                error.get_or_insert_with(|| failed.text.clone());
+            }
+        }
+        if error.is_some() && *bytes > 0 {
+            self.held.remove(core::mem::take(bytes));
+            answers.iter_mut().for_each(|answer| *answer = Vec::new());
+        }
+        // A refusal promises the client that no part took effect.
+        if *missing == 0
+            && *is_begun
+            && waiting.effect == Effect::Write
+            && let Some(text) = error.as_mut().filter(|text| !text.starts_with("UNKNOWN"))
+        {
+            *text = format!("UNKNOWN the command may have been partly applied; one part failed with: {text}");
+        }
+        Some(*missing == 0)
+    }
+
+    /// Has the request at `place` wait for all its answers once more.
+    pub(crate) fn ask_again(&mut self, place: u64) {
+        let Some(waiting) = self.waiting(place) else { return };
+        let Parts::Many { answers, .. } = &waiting.parts else { return };
+        let bytes = waiting.parts.bytes();
+        waiting.parts = Parts::all_of(answers.len());
+        self.held.remove(bytes);
+    }
+
+    /// Records that a tracked read was answered.
+    pub(crate) fn note_read(&mut self, place: u64, read: Read) {
+        self.read.push((place, read));
+    }
+
+    /// Takes a tracked read whose reply has been written.
+    pub(crate) fn take_read(&mut self) -> Option<Read> {
+        let position = self.read.iter().position(|(place, _)| *place < self.first)?;
+        Some(self.read.remove(position).1)
+    }
+
+    /// Returns the place of the next reply to leave.
+    pub(crate) fn first(&self) -> u64 {
+        self.first
+    }
+
+    /// Notes that the last request reads keys.
+    pub(crate) fn note_keys(&mut self) {
+        self.behind_reads = self.first + self.queue.len() as u64;
+    }
+
+    /// Returns the sequence number after the last reply that may contain a key's old value.
+    pub(crate) fn behind_reads(&self) -> u64 {
+        self.behind_reads
+    }
+
+    /// Whether `place` is the first.
+    pub(crate) fn is_first(&self, place: u64) -> bool {
+        place == self.first
+    }
+
+    /// Removes the first reply, which has just been written.
+    pub(crate) fn pop_first(&mut self) {
+        if let Some(reply) = self.queue.pop_front() {
+            self.first += 1;
+            if let Reply::Waiting(waiting) = reply {
+                self.held.remove(waiting.parts.bytes());
+                self.session.end(waiting.effect);
+            }
+        }
+    }
+
+    /// Keeps a reply at a place that is not the first.
+    pub(crate) fn set_ready(&mut self, place: u64, bytes: Vec<u8>) {
+        let Some(position) = place.checked_sub(self.first).and_then(|position| usize::try_from(position).ok()) else {
+            return;
+        };
+        let len = bytes.len();
+        if let Some(reply) = self.queue.get_mut(position)
+            && let Reply::Waiting(waiting) = core::mem::replace(reply, Reply::Ready(bytes))
+        {
+            self.held.add(len);
+            self.held.remove(waiting.parts.bytes());
+            self.session.end(waiting.effect);
+        }
+    }
+
+    /// Takes the first reply if it is ready.
+    pub(crate) fn take_ready(&mut self) -> Option<Vec<u8>> {
+        if !matches!(self.queue.front(), Some(Reply::Ready(_))) {
+            return None;
+        }
+        self.first += 1;
+        match self.queue.pop_front() {
+            Some(Reply::Ready(bytes)) => {
+                self.held.remove(bytes.len());
+                Some(bytes)
+            }
+            Some(Reply::Waiting(_)) | None => None,
+        }
+    }
+
+    /// Gives back the buffer of a reply that has left.
+    pub(crate) fn recycle(&mut self, mut buffer: Vec<u8>) {
+        if self.spare.len() < SPARE_MAX && buffer.capacity() <= SPARE_BYTES_MAX {
+            buffer.clear();
+            self.spare.push(buffer);
+        }
+    }
+}
+
+pub(crate) fn too_long(bytes_max: usize) -> String {
+    format!(
+        "ERR the reply is longer than {bytes_max} bytes (limits.output_max): ask for fewer keys at a time, or walk them \
+         with SCAN"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_engine::ids::LogIndex;
+
+    use super::*;
+    use crate::protocol::wire::{About, RefusalCode};
+
+    fn waiting(effect: Effect) -> Waiting {
+        Waiting { effect, ..Waiting::new(Finish::Render(crate::protocol::resp::render::Shape::Reply), Parts::One) }
+    }
+
+    #[test]
+    fn replies_leave_in_the_order_of_their_requests() {
+        let mut replies = Replies::default();
+        let (one, two) = (replies.add(waiting(Effect::Write)), replies.add(waiting(Effect::None)));
+        replies.add_ready(b"three".to_vec());
+        assert!(replies.is_first(one) && !replies.is_first(two));
+        replies.set_ready(two, b"two".to_vec());
+        assert_eq!(replies.held.bytes, 8);
+        assert!(!replies.session.must_wait(Effect::Write, false) && replies.session.has_writes());
+        assert_eq!(replies.take_ready(), None);
+        replies.pop_first();
+        assert_eq!(replies.take_ready(), Some(b"two".to_vec()));
+        assert_eq!(replies.take_ready(), Some(b"three".to_vec()));
+        assert!(replies.is_empty() && !replies.session.has_writes());
+        assert_eq!(replies.held.bytes, 0);
+        assert!(replies.waiting(one).is_none());
+    }
+
+    /// A refusal says that nothing has happened.
+    #[test]
+    fn a_write_that_has_happened_in_part_is_not_refused() {
+        let mut replies = Replies::default();
+        let done = || Ending::Done { about: About::NOTHING, loss_gen: 0, index: LogIndex(1), answer: b"" };
+        let refused = |code| Ending::Failed(Failed::never(code, [0; 2], "NOQUORUM 1/2"));
+        for (effect, first, text) in [
+            (
+                Effect::Write,
+                done(),
+                "UNKNOWN the command may have been partly applied; one part failed with: NOQUORUM 1/2",
+            ),
+            (Effect::Write, refused(RefusalCode::NoQuorum), "NOQUORUM 1/2"),
+            (Effect::None, done(), "NOQUORUM 1/2"),
+        ] {
+            let place = replies.add(Waiting { parts: Parts::of(2), ..waiting(effect) });
+            assert_eq!(replies.record(place, 0, &first, 8), Some(false));
+            assert_eq!(replies.record(place, 1, &refused(RefusalCode::NoQuorum), 8), Some(true));
+            let Some(Waiting { parts: Parts::Many { error, .. }, .. }) = replies.waiting(place) else {
+                panic!("it waits")
+            };
+            assert_eq!(error.as_deref(), Some(text));
+        }
+    }
+
+    #[test]
+    fn answers_that_come_to_more_than_there_is_room_for_are_dropped() {
+        let all = Rc::new(Cell::new(0));
+        let (mut replies, mut others) = (Replies::new(Rc::clone(&all)), Replies::new(Rc::clone(&all)));
+        others.add_ready(b"12345".to_vec());
+        let many = |count| Waiting { parts: Parts::of(count), ..waiting(Effect::None) };
+        let (short, long) = (replies.add(many(2)), replies.add(many(4)));
+        let done = |answer| Ending::Done { about: About::NOTHING, loss_gen: 0, index: LogIndex(1), answer };
+        assert_eq!(replies.record(short, 1, &done(b"123"), 8), Some(false));
+        assert_eq!(replies.record(long, 0, &done(b"12345"), 8), Some(false));
+        assert_eq!((replies.held_beside(short), replies.held_beside(long), all.get()), (5, 3, 13));
+        // Together they come to more than 8 bytes, whatever comes then.
+        assert_eq!(replies.record(long, 1, &done(b"1234"), 8), Some(false));
+        assert_eq!((replies.held_beside(short), all.get()), (0, 8));
+        assert_eq!(replies.record(long, 3, &done(b"1"), 8), Some(false));
+        assert_eq!(replies.record(long, 2, &done(b""), 8), Some(true));
+        let Some(Waiting { parts: Parts::Many { error, .. }, .. }) = replies.waiting(long) else { panic!("it waits") };
+        let text = "ERR the reply is longer than 8 bytes (limits.output_max): ask for fewer keys at a time";
+        assert!(error.as_ref().is_some_and(|error| error.starts_with(text)), "{error:?}");
+        assert_eq!(replies.record(short, 0, &done(b"12345"), 8), Some(true));
+        replies.pop_first();
+        assert_eq!(all.get(), 5);
+        drop(others);
+        assert_eq!(all.get(), 0);
+        assert_eq!(replies.record(short, 0, &done(b"late"), 8), None);
+    }
+}

@@ -1,0 +1,280 @@
+//! The transaction state of a RESP connection: `WATCH`, `MULTI`, the queued commands, `EXEC`.
+//!
+//! # Invariants
+//! I1. Between `MULTI` and `EXEC` nothing is executed, and after any refusal `EXEC` executes nothing either. Clients
+//! pipeline the whole block, so `MULTI` itself is never refused: the commands after it would run on their own.
+//! I2. While `WATCH` is in flight, no other request of the connection is.
+//! I3. A command that stalls is handled again, and finds the transaction as it was.
+//!
+//! # Bounds
+//! [`COMMANDS_MAX`] queued commands, as many watched keys, and [`BYTES_MAX`] for both together.
+
+use std::collections::BTreeMap;
+
+use quorate_engine::ids::EntryId;
+use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, Transaction};
+use quorate_engine::router::Effect;
+
+use super::resp::{Step, Wish};
+use super::write_options::is_request_id;
+use crate::io::transport::ConnId;
+use crate::protocol::resp::plan::{Context, Parts, Plan, PlanError, Scope};
+use crate::protocol::resp::render::QueuedReply;
+use crate::protocol::resp::{Args, CommandId, CommandSpec};
+use crate::server::cpu::Cpu;
+use crate::server::cpu::commands::plan;
+use crate::server::cpu::requests::outcome::Ending;
+
+const BYTES_MAX: usize = 16 << 20;
+const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
+const WATCH_FAILED: &str =
+    "EXECABORT Transaction discarded because an earlier WATCH on this connection failed; retry it";
+
+/// The watched keys and the open transaction of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct TransactionState {
+    /// The log position at which each key was first watched.
+    watched: BTreeMap<Box<[u8]>, EntryId>,
+    /// The keys of the `WATCH` in flight.
+    watching: Vec<Box<[u8]>>,
+    /// `Some` after `MULTI`.
+    queue: Option<Vec<Queued>>,
+    scope: Scope,
+    bytes: usize,
+    request_id: Option<Vec<u8>>,
+    is_tracked: bool,
+    has_writes: bool,
+    /// The error that `EXEC` will reply with.
+    failure: Option<&'static str>,
+}
+
+#[derive(Debug)]
+enum Queued {
+    /// Planned again by `EXEC`, from which its time to live counts.
+    Request {
+        spec: &'static CommandSpec,
+        bytes: Vec<u8>,
+        ranges: Vec<(u32, u32)>,
+    },
+    Constant(QueuedReply),
+}
+
+/// What a command of a transaction leads to.
+enum Action {
+    Reply(&'static str),
+    Refuse(String),
+    Run(Plan),
+}
+
+impl TransactionState {
+    pub(crate) fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// Whether keys are watched. Reads then go to the leader: a replica may be behind the watched position.
+    pub(crate) fn has_watches(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    pub(crate) fn is_watch_in_flight(&self) -> bool {
+        !self.watching.is_empty()
+    }
+
+    /// Records that a request was refused before it could be queued (I1).
+    pub(crate) fn record_refusal(&mut self) {
+        if self.is_open() {
+            self.fail();
+        }
+    }
+
+    /// Records that the user may not run a command (I1). Commands that were sent behind a denied `MULTI` are queued
+    /// and never run.
+    pub(crate) fn record_denial(&mut self, spec: &CommandSpec, is_pipelined: bool) {
+        match spec.name {
+            "exec" | "discard" => *self = Self::default(),
+            "multi" if is_pipelined => {
+                self.queue.get_or_insert_default();
+                self.fail();
+            }
+            "watch" => self.fail(),
+            _ => self.record_refusal(),
+        }
+    }
+
+    fn fail(&mut self) {
+        self.failure = Some(if self.is_open() { EXEC_ABORT } else { WATCH_FAILED });
+    }
+
+    /// Takes the outcome of the `WATCH` in flight (I2).
+    #[cold]
+    pub(crate) fn finish_watch(&mut self, ending: &Ending<'_>) {
+        let keys = core::mem::take(&mut self.watching);
+        let Ending::Done { about, index, .. } = ending else {
+            if !self.has_watches() {
+                self.scope = Scope::default();
+            }
+            return self.fail();
+        };
+        for key in keys {
+            self.watched.entry(key).or_insert(EntryId { epoch: about.epoch, index: *index });
+        }
+    }
+
+    fn handle(&mut self, spec: &'static CommandSpec, args: Args<'_>, context: &Context, parts: &mut Parts) -> Action {
+        let result = match (spec.name, self.is_open()) {
+            ("multi", true) => return Action::Refuse("ERR MULTI calls can not be nested".into()),
+            ("watch", true) => return Action::Refuse("ERR WATCH inside MULTI is not allowed".into()),
+            ("exec", false) => return Action::Refuse("ERR EXEC without MULTI".into()),
+            ("discard", false) => return Action::Refuse("ERR DISCARD without MULTI".into()),
+            ("exec", true) => match self.failure {
+                Some(text) => return Action::Refuse(text.into()),
+                None => self.plan_exec(context, parts).map(Action::Run),
+            },
+            ("multi", false) => {
+                self.queue = Some(Vec::new());
+                Ok(Action::Reply("OK"))
+            }
+            ("discard", true) | ("unwatch", false) => {
+                *self = Self::default();
+                Ok(Action::Reply("OK"))
+            }
+            ("watch", false) => {
+                plan(spec, args, context, parts).and_then(|plan| self.watch(args).map(|()| Action::Run(plan)))
+            }
+            _ => self.enqueue(spec, args, context, parts).map(|()| Action::Reply("QUEUED")),
+        };
+        if result.is_err() {
+            self.fail();
+        }
+        result.unwrap_or_else(|error| Action::Refuse(error.to_string()))
+    }
+
+    /// Accounts for one more request, after which there are `count` commands or watched keys.
+    fn reserve(&mut self, args: Args<'_>, count: usize) -> Result<(), PlanError> {
+        self.bytes += args.iter().map(|arg| arg.len() + size_of::<(u32, u32)>()).sum::<usize>();
+        if count <= COMMANDS_MAX && self.bytes <= BYTES_MAX { Ok(()) } else { Err(PlanError::TooLarge) }
+    }
+
+    fn watch(&mut self, args: Args<'_>) -> Result<(), PlanError> {
+        self.scope.add_key(&args[1])?;
+        self.reserve(args, self.watched.len() + args.len() - 1)?;
+        self.watching = args.skip(1).iter().map(Into::into).collect();
+        Ok(())
+    }
+
+    fn enqueue(
+        &mut self,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        context: &Context,
+        parts: &mut Parts,
+    ) -> Result<(), PlanError> {
+        parts.check_extensions()?;
+        self.reserve(args, self.queue.as_ref().map_or(0, Vec::len) + 1)?;
+        let ok = Queued::Constant(QueuedReply::Simple("OK"));
+        let queued = match (spec.id, args.len()) {
+            (CommandId::Ping, 1) => Queued::Constant(QueuedReply::Simple("PONG")),
+            (CommandId::Ping | CommandId::Echo, 2) => Queued::Constant(QueuedReply::Bulk(args[1].into())),
+            (CommandId::Select, _) if args[1] == *b"0" => ok,
+            (CommandId::RequestId, _) if !is_request_id(&args[1]) => return Err(PlanError::RequestId),
+            (CommandId::RequestId, _) if *self.request_id.get_or_insert_with(|| args[1].to_vec()) == args[1] => ok,
+            (CommandId::RequestId, _) => return Err(PlanError::TransactionOption { option: "REQUEST.ID" }),
+            _ if spec.name == "unwatch" => ok,
+            _ => {
+                self.scope.add(spec.name, plan(spec, args, context, parts)?, parts)?;
+                self.has_writes |= parts.has_writes();
+                let (bytes, ranges) = args.copy();
+                Queued::Request { spec, bytes, ranges }
+            }
+        };
+        self.queue.get_or_insert_default().push(queued);
+        Ok(())
+    }
+
+    fn plan_exec(&mut self, context: &Context, parts: &mut Parts) -> Result<Plan, PlanError> {
+        let (mut transaction, mut replies) = (Transaction::default(), Vec::new());
+        self.watched.iter().for_each(|(key, seen)| transaction.watch(key, *seen));
+        for queued in self.queue.iter().flatten() {
+            replies.push(match queued {
+                Queued::Constant(reply) => reply.clone(),
+                Queued::Request { spec, bytes, ranges } => {
+                    let plan = plan(spec, Args::new(bytes, ranges), context, parts)?;
+                    let (command, shape) = self.scope.add(spec.name, plan, parts)?;
+                    transaction.push(&command);
+                    QueuedReply::Answer(shape, parts.pattern().into())
+                }
+            });
+        }
+        self.scope.plan(&transaction, replies, parts)
+    }
+}
+
+/// Whether a command is for [`Cpu::transact`] even outside of a transaction.
+#[inline]
+pub(crate) fn is_control(spec: &CommandSpec) -> bool {
+    spec.id == CommandId::UNLISTED && matches!(spec.name, "multi" | "exec" | "discard" | "watch" | "unwatch")
+}
+
+impl Cpu {
+    /// Handles a transaction command, or any command after `MULTI`.
+    #[inline(never)]
+    pub(crate) fn transact(
+        &mut self,
+        conn: ConnId,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        (is_wanted, is_tracked): (bool, bool),
+    ) -> Step {
+        if self.must_stall(conn, spec) {
+            return Step::Stall;
+        }
+        let context = self.plan_context();
+        let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
+        let (state, request_id) = (&mut resp.transaction, resp.brings.take_request());
+        let is_exec = state.is_open() && spec.name == "exec";
+        if !state.is_open() {
+            // `REQUEST.ID` and `CLIENT CACHING` before `MULTI` apply to the whole transaction.
+            (state.request_id, state.is_tracked) = (request_id, is_tracked);
+        }
+        let action = if self.front.is_stopping && (is_exec || spec.name == "watch") {
+            state.fail();
+            Action::Refuse("UNAVAILABLE this node is shutting down; connect to another node".into())
+        } else {
+            state.handle(spec, args, &context, &mut self.parts)
+        };
+        let finished = if is_exec { core::mem::take(state) } else { TransactionState::default() };
+        match action {
+            Action::Run(plan) => {
+                resp.brings.set_request(finished.request_id.clone());
+                let parts = core::mem::take(&mut self.parts);
+                let step = self.run_plan(conn, Wish::new(plan, spec, (is_wanted, finished.is_tracked)), &parts);
+                self.parts = parts;
+                if let (Step::Stall, Some(resp)) = (&step, self.front.conns.resp_mut(conn)) {
+                    // I3. A `WATCH` is simply planned again.
+                    resp.transaction.watching.clear();
+                    if is_exec {
+                        resp.transaction = finished;
+                    }
+                }
+                return step;
+            }
+            _ if !is_wanted => {}
+            Action::Reply(text) => self.front.reply_now(conn, |out| out.simple(text)),
+            Action::Refuse(text) => self.front.reply_now(conn, |out| out.error(&text)),
+        }
+        Step::Handled
+    }
+
+    /// Whether a command must wait, as far as that is known before the cost of planning it.
+    fn must_stall(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
+        let Some(resp) = self.front.conns.resp_mut(conn) else { return false };
+        match spec.name {
+            "watch" => !resp.replies.is_empty(),
+            "exec" if resp.transaction.has_writes || resp.transaction.has_watches() => {
+                self.has_to_wait(conn, Effect::Write) || self.front.is_held_back(conn, CommandId::Set.spec())
+            }
+            "exec" => self.has_to_wait(conn, Effect::None),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The interface through which RESP sessions query and configure the node.
+
+use std::sync::atomic::Ordering;
+
+use crate::io::clock;
+use crate::protocol::resp::session::{
+    AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
+};
+use crate::server::context::{Counters, slow_log};
+
+use crate::server::cpu::front::Front;
+
+/// What `CONFIG GET` shows in place of the password.
+const HIDDEN: &str = "(hidden)";
+
+/// A session's access to the node while it handles a request.
+pub(crate) struct View<'a> {
+    front: &'a Front,
+}
+
+impl<'a> View<'a> {
+    pub(crate) fn new(front: &'a Front) -> Self {
+        Self { front }
+    }
+}
+
+impl ServerView for View<'_> {
+    fn now_us(&self) -> u64 {
+        clock::wall_clock_ns() / 1000
+    }
+
+    fn mode(&self) -> &'static str {
+        "cluster"
+    }
+
+    fn role(&self) -> RoleReport {
+        let peers = self.front.peers.states().filter(|(_, _, is_up)| *is_up).filter_map(|(node, _, _)| {
+            let at = self.front.members.addresses(node)?;
+            Some((at.host.clone(), at.resp_port, 0))
+        });
+        RoleReport::Leader { offset: 0, followers: peers.collect() }
+    }
+
+    fn password(&self) -> Option<Password> {
+        *self.front.shared.password.read()
+    }
+
+    fn set_password(&mut self, password: Option<Password>) {
+        *self.front.shared.password.write() = password;
+    }
+
+    fn has_users(&self) -> bool {
+        true
+    }
+
+    fn authenticate(&self, user: &[u8], password: &[u8]) -> bool {
+        // The core store of a node that is starting may hold users that have been deleted since.
+        !self.is_loading_users() && self.front.users.authenticate(user, password).is_some()
+    }
+
+    fn is_loading_users(&self) -> bool {
+        self.front.run.is_none()
+    }
+
+    fn user_of(&self, client: u64) -> Option<String> {
+        self.front.shared.client_users.get(&client).map(|user| user.clone())
+    }
+
+    fn visit_clients(&self, visit: &mut dyn FnMut(&ClientRecord)) {
+        let mut ids: Vec<u64> = self.front.shared.clients.iter().map(|row| *row.key()).collect();
+        ids.sort_unstable();
+        for id in ids {
+            if let Some(row) = self.front.shared.clients.get(&id) {
+                visit(&row);
+            }
+        }
+    }
+
+    fn record_client(&mut self, record: &ClientRecord) {
+        self.front.shared.clients.insert(record.id, record.clone());
+    }
+
+    fn close_clients(&mut self, asking: u64, is_meant: &dyn Fn(&ClientRecord) -> bool) -> usize {
+        let shared = &self.front.shared;
+        let meant = shared.clients.iter().filter(|row| *row.key() != asking && is_meant(row));
+        let meant: Vec<u64> = meant.map(|row| *row.key()).collect();
+        let count = meant.len();
+        if count > 0 {
+            for id in &meant {
+                shared.clients.remove(id);
+            }
+            shared.kills.lock().extend(meant);
+            shared.kill_count.fetch_add(1, Ordering::Release);
+            self.front.mailboxes.wake_all();
+        }
+        count
+    }
+
+    fn pause(&mut self, pause: Pause) {
+        self.front.shared.pause(pause);
+    }
+
+    fn unpause(&mut self) {
+        self.front.shared.unpause();
+    }
+
+    fn visit_settings(&self, visit: &mut dyn FnMut(&str, &str)) {
+        let settings = &self.front.facts.settings;
+        let password = self.password().map_or("", |_| HIDDEN);
+        visit("appendonly", "no");
+        visit("save", "");
+        visit("databases", "1");
+        visit("maxclients", &settings.limits().clients_len_max.to_string());
+        visit("maxmemory", &settings.node().memory_bytes_max.to_string());
+        visit("maxmemory-policy", "noeviction");
+        visit("notify-keyspace-events", "AKE");
+        visit("port", &settings.listen().resp.port().to_string());
+        visit("proto-max-bulk-len", &settings.limits().value_bytes_max.to_string());
+        visit("requirepass", password);
+        visit("slowlog-log-slower-than", &self.front.shared.slow_log.threshold_us().to_string());
+        visit("slowlog-max-len", &self.front.shared.slow_log.len_max().to_string());
+        visit("timeout", "0");
+        visit("cluster-enabled", "yes");
+    }
+
+    fn change_settings(&mut self, settings: Settings<'_>) -> Result<(), ConfigError> {
+        // All or none: what cannot be changed is found before anything is.
+        let (mut password, mut slow_us, mut slow_len) = (None, None, None);
+        for (name, value) in settings {
+            let invalid =
+                |expected: &str| ConfigError::Value { name: (*name).to_owned(), expected: expected.to_owned() };
+            match *name {
+                "notify-keyspace-events" if selects_all_events(value) => {}
+                "notify-keyspace-events" => {
+                    return Err(invalid("key events are always on; set KEA and subscribe to the channels you need"));
+                }
+                "requirepass" if *value == HIDDEN.as_bytes() => {
+                    return Err(invalid("this is the placeholder from CONFIG GET; give the actual password"));
+                }
+                "requirepass" => password = Some(*value),
+                "slowlog-log-slower-than" => {
+                    slow_us =
+                        Some(number(value).ok_or_else(|| invalid("expected microseconds, or -1 to record nothing"))?);
+                }
+                "slowlog-max-len" => {
+                    let len = number(value).filter(|len| *len <= slow_log::LEN_MAX);
+                    slow_len = Some(len.ok_or_else(|| invalid(&format!("expected 0 to {}", slow_log::LEN_MAX)))?);
+                }
+                "appendonly" | "save" | "databases" | "maxclients" | "maxmemory" | "maxmemory-policy" | "port"
+                | "proto-max-bulk-len" | "timeout" | "cluster-enabled" => {
+                    return Err(ConfigError::Immutable { name: (*name).to_owned() });
+                }
+                _ => return Err(ConfigError::Unknown { name: (*name).to_owned() }),
+            }
+        }
+        self.front.shared.slow_log.configure(slow_us, slow_len);
+        if let Some(password) = password {
+            self.set_password((!password.is_empty()).then(|| Password::new(password)));
+        }
+        Ok(())
+    }
+
+    fn reset_statistics(&mut self) {
+        for counters in self.front.shared.all_counters() {
+            counters.keyspace.reset();
+            let Counters { commands, engine_replies, follower_reads, line_reads, connections, .. } = counters;
+            for counter in [commands, engine_replies, follower_reads, line_reads, connections] {
+                counter.store(0, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn record_denial(&mut self, entry: AclLogEntry) {
+        self.front.shared.denials.lock().record(AclLogRecord::new(entry));
+    }
+
+    fn denials(&self, count: usize) -> Vec<AclLogEntry> {
+        self.acl_log(count).into_iter().map(|record| record.latest).collect()
+    }
+
+    fn acl_log(&self, count: usize) -> Vec<AclLogRecord> {
+        self.front.shared.denials.lock().newest(count)
+    }
+
+    fn forget_denials(&mut self) {
+        self.front.shared.denials.lock().clear();
+    }
+}
+
+fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// Whether Redis would send exactly the key events that are always sent here. Classes for absent data types are harmless.
+fn selects_all_events(flags: &[u8]) -> bool {
+    let has = |wanted: &[u8]| wanted.iter().all(|flag| flags.contains(flag));
+    (has(b"KEA") || has(b"KEg$hx")) && flags.iter().all(|flag| b"KEAg$hxlszetd".contains(flag))
+}

@@ -1,0 +1,87 @@
+//! The links of one CPU to the others. A record is the sender's number in two bytes, then a frame.
+
+use quorate_engine::ids::CpuId;
+
+use super::links::{Link, RecordKind};
+
+#[derive(Debug)]
+pub(crate) struct Mailboxes {
+    own: CpuId,
+    links: Vec<Link>,
+    record: Vec<u8>,
+}
+
+/// Splits a record into its sender and its frame.
+pub(crate) fn sender(record: &[u8]) -> (CpuId, &[u8]) {
+    let (mark, frame) = record.split_first_chunk::<2>().expect("every record is marked");
+    (CpuId(u16::from_le_bytes(*mark)), frame)
+}
+
+fn link_to(links: &mut [Link], cpu: CpuId) -> &mut Link {
+    links.iter_mut().find(|link| link.cpu == cpu).expect("every CPU has a link to every other")
+}
+
+impl Mailboxes {
+    pub(crate) fn new(own: CpuId, links: Vec<Link>) -> Self {
+        Self { own, links, record: Vec::new() }
+    }
+
+    fn encode(&mut self, frame: impl FnOnce(&mut Vec<u8>)) {
+        self.record.clear();
+        self.record.extend_from_slice(&self.own.0.to_le_bytes());
+        frame(&mut self.record);
+    }
+
+    /// Sends a frame that must not be lost.
+    pub(crate) fn send(&mut self, cpu: CpuId, kind: RecordKind, frame: impl FnOnce(&mut Vec<u8>)) {
+        self.encode(frame);
+        link_to(&mut self.links, cpu).send(kind, &self.record);
+    }
+
+    /// Sends a frame if there is room; returns whether there was.
+    pub(crate) fn try_send(&mut self, cpu: CpuId, kind: RecordKind, frame: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.encode(frame);
+        link_to(&mut self.links, cpu).try_send(kind, &self.record).is_ok()
+    }
+
+    /// Sends a frame to every other CPU, none of which may miss it.
+    pub(crate) fn broadcast(&mut self, kind: RecordKind, frame: impl FnOnce(&mut Vec<u8>)) {
+        self.encode(frame);
+        self.links.iter_mut().for_each(|link| link.send(kind, &self.record));
+    }
+
+    /// Sends a frame to every other CPU that has room for it. Returns the frame.
+    pub(crate) fn try_broadcast(&mut self, frame: impl FnOnce(&mut Vec<u8>)) -> &[u8] {
+        self.encode(frame);
+        for link in &mut self.links {
+            let _ = link.try_send(RecordKind::Frame, &self.record);
+        }
+        sender(&self.record).1
+    }
+
+    pub(crate) fn receive(&mut self, into: &mut Vec<(RecordKind, Vec<u8>)>, spare: &mut Vec<Vec<u8>>) {
+        self.links.iter_mut().for_each(|link| link.receive(into, spare));
+    }
+
+    pub(crate) fn flush(&mut self) {
+        self.links.iter_mut().for_each(|link| link.flush(self.own));
+    }
+
+    pub(crate) fn wake_all(&self) {
+        self.links.iter().for_each(Link::wake);
+    }
+
+    /// Whether records wait to be received or sent.
+    pub(crate) fn has_records(&mut self) -> bool {
+        self.links.iter_mut().any(|link| link.has_incoming() || link.has_backlog())
+    }
+
+    /// Returns the bytes of large records that a CPU has not taken yet.
+    pub(crate) fn large_bytes(&mut self, cpu: CpuId) -> usize {
+        link_to(&mut self.links, cpu).large_bytes()
+    }
+
+    pub(crate) fn other_cpus(&self) -> Vec<CpuId> {
+        self.links.iter().map(|link| link.cpu).collect()
+    }
+}

@@ -1,0 +1,129 @@
+//! `SINK` commands: the status of this node's database sink, and operator actions on it.
+
+use quorate_engine::ids::CpuId;
+use quorate_engine::sink::{Progress, State as Stage};
+
+use crate::config::{SinkMode, SinkSettings};
+use crate::io::clock;
+use crate::io::transport::ConnId;
+use crate::protocol::resp::Encoder;
+use crate::protocol::resp::table::CommandId;
+use crate::server::context::exchange::FromDatabase;
+use crate::server::cpu::front::Front;
+use crate::server::sink::{Board, Outlet, State};
+
+use super::NO_DATABASE;
+
+/// Maximum number of refused rows to report.
+const TOLD_MAX: usize = 16;
+
+impl Front {
+    /// Serves `SINK` commands.
+    pub(crate) fn serve_sink(&mut self, conn: ConnId, id: CommandId) {
+        let facts = std::sync::Arc::clone(&self.facts);
+        let shared = std::sync::Arc::clone(&self.shared);
+        let (Some(settings), Some(outlet)) = (facts.settings.sink(), &shared.outlet) else {
+            return self.reply_now(conn, |out| out.error(NO_DATABASE));
+        };
+        match id {
+            CommandId::SinkPause | CommandId::SinkResume => {
+                outlet.pause(id == CommandId::SinkPause);
+                self.reply_now(conn, |out| out.ok());
+            }
+            CommandId::SinkRetry => {
+                let refused = outlet.take_refused();
+                let count = refused.len() as u64;
+                for row in refused {
+                    shared.exchange.post_database(row.cpu, FromDatabase::Again { group: row.group, key: row.key });
+                }
+                shared.exchange.wake_cpus();
+                self.reply_now(conn, |out| out.count(count));
+            }
+            CommandId::SinkLoad | CommandId::SinkOverwrite => {
+                let (word, count) = if id == CommandId::SinkLoad {
+                    (FromDatabase::Load, outlet.sum(|cpu| cpu.unrestored))
+                } else {
+                    (FromDatabase::Overwrite, outlet.progress().len() as u64)
+                };
+                outlet.clear_halts();
+                (0..facts.cpu_count).map(CpuId).for_each(|cpu| shared.exchange.post_database(cpu, word.clone()));
+                shared.exchange.wake_cpus();
+                self.reply_now(conn, |out| out.count(count));
+            }
+            _ => self.reply_now(conn, |out| write_status(settings, outlet, out)),
+        }
+    }
+}
+
+fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, Vec<u8>>) {
+    let board = outlet.board();
+    let groups = outlet.progress();
+    out.map(11);
+    let text = |out: &mut Encoder<'_, Vec<u8>>, name: &str, value: &str| {
+        out.text(name);
+        out.text(value);
+    };
+    let name = |mode: SinkMode| match mode {
+        SinkMode::Behind => "behind",
+        SinkMode::Group => "group",
+        SinkMode::Sync => "sync",
+    };
+    text(out, "database", &settings.database.to_string());
+    let stricter = settings.stricter.iter().map(|(mode, keys)| format!("; {} for {}", name(*mode), keys.join(" ")));
+    text(out, "mode", &format!("{}{}", name(settings.mode), stricter.collect::<String>()));
+    text(out, "state", &state_of(&board, &groups));
+    out.text("groups");
+    out.count(groups.len() as u64);
+    out.text("waiting");
+    out.count(groups.iter().map(|group| group.waiting as u64).sum());
+    for (name, number) in [
+        ("transactions", board.transactions),
+        ("rows", board.rows),
+        ("failures", board.failures),
+        ("refused", board.refused_count),
+    ] {
+        out.text(name);
+        out.count(number);
+    }
+    out.text("last_refused");
+    let told = board.refused.iter().rev().take(TOLD_MAX);
+    out.array(told.len());
+    for row in told {
+        out.text(&format!("{}: {}", row.key.escape_ascii(), row.why));
+    }
+    out.text("behind");
+    let behind = groups.iter().filter(|group| group.through < group.seen || group.state != Stage::Following);
+    let behind: Vec<&Progress> = behind.collect();
+    out.array(behind.len());
+    for group in behind {
+        let Progress { group, state, through, seen, waiting } = group;
+        let doing = word(*state);
+        out.text(&format!("group {group}: {doing}, written through entry {through} of {seen}, {waiting} to write"));
+    }
+}
+
+/// Summarizes the state of the sink.
+fn state_of(board: &Board, groups: &[Progress]) -> String {
+    let foreign = groups.iter().filter(|group| group.state == Stage::Foreign).count();
+    match &board.state {
+        _ if board.is_paused => String::from("paused: run SINK RESUME to continue"),
+        State::Failing { since, why } => {
+            format!("failing for {} s: {why}", clock::now().since(*since).as_secs())
+        }
+        _ if foreign > 0 => format!(
+            "holds rows of {foreign} groups that this cluster has lost or never had: restore them with `quorate sink \
+             load`, or discard them with SINK OVERWRITE"
+        ),
+        State::Idle => String::from("idle"),
+        State::Connected => String::from("connected"),
+    }
+}
+
+fn word(state: Stage) -> &'static str {
+    match state {
+        Stage::Claiming => "claiming",
+        Stage::Following => "following",
+        Stage::Copying => "copying",
+        Stage::Foreign => "waiting for SINK LOAD or SINK OVERWRITE",
+    }
+}

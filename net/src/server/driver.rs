@@ -1,0 +1,162 @@
+//! The event loop of one CPU, and its idle policy.
+//!
+//! Each turn polls the transport, then runs the CPU's remaining work. Under every policy, an idle loop that stays awake
+//! yields (`sched_yield`) unless an acknowledgement is imminent ([`ACK_SPIN`]). On a shared processor, spinning would
+//! starve the process that sends the next message.
+//!
+//! The policies differ in when the thread sleeps: `spin` never, `park` at once, and `adaptive` after [`AWAKE_FOR`]
+//! without work or when the processor is contended ([`AWAY_MAX`], [`CONTENDED_FOR`]).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_engine::time::Instant;
+
+use crate::config::Poll;
+use crate::io::clock;
+use crate::io::transport::{AnyTransport, Wait};
+use crate::server::context::bell::Bell;
+use crate::server::context::{STOP_GRACE, Shared};
+use crate::server::cpu::Cpu;
+
+/// How long `adaptive` stays awake after the last thing that happened. A sleeping thread takes some 30 µs to wake, so
+/// this is long enough that a steady trickle never finds it asleep, and short enough to cost nothing when it stops.
+const AWAKE_FOR: Duration = Duration::from_millis(1);
+/// The longest that a yield may take for `adaptive` to stay awake. Each yield puts a thread behind all runnable ones
+/// for a whole time slice, whereas a thread that wakes from sleep runs first (`yield_task_fair` in Linux 6.18).
+const AWAY_MAX: Duration = Duration::from_micros(200);
+/// For so long after a yield has taken [`CONTENDED_AWAY`], `adaptive` sleeps at once when it has answered a read index query. The
+/// node that asked has a batch of reads to work through, and may need this processor for them.
+const CONTENDED_FOR: Duration = Duration::from_secs(1);
+const CONTENDED_AWAY: Duration = Duration::from_micros(100);
+/// How long a leader with a lone write in flight keeps its processor. That is about what a follower on another processor of the machine
+/// takes to answer. If a process that shares this one got it meanwhile, the answer would wait for all of that one's turn.
+const ACK_SPIN: Duration = Duration::from_micros(12);
+/// How much longer a node may take to stop while its database catches up.
+const SINK_GRACE: Duration = Duration::from_secs(15);
+
+/// Runs one [`Cpu`] on its transport.
+pub(crate) struct Driver {
+    cpu: Cpu,
+    transport: AnyTransport,
+    bell: Arc<Bell>,
+    shared: Arc<Shared>,
+    poll: Poll,
+    /// The current streak of idle turns; `None` after a turn with work.
+    idle: Option<Idle>,
+    contended_until: Instant,
+    /// Whether the last turn with work answered a read index query.
+    has_answered_query: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Idle {
+    /// When the first and the last of these turns ended.
+    since: Instant,
+    until: Instant,
+    /// Time between the ends of the last two idle turns, which is about how long other threads had the processor.
+    away: Duration,
+}
+
+impl Driver {
+    pub(crate) fn new(cpu: Cpu, transport: AnyTransport, bell: Arc<Bell>, shared: Arc<Shared>, poll: Poll) -> Self {
+        Self { cpu, transport, bell, shared, poll, idle: None, contended_until: Instant(0), has_answered_query: false }
+    }
+
+    pub(crate) fn cpu_mut(&mut self) -> &mut Cpu {
+        &mut self.cpu
+    }
+
+    /// Runs until the node is stopping and its work has drained or timed out, then closes all connections.
+    pub(crate) fn run(mut self) -> Cpu {
+        let mut stop_at = None;
+        if self.shared.conflict.is_halted() {
+            self.cpu.stop_accepting();
+        }
+        loop {
+            let has_worked = self.turn(stop_at.is_some());
+            if self.shared.is_stopping.load(Ordering::Acquire) {
+                self.cpu.stop_accepting();
+                if self.shared.is_handing_over.load(Ordering::Acquire) {
+                    continue;
+                }
+                let limit = self.cpu.facts().settings.limits().request_timeout + STOP_GRACE;
+                let deadline = *stop_at.get_or_insert_with(|| clock::now().saturating_add(limit));
+                let is_finished = !has_worked && self.cpu.is_finished();
+                if is_finished {
+                    return self.cpu;
+                }
+                if clock::now() >= deadline {
+                    if clock::now() >= deadline.saturating_add(SINK_GRACE) || !self.cpu.has_sink_backlog() {
+                        return self.cpu;
+                    }
+                    // The sink thread has the lowest priority, and needs the processor now.
+                    std::thread::sleep(Duration::from_millis(1));
+                }
+            }
+        }
+    }
+
+    fn turn(&mut self, is_stopping: bool) -> bool {
+        let wait = if is_stopping { Wait::No } else { self.wait() };
+        let expects_ack = |idle: Idle| idle.until.since(idle.since) < ACK_SPIN && self.cpu.awaits_lone_ack();
+        if wait == Wait::No && self.idle.is_some_and(|idle| !expects_ack(idle)) {
+            std::thread::yield_now();
+            let now = clock::now();
+            if now.since(self.cpu.now()) > CONTENDED_AWAY {
+                self.contended_until = now.saturating_add(CONTENDED_FOR);
+            }
+        }
+        let mut began = self.cpu.now();
+        let stats = self.transport.turn(&mut self.cpu, wait);
+        if wait != Wait::No {
+            began = self.cpu.now();
+            self.bell.doorbell.cancel_park();
+        }
+        let has_worked = self.cpu.end_turn(stats.events > 0);
+        if has_worked {
+            self.has_answered_query = self.cpu.take_has_answered_query();
+        }
+        // The turn after one with work sends its output.
+        if has_worked || self.idle.is_none() {
+            self.cpu.add_busy_time(began);
+        }
+        let now = self.cpu.now();
+        self.idle = (!has_worked).then(|| match self.idle {
+            None => Idle { since: now, until: now, away: Duration::ZERO },
+            Some(Idle { since, until, .. }) => Idle { since, until: now, away: now.since(until) },
+        });
+        has_worked
+    }
+
+    /// Decides whether to sleep in the next turn.
+    fn wait(&mut self) -> Wait {
+        let Some(idle) = self.idle else { return Wait::No };
+        let is_sleepy = match self.poll {
+            Poll::Spin => false,
+            Poll::Park => true,
+            // After a spurious wakeup, it sleeps again at once.
+            Poll::Adaptive => {
+                idle.until.since(idle.since) >= AWAKE_FOR
+                    || idle.away > AWAY_MAX
+                    || (self.has_answered_query && idle.until < self.contended_until)
+            }
+        };
+        if !is_sleepy {
+            return Wait::No;
+        }
+        // Earlier rings can be discarded: `park_until` checks the links after `prepare_park`.
+        let _ = self.bell.doorbell.take();
+        if !self.bell.doorbell.prepare_park() {
+            return Wait::No;
+        }
+        match self.cpu.park_until() {
+            Some(until) => Wait::Until(until),
+            None => {
+                self.bell.doorbell.cancel_park();
+                Wait::No
+            }
+        }
+    }
+}

@@ -1,0 +1,530 @@
+//! Starts and stops a node: its CPUs, control thread and listeners.
+
+mod cpu_thread;
+mod handle;
+mod handover;
+mod names;
+pub(crate) mod saving;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use quorate_engine::control::core;
+use quorate_engine::control::state::Birth as Began;
+use quorate_engine::ids::{CpuId, NodeId};
+use thiserror::Error;
+
+use crate::config::{Door, Io, Settings};
+use crate::io::clock;
+use crate::io::transport::{
+    self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, PortSharing, Remote, TransportSettings,
+};
+use crate::server::admin::{self, Admin};
+use crate::server::context::Shared;
+use crate::server::context::bell::Bell;
+use crate::server::context::conflict::marker_path;
+use crate::server::context::greeting::DoorKind;
+use crate::server::control::store::{Store, StoreError, Use, draw};
+use crate::server::control::{Control, FOUNDING_DELAY, Part, store_of};
+use crate::server::cpu::{Cpu, Link};
+use crate::server::driver::Driver;
+use crate::server::scheduler;
+use crate::server::sink::{self, Outlet, Wish};
+use crate::server::wal::dir::{Found, WalDir};
+use crate::server::wal::manifest::Manifest;
+
+use cpu_thread::CpuThread;
+use facts::{Facts, FactsError};
+use saving::OnFailure;
+
+pub use crate::io::security::certificates::TlsError;
+pub use crate::server::context::{STOP_GRACE, facts};
+pub use crate::server::wal::dir::LoadError;
+pub use handle::Handle;
+
+/// Why a node did not start.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The core store cannot be read, or must not be used by this node.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The only core node has no store, and `--create` was not given.
+    #[error(
+        "no cluster found: {path} does not exist and node {node} is the only core node; pass --create to create a \
+         cluster, or correct node.data_dir"
+    )]
+    NotCreated {
+        /// The node.
+        node: u16,
+        /// Where the store would be.
+        path: PathBuf,
+    },
+    /// `--restore` was given on a node outside the consistent core.
+    #[error("node {node} is not a core node; use --restore on a core node that still has its node.data_dir")]
+    RestoreElsewhere {
+        /// The node.
+        node: u16,
+    },
+    /// `--restore` was given, but the store holds no cluster.
+    #[error(
+        "cannot restore the consistent core from {path}: it holds no cluster; use --restore on a core node that \
+         still has its node.data_dir"
+    )]
+    NothingToRestore {
+        /// Where the store is, or would be.
+        path: PathBuf,
+    },
+    /// The configuration differs from the one that the cluster was created with.
+    #[error(
+        "{what}: configured as {configured}, but the cluster was created with {agreed}; this cannot be changed, so \
+         correct the configuration"
+    )]
+    OtherCluster {
+        /// What differs.
+        what: &'static str,
+        /// The value at creation.
+        agreed: String,
+        /// The configured value.
+        configured: String,
+    },
+    /// The system's random source cannot be read.
+    #[error("cannot read /dev/urandom: {0}")]
+    Random(std::io::Error),
+    /// The settings do not fit together.
+    #[error(transparent)]
+    Facts(#[from] FactsError),
+    /// A listener cannot be opened.
+    #[error("cannot listen at {address} ({key}): {source}")]
+    Listen {
+        /// The listener's address.
+        address: String,
+        /// The key in the configuration.
+        key: &'static str,
+        /// The underlying error.
+        source: ListenError,
+    },
+    /// No transport could be set up.
+    #[error(transparent)]
+    Io(#[from] OpenError),
+    /// A thread could not be started.
+    #[error("cannot start a thread: {0}")]
+    Thread(std::io::Error),
+    /// The folder for Unix sockets cannot be made.
+    #[error("cannot create {path} (listen.unix): {source}")]
+    Unix {
+        /// Which folder.
+        path: PathBuf,
+        /// The underlying error.
+        source: std::io::Error,
+    },
+    /// The data in `node.data_dir` cannot be used.
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// A file of `[tls]` cannot be used.
+    #[error("cannot set up [tls]: {0}")]
+    Tls(#[from] TlsError),
+    /// It has founded a cluster by itself, and a member of an earlier one has reached it.
+    #[error(
+        "this node has founded a second cluster beside the members of an earlier one; start it with its original \
+         node.data_dir, or recover with `quorate backup salvage` (docs/recovery.md); to keep the new cluster instead, stop \
+         those members and delete {marker}"
+    )]
+    #[non_exhaustive]
+    SecondFounding {
+        /// The file that records it.
+        marker: PathBuf,
+    },
+}
+
+/// A running node, which owns its threads and listeners.
+#[derive(Debug)]
+pub struct Node {
+    facts: Arc<Facts>,
+    shared: Arc<Shared>,
+    bells: Vec<Arc<Bell>>,
+    dir: WalDir,
+    threads: Vec<CpuThread>,
+    control: Option<JoinHandle<Option<Manifest>>>,
+    sink: Option<JoinHandle<()>>,
+    admin: Option<Admin>,
+}
+
+/// Whether a starting node creates, joins or restores a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Birth {
+    /// Bootstrap a new cluster. A core node creates its store.
+    Create,
+    /// Join an existing cluster, even if this core node has lost its store.
+    Join,
+    /// Rebuild the consistent core from this node's store, after a majority of the stores is permanently lost.
+    Restore,
+}
+
+impl Node {
+    /// Starts a node and returns once it is listening. Its groups may still be waiting for other nodes.
+    ///
+    /// # Errors
+    /// The cause and its remedy. Nothing is left running.
+    pub fn start(settings: Settings, birth: Birth) -> Result<Self, StartError> {
+        Self::check_founding(&settings)?;
+        let facts = Arc::new(Facts::new(settings, clock::now())?);
+        let dir = WalDir::new(&facts);
+        let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
+        let bells: Vec<Arc<Bell>> = cpus.iter().map(|_| Bell::new()).collect();
+        let (outlet, wished) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
+        let shared = Arc::new(Shared::new(&facts, &bells, outlet));
+        shared.security.load()?;
+        // A joining node is about to copy state. Decide on huge pages first: the log memory is touched now and keeps
+        // its pages.
+        if birth != Birth::Create {
+            shared.huge_pages.avoid(clock::now());
+        }
+        let mut links: Vec<Vec<Link>> = cpus.iter().map(|_| Vec::new()).collect();
+        for one in 0..cpus.len() {
+            for two in one + 1..cpus.len() {
+                let (to_two, to_one) = Link::pair(cpus[one], cpus[two], [&bells[one], &bells[two]]);
+                links[one].push(to_two);
+                links[two].push(to_one);
+            }
+        }
+        if let Some(path) = &facts.settings.listen().unix {
+            let source = std::fs::create_dir_all(path);
+            source.map_err(|source| StartError::Unix { path: path.clone(), source })?;
+        }
+        let mut node = Self { facts, shared, bells, dir, threads: Vec::new(), control: None, sink: None, admin: None };
+        for (cpu, links) in cpus.into_iter().zip(links) {
+            if let Err(error) = node.start_cpu(cpu, links) {
+                node.shut_down(OnFailure::GiveUp);
+                return Err(error);
+            }
+        }
+        if let Err(error) = node.start_others(birth).and_then(|()| node.start_sink(wished)) {
+            node.shut_down(OnFailure::GiveUp);
+            return Err(error);
+        }
+        Ok(node)
+    }
+
+    /// Fails if the node has been stopped for founding a second cluster.
+    pub(crate) fn check_founding(settings: &Settings) -> Result<(), StartError> {
+        let marker = marker_path(settings);
+        if settings.is_core() && marker.exists() { Err(StartError::SecondFounding { marker }) } else { Ok(()) }
+    }
+
+    /// Starts the non-CPU threads. All listeners are bound before the control thread creates persistent state.
+    fn start_others(&mut self, birth: Birth) -> Result<(), StartError> {
+        let address = self.facts.settings.listen().admin;
+        let listener = admin::listen(address).map_err(|source| {
+            let source = transport::explain_listen(Address::Tcp(address), source);
+            StartError::Listen { address: address.to_string(), key: "listen.admin", source }
+        })?;
+        names::follow(&self.facts, &self.shared).map_err(StartError::Thread)?;
+        let saved = self.load(birth)?;
+        let founds_alone = birth == Birth::Create && self.facts.settings.peers().is_empty() && saved.is_none();
+        self.start_control(birth, saved)?;
+        if founds_alone {
+            // The first clients wait in the listeners' queues. The CPUs must turn before the core suspects them.
+            std::thread::sleep(FOUNDING_DELAY.min(self.facts.settings.replication().suspicion / 2));
+        }
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(None));
+        let admin = Admin::start(listener, Arc::clone(&self.facts), Arc::clone(&self.shared));
+        self.admin = Some(admin.map_err(StartError::Thread)?);
+        Ok(())
+    }
+
+    /// Has the CPUs load what the previous process has left, if anything, and then serve. The ports are bound, so that one is not about to save.
+    fn load(&mut self, birth: Birth) -> Result<Option<Found>, StartError> {
+        let Some(mut found) = self.dir.find(&self.facts)? else { return Ok(None) };
+        let creates = birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists();
+        if creates && !found.is_backup() {
+            return Err(found.without_core_store().into());
+        }
+        tracing::info!(path = %found.path().display(), "loading the saved data");
+        if found.manifest().cpus != self.facts.cpu_count {
+            self.dir.regroup(&mut found, &self.facts, draw().map_err(StartError::Random)?)?;
+        }
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(Some(&found)));
+        let keys = self.threads.iter().map(CpuThread::wait_until_loaded).sum::<Result<usize, _>>()?;
+        tracing::info!(keys, "loaded the saved data");
+        Ok(Some(found))
+    }
+
+    fn start_sink(&mut self, wished: Option<mpsc::Receiver<Wish>>) -> Result<(), StartError> {
+        if let Some((settings, wished)) = self.facts.settings.sink().zip(wished) {
+            let thread = sink::start(settings, self.facts.placement.slots(), Arc::clone(&self.shared), wished);
+            self.sink = Some(thread.map_err(StartError::Thread)?);
+        }
+        Ok(())
+    }
+
+    fn start_control(&mut self, birth: Birth, saved: Option<Found>) -> Result<(), StartError> {
+        let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
+        let nonce = draw().map_err(StartError::Random)?;
+        let (started, has_started) = mpsc::channel();
+        let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
+            match open_control(facts, shared, (birth, saved), nonce) {
+                Ok((control, transport)) => {
+                    let _ = started.send(Ok(()));
+                    control.run(transport)
+                }
+                Err(error) => {
+                    let _ = started.send(Err(error));
+                    None
+                }
+            }
+        });
+        self.control = Some(thread.map_err(StartError::Thread)?);
+        has_started.recv().unwrap_or(Ok(()))
+    }
+
+    fn start_cpu(&mut self, cpu: CpuId, links: Vec<Link>) -> Result<(), StartError> {
+        let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
+        let bell = Arc::clone(&self.bells[usize::from(cpu.0)]);
+        self.threads.push(CpuThread::start(cpu, move || open_cpu(cpu, facts, shared, links, bell))?);
+        Ok(())
+    }
+
+    /// Lets clients stop this process with `NODE.STOP`, which raises SIGTERM.
+    pub(crate) fn accept_stop_requests(&self) {
+        self.shared.accepts_stop.store(true, Ordering::Relaxed);
+    }
+
+    /// Reads the files of `[tls]` again, for new connections. Returns `false` if TLS is not configured.
+    ///
+    /// # Errors
+    /// A file cannot be used. The previous ones stay in use.
+    pub fn reload_tls(&self) -> Result<bool, TlsError> {
+        self.shared.security.load()
+    }
+
+    /// Returns the node's identity and settings.
+    #[must_use]
+    pub fn facts(&self) -> &Facts {
+        &self.facts
+    }
+
+    /// Returns a handle through which this process executes commands on the node.
+    #[must_use]
+    pub fn handle(&self) -> Handle {
+        Handle::new(Arc::clone(&self.facts), Arc::clone(&self.shared))
+    }
+
+    /// Returns the selected transport and the reason for it.
+    #[must_use]
+    pub fn io(&self) -> Option<&Choice> {
+        self.shared.io.get()
+    }
+
+    /// Stops the node. It hands the groups it leads to other nodes (for up to 5 s), refuses new connections and requests, finishes
+    /// those in flight (for up to the request timeout), saves its data in `node.data_dir`, and ends all threads. A failure to
+    /// save is logged.
+    pub fn stop(mut self) {
+        // Release, here and below: pairs with the loads of the drivers.
+        self.shared.is_handing_over.store(true, Ordering::Release);
+        let is_handed_over = !self.shared.conflict.is_halted() && handover::run(&self.facts, &self.shared);
+        if saving::is_due(&self.facts, &self.shared) {
+            // Before the ports are free for the next process. A failure is reported when it saves.
+            let _ = self.dir.lock();
+        }
+        // Only the daemon waits for its disk: a host process has other things to do.
+        let is_needed = !is_handed_over || self.shared.is_stop_requested.load(Ordering::Relaxed);
+        let retries = is_needed && self.shared.accepts_stop.load(Ordering::Relaxed);
+        self.shut_down(if retries { OnFailure::Retry } else { OnFailure::GiveUp });
+    }
+
+    fn shut_down(mut self, on_failure: OnFailure) {
+        self.shared.is_stopping.store(true, Ordering::Release);
+        self.shared.is_handing_over.store(false, Ordering::Release);
+        for bell in &self.bells {
+            bell.wake();
+        }
+        self.threads.iter_mut().for_each(|thread| thread.begin_serving(None));
+        self.threads.iter().for_each(CpuThread::wait_until_stopped);
+        if let Some(outlet) = &self.shared.outlet {
+            outlet.end();
+        }
+        // Do not wait for a stalled database. Its server discards the unfinished work.
+        if let Some(thread) = self.sink.filter(has_ended) {
+            let _ = thread.join();
+        }
+        // After the CPUs, which may need a leader to finish the requests in flight.
+        self.shared.exchange.end();
+        let manifest = self.control.and_then(|thread| thread.join().ok()?);
+        if let Some(manifest) = manifest.filter(|_| saving::is_due(&self.facts, &self.shared)) {
+            saving::save(&mut self.dir, &self.threads, &self.facts, &manifest, on_failure);
+        }
+        self.threads.into_iter().for_each(CpuThread::join);
+        // Last: `quorate stop` takes the end of this listener for the end of the save.
+        if let Some(admin) = self.admin {
+            admin.stop();
+        }
+    }
+}
+
+/// Waits up to `STOP_GRACE` for a thread to finish, and returns whether it did.
+fn has_ended(thread: &JoinHandle<()>) -> bool {
+    let deadline = clock::now().saturating_add(STOP_GRACE);
+    while !thread.is_finished() && clock::now() < deadline {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    thread.is_finished()
+}
+
+/// Sets up this node's role in the consistent core.
+fn open_part(facts: &Facts, birth: Birth) -> Result<Part, StartError> {
+    match (birth, facts.settings.is_core()) {
+        (Birth::Create | Birth::Join, false) => Ok(Part::None),
+        (Birth::Create, true) => Ok(Part::new(facts, open_store(facts, Use::Found)?)),
+        (Birth::Join, true) => Ok(Part::new(facts, open_store(facts, Use::Join)?)),
+        (Birth::Restore, false) => Err(StartError::RestoreElsewhere { node: facts.node.0 }),
+        (Birth::Restore, true) => {
+            let (path, identity) = store_of(facts);
+            let store = Store::open(&path, &identity)?;
+            store.as_ref().map_or(Ok(()), |store| check_agreed(facts, store))?;
+            let part = store.and_then(|store| Part::restoring(facts, store));
+            part.ok_or(StartError::NothingToRestore { path })
+        }
+    }
+}
+
+/// Checks the configuration against the one that the cluster was created with. Core nodes with different member lists
+/// could form two cores.
+fn check_agreed(facts: &Facts, store: &Store) -> Result<(), StartError> {
+    let Some(era) = store.era() else { return Ok(()) };
+    let list = |nodes: &mut dyn Iterator<Item = NodeId>| {
+        let nodes: BTreeSet<NodeId> = nodes.collect();
+        nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    };
+    let agreed = list(&mut era.stores.keys().copied());
+    let configured = list(&mut facts.settings.core_nodes().iter().copied());
+    if agreed != configured {
+        return Err(StartError::OtherCluster { what: "the nodes of the consistent core", agreed, configured });
+    }
+    let Some(birth) = core::known(store).map(|state| state.birth().clone()) else { return Ok(()) };
+    let now = facts.birth();
+    let numbers = |birth: &Began| [birth.slots.group_count() as usize, birth.replicas, birth.write_quorum];
+    let names = ["cluster.partitions", "cluster.replicas", "cluster.write_quorum"];
+    let differs =
+        names.into_iter().zip(numbers(&birth).into_iter().zip(numbers(&now))).find(|(_, (old, new))| old != new);
+    differs.map_or(Ok(()), |(what, (agreed, configured))| {
+        Err(StartError::OtherCluster { what, agreed: agreed.to_string(), configured: configured.to_string() })
+    })
+}
+
+/// Opens or creates the store of a node of the core.
+fn open_store(facts: &Facts, usage: Use) -> Result<Store, StartError> {
+    let (path, identity) = store_of(facts);
+    match (Store::open(&path, &identity)?, usage) {
+        (None, Use::Join) if facts.settings.core_nodes().len() == 1 => {
+            Err(StartError::NotCreated { node: facts.node.0, path })
+        }
+        (None, _) => {
+            let dir = &facts.settings.node().data_dir;
+            let made = std::fs::create_dir_all(dir);
+            made.map_err(|source| StoreError::Io { path: dir.clone(), source })?;
+            Ok(Store::create(&path, &identity, usage)?)
+        }
+        (Some(store), Use::Join) => {
+            check_agreed(facts, &store)?;
+            Ok(store)
+        }
+        // An earlier start omitted `--create`. The store never joined a core, so it can still bootstrap one.
+        (Some(mut store), Use::Found) if store.era().is_none() && store.usage() == Use::Join => {
+            store.set_usage(Use::Found);
+            Ok(store)
+        }
+        (Some(_), Use::Found) => Err(StoreError::Exists { path }.into()),
+    }
+}
+
+/// Opens everything that belongs to the control thread, on that thread.
+fn open_control(
+    facts: Arc<Facts>,
+    shared: Arc<Shared>,
+    (birth, saved): (Birth, Option<Found>),
+    nonce: u64,
+) -> Result<(Control, transport::AnyTransport), StartError> {
+    // The control thread is mostly idle, so mio is enough.
+    let settings = TransportSettings { connections_max: 1024, ..TransportSettings::default() };
+    let (mut transport, _) = transport::open(IoChoice::Mio, &settings)?;
+    let listen = facts.settings.listen();
+    let unix = listen.unix_socket(Door::Peer, None).map(Address::Unix);
+    for address in [Address::Tcp(listen.base(Door::Peer))].into_iter().chain(unix) {
+        let listener = transport.listen(&address, ListenOptions { remote: Remote::Node, ..ListenOptions::default() });
+        listener.map_err(|source| StartError::Listen { address: address.to_string(), key: "listen.peer", source })?;
+    }
+    // After binding all listeners, so that a port conflict leaves nothing on disk.
+    let part = open_part(&facts, birth)?;
+    let resuming = saved.map(|mut saved| saved.claim(nonce).map(|resumption| (resumption, saved))).transpose()?;
+    let _ = shared.exchange.waker.set(transport.waker());
+    Ok((Control::new(facts, shared, part, (nonce, resuming), &settings), transport))
+}
+
+/// Opens everything that belongs to one CPU, on its own thread.
+fn open_cpu(
+    cpu: CpuId,
+    facts: Arc<Facts>,
+    shared: Arc<Shared>,
+    links: Vec<Link>,
+    bell: Arc<Bell>,
+) -> Result<Driver, StartError> {
+    if let Some(number) = facts.settings.node().cpus.pinned(usize::from(cpu.0)) {
+        scheduler::pin(number);
+    }
+    let settings = transport_settings(&facts.settings);
+    let choice = match facts.settings.node().io {
+        Io::Auto => IoChoice::Auto,
+        Io::Uring => IoChoice::Uring,
+        Io::Mio => IoChoice::Mio,
+    };
+    let (mut transport, choice) = transport::open(choice, &settings)?;
+    let _ = bell.waker.set(transport.waker());
+    let _ = shared.io.set(choice);
+    let mut state = Cpu::new(cpu, Arc::clone(&facts), Arc::clone(&shared), links, &settings);
+    for (door, kind, key, remote) in [
+        (Door::Resp, DoorKind::Resp, "listen.resp", Remote::Client),
+        (Door::Native, DoorKind::Native, "listen.native", Remote::Client),
+        (Door::Peer, DoorKind::Peer, "listen.peer", Remote::Node),
+    ] {
+        for (address, port) in doors_of(&facts, door, cpu) {
+            let options = ListenOptions { port, remote, ..ListenOptions::default() };
+            let listener = transport.listen(&address, options);
+            let listener =
+                listener.map_err(|source| StartError::Listen { address: address.to_string(), key, source })?;
+            state.add_door(listener, kind, &address);
+        }
+    }
+    Ok(Driver::new(state, transport, bell, shared, facts.settings.node().poll))
+}
+
+/// Returns where one CPU listens: its own port, and for clients the base port, shared with the other CPUs.
+fn doors_of(facts: &Facts, door: Door, cpu: CpuId) -> Vec<(Address, PortSharing)> {
+    let listen = facts.settings.listen();
+    let sharing = if facts.cpu_count == 1 { PortSharing::Exclusive } else { PortSharing::Shared };
+    // The control thread owns the base peer port.
+    let base = (door != Door::Peer).then(|| (Address::Tcp(listen.base(door)), sharing));
+    // Sockets in the file system cannot be shared: the base one belongs to the first CPU.
+    let has_base_socket = base.is_some() && cpu == CpuId(0);
+    let base_socket = listen.unix_socket(door, None).filter(|_| has_base_socket);
+    let mut doors: Vec<(Address, PortSharing)> = base.into_iter().collect();
+    doors.push((Address::Tcp(listen.of_cpu(door, cpu)), PortSharing::Exclusive));
+    doors.extend(base_socket.map(|path| (Address::Unix(path), PortSharing::Exclusive)));
+    doors.extend(listen.unix_socket(door, Some(cpu)).map(|path| (Address::Unix(path), PortSharing::Exclusive)));
+    doors
+}
+
+fn transport_settings(settings: &Settings) -> TransportSettings {
+    let clients = u32::try_from(settings.limits().clients_len_max).unwrap_or(u32::MAX);
+    let output = settings.limits().output_bytes_max;
+    let default = TransportSettings::default();
+    TransportSettings {
+        connections_max: clients.saturating_add(64).min(1 << 20),
+        send_bytes_max: output.max(default.send_high_bytes),
+        ..default
+    }
+}

@@ -1,0 +1,88 @@
+//! The thread of one CPU: it opens its listeners, loads its log, serves, and then saves its data as often as it is asked.
+
+use std::io;
+use std::thread::JoinHandle;
+
+use crossbeam::channel::{Receiver, Sender, bounded};
+use quorate_engine::ids::CpuId;
+use quorate_engine::wal::End;
+
+use super::StartError;
+use crate::server::driver::Driver;
+use crate::server::wal::dir::{Found, LoadError};
+
+/// A channel that is closed without an answer means that the thread has panicked, which has been reported.
+#[derive(Debug)]
+pub(super) struct CpuThread {
+    thread: JoinHandle<()>,
+    /// It serves once this is sent to or dropped.
+    load: Option<Sender<Found>>,
+    loaded: Receiver<Result<usize, LoadError>>,
+    stopped: Receiver<()>,
+    /// The stamp of the log.
+    save: Sender<u64>,
+    saved: Receiver<io::Result<End>>,
+}
+
+impl CpuThread {
+    /// Returns when `open` has.
+    pub(super) fn start(
+        cpu: CpuId,
+        open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
+    ) -> Result<Self, StartError> {
+        let ((tell_opened, opened), (tell_loaded, loaded)) = (bounded(1), bounded(1));
+        let ((tell_stopped, stopped), (tell_saved, saved)) = (bounded(1), bounded(1));
+        let ((load, to_load), (save, to_save)) = (bounded(1), bounded(1));
+        let thread = std::thread::Builder::new().name(format!("cpu-{cpu}")).spawn(move || {
+            let mut driver = match open() {
+                Ok(driver) => driver,
+                Err(error) => return drop(tell_opened.send(error)),
+            };
+            drop(tell_opened);
+            let _ = tell_loaded.send(to_load.recv().map_or(Ok(0), |found| driver.cpu_mut().load_saved(&found)));
+            let mut cpu = driver.run();
+            let _ = tell_stopped.send(());
+            to_save.into_iter().for_each(|stamp| drop(tell_saved.send(cpu.save(stamp))));
+        });
+        let thread =
+            Self { thread: thread.map_err(StartError::Thread)?, load: Some(load), loaded, stopped, save, saved };
+        match opened.recv() {
+            Ok(error) => {
+                thread.join();
+                Err(error)
+            }
+            Err(_) => Ok(thread),
+        }
+    }
+
+    /// Has it load its log, if there is one, and then serve.
+    pub(super) fn begin_serving(&mut self, found: Option<&Found>) {
+        if let Some((load, found)) = self.load.take().zip(found) {
+            let _ = load.send(found.clone());
+        }
+    }
+
+    /// Returns how many keys it has loaded.
+    pub(super) fn wait_until_loaded(&self) -> Result<usize, LoadError> {
+        self.loaded.recv().unwrap_or(Ok(0))
+    }
+
+    /// Returns when it has closed its connections.
+    pub(super) fn wait_until_stopped(&self) {
+        let _ = self.stopped.recv();
+    }
+
+    pub(super) fn begin_saving(&self, stamp: u64) {
+        let _ = self.save.send(stamp);
+    }
+
+    /// `None` if it cannot ever save.
+    pub(super) fn wait_until_saved(&self) -> Option<io::Result<End>> {
+        self.saved.recv().ok()
+    }
+
+    pub(super) fn join(self) {
+        drop(self.save);
+        let _ = self.thread.join();
+    }
+}

@@ -1,0 +1,126 @@
+//! Moves leadership to other nodes before this one stops.
+//!
+//! A heartbeat lists the groups that its node cannot lead. The planner deposes a leader that lists its own group, and
+//! avoids a successor that lists it. So a node hands over by *declining* groups, which every feature version understands:
+//!
+//! 1. It declines the groups it follows. Nodes that stop together see this in each other's heartbeats, find no
+//!    successor, and exit without passing groups around.
+//! 2. It refuses new requests and finishes those in flight. Other nodes hold the refused ones for the next leader.
+//! 3. It declines each group it leads that has a successor, and replicates until all of them have moved.
+//!
+//! Only availability depends on this: an unfinished handover ends as an ordinary failover.
+
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use quorate_engine::ids::{CpuId, GroupId};
+
+use super::Shared;
+use super::facts::Facts;
+use crate::server::context::census::{Census, GroupCensus, Lead};
+
+/// Limit of the whole handover: half of the 10 s that Docker allows before SIGKILL.
+const HANDOVER_MAX: Duration = Duration::from_secs(5);
+/// Limit of step 2, during which the groups led here serve no requests.
+const QUIESCE_MAX: Duration = Duration::from_millis(250);
+/// Time for other nodes to learn that this one is stopping, and later who succeeds it.
+const PROPAGATION: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(5);
+
+/// Returns when no more groups can be handed over, or after [`HANDOVER_MAX`]; `true` if the cluster goes on without this node.
+pub(super) fn run(facts: &Facts, shared: &Shared) -> bool {
+    let left = Handover { facts, shared, deadline: Instant::now() + HANDOVER_MAX }.run();
+    match (left, super::saving::obstacle(facts, shared)) {
+        (Some(0), _) => tracing::info!("handover complete: this node leads no group"),
+        (Some(groups), None) => {
+            tracing::info!(groups, "no node can take over these groups; they wait for this node's next start")
+        }
+        (Some(groups), Some(why)) => tracing::warn!(
+            groups,
+            "no node can take over these groups; data that only this node holds in memory is lost when it exits ({why}); use \
+             `quorate safe-to-stop` before stopping a node"
+        ),
+        (None, _) => {
+            tracing::warn!("handover timed out after {HANDOVER_MAX:?}; the remaining groups fail over after exit")
+        }
+    }
+    left == Some(0)
+}
+
+struct Handover<'a> {
+    facts: &'a Facts,
+    shared: &'a Shared,
+    deadline: Instant,
+}
+
+impl Handover<'_> {
+    /// Returns how many groups are still led here, or `None` at the deadline.
+    fn run(&self) -> Option<usize> {
+        let census = self.census()?;
+        self.decline(&census, |group| !group.is_led_here);
+        let has_work = groups(&census).any(|group| self.can_move(group));
+        if has_work {
+            sleep(PROPAGATION);
+            self.quiesce()?;
+        }
+        loop {
+            let census = self.census()?;
+            self.decline(&census, |group| !group.is_led_here || self.can_move(group));
+            if !groups(&census).any(|group| self.can_move(group) || self.is_arriving(group)) {
+                if has_work {
+                    sleep(PROPAGATION);
+                }
+                return Some(groups(&census).filter(|group| group.is_led_here).count());
+            }
+        }
+    }
+
+    fn quiesce(&self) -> Option<()> {
+        // Release: pairs with the drivers' load.
+        self.shared.is_stopping.store(true, Ordering::Release);
+        let until = Instant::now() + QUIESCE_MAX;
+        while !self.census()?.iter().all(|cpu| cpu.is_quiesced) && Instant::now() < until {}
+        Some(())
+    }
+
+    fn can_move(&self, group: &GroupCensus) -> bool {
+        let exchange = &self.shared.exchange;
+        let mut connected = group.other_members.iter().filter(|member| member.is_connected);
+        group.is_led_here
+            && exchange.core().reaches_majority
+            && connected.any(|member| !exchange.declines.is_declined_by(member.replica, group.group))
+    }
+
+    /// Whether this node is taking the group over. It finishes that first: only a leader writes the sink's backlog.
+    fn is_arriving(&self, group: &GroupCensus) -> bool {
+        let has_other_leader =
+            matches!(group.lead, Lead::Node { leader, is_reached: true } if leader != self.facts.node);
+        group.is_led_here && has_other_leader && self.shared.exchange.core().reaches_majority
+    }
+
+    fn decline(&self, census: &[Census], is_declined: impl Fn(&GroupCensus) -> bool) {
+        let declined = groups(census).filter(|group| group.held.is_some() && is_declined(group));
+        let declined: Vec<GroupId> = declined.map(|group| group.group).collect();
+        self.shared.exchange.decline(declined);
+    }
+
+    /// Polls all CPUs; takes at least [`POLL_EVERY`].
+    fn census(&self) -> Option<Vec<Census>> {
+        let cpus = (0..self.facts.cpu_count).map(CpuId);
+        let mut pending: Vec<_> = cpus.map(|cpu| self.shared.exchange.ask_census(cpu)).collect();
+        let mut census = Vec::new();
+        while !pending.is_empty() {
+            if Instant::now() >= self.deadline {
+                return None;
+            }
+            sleep(POLL_EVERY);
+            pending.retain_mut(|answer| answer.try_recv().map(|cpu| census.push(cpu)).is_err());
+        }
+        Some(census)
+    }
+}
+
+fn groups(census: &[Census]) -> impl Iterator<Item = &GroupCensus> {
+    census.iter().flat_map(|cpu| &cpu.groups)
+}

@@ -1,0 +1,82 @@
+//! Saves a node that has stopped: every CPU writes or finishes its log, and then the manifest makes them count.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_engine::control::state::Saved;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::wal::End;
+
+use super::cpu_thread::CpuThread;
+use super::facts::Facts;
+use crate::io::clock;
+use crate::server::context::Shared;
+use crate::server::wal::dir::WalDir;
+use crate::server::wal::manifest::Manifest;
+
+const RETRY_EVERY: Duration = Duration::from_secs(1);
+
+/// What to do if the files cannot be written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OnFailure {
+    GiveUp,
+    Retry,
+}
+
+/// Returns why a node that holds groups would not save them.
+pub(crate) fn obstacle(facts: &Facts, shared: &Shared) -> Option<&'static str> {
+    if facts.settings.wal_mode().is_some() {
+        None
+    } else if !facts.settings.saves_on_stop() {
+        Some("node.save_on_stop is false")
+    } else if shared.feature_version() < FeatureVersion::V2 {
+        Some("saving needs feature version 2; see `quorate upgrade status`")
+    } else {
+        None
+    }
+}
+
+/// Whether the node saves its data when it stops. A cache has none.
+pub(super) fn is_due(facts: &Facts, shared: &Shared) -> bool {
+    obstacle(facts, shared).is_none() && facts.settings.node().cache.is_empty()
+}
+
+pub(super) fn save(dir: &mut WalDir, cpus: &[CpuThread], facts: &Facts, manifest: &Manifest, on_failure: OnFailure) {
+    let (began, path) = (clock::now(), dir.path().display().to_string());
+    while let Some(saved) = try_save(dir, cpus, facts, manifest) {
+        let Err(error) = saved else {
+            return tracing::info!(
+                path,
+                ms = clock::now().since(began).as_millis(),
+                "saved the data for the next start"
+            );
+        };
+        if facts.settings.wal_mode().is_some() {
+            return tracing::warn!(path, %error, "cannot finish the write-ahead log; the next start is like one after a crash");
+        }
+        let _ = dir.clear();
+        if on_failure == OnFailure::GiveUp {
+            return tracing::warn!(path, %error, "cannot save the data; the next start is empty, and copies what the other nodes have");
+        }
+        tracing::error!(
+            path,
+            %error,
+            "cannot save the data, and no other node may have it; retrying; free space or correct the permissions, or send \
+             SIGKILL to exit without it"
+        );
+        std::thread::sleep(RETRY_EVERY);
+    }
+}
+
+/// `None` if a CPU has panicked.
+fn try_save(dir: &mut WalDir, cpus: &[CpuThread], facts: &Facts, manifest: &Manifest) -> Option<io::Result<()>> {
+    if facts.settings.wal_mode().is_none()
+        && let Err(error) = dir.clear()
+    {
+        return Some(Err(error));
+    }
+    cpus.iter().for_each(|thread| thread.begin_saving(manifest.stamp));
+    let ends: Vec<io::Result<End>> = cpus.iter().map(CpuThread::wait_until_saved).collect::<Option<_>>()?;
+    let ends = ends.into_iter().collect::<io::Result<_>>();
+    Some(ends.and_then(|ends| dir.commit(&Manifest { saved: Saved::All, ends, ..manifest.clone() })))
+}

@@ -1,0 +1,277 @@
+//! Writes the rows of one transaction to `quorate.keys`, and isolates those that the database refuses.
+//!
+//! Rows travel as arrays, so a thousand of them are one statement. If that fails, the transaction is repeated with
+//! savepoints and the refused rows are found by bisection. The rows of one `sync` write form a *unit*, which is accepted
+//! or refused as a whole. A refused key keeps the row it had.
+
+use quorate_engine::machine::stored::StoredValue;
+use quorate_engine::sink::{Batch, Guard, Row};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Error};
+
+use crate::server::sink::RefusedRow;
+
+use super::{describe, signed, text};
+
+const PUT: &str = "INSERT INTO quorate.keys (key, value, bytes, fields, ends_at, slot, loss_gen, at, history)
+    SELECT key, value, bytes, fields::jsonb, to_timestamp(ends_at / 1000000.0), slot, loss_gen, at, $9
+    FROM unnest($1, $2, $3, $4, $5, $6, $7, $8) AS r(key, value, bytes, fields, ends_at, slot, loss_gen, at)
+    ON CONFLICT (key) DO UPDATE SET value = excluded.value, bytes = excluded.bytes, fields = excluded.fields,
+        ends_at = excluded.ends_at, slot = excluded.slot, loss_gen = excluded.loss_gen, at = excluded.at,
+        history = excluded.history";
+const DELETE: &str = "DELETE FROM quorate.keys WHERE key = ANY($1)";
+const STALE: &str =
+    "FROM quorate.keys WHERE slot = ANY($1) AND (loss_gen <> $2 OR at < $3 OR history <> $4) AND key <> ALL($5)";
+
+const SAVEPOINT: &str = "SAVEPOINT part";
+/// Runs deferred constraints while the savepoint can still be rolled back.
+const RELEASE: &str = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED; RELEASE part";
+/// `ROLLBACK TO` keeps the savepoint. Without `RELEASE` they nest, and each level holds an entry of the lock table.
+const ROLLBACK: &str = "ROLLBACK TO part; RELEASE part";
+/// Passes over refused rows, which may depend on rows that were written after them.
+const ROUNDS_MAX: u32 = 8;
+
+/// How the rows are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Strategy {
+    /// All or none.
+    Bulk,
+    /// Refused units are left out.
+    Bisect,
+}
+
+/// The changes of one transaction.
+pub(super) struct Rows<'a> {
+    client: &'a Client,
+    history: i64,
+    units: Vec<Vec<Change<'a>>>,
+    sweeps: Vec<Sweep<'a>>,
+    refused: Vec<RefusedRow>,
+}
+
+struct Change<'a> {
+    /// Index of the request.
+    request: usize,
+    key: &'a str,
+    /// `None` deletes the row.
+    columns: Option<Columns<'a>>,
+}
+
+#[derive(Default)]
+struct Columns<'a> {
+    value: Option<&'a str>,
+    bytes: Option<&'a [u8]>,
+    fields: Option<String>,
+    ends_at_us: Option<i64>,
+    slot: i32,
+    loss_gen: i64,
+    at: i64,
+}
+
+/// Deletes the stale rows of the slots that a batch completes.
+struct Sweep<'a> {
+    request: usize,
+    loss_gen: i64,
+    batch: &'a Batch,
+    guard: &'a Guard,
+}
+
+type Unit<'a> = &'a [Change<'a>];
+
+impl<'a> Rows<'a> {
+    pub(super) fn new(client: &'a Client, history: i64) -> Self {
+        Self { client, history, units: Vec::new(), sweeps: Vec::new(), refused: Vec::new() }
+    }
+
+    pub(super) fn add(&mut self, request: usize, loss_gen: u64, batch: &'a Batch, guard: &'a Guard) {
+        let (loss_gen, at) = (signed(loss_gen), signed(batch.at.0));
+        for unit in guard.units(batch) {
+            // A key that is not text has no row to delete.
+            let rows = unit.iter().filter(|row| row.stored.is_some() || text(&row.key).is_some());
+            let changes = rows.map(|row| -> Result<_, &str> {
+                let key = text(&row.key).ok_or("a key is not UTF-8 or contains NUL; PostgreSQL stores keys as text")?;
+                Ok(Change { request, key, columns: columns(row)?.map(|columns| Columns { loss_gen, at, ..columns }) })
+            });
+            match changes.collect() {
+                Ok(changes) => self.units.push(changes),
+                Err(why) => self.refused.extend(unit.iter().map(|row| (request, row.key.clone(), why.to_owned()))),
+            }
+        }
+        if !batch.whole.is_empty() {
+            self.sweeps.push(Sweep { request, loss_gen, batch, guard });
+        }
+    }
+
+    /// Returns how many rows were written, and the refused ones.
+    pub(super) async fn write(mut self, strategy: Strategy) -> Result<(u64, Vec<RefusedRow>), Error> {
+        let mut refused = core::mem::take(&mut self.refused);
+        let units: Vec<Unit<'_>> = self.units.iter().map(Vec::as_slice).collect();
+        let row_count = refused.len() + self.units.iter().map(Vec::len).sum::<usize>();
+        if strategy == Strategy::Bulk {
+            self.apply(&units).await?;
+        } else {
+            // If the statements fail without any row, no row is at fault.
+            self.delete(&[]).await?;
+            self.put(&[]).await?;
+            self.client.batch_execute("SET CONSTRAINTS ALL DEFERRED").await?;
+            refused.extend(self.bisect(units).await?);
+        }
+        let written = (row_count - refused.len()) as u64;
+        for sweep in &self.sweeps {
+            refused.extend(self.sweep(sweep, strategy, &refused).await?);
+        }
+        Ok((written, refused))
+    }
+
+    /// Returns the rows that the database refuses to delete.
+    async fn sweep(
+        &self,
+        sweep: &Sweep<'_>,
+        strategy: Strategy,
+        refused: &[RefusedRow],
+    ) -> Result<Vec<RefusedRow>, Error> {
+        let Sweep { request, loss_gen, batch, guard } = *sweep;
+        let slots: Vec<i32> = batch.whole.iter().map(|slot| slot.0.into()).collect();
+        let refused = refused.iter().filter(|(of, ..)| *of == request).map(|(_, key, _)| key.as_slice());
+        let spared: Vec<&str> = guard.spared().chain(refused).filter_map(text).collect();
+        let values: [(&(dyn ToSql + Sync), Type); 5] = [
+            (&slots, Type::INT4_ARRAY),
+            (&loss_gen, Type::INT8),
+            (&signed(batch.fresh.0), Type::INT8),
+            (&self.history, Type::INT8),
+            (&spared, Type::TEXT_ARRAY),
+        ];
+        if strategy == Strategy::Bulk {
+            self.client.execute_typed(&format!("DELETE {STALE}"), &values).await?;
+            return Ok(Vec::new());
+        }
+        let stale = self.client.query_typed(&format!("SELECT key {STALE}"), &values).await?;
+        let deletes = stale.iter().map(|row| Ok(Change { request, key: row.try_get(0)?, columns: None }));
+        let deletes = deletes.collect::<Result<Vec<_>, Error>>()?;
+        self.bisect(deletes.chunks(1).collect()).await
+    }
+
+    /// Writes every unit that the database accepts, and returns the rows of the others.
+    async fn bisect(&self, mut units: Vec<Unit<'_>>) -> Result<Vec<RefusedRow>, Error> {
+        let mut refused = Vec::new();
+        for _ in 0..ROUNDS_MAX {
+            refused.clear();
+            let (mut parts, mut failed) = (vec![units.as_slice()], Vec::new());
+            while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
+                let Some(why) = self.try_apply(part).await? else { continue };
+                if let [unit] = *part {
+                    if unit.len() == 1 || !self.try_reordered(unit).await? {
+                        refused.extend(unit.iter().map(|change| (change.request, change.key.into(), why.clone())));
+                        failed.push(unit);
+                    }
+                } else {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    parts.extend([second, first]);
+                }
+            }
+            if failed.len() == units.len() {
+                break;
+            }
+            units = failed;
+        }
+        Ok(refused)
+    }
+
+    /// Looks for an order in which all rows of a unit are accepted, as foreign keys may need. Writes all or none.
+    async fn try_reordered(&self, unit: Unit<'_>) -> Result<bool, Error> {
+        self.client.batch_execute(SAVEPOINT).await?;
+        let is_accepted = Box::pin(self.bisect(unit.chunks(1).collect())).await?.is_empty();
+        self.client.batch_execute(if is_accepted { RELEASE } else { ROLLBACK }).await?;
+        Ok(is_accepted)
+    }
+
+    /// Writes all units, or none and returns the database's reason.
+    async fn try_apply(&self, units: &[Unit<'_>]) -> Result<Option<String>, Error> {
+        self.client.batch_execute(SAVEPOINT).await?;
+        let applied = async {
+            self.apply(units).await?;
+            self.client.batch_execute(RELEASE).await
+        };
+        match applied.await {
+            Ok(()) => Ok(None),
+            Err(error) if is_transient(&error) => Err(error),
+            Err(error) => self.client.batch_execute(ROLLBACK).await.map(|()| Some(describe(&error))),
+        }
+    }
+
+    async fn apply(&self, units: &[Unit<'_>]) -> Result<(), Error> {
+        let (mut deletes, mut puts) = (Vec::new(), Vec::new());
+        for Change { key, columns, .. } in units.iter().copied().flatten() {
+            match columns {
+                Some(columns) => puts.push((*key, columns)),
+                None => deletes.push(*key),
+            }
+        }
+        if !deletes.is_empty() {
+            self.delete(&deletes).await?;
+        }
+        if !puts.is_empty() {
+            self.put(&puts).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, keys: &[&str]) -> Result<u64, Error> {
+        self.client.execute_typed(DELETE, &[(&keys, Type::TEXT_ARRAY)]).await
+    }
+
+    async fn put(&self, rows: &[(&str, &Columns<'_>)]) -> Result<u64, Error> {
+        let values: [(&(dyn ToSql + Sync), Type); 9] = [
+            (&column(rows, |(key, _)| *key), Type::TEXT_ARRAY),
+            (&column(rows, |(_, row)| row.value), Type::TEXT_ARRAY),
+            (&column(rows, |(_, row)| row.bytes), Type::BYTEA_ARRAY),
+            (&column(rows, |(_, row)| row.fields.as_deref()), Type::TEXT_ARRAY),
+            (&column(rows, |(_, row)| row.ends_at_us), Type::INT8_ARRAY),
+            (&column(rows, |(_, row)| row.slot), Type::INT4_ARRAY),
+            (&column(rows, |(_, row)| row.loss_gen), Type::INT8_ARRAY),
+            (&column(rows, |(_, row)| row.at), Type::INT8_ARRAY),
+            (&self.history, Type::INT8),
+        ];
+        self.client.execute_typed(PUT, &values).await
+    }
+}
+
+/// Returns one column of `rows`, as an array parameter.
+pub(super) fn column<'a, R, T>(rows: &'a [R], cell: impl Fn(&'a R) -> T) -> Vec<T> {
+    rows.iter().map(cell).collect()
+}
+
+fn columns(row: &Row) -> Result<Option<Columns<'_>>, &'static str> {
+    let Some(stored) = &row.stored else { return Ok(None) };
+    let ends_at_us = stored.ends_at_ns.map(|ns| ns / 1000);
+    let mut columns = Columns { ends_at_us, slot: row.slot.0.into(), ..Columns::default() };
+    match &stored.value {
+        StoredValue::Text(content) => match text(content) {
+            Some(content) => columns.value = Some(content),
+            None => columns.bytes = Some(content),
+        },
+        StoredValue::Hash(fields) => {
+            let pairs = fields.iter().map(|(field, value)| Some((text(field)?, text(value)?)));
+            let object: Option<serde_json::Value> = pairs.collect();
+            let why = "a hash field or value is not UTF-8 or contains NUL; PostgreSQL stores hashes as jsonb";
+            columns.fields = Some(object.ok_or(why)?.to_string());
+        }
+    }
+    Ok(Some(columns))
+}
+
+/// Whether an error is about the server, the schema or the connection, so that the same rows may succeed later.
+pub(super) fn is_transient(error: &Error) -> bool {
+    // Connection, transaction state, missing statement or schema, deadlock or serialization, missing object or
+    // privilege, resources, object in use, lock timeout, shutdown or statement timeout, I/O, snapshot too old,
+    // configuration file, corrupted data or index.
+    const PREFIXES: [&str; 15] =
+        ["08", "25", "26", "3F", "40", "42", "53", "55006", "55P03", "57", "58", "72", "F0", "XX001", "XX002"];
+    error.as_db_error().is_none_or(|error| {
+        // RAISE can use any code. Row-level security and the parsers of some types, such as tsvector, use class 42.
+        let is_about_row = matches!(error.routine(), Some("exec_stmt_raise" | "ExecWithCheckOptions"))
+            || *error.code() == SqlState::SYNTAX_ERROR;
+        !is_about_row && PREFIXES.iter().any(|prefix| error.code().code().starts_with(prefix))
+    })
+}

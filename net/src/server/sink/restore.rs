@@ -1,0 +1,172 @@
+//! Reads the pages of a restore. Where each node has its own file, the consistent core first decides which is loaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_engine::control::operation::{Operation, Outcome};
+use quorate_engine::ids::CpuId;
+use quorate_engine::sink::Row;
+use serde::{Deserialize, Serialize};
+
+use crate::server::context::exchange::FromDatabase;
+
+use super::copies::{Age, BUNDLE, Bundle, Copies, Verdict};
+use super::{Database, Page, Writer};
+
+/// Prefix of the core keys that hold a [`Bundle`].
+const COPIES_KEY: &str = "quorate:copies:";
+/// Attempts to update a bundle that other nodes update at the same time.
+const ATTEMPTS_MAX: u32 = 16;
+
+/// Why the load of a group has stopped. `SINK LOAD` starts it again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Halt {
+    /// Another attempt may succeed as it is.
+    Retry(String),
+    /// An operator has to act first.
+    Failed(String),
+}
+
+/// The reply to `SINK PROGRESS`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RestoreProgress {
+    /// Whether every replica writes its own database, rather than the leader a shared one.
+    pub(crate) per_node: bool,
+    /// Groups that have nothing left to load, and that this node's database follows again.
+    pub(crate) restored: BTreeSet<u32>,
+    /// This and the next two are sums of [`CpuProgress`](super::CpuProgress).
+    pub(crate) unrestored: u64,
+    pub(crate) loaded: u64,
+    pub(crate) rewritten: u64,
+    /// How many groups were loaded from an unfinished copy.
+    pub(crate) partial: u64,
+    /// What the load is waiting for.
+    pub(crate) waiting: Option<String>,
+    /// Why it has failed.
+    pub(crate) error: Option<String>,
+}
+
+impl Writer<'_> {
+    /// Answers every page. The groups of one bundle share their round trips to the core.
+    pub(super) fn read_pages(&mut self, database: &mut impl Database, pages: &[(CpuId, Page)]) {
+        let mut bundles: BTreeMap<u32, Vec<&(CpuId, Page)>> = BTreeMap::new();
+        pages.iter().for_each(|page| bundles.entry(page.1.group.0 / BUNDLE).or_default().push(page));
+        for (number, requests) in bundles {
+            let pages: Vec<&Page> = requests.iter().map(|(_, page)| page).collect();
+            let read = self.read_bundle(database, &format!("{COPIES_KEY}{number}"), &pages);
+            let read = read.unwrap_or_else(|halt| vec![Err(halt); pages.len()]);
+            for ((cpu, page), rows) in requests.into_iter().zip(read).filter(|((_, page), _)| page.is_old) {
+                self.shared.exchange.post_database(*cpu, FromDatabase::Rows { group: page.group, rows });
+            }
+            self.shared.exchange.wake_cpus();
+        }
+    }
+
+    fn read_bundle(
+        &mut self,
+        database: &mut impl Database,
+        key: &str,
+        pages: &[&Page],
+    ) -> Result<Vec<Result<Vec<Row>, Halt>>, Halt> {
+        let mut ages = Vec::new();
+        for page in pages.iter().filter(|page| page.after.is_none()) {
+            let age = if page.is_old { database.age(page.group, page.slots) } else { Ok(Some(Age::default())) };
+            ages.extend(self.checked(age)?.map(|age| (*page, age)));
+        }
+        let bundle = self.update(key, &ages, |copies, page, age| copies.add(page.node, *age))?;
+        let (mut read, mut loaded) = (Vec::new(), Vec::new());
+        for page in pages {
+            let copies = bundle.get(&page.group.0).filter(|_| page.after.is_none());
+            read.push(match copies.map_or(Verdict::Load, |copies| copies.judge(page.node, &page.members)) {
+                Verdict::Load if page.is_old => {
+                    let rows = self.checked(database.read(page.slots, page.after.as_ref()))?;
+                    if rows.is_empty() && self.checked(database.age(page.group, page.slots))?.is_some() {
+                        loaded.push((*page, ()));
+                    }
+                    if rows.is_empty() && self.checked(database.is_partial(page.group, page.slots))? {
+                        tracing::warn!(group = page.group.0, "loaded an unfinished copy; keys may be missing");
+                        *self.outlet().partial.lock() += 1;
+                    }
+                    Ok(rows)
+                }
+                Verdict::Load | Verdict::Replace => Ok(Vec::new()),
+                Verdict::Wait(why) => Err(Halt::Retry(why)),
+                Verdict::TooLate => Err(Halt::Failed(String::from(
+                    "this node's file is newer than the one that was already loaded; save a copy of it, then discard \
+                     its rows with SINK OVERWRITE on this node",
+                ))),
+            });
+        }
+        self.update(key, &loaded, |copies, page, ()| copies.note_loaded(page.node))?;
+        Ok(read)
+    }
+
+    fn checked<T>(&mut self, result: Result<T, String>) -> Result<T, Halt> {
+        result.map_err(|why| {
+            if self.is_open {
+                self.note_failure(why.clone());
+            }
+            Halt::Retry(why)
+        })
+    }
+
+    /// Applies `change` to the group of each page with one compare-and-set. Returns the bundle, or an empty one if
+    /// there are no pages.
+    fn update<T>(
+        &self,
+        key: &str,
+        pages: &[(&Page, T)],
+        change: impl Fn(&mut Copies, &Page, &T),
+    ) -> Result<Bundle, Halt> {
+        if pages.is_empty() {
+            return Ok(Bundle::new());
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let (before, version) = self.stored_bundle(key)?;
+            let mut bundle = before.clone();
+            for (page, argument) in pages {
+                let copies = bundle.entry(page.group.0).or_default();
+                copies.begin(page.loss_gen);
+                change(copies, page, argument);
+            }
+            if bundle == before {
+                return Ok(bundle);
+            }
+            let value = serde_json::to_vec(&bundle).expect("plain data");
+            let set = Operation::Set { key: key.to_owned(), value, version: Some(version) };
+            match self.ask_core(set).map_err(Halt::Retry)? {
+                Outcome::Refused(refusal) if refusal.to_string().starts_with("CONFLICT") => {}
+                Outcome::Refused(refusal) => return Err(Halt::Retry(refusal.to_string())),
+                _ => return Ok(bundle),
+            }
+        }
+        Err(Halt::Retry(format!("other nodes keep changing the core key {key}")))
+    }
+
+    /// Returns a bundle and its version in the core.
+    fn stored_bundle(&self, key: &str) -> Result<(Bundle, u64), Halt> {
+        let Some((value, version)) = self.core_value(key).map_err(Halt::Retry)? else { return Ok((Bundle::new(), 0)) };
+        Ok((parse_bundle(key, &value).map_err(Halt::Failed)?, version))
+    }
+}
+
+fn parse_bundle(key: &str, value: &[u8]) -> Result<Bundle, String> {
+    serde_json::from_slice(value).map_err(|error| {
+        format!("the core key {key}, which records the newest file, is unreadable ({error}); {REMEDY}")
+    })
+}
+
+/// Clients cannot write the cluster's own core keys, so an unreadable one cannot be repaired in place.
+pub(super) const REMEDY: &str = "run the release that wrote it, or load the database into a new cluster";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_bundle_is_an_error_and_not_an_empty_one() {
+        assert_eq!(parse_bundle("k", b"{}"), Ok(Bundle::new()));
+        for value in ["", "garbage", r#"{"0":7}"#] {
+            assert!(parse_bundle("k", value.as_bytes()).unwrap_err().contains("unreadable"), "{value}");
+        }
+    }
+}

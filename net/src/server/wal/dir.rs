@@ -1,0 +1,300 @@
+//! The directory in which a node keeps the log of each CPU, and their [`Manifest`].
+//!
+//! # Invariants
+//! The manifest never claims more than the logs hold. In memory mode it is written last at a clean stop, and removed before the next
+//! process talks to a peer. In the other modes it is rewritten at those two moments.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate_engine::config::Settings;
+use quorate_engine::control::state::{Resumption, Saved};
+use quorate_engine::engine::Engine;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{CpuId, GroupId};
+use quorate_engine::versions::Versions;
+use quorate_engine::wal::{Heir, Recorder, Recovery, Tail, WalError};
+
+use super::disk::{EXTENSION, FileDisk, prefix_of, sync_dir};
+use super::manifest::{self, Manifest};
+use crate::io::{clock, private_file};
+use crate::server::context::facts::Facts;
+
+const REJECTED: &str = "manifest.rejected";
+const LOCK: &str = "lock";
+
+/// Why the data in `node.data_dir` cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot load the saved data: {}: {problem}; {remedy}", path.display())]
+pub struct LoadError {
+    path: PathBuf,
+    problem: String,
+    remedy: String,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct WalDir {
+    path: PathBuf,
+    lock: Option<File>,
+}
+
+/// The logs that an earlier process has left.
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    path: PathBuf,
+    manifest: Manifest,
+    /// Whether a CPU has dropped a damaged batch. Relaxed: it is read after all CPUs have reported through a channel.
+    is_damaged: Arc<AtomicBool>,
+}
+
+pub(crate) fn path_of(facts: &Facts) -> PathBuf {
+    facts.settings.node().data_dir.join(format!("saved-{}", facts.node))
+}
+
+impl WalDir {
+    /// Creates nothing: a node in memory mode that never stops cleanly needs no directory.
+    pub(crate) fn new(facts: &Facts) -> Self {
+        Self { path: path_of(facts), lock: None }
+    }
+
+    /// Locks the directory of any stopped node, and returns its logs.
+    pub(crate) fn open(path: &Path) -> Result<(Self, Found), LoadError> {
+        let mut dir = Self { path: path.to_owned(), lock: None };
+        let manifest = dir.lock().map_err(WalError::from).and_then(|()| manifest::load(path));
+        let manifest = manifest.map_err(|error| LoadError::new(path, path, &error))?;
+        Ok((dir, Found { path: path.to_owned(), manifest, is_damaged: Arc::default() }))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns what the last process of this node has left. A cache holds no groups, and looks for nothing.
+    pub(crate) fn find(&mut self, facts: &Facts) -> Result<Option<Found>, LoadError> {
+        if !(self.path.is_dir() || facts.settings.wal_mode().is_some()) || !facts.settings.node().cache.is_empty() {
+            return Ok(None);
+        }
+        self.lock().map_err(|error| LoadError::new(&self.path, &self.path, &error.into()))?;
+        let path = self.path.join(manifest::NAME);
+        let manifest: Manifest = match manifest::load(&self.path) {
+            Err(WalError::Io(error)) if error.kind() == ErrorKind::NotFound => {
+                if logs(&self.path).next().is_some() {
+                    tracing::warn!(path = %self.path.display(), "ignoring files without a manifest, which were unfinished or rejected");
+                }
+                return Ok(None);
+            }
+            loaded => loaded.map_err(|error| LoadError::new(&self.path, &path, &error))?,
+        };
+        let describe = |cluster: &str, node, partitions| {
+            format!("node {node} of cluster {cluster:?} with {partitions} partitions")
+        };
+        let cluster = facts.settings.cluster();
+        let found = describe(&manifest.cluster, manifest.run.node, manifest.partitions);
+        let own = describe(&cluster.id, facts.node, cluster.partitions);
+        if found != own {
+            let remedy = String::from("correct the configuration, or give this node a node.data_dir of its own");
+            return Err(LoadError { path, problem: format!("it belongs to {found}, and this is {own}"), remedy });
+        }
+        if manifest.birth.as_ref().is_some_and(|birth| *birth != facts.birth()) {
+            let problem = String::from("it was restored for other nodes, or another cluster.replicas or write quorum");
+            let remedy = format!("correct the configuration, or delete {} and restore again", self.path.display());
+            return Err(LoadError { path, problem, remedy });
+        }
+        Ok(Some(Found { path: self.path.clone(), manifest, is_damaged: Arc::default() }))
+    }
+
+    /// Creates the directory, and keeps other processes out of it until this one ends.
+    pub(crate) fn lock(&mut self) -> io::Result<()> {
+        if self.lock.is_none() {
+            fs::create_dir_all(&self.path)?;
+            let file = private_file::open(&self.path.join(LOCK))?;
+            file.try_lock().map_err(|error| match error {
+                TryLockError::WouldBlock => io::Error::new(ErrorKind::ResourceBusy, "it is in use by another process"),
+                TryLockError::Error(error) => error,
+            })?;
+            self.lock = Some(file);
+        }
+        Ok(())
+    }
+
+    /// Removes what earlier saves and attempts have left. A file whose sync has failed is never written again.
+    pub(crate) fn clear(&mut self) -> io::Result<()> {
+        self.lock()?;
+        fs::create_dir_all(&self.path)?;
+        let stale = [manifest::NAME, REJECTED].map(|name| self.path.join(name)).into_iter().chain(logs(&self.path));
+        stale.filter(|path| path.exists()).try_for_each(fs::remove_file)
+    }
+
+    /// Makes logs count that are complete and synced, and removes all others.
+    pub(crate) fn commit(&self, manifest: &Manifest) -> io::Result<()> {
+        manifest::store(&self.path, manifest)?;
+        let is_own = |path: &PathBuf| has_stamp(path, manifest.stamp);
+        let stale = logs(&self.path).filter(|path| !is_own(path)).chain([self.path.join(REJECTED)]);
+        stale.for_each(|path| drop(fs::remove_file(path)));
+        Ok(())
+    }
+
+    /// Rewrites logs for another number of CPUs.
+    pub(crate) fn regroup(&self, found: &mut Found, facts: &Facts, stamp: u64) -> Result<(), LoadError> {
+        tracing::info!(
+            from = found.manifest.cpus,
+            to = facts.cpu_count,
+            "rewriting the saved data for the number of CPUs"
+        );
+        let mut ends = Vec::new();
+        for cpu in (0..facts.cpu_count).map(CpuId) {
+            let mut engine = Engine::new(facts.engine.clone(), found.manifest.run, facts.groups_on(cpu));
+            let (mut versions, heir) = (Versions::new(""), Heir { is_same_incarnation: true, start: 0 });
+            found.read(facts, cpu, &engine)?.resume(&mut engine, &mut versions, clock::now(), heir);
+            let mut disk = FileDisk::new(&self.path, stamp, cpu.0.into());
+            let saved = Recorder::save(&mut engine, &mut versions, clock::now(), &mut disk);
+            ends.push(saved.map_err(|error| found.error(&disk.path(), &error.into()))?);
+        }
+        found.manifest =
+            Manifest { cpus: facts.cpu_count, stamp, ends, saved: found.saved(), ..found.manifest.clone() };
+        self.commit(&found.manifest).map_err(|error| found.error(&self.path, &error.into()))
+    }
+}
+
+impl Found {
+    pub(crate) fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Reads and verifies the groups of a CPU for its new engine.
+    pub(crate) fn read(&self, facts: &Facts, cpu: CpuId, engine: &Engine) -> Result<Recovery, LoadError> {
+        let (cpus, mut recovery) = (self.manifest.cpus, Recovery::default());
+        for log in (0..cpus).filter(|log| *log == cpu.0 || cpus != facts.cpu_count) {
+            self.read_log(log, &mut recovery, &facts.engine, |group| facts.home_of(group) == cpu)?;
+        }
+        recovery.fit(engine).map_err(|error| self.error(&self.path, &error))?;
+        Ok(recovery)
+    }
+
+    /// Adds the wanted groups of one log to `recovery`.
+    pub(crate) fn read_log(
+        &self,
+        log: u16,
+        recovery: &mut Recovery,
+        settings: &Settings,
+        is_wanted: impl Fn(GroupId) -> bool,
+    ) -> Result<(), LoadError> {
+        let mut disk = FileDisk::new(&self.path, self.manifest.stamp, log.into());
+        let expected = self.manifest.ends.get(usize::from(log));
+        let read = match expected {
+            Some(_) => recovery.read(&mut disk, settings, is_wanted).map(|end| (end, Tail::Clean)),
+            None => recovery.read_after_crash(&mut disk, settings, is_wanted),
+        };
+        let path = disk.path();
+        let (end, tail) = read.map_err(|error| self.error(&path, &error))?;
+        if expected.is_some_and(|expected| *expected != end) {
+            return Err(self.error(&path, &WalError::Damaged("it does not end where the manifest says")));
+        }
+        let (path, offset) = (path.display(), end.offset());
+        if tail == Tail::Damaged {
+            self.is_damaged.store(true, Ordering::Relaxed);
+            tracing::warn!(
+                %path,
+                offset,
+                "the last batch of the write-ahead log is damaged and may hold acknowledged writes; dropping it; this node \
+                 counts in no quorum until it has caught up; start all other nodes, and check the disk"
+            );
+        } else if tail == Tail::Torn {
+            tracing::warn!(%path, offset, "dropping a torn write at the end of the write-ahead log");
+        }
+        Ok(())
+    }
+
+    /// Returns what the logs hold, once they have been read.
+    pub(crate) fn saved(&self) -> Saved {
+        if self.is_damaged.load(Ordering::Relaxed) { Saved::Part } else { self.manifest.saved }
+    }
+
+    /// Has the next start make a new claim. The core must have accepted the current one.
+    pub(crate) fn finish_claim(&self, nonce: u64) -> io::Result<()> {
+        manifest::store(&self.path, &Manifest { nonce, next_nonce: None, ..self.manifest.clone() })
+    }
+
+    /// Returns the error for a node that would create a cluster beside these files.
+    pub(crate) fn without_core_store(&self) -> LoadError {
+        let problem = String::from("it belongs to an existing cluster, and this node would create a new one");
+        let remedy =
+            format!("put core.redb back, start without --create, or delete {} to start empty", self.path.display());
+        LoadError { path: self.path.clone(), problem, remedy }
+    }
+
+    /// Returns what to ask of the core. The nonce is stored first, so that a restart before the answer asks the same, while a copy of
+    /// the directory that was made before does not.
+    pub(crate) fn claim(&mut self, random: u64) -> Result<Resumption, LoadError> {
+        self.manifest.saved = self.saved();
+        let is_new = self.manifest.next_nonce.is_none();
+        let new = *self.manifest.next_nonce.get_or_insert(FeatureVersion::LATEST.nonce(random));
+        if is_new {
+            self.manifest.starts += 1;
+            let stored = manifest::store(&self.path, &self.manifest);
+            stored.map_err(|error| self.error(&self.path.join(manifest::NAME), &error.into()))?;
+        }
+        Ok(Resumption { run: self.manifest.run, old: self.manifest.nonce, new, saved: self.manifest.saved })
+    }
+
+    /// Whether a founder of a new cluster has restored them from a backup.
+    pub(crate) fn is_backup(&self) -> bool {
+        matches!(self.manifest.saved, Saved::Backup { .. })
+    }
+
+    /// Makes sure that the logs are never loaded again. Rejected ones stay until the next stop.
+    pub(crate) fn invalidate(&self, is_accepted: bool) -> io::Result<()> {
+        let manifest = self.path.join(manifest::NAME);
+        if is_accepted { fs::remove_file(manifest) } else { fs::rename(manifest, self.path.join(REJECTED)) }?;
+        sync_dir(&self.path)?;
+        if is_accepted {
+            // That can take seconds. What is left goes at the next stop.
+            let files: Vec<PathBuf> = logs(&self.path).filter(|path| has_stamp(path, self.manifest.stamp)).collect();
+            drop(std::thread::Builder::new().spawn(move || files.iter().try_for_each(fs::remove_file)));
+        }
+        Ok(())
+    }
+
+    fn error(&self, file: &Path, error: &WalError) -> LoadError {
+        LoadError::new(&self.path, file, error)
+    }
+}
+
+impl LoadError {
+    pub(crate) fn with_remedy(self, remedy: &str) -> Self {
+        Self { remedy: remedy.to_owned(), ..self }
+    }
+
+    fn new(dir: &Path, path: &Path, error: &WalError) -> Self {
+        let give_up = format!("delete {} to start empty and copy the data from the other nodes", dir.display());
+        let remedy = match error {
+            WalError::Newer(_) => String::from("start the release that has written it"),
+            WalError::LogTooSmall => String::from("start once with a larger node.log_memory"),
+            WalError::Io(error) if error.kind() == ErrorKind::ResourceBusy => {
+                String::from("wait until that one has exited, or give this node a node.data_dir of its own")
+            }
+            WalError::Io(error) if error.kind() != ErrorKind::NotFound => {
+                format!("check the permissions and the free space of node.data_dir, or {give_up}")
+            }
+            _ => format!("put back the file as the node left it, or {give_up}"),
+        };
+        Self { path: path.to_owned(), problem: error.to_string(), remedy }
+    }
+}
+
+fn logs(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == EXTENSION))
+}
+
+fn has_stamp(path: &Path, stamp: u64) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix_of(stamp)))
+}

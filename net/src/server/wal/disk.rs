@@ -1,0 +1,180 @@
+//! The files of one log, named `STAMP-LOG-NUMBER.wal`.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_engine::wal::{BLOCK_BYTES, Disk};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
+
+use crate::io::private_file;
+
+pub(crate) const EXTENSION: &str = "wal";
+
+const STEP_BYTES: u64 = 64 << 10;
+const RUNNING_STEP_BYTES: u64 = 8 << 20;
+/// A sync takes half as long in blocks that have been written before, as the file system's journal stays out of it. So a small batch is
+/// followed by these zeros.
+static ZEROS: [u8; 256 << 10] = [0; _];
+const RETRY_EVERY: Duration = Duration::from_millis(100);
+
+/// See the module.
+pub(crate) struct FileDisk {
+    dir: PathBuf,
+    stamp: u64,
+    log: u32,
+    /// The file that was used last.
+    number: u64,
+    open: Option<Open>,
+    /// Set for the log of a running node, which waits for free space as long as this returns `true`.
+    may_wait: Option<Box<dyn Fn() -> bool + Send>>,
+}
+
+struct Open {
+    file: File,
+    is_writable: bool,
+    written_until: u64,
+}
+
+impl FileDisk {
+    pub(crate) fn new(dir: &Path, stamp: u64, log: u32) -> Self {
+        Self { dir: dir.to_owned(), stamp, log, number: 0, open: None, may_wait: None }
+    }
+
+    pub(crate) fn running(self, may_wait: impl Fn() -> bool + Send + 'static) -> Self {
+        Self { may_wait: Some(Box::new(may_wait)), ..self }
+    }
+
+    /// Returns the file that was used last, which is the one that an error is about.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.dir.join(format!("{}{}.{EXTENSION}", self.prefix(), self.number))
+    }
+
+    fn prefix(&self) -> String {
+        format!("{}{}-", prefix_of(self.stamp), self.log)
+    }
+
+    fn open(&mut self, number: u64, is_writable: bool) -> io::Result<&mut Open> {
+        let is_same = core::mem::replace(&mut self.number, number) == number;
+        let open = match self.open.take().filter(|open| is_same && open.is_writable >= is_writable) {
+            Some(open) => open,
+            None => {
+                let file = File::options().read(true).write(is_writable).open(self.path())?;
+                Open { file, is_writable, written_until: 0 }
+            }
+        };
+        Ok(self.open.insert(open))
+    }
+
+    /// Repeats what has failed for lack of space. No data has been written by it.
+    fn with_space(&mut self, attempt: impl Fn(&mut Self) -> io::Result<()>) -> io::Result<()> {
+        let is_full = |error: &io::Error| {
+            matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge)
+        };
+        let mut has_waited = false;
+        loop {
+            match attempt(self) {
+                Err(error) if is_full(&error) && self.may_wait.as_ref().is_some_and(|may_wait| may_wait()) => {
+                    if !core::mem::replace(&mut has_waited, true) {
+                        tracing::error!(
+                            path = %self.path().display(),
+                            %error,
+                            "the write-ahead log cannot grow, so this node takes no writes; retrying; free space in node.data_dir"
+                        );
+                    }
+                    std::thread::sleep(RETRY_EVERY);
+                }
+                Ok(()) if has_waited => {
+                    tracing::info!("the write-ahead log has space again");
+                    return Ok(());
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+impl Disk for FileDisk {
+    fn stamp(&self) -> u64 {
+        self.stamp
+    }
+
+    fn step_bytes(&self) -> u64 {
+        if self.may_wait.is_some() { RUNNING_STEP_BYTES } else { STEP_BYTES }
+    }
+
+    fn files(&mut self) -> io::Result<Vec<u64>> {
+        let (prefix, mut numbers) = (self.prefix(), Vec::new());
+        for entry in fs::read_dir(&self.dir)? {
+            let name = entry?.file_name();
+            let number = name.to_str().and_then(|name| name.strip_prefix(&prefix)?.strip_suffix(EXTENSION));
+            numbers.extend(number.and_then(|number| number.strip_suffix('.')?.parse::<u64>().ok()));
+        }
+        Ok(numbers)
+    }
+
+    fn len(&mut self, file: u64) -> io::Result<u64> {
+        Ok(self.open(file, false)?.file.metadata()?.len())
+    }
+
+    fn read(&mut self, file: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.open(file, false)?.file.read_exact_at(bytes, offset)
+    }
+
+    fn create(&mut self, file: u64) -> io::Result<()> {
+        (self.number, self.open) = (file, None);
+        self.with_space(|disk| private_file::open(&disk.path())?.set_len(0))?;
+        sync_dir(&self.dir)
+    }
+
+    fn allocate(&mut self, file: u64, len: u64) -> io::Result<()> {
+        self.with_space(|disk| {
+            let file = &disk.open(file, true)?.file;
+            let old = file.metadata()?.len().min(len - 1);
+            match fallocate(file, FallocateFlags::empty(), old, len - old) {
+                Err(Errno::OPNOTSUPP) => file.set_len(len),
+                allocated => Ok(allocated?),
+            }
+        })?;
+        self.open(file, true)?.file.sync_all()
+    }
+
+    fn write(&mut self, file: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let is_small = self.may_wait.is_some() && (BLOCK_BYTES..=ZEROS.len() / 8).contains(&bytes.len());
+        let (open, end) = (self.open(file, true)?, offset + bytes.len() as u64);
+        open.file.write_all_at(bytes, offset)?;
+        if is_small && end > open.written_until {
+            let room = usize::try_from(open.file.metadata()?.len().saturating_sub(end)).unwrap_or(usize::MAX);
+            let zeros = &ZEROS[..room.min(ZEROS.len())];
+            open.file.write_all_at(zeros, end)?;
+            open.written_until = end + zeros.len() as u64;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self, file: u64) -> io::Result<()> {
+        self.open(file, true)?.file.sync_data()
+    }
+
+    fn remove(&mut self, file: u64) -> io::Result<()> {
+        (self.number, self.open) = (file, None);
+        // Freeing the blocks of a large file takes long, and happens when it is closed.
+        let last_use = File::open(self.path())?;
+        fs::remove_file(self.path())?;
+        sync_dir(&self.dir)?;
+        drop(std::thread::Builder::new().spawn(move || drop(last_use)));
+        Ok(())
+    }
+}
+
+/// Returns what the names of all files with a stamp begin with.
+pub(crate) fn prefix_of(stamp: u64) -> String {
+    format!("{stamp:016x}-")
+}
+
+pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
+    File::open(if path.as_os_str().is_empty() { Path::new(".") } else { path })?.sync_all()
+}

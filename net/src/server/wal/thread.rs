@@ -1,0 +1,74 @@
+//! The thread that writes one log, so that no data thread waits for a disk.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+
+use crossbeam::channel::{Receiver, Sender, bounded};
+use quorate_engine::ids::CpuId;
+use quorate_engine::wal::{Batch, End, Writer};
+
+use super::disk::FileDisk;
+use crate::server::context::Shared;
+
+/// It takes one batch at a time. A failure ends the process, unless the node is stopping.
+pub(crate) struct WriterThread {
+    batches: Sender<Batch>,
+    synced: Receiver<Batch>,
+    thread: JoinHandle<io::Result<(Writer, FileDisk)>>,
+}
+
+impl WriterThread {
+    /// Returns when all that was read from the log is durable.
+    pub(crate) fn start(cpu: CpuId, shared: &Arc<Shared>, disk: FileDisk, end: End) -> io::Result<Self> {
+        let ((batches, to_write), (tell_synced, synced)) = (bounded(1), bounded(1));
+        let (shared, watcher) = (Arc::clone(shared), Arc::clone(shared));
+        // Acquire: pairs with the store in `Node::shut_down`.
+        let mut disk = disk.running(move || !watcher.is_stopping.load(Ordering::Acquire));
+        let mut writer = Writer::open(&mut disk, end)?;
+        let thread = std::thread::Builder::new().name(format!("wal-{cpu}")).spawn(move || {
+            let written = to_write.into_iter().try_for_each(|mut batch: Batch| {
+                let has_records = !batch.records().is_empty();
+                writer.append(&mut disk, &mut batch)?;
+                if has_records {
+                    writer.confirm(&mut disk)?;
+                }
+                let _ = tell_synced.send(batch);
+                shared.exchange.wake_cpu(cpu);
+                Ok(())
+            });
+            if let Err(error) = &written
+                && !shared.is_stopping.load(Ordering::Acquire)
+            {
+                tracing::error!(
+                    path = %disk.path().display(),
+                    %error,
+                    "cannot write the write-ahead log; exiting; check the disk and start the node again"
+                );
+                std::process::exit(1);
+            }
+            written.map(|()| (writer, disk))
+        })?;
+        Ok(Self { batches, synced, thread })
+    }
+
+    pub(crate) fn send(&self, batch: Batch) {
+        let _ = self.batches.send(batch);
+    }
+
+    pub(crate) fn has_synced(&self) -> bool {
+        !self.synced.is_empty()
+    }
+
+    pub(crate) fn take_synced(&self) -> Option<Batch> {
+        self.synced.try_recv().ok()
+    }
+
+    /// Waits for the batch in flight, and returns it if it was not taken yet.
+    pub(crate) fn finish(self) -> io::Result<(Writer, FileDisk, Option<Batch>)> {
+        drop(self.batches);
+        let (writer, disk) = self.thread.join().map_err(|_| io::Error::other("the writer has panicked"))??;
+        Ok((writer, disk, self.synced.try_recv().ok()))
+    }
+}

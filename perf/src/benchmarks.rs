@@ -1,0 +1,18 @@
+//! One module per benchmark.
+
+pub mod coherence;
+pub mod core_commits;
+pub(crate) mod durability;
+pub mod embed;
+pub(crate) mod events;
+pub mod fanout;
+pub(crate) mod hot_key;
+pub(crate) mod latency;
+pub mod leases;
+pub(crate) mod moves;
+pub(crate) mod quorum_reads;
+pub mod rejoin;
+pub mod sink;
+pub mod sweep;
+pub(crate) mod throughput;
+pub(crate) mod versions;

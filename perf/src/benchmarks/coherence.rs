@@ -1,0 +1,381 @@
+//! Measures local reads at any node, and the coherent writes that keep them fresh.
+//!
+//! One client alternates between an echo, a local read of a key that another node leads, and a leader read of that key.
+//! A client of the leader writes the key, alternating quorum and coherent acknowledgement. All are thus measured under
+//! the same load. Echoes and reads are also measured without writes.
+//!
+//! The next phase measures how soon every node reports holding a write, while other keys are written continuously. The
+//! last one repeatedly pauses a node that serves reads, too briefly for a failover.
+//!
+//! # Time and units
+//! The monotonic clock, from before a request is sent until its reply arrives. Clients poll and yield instead of
+//! sleeping.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use quorate::cli::status::ask::Asker;
+use quorate::cli::status::ask_node;
+use quorate::client::Submission;
+use quorate::client::blocking::{Client, Value};
+use quorate::wire::Level;
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::slots::slot_of;
+use serde::Serialize;
+
+use crate::clients::eager::Eager;
+use crate::clock::{Clock as _, OsClock};
+use crate::load::Figures;
+use crate::report::Report;
+use crate::rounds::Rounds;
+use crate::systems::nodes::{Nodes, VALUE};
+use crate::systems::peers::ratios::{Ratio, Ratios};
+
+/// What is to be measured.
+#[derive(Clone, Debug)]
+pub struct Trial {
+    /// Requests of each kind in a round, at least 1.
+    pub requests: u32,
+    /// Rounds, at least 1.
+    pub rounds: u32,
+    /// Path of this program.
+    pub harness: PathBuf,
+    /// Path of the daemon.
+    pub daemon: PathBuf,
+}
+
+/// What came of it, round by round.
+#[derive(Clone, Debug, Serialize)]
+pub struct Outcome {
+    /// Rounds.
+    pub rounds: u32,
+    /// Reads from the node's own memory, to echoes of as many bytes.
+    pub read_here_to_echo: Ratios,
+    /// The same, to reads from the leader.
+    pub read_here_to_leader: Ratios,
+    /// Such reads by the native client, to the same echoes.
+    pub native_read_to_echo: Ratios,
+    /// Reads from the node's own memory to echoes, while nobody writes.
+    pub quiet_read_to_echo: Ratios,
+    /// The same by the native client.
+    pub quiet_native_read_to_echo: Ratios,
+    /// Writes that wait until all who read agree, to those that wait for a quorum.
+    pub coherent_to_commit: Ratios,
+    /// Under load: until all nodes hold a write, to until it is acknowledged.
+    pub everywhere_to_acknowledged: Ratios,
+    /// Writes that wait for a quorum while a reader with a lease stands still, to those just before.
+    pub paused_to_healthy: Ratios,
+    /// Milliseconds from when it was stopped until a write that waits for all who read was acknowledged.
+    pub paused_coherent_ms: Ratio,
+}
+
+/// What is measured, in this order.
+const KINDS: [&str; 6] = ["echo", "read-here", "read-here-native", "read-at-leader", "write", "coherent-write"];
+/// The same, while nobody writes.
+const QUIET_KINDS: [&str; 3] = ["echo-quiet", "read-quiet", "read-quiet-native"];
+/// The same, while others write.
+const LOADED_KINDS: [&str; 2] = ["write-loaded", "everywhere-loaded"];
+/// The same, around a pause.
+const PAUSED_KINDS: [&str; 2] = ["write-healthy", "write-paused"];
+
+/// What a node answers by itself.
+#[derive(Clone, Copy)]
+enum Local {
+    Echo,
+    Resp,
+    Native,
+}
+
+/// Where processes share processors, how long a request takes depends on what came before it: so each has every place equally often.
+const ORDERS: [[Local; 3]; 6] = {
+    use Local::{Echo, Native, Resp};
+    [
+        [Echo, Resp, Native],
+        [Resp, Native, Echo],
+        [Native, Echo, Resp],
+        [Echo, Native, Resp],
+        [Native, Resp, Echo],
+        [Resp, Echo, Native],
+    ]
+};
+
+impl Trial {
+    /// Starts the cluster, runs all rounds, reports lines and the outcome, and returns that.
+    ///
+    /// # Errors
+    /// The cluster does not start, a request is refused, or the output is closed.
+    pub fn run(&self, report: &mut Report) -> Result<Outcome> {
+        let nodes = Nodes::start_ready(&self.harness, &self.daemon, None)?;
+        let key = led_by_first(&nodes)?;
+        let mut clients = Clients::of(&nodes)?;
+        let rounds = Rounds { kinds: KINDS, count: self.rounds, requests: self.requests };
+        let [echo, here, native, leader, write, coherent] =
+            rounds.run(report, || self.run_round(&mut clients, &key))?;
+        let rounds = Rounds { kinds: QUIET_KINDS, count: self.rounds, requests: self.requests };
+        let [quiet_echo, quiet_here, quiet_native] = rounds.run(report, || self.read_only(&mut clients, &key))?;
+        let traffic = Traffic::start(nodes.resp(1))?;
+        let rounds = Rounds { kinds: LOADED_KINDS, count: self.rounds, requests: self.requests / LOADED_LESS + 1 };
+        let mut number = 0;
+        let [acknowledged, everywhere] =
+            rounds.run(report, || self.spread(&mut clients, &key, rounds.requests, &mut number))?;
+        traffic.stop()?;
+        let rounds = Rounds { kinds: PAUSED_KINDS, count: self.rounds, requests: PAUSED_WRITES };
+        let mut delays_ms = Vec::new();
+        let [healthy, paused] = rounds.run(report, || pause_reader(&nodes, &mut clients, &key, &mut delays_ms))?;
+        let outcome = Outcome {
+            rounds: self.rounds,
+            everywhere_to_acknowledged: Ratios::new(&everywhere, &acknowledged),
+            read_here_to_echo: Ratios::new(&here, &echo),
+            native_read_to_echo: Ratios::new(&native, &echo),
+            quiet_read_to_echo: Ratios::new(&quiet_here, &quiet_echo),
+            quiet_native_read_to_echo: Ratios::new(&quiet_native, &quiet_echo),
+            paused_to_healthy: Ratios::new(&paused, &healthy),
+            paused_coherent_ms: Ratio::of(&delays_ms),
+            read_here_to_leader: Ratios::new(&here, &leader),
+            coherent_to_commit: Ratios::new(&coherent, &write),
+        };
+        report.show_object(&outcome, &outcome.to_string())?;
+        Ok(outcome)
+    }
+
+    fn run_round(&self, clients: &mut Clients, key: &str) -> Result<[Figures; KINDS.len()]> {
+        let (clock, value) = (OsClock::start(), str::from_utf8(VALUE)?);
+        let mut figures: [Figures; KINDS.len()] = Default::default();
+        let [local @ .., leader, write, coherent] = &mut figures;
+        let (get, text) = (format!("GET {key}\r\n"), format!("${}\r\n{value}\r\n", value.len()));
+        let mut writes =
+            [(coherent, format!("SET {key} {value} ACK COHERENT\r\n")), (write, format!("SET {key} {value}\r\n"))];
+        // Each order twice, as there are two of the writes.
+        for (_, order) in (0..self.requests).zip(ORDERS.iter().flat_map(|order| [order; 2]).cycle()) {
+            for (figures, question) in &mut writes {
+                timed(&clock, figures, || clients.writer.ask(question.as_bytes(), b"+OK\r\n"))?;
+            }
+            // Whatever it is that the second one finds, each finds it as often.
+            writes.reverse();
+            timed(&clock, leader, || clients.asker.ask(get.as_bytes(), text.as_bytes()))?;
+            clients.ask_locally(&clock, key, *order, local)?;
+            clients.other.ask(get.as_bytes(), text.as_bytes())?;
+        }
+        Ok(figures)
+    }
+
+    /// Echoes and reads from the node's own memory, with nothing in between.
+    fn read_only(&self, clients: &mut Clients, key: &str) -> Result<[Figures; QUIET_KINDS.len()]> {
+        let (clock, mut figures) = (OsClock::start(), Default::default());
+        for (_, order) in (0..self.requests).zip(ORDERS.iter().cycle()) {
+            clients.ask_locally(&clock, key, *order, &mut figures)?;
+        }
+        Ok(figures)
+    }
+
+    /// Writes one value after the other, and looks at the other nodes until they have it.
+    fn spread(
+        &self,
+        clients: &mut Clients,
+        key: &str,
+        requests: u32,
+        number: &mut u64,
+    ) -> Result<[Figures; LOADED_KINDS.len()]> {
+        let clock = OsClock::start();
+        let mut figures: [Figures; LOADED_KINDS.len()] = Default::default();
+        let [acknowledged, everywhere] = &mut figures;
+        if *number == 0 {
+            // From now on all answers are equally long.
+            clients.writer.ask(format!("SET {key} {number:020}\r\n").as_bytes(), b"+OK\r\n")?;
+            thread::sleep(SETTLED_WITHIN);
+        }
+        for _ in 0..requests {
+            *number += 1;
+            let value = format!("{number:020}");
+            let (question, held) = (format!("CACHE.PEEK {key}\r\n"), format!("$20\r\n{value}\r\n"));
+            let sent_ns = clock.now_ns();
+            clients.writer.ask(format!("SET {key} {value}\r\n").as_bytes(), b"+OK\r\n")?;
+            acknowledged.note(clock.now_ns() - sent_ns);
+            for client in [&mut clients.asker, &mut clients.other] {
+                while client.answer(question.as_bytes(), held.len())? != held.as_bytes() {}
+            }
+            everywhere.note(clock.now_ns() - sent_ns);
+        }
+        Ok(figures)
+    }
+}
+
+fn timed<T>(clock: &OsClock, figures: &mut Figures, ask: impl FnOnce() -> Result<T>) -> Result<T> {
+    let sent_ns = clock.now_ns();
+    let answer = ask()?;
+    figures.note(clock.now_ns() - sent_ns);
+    Ok(answer)
+}
+
+/// Writes before and after the third node is stopped, just after it has read. Adds how long that has held up a coherent write.
+fn pause_reader(
+    nodes: &Nodes,
+    clients: &mut Clients,
+    key: &str,
+    delays_ms: &mut Vec<f64>,
+) -> Result<[Figures; PAUSED_KINDS.len()]> {
+    let (clock, value) = (OsClock::start(), str::from_utf8(VALUE)?);
+    let Clients { other, writer, .. } = clients;
+    let [plain, coherent] = ["", " ACK COHERENT"].map(|level| format!("SET {key} {value}{level}\r\n"));
+    let write = |writer: &mut Eager| -> Result<Figures> {
+        let mut figures = Figures::default();
+        for _ in 0..PAUSED_WRITES {
+            timed(&clock, &mut figures, || writer.ask(plain.as_bytes(), b"+OK\r\n"))?;
+        }
+        Ok(figures)
+    };
+    let mut take_new_lease = |writer: &mut Eager| {
+        thread::sleep(SETTLED_WITHIN);
+        // Nodes that have slept are slow at first.
+        write(writer)?;
+        let (question, text) = (format!("GET {key}\r\n"), format!("${}\r\n{value}\r\n", value.len()));
+        (0..10).try_for_each(|_| other.ask(question.as_bytes(), text.as_bytes()))
+    };
+    take_new_lease(writer)?;
+    let healthy = write(writer)?;
+    take_new_lease(writer)?;
+    nodes.while_paused(3, || {
+        let stopped_ns = clock.now_ns();
+        let paused = write(writer)?;
+        writer.ask(coherent.as_bytes(), b"+OK\r\n")?;
+        delays_ms.push(Duration::from_nanos(clock.now_ns() - stopped_ns).as_secs_f64() * 1e3);
+        Ok([healthy, paused])
+    })
+}
+
+/// Writes of others: so many a second over a thousand keys.
+struct Traffic {
+    is_over: Arc<AtomicBool>,
+    thread: JoinHandle<Result<()>>,
+}
+
+impl Traffic {
+    fn start(address: String) -> Result<Self> {
+        let is_over = Arc::new(AtomicBool::new(false));
+        let (flag, mut client, clock) = (Arc::clone(&is_over), Eager::connect(&address)?, OsClock::start());
+        let thread = thread::spawn(move || {
+            let value = str::from_utf8(VALUE)?;
+            for turn in 1_u64.. {
+                if flag.load(Ordering::Relaxed) {
+                    break;
+                }
+                let keys = (0..WRITES_PER_MS).map(|write| (turn * WRITES_PER_MS + write) % 1_000);
+                let requests: String = keys.map(|key| format!("SET other:{key} {value}\r\n")).collect();
+                client.ask_many(requests.as_bytes(), b"+OK\r\n", usize::try_from(WRITES_PER_MS)?)?;
+                let ahead_ns = (turn * 1_000_000).saturating_sub(clock.now_ns());
+                thread::sleep(Duration::from_nanos(ahead_ns));
+            }
+            Ok(())
+        });
+        Ok(Self { is_over, thread })
+    }
+
+    fn stop(self) -> Result<()> {
+        self.is_over.store(true, Ordering::Relaxed);
+        self.thread.join().expect("it does not panic")
+    }
+}
+
+/// After this all nodes hold what was written last.
+const SETTLED_WITHIN: Duration = Duration::from_secs(1);
+/// So few that they are over long before a lease is.
+const PAUSED_WRITES: u32 = 500;
+/// Fifty thousand a second.
+const WRITES_PER_MS: u64 = 50;
+/// Requests under load take longer: so many times fewer of them will do.
+const LOADED_LESS: u32 = 10;
+
+/// Who asks.
+struct Clients {
+    /// Asks the second node for echoes. A connection that was used just before would be faster than those of the readers.
+    echoer: Eager,
+    /// Reads at the second node, from its own memory.
+    reader: Eager,
+    native_reader: Client,
+    /// The same at the third one: writes have to wait for both.
+    other: Eager,
+    /// Asks the second node, and has it ask the leader.
+    asker: Eager,
+    /// Writes at the leader.
+    writer: Eager,
+}
+
+impl Clients {
+    fn of(nodes: &Nodes) -> Result<Self> {
+        let mut clients = Self {
+            echoer: Eager::connect(&nodes.resp(2))?,
+            reader: Eager::connect(&nodes.resp(2))?,
+            native_reader: Client::connect(nodes.native(2))?,
+            other: Eager::connect(&nodes.resp(3))?,
+            asker: Eager::connect(&nodes.resp(2))?,
+            writer: Eager::connect(&nodes.resp(1))?,
+        };
+        for reader in [&mut clients.reader, &mut clients.other] {
+            reader.ask(b"READONLY\r\n", b"+OK\r\n")?;
+        }
+        Ok(clients)
+    }
+
+    /// Asks the second node once for each thing that it answers by itself.
+    fn ask_locally(
+        &mut self,
+        clock: &OsClock,
+        key: &str,
+        order: [Local; 3],
+        [echo, resp, native]: &mut [Figures; 3],
+    ) -> Result<()> {
+        let value = str::from_utf8(VALUE)?;
+        let [say, get, text] =
+            [format!("ECHO {value}\r\n"), format!("GET {key}\r\n"), format!("${}\r\n{value}\r\n", value.len())];
+        let read = Submission { level: Level::Coherent, ..Submission::new(Command::new(Op::Get, key.as_bytes())) };
+        order.into_iter().try_for_each(|local| match local {
+            Local::Echo => timed(clock, echo, || self.echoer.ask(say.as_bytes(), text.as_bytes())),
+            Local::Resp => timed(clock, resp, || self.reader.ask(get.as_bytes(), text.as_bytes())),
+            Local::Native => {
+                let found = timed(clock, native, || Ok(self.native_reader.execute_with(&read)?.value))?;
+                ensure!(matches!(&found, Some(Value::Bulk(found)) if found == VALUE), "{key} was read as {found:?}");
+                Ok(())
+            }
+        })
+    }
+}
+
+/// Returns a key that the first node leads.
+pub(crate) fn led_by_first(nodes: &Nodes) -> Result<String> {
+    let report = ask_node(&mut Asker::connect(&nodes.resp(1), None, ANSWER_WITHIN)?)?;
+    let slots: Vec<[u16; 2]> =
+        report.groups.iter().filter(|group| group.leader == 1).map(|group| group.slots).collect();
+    let is_led = |key: &String| {
+        let slot = slot_of(key.as_bytes()).0;
+        slots.iter().any(|[first, last]| (*first..=*last).contains(&slot))
+    };
+    let key = (0..KEYS_TRIED).map(|number| format!("match:{number}")).find(is_led);
+    key.context("the first node leads no group")
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "coherence, {} rounds: median (min-max)", self.rounds)?;
+        let rows = [
+            ("local RESP read / echo", &self.read_here_to_echo),
+            ("local RESP read / leader read", &self.read_here_to_leader),
+            ("local native read / echo", &self.native_read_to_echo),
+            ("local RESP read / echo, no writes", &self.quiet_read_to_echo),
+            ("local native read / echo, no writes", &self.quiet_native_read_to_echo),
+            ("coherent write / quorum write", &self.coherent_to_commit),
+            ("time to reach all nodes / time to acknowledge (at 50,000 writes/s)", &self.everywhere_to_acknowledged),
+            ("quorum write with a paused reader / without", &self.paused_to_healthy),
+        ];
+        Ratios::write_rows(f, &rows)?;
+        write!(f, "\n  coherent write stall caused by the paused reader, ms: {}", self.paused_coherent_ms)
+    }
+}
+
+const KEYS_TRIED: u32 = 100_000;
+/// Longer than a daemon has a request wait.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);

@@ -1,0 +1,165 @@
+//! The durability modes beside each other, etcd, Valkey with fsync and a bare `fdatasync`, all on one disk.
+//!
+//! Each round starts every system anew. Quorate is loaded with all keys first; the others write a thousand keys in turn.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+
+use crate::benchmarks::throughput::load_keys;
+use crate::clients::native::NativeDriver;
+use crate::clock::OsClock;
+use crate::load::{Arrival, Generator, Plan};
+use crate::measure::measure_with;
+use crate::report::{Report, ResultLine, Subject};
+use crate::rounds::{Comparison, Row, Valkey};
+use crate::systems::nodes::{CORE_NODES, Nodes, VALUE};
+use crate::systems::peers::ratios::median;
+use crate::systems::peers::{etcd, redis};
+use crate::systems::process::{Program, TempFolder, find_program};
+use crate::systems::quorum::DaemonArgs;
+use crate::systems::system::{Setup, Transport};
+
+/// What to measure.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Trial {
+    /// A directory on the disk to be measured [default: the temporary directory]
+    #[arg(long, value_name = "PATH")]
+    dir: Option<PathBuf>,
+    /// Distinct keys
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(10..=100_000_000))]
+    keys: u64,
+    /// Only time the recovery from a crash of all nodes, with these keys and with a tenth of them
+    #[arg(long)]
+    recovery: bool,
+    #[command(flatten)]
+    comparison: Comparison,
+    #[command(flatten)]
+    valkey: Valkey,
+}
+
+const WINDOW: u32 = 512;
+const SUBJECT: Subject = Subject { system: "durability", protocol: "", value_bytes: VALUE.len() };
+/// A load is watched for checkpoints in slices of this length.
+const SLICE: Duration = Duration::from_millis(100);
+const SYNCS: u64 = 500;
+
+impl Trial {
+    pub(crate) fn run(&self, harness: &Path, report: &mut Report) -> Result<()> {
+        self.comparison
+            .run(report, |_| if self.recovery { self.time_recoveries(harness) } else { self.compare(harness) })
+    }
+
+    fn compare(&self, harness: &Path) -> Result<Vec<Row>> {
+        let of_mode = |mode| {
+            let nodes = self.start(harness, mode, self.keys)?;
+            let [one, many] = [1, WINDOW].map(|window| self.measure(&mut self.connect(&nodes, window)?, window));
+            anyhow::Ok((one?.p50_us, many?.per_second, nodes))
+        };
+        let (memory_p50, memory_rate, _) = of_mode("memory")?;
+        let (_, async_rate, _) = of_mode("async")?;
+        let (sync_p50, sync_rate, nodes) = of_mode("sync")?;
+        let mut rows = self.watch_checkpoints(&nodes)?;
+        drop(nodes);
+        rows.extend([
+            ("async, window 512, writes/s", async_rate, "memory", memory_rate),
+            ("sync, window 512, writes/s", sync_rate, "memory", memory_rate),
+            ("sync, window 1, p50 us", sync_p50, "fdatasync + memory", self.time_bare_syncs()? + memory_p50),
+        ]);
+        let (harness, daemon, transport) = (harness.to_owned(), DaemonArgs::default(), Transport::Tcp);
+        let setup = Setup { harness, value_bytes: VALUE.len(), window: Some(WINDOW), nodes: 3, transport, daemon };
+        if let Some(server) = find_program("etcd") {
+            let mut running = etcd::start_in(self.folder()?, &Program::new(server), &setup, "disk")?;
+            let theirs = self.measure(&mut running.generator, WINDOW)?.per_second;
+            rows.push(("sync, window 512, writes/s", sync_rate, "etcd", theirs));
+        }
+        if let Some(server) = self.valkey.find().map(Program::new) {
+            let mut running = redis::start_durable(self.folder()?, &server, &setup)?;
+            let theirs = self.measure(&mut running.generator, WINDOW)?.per_second;
+            rows.push(("sync, window 512, writes/s", sync_rate, "Valkey WAITAOF", theirs));
+        }
+        Ok(rows)
+    }
+
+    /// Overwrites keys for twice the time of a measurement. A node has two files during a checkpoint.
+    fn watch_checkpoints(&self, nodes: &Nodes) -> Result<Vec<Row>> {
+        let (whole, mut generator) = (self.comparison.plan(Arrival::Window(WINDOW)), self.connect(nodes, WINDOW)?);
+        let plan = Plan { duration_ns_max: u64::try_from(SLICE.as_nanos())?, ..whole };
+        let (mut quiet, mut busy, mut bytes_max) = (Vec::new(), Vec::new(), 0);
+        for _ in 0..2 * whole.duration_ns_max.div_ceil(plan.duration_ns_max) {
+            let line = ResultLine::new(&SUBJECT, &plan, &generator.run(&plan), &[]);
+            ensure!(line.errors == 0, "{:?}", generator.first_refusal());
+            let files = (1..=CORE_NODES).map(|id| nodes.wal_files(id)).collect::<Result<Vec<_>>>()?;
+            bytes_max = files.iter().map(|files| files.iter().sum()).fold(bytes_max, u64::max);
+            if files.iter().any(|files| files.len() > 1) { &mut busy } else { &mut quiet }.push(line.p99_us);
+        }
+        let mebibytes = |bytes: u64| (bytes >> 20) as f64;
+        let resident = mebibytes(nodes.resident_bytes()?[0]);
+        let mut rows = vec![("sync, largest log of a node, MiB", mebibytes(bytes_max), "resident memory", resident)];
+        if !busy.is_empty() && !quiet.is_empty() {
+            let [busy, quiet] = [busy, quiet].map(|p99| median(p99.into_iter()));
+            rows.push(("sync, window 512, p99 us during a checkpoint", busy, "otherwise", quiet));
+        }
+        Ok(rows)
+    }
+
+    fn time_recoveries(&self, harness: &Path) -> Result<Vec<Row>> {
+        let time = |keys| {
+            let mut nodes = self.start(harness, "sync", keys)?;
+            (0..CORE_NODES).for_each(|_| nodes.kill_last());
+            let began = Instant::now();
+            (0..CORE_NODES).try_for_each(|_| nodes.start_killed())?;
+            nodes.wait_ready()?;
+            anyhow::Ok(began.elapsed().as_secs_f64() * 1000.0)
+        };
+        Ok(vec![("recovery, ms", time(self.keys)?, "a tenth of the keys", time(self.keys / 10)?)])
+    }
+
+    /// Returns the median time, in microseconds, in which each of three threads overwrites and syncs a block.
+    fn time_bare_syncs(&self) -> Result<f64> {
+        let (folder, block) = (self.folder()?, [1; 4096]);
+        let time = |id: u16| {
+            let file = File::create(folder.path().join(id.to_string()))?;
+            let write = |at: u64| file.write_all_at(&block, at * block.len() as u64);
+            (0..SYNCS).try_for_each(write).and_then(|()| file.sync_all())?;
+            let sync = |at| {
+                let began = Instant::now();
+                write(at).and_then(|()| file.sync_data()).map(|()| began.elapsed().as_secs_f64() * 1e6)
+            };
+            anyhow::Ok((0..SYNCS).map(sync).collect::<Result<Vec<f64>, _>>()?)
+        };
+        let times = std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..CORE_NODES).map(|id| scope.spawn(move || time(id))).collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().map_err(|_| anyhow!("a thread has panicked"))?)
+                .collect::<Result<Vec<_>>>()
+        })?;
+        Ok(median(times.into_iter().flatten()))
+    }
+
+    fn start(&self, harness: &Path, mode: &str, keys: u64) -> Result<Nodes> {
+        let flags = format!("--durability {mode} --cpus 1 --memory-max {}MiB", 1024.max(keys / 4000));
+        let nodes = Nodes::start_in(self.folder()?, (harness, &self.comparison.daemon(harness)?), flags, 1)?;
+        load_keys(&nodes.resp(1), keys)?;
+        Ok(nodes)
+    }
+
+    fn connect(&self, nodes: &Nodes, window: u32) -> Result<Generator<OsClock>> {
+        let driver = NativeDriver::with_keys(nodes.native(1), window, VALUE.to_vec(), self.keys)?;
+        Ok(Generator::new(Box::new(driver), OsClock::start()))
+    }
+
+    fn measure(&self, generator: &mut Generator<OsClock>, window: u32) -> Result<ResultLine> {
+        let line = measure_with(generator, &SUBJECT, &self.comparison.plan(Arrival::Window(window)), [""; 2]).line;
+        ensure!(line.errors == 0 && line.count > 0, "{:?}", generator.first_refusal());
+        Ok(line)
+    }
+
+    fn folder(&self) -> Result<TempFolder> {
+        self.dir.as_deref().map_or_else(TempFolder::new, TempFolder::new_in)
+    }
+}

@@ -1,0 +1,165 @@
+//! How many messages a node pushes to many subscribers, beside a Redis server if there is one.
+//!
+//! One client publishes a batch of messages on a channel to which a thousand others listen, and publishes the next one when all of them have
+//! got all of it. The subscribers share a thread with the publisher, and look at what has come without sleeping.
+//!
+//! # Time and units
+//! The machine's monotonic clock, from before a batch is sent until the last subscriber has the last message of it.
+
+use std::fmt;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+use serde::Serialize;
+
+use crate::clients::eager::Eager;
+use crate::clock::{Clock as _, OsClock};
+use crate::report::Report;
+use crate::systems::nodes::{Nodes, VALUE};
+use crate::systems::peers::ratios::Ratio;
+use crate::systems::peers::redis::serve_alone;
+use crate::systems::process::find_program;
+
+/// What is to be measured.
+#[derive(Clone, Debug)]
+pub struct Trial {
+    /// How many listen, at least 1.
+    pub subscribers: u32,
+    /// Messages in a round, at least 1.
+    pub messages: u32,
+    /// Rounds, at least 1.
+    pub rounds: u32,
+    /// Path of this program.
+    pub harness: PathBuf,
+    /// Path of the daemon.
+    pub daemon: PathBuf,
+}
+
+/// What came of it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Outcome {
+    /// How many listened.
+    pub subscribers: u32,
+    /// Rounds.
+    pub rounds: u32,
+    /// Messages that subscribers got in a second, all together.
+    pub pushes_per_second: Ratio,
+    /// The same, to those that subscribers of a Redis server got.
+    pub to_redis: Option<Ratio>,
+}
+
+impl Trial {
+    /// Starts a cluster, and a Redis server if it is installed, runs all rounds, and reports and returns the outcome.
+    ///
+    /// # Errors
+    /// A server does not start or ends a connection, or the output is closed.
+    pub fn run(&self, report: &mut Report) -> Result<Outcome> {
+        let nodes = Nodes::start_ready(&self.harness, &self.daemon, None)?;
+        let redis = find_program("redis-server").map(|program| serve_alone(&program, &self.harness)).transpose()?;
+        let mut own = Audience::gather(&nodes.resp(1), self.subscribers)?;
+        let mut other =
+            redis.as_ref().map(|(_, _, address)| Audience::gather(address, self.subscribers)).transpose()?;
+        let (mut speeds, mut ratios) = (Vec::new(), Vec::new());
+        for _ in 0..self.rounds {
+            let speed = own.publish(self.messages)?;
+            speeds.push(speed);
+            if let Some(other) = &mut other {
+                ratios.push(speed / other.publish(self.messages)?);
+            }
+        }
+        let outcome = Outcome {
+            subscribers: self.subscribers,
+            rounds: self.rounds,
+            pushes_per_second: Ratio::of(&speeds),
+            to_redis: (!ratios.is_empty()).then(|| Ratio::of(&ratios)),
+        };
+        report.show_object(&outcome, &outcome.to_string())?;
+        Ok(outcome)
+    }
+}
+
+/// Who listens, and who publishes.
+struct Audience {
+    publisher: Eager,
+    subscribers: Vec<TcpStream>,
+    epoll: Epoll,
+}
+
+impl Audience {
+    fn gather(address: &str, count: u32) -> Result<Self> {
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("cannot create an epoll instance")?;
+        let mut subscribers = Vec::new();
+        for number in 0..count {
+            let mut stream = TcpStream::connect(address).with_context(|| format!("cannot connect to {address}"))?;
+            stream.write_all(format!("SUBSCRIBE {CHANNEL}\r\n").as_bytes())?;
+            let expected = format!("*3\r\n$9\r\nsubscribe\r\n${}\r\n{CHANNEL}\r\n:1\r\n", CHANNEL.len());
+            let mut confirmation = vec![0; expected.len()];
+            stream.read_exact(&mut confirmation)?;
+            ensure!(confirmation == expected.as_bytes(), "{:?}", String::from_utf8_lossy(&confirmation));
+            stream.set_nonblocking(true)?;
+            epoll.add(&stream, EpollEvent::new(EpollFlags::EPOLLIN, u64::from(number)))?;
+            subscribers.push(stream);
+        }
+        Ok(Self { publisher: Eager::connect(address)?, subscribers, epoll })
+    }
+
+    /// Publishes so many messages; returns how many pushes a second that came to.
+    fn publish(&mut self, messages: u32) -> Result<f64> {
+        let clock = OsClock::start();
+        let began_ns = clock.now_ns();
+        let value = str::from_utf8(VALUE)?;
+        let message =
+            format!("*3\r\n$7\r\nmessage\r\n${}\r\n{CHANNEL}\r\n${}\r\n{value}\r\n", CHANNEL.len(), value.len());
+        let request = format!("PUBLISH {CHANNEL} {value}\r\n");
+        let reply = format!(":{}\r\n", self.subscribers.len());
+        let mut left = messages;
+        while left > 0 {
+            let batch = left.min(BATCH) as usize;
+            self.publisher.ask_many(request.repeat(batch).as_bytes(), reply.as_bytes(), batch)?;
+            self.receive(batch * message.len() * self.subscribers.len())?;
+            left -= u32::try_from(batch)?;
+        }
+        let seconds = Duration::from_nanos(clock.now_ns() - began_ns).as_secs_f64();
+        Ok(f64::from(messages) * self.subscribers.len() as f64 / seconds)
+    }
+
+    /// Reads so many bytes from all subscribers together.
+    fn receive(&self, mut left: usize) -> Result<()> {
+        let mut events = vec![EpollEvent::empty(); self.subscribers.len()];
+        let mut bytes = vec![0; 64 << 10];
+        while left > 0 {
+            let count = self.epoll.wait(&mut events, EpollTimeout::ZERO)?;
+            if count == 0 {
+                std::thread::yield_now();
+            }
+            for event in &events[..count] {
+                match (&self.subscribers[usize::try_from(event.data())?]).read(&mut bytes) {
+                    Ok(0) => bail!("a subscriber was disconnected"),
+                    Ok(read) => left = left.checked_sub(read).context("received more messages than were published")?,
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "fan-out to {} subscribers, {} rounds: median (min-max)", self.subscribers, self.rounds)?;
+        write!(f, "  messages delivered per second: {}", self.pushes_per_second)?;
+        match &self.to_redis {
+            Some(ratio) => write!(f, "\n  relative to Redis: {ratio}"),
+            None => write!(f, "\n  comparison skipped: redis-server is not installed"),
+        }
+    }
+}
+
+const CHANNEL: &str = "match:1";
+/// Messages that are on their way at one time: what a subscriber may be sent without reading it.
+const BATCH: u32 = 100;

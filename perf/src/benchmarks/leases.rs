@@ -1,0 +1,217 @@
+//! Measures the cost of leases to writers, and how soon a grant is visible to other clients.
+//!
+//! One client acquires a lease on a key, writes under it, renews it and releases it, and in between writes the same key
+//! without a lease. A client of another node watches the lease. Writes are then measured with and without 100 holders
+//! that renew all their leases as if those lasted five seconds.
+//!
+//! # Time and units
+//! The monotonic clock, from before a request is sent until its reply is read. A grant notification is timed from the
+//! same start and read after the holder's reply, so it never measures faster than that reply.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use quorate::cli::status::ask::{Asker, Reply};
+use serde::Serialize;
+
+use crate::clock::{Clock as _, OsClock};
+use crate::load::Figures;
+use crate::report::Report;
+use crate::rounds::Rounds;
+use crate::systems::nodes::{Nodes, VALUE};
+use crate::systems::peers::ratios::Ratios;
+
+/// What is to be measured.
+#[derive(Clone, Debug)]
+pub struct Trial {
+    /// Leases in each round, at least 1.
+    pub leases: u32,
+    /// Leases that are held all the time, at least 1.
+    pub held: u32,
+    /// Rounds, at least 1.
+    pub rounds: u32,
+    /// Path of this program.
+    pub harness: PathBuf,
+    /// Path of the daemon.
+    pub daemon: PathBuf,
+}
+
+/// What came of it: each divided by writes without a lease, round by round.
+#[derive(Clone, Debug, Serialize)]
+pub struct Outcome {
+    /// Rounds.
+    pub rounds: u32,
+    /// Writes by right of a lease.
+    pub fenced_to_write: Ratios,
+    /// Renewals.
+    pub renewal_to_write: Ratios,
+    /// Grants, until their holder knows.
+    pub grant_to_write: Ratios,
+    /// Grants, until somebody at another node knows.
+    pub news_to_write: Ratios,
+    /// Writes while others renew their leases, to those while nobody does.
+    pub beside_renewals: Ratios,
+}
+
+/// What is measured, in this order.
+const KINDS: [&str; 7] =
+    ["write", "fenced-write", "renewal", "grant", "news-of-grant", "write-beside-nobody", "write-beside-renewals"];
+
+impl Trial {
+    /// Starts the cluster, runs all rounds, reports lines and the outcome, and returns that.
+    ///
+    /// # Errors
+    /// The cluster does not start, a request is refused, or the output is closed.
+    pub fn run(&self, report: &mut Report) -> Result<Outcome> {
+        let nodes = Nodes::start_ready(&self.harness, &self.daemon, None)?;
+        let mut holder = Asker::connect(&nodes.resp(1), None, ANSWER_WITHIN)?;
+        let mut follower = Asker::connect(&nodes.resp(2), None, ANSWER_WITHIN)?;
+        follower.ask(&[b"SUBSCRIBE", CHANNEL])?;
+        self.grant_held(&mut holder)?;
+        let mut others = Asker::connect(&nodes.resp(1), None, ANSWER_WITHIN)?;
+        let rounds = Rounds { kinds: KINDS, count: self.rounds, requests: self.leases };
+        let [write, fenced, renewal, grant, news, alone, beside] =
+            rounds.run(report, || self.run_round(&mut holder, &mut follower, &mut others))?;
+        let outcome = Outcome {
+            rounds: self.rounds,
+            fenced_to_write: Ratios::new(&fenced, &write),
+            renewal_to_write: Ratios::new(&renewal, &write),
+            grant_to_write: Ratios::new(&grant, &write),
+            news_to_write: Ratios::new(&news, &write),
+            beside_renewals: Ratios::new(&beside, &alone),
+        };
+        report.show_object(&outcome, &outcome.to_string())?;
+        Ok(outcome)
+    }
+
+    /// Gives 100 holders their leases.
+    fn grant_held(&self, asker: &mut Asker) -> Result<()> {
+        let numbers: Vec<u32> = (0..self.held).collect();
+        for some in numbers.chunks(GRANTED_AT_ONCE) {
+            for number in some {
+                let (resource, name) = (format!("job:{number}"), holder_name(*number % HOLDERS));
+                asker.push(&[b"LEASE.GRANT", resource.as_bytes(), name.as_bytes(), b"PX", TTL_MS]);
+            }
+            for _ in some {
+                let granted = asker.receive()?;
+                ensure!(token_in(&granted).is_some(), "LEASE.GRANT was answered {granted:?}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the key again and again.
+    fn write(&self, asker: &mut Asker, figures: &mut Figures) -> Result<()> {
+        let clock = OsClock::start();
+        for _ in 0..self.leases {
+            timed(&clock, asker, figures, &[b"SET", KEY, VALUE])?;
+        }
+        Ok(())
+    }
+
+    fn run_round(
+        &self,
+        holder: &mut Asker,
+        follower: &mut Asker,
+        others: &mut Asker,
+    ) -> Result<[Figures; KINDS.len()]> {
+        let clock = OsClock::start();
+        let mut figures: [Figures; KINDS.len()] = Default::default();
+        let [write, fenced, renewal, grant, news, alone, beside] = &mut figures;
+        let mut ask = |figures: &mut Figures, question: &[&[u8]]| timed(&clock, holder, figures, question);
+        for _ in 0..self.leases {
+            ask(write, &[b"SET", KEY, VALUE])?;
+            let sent_ns = clock.now_ns();
+            let granted = ask(grant, &[b"LEASE.GRANT", KEY, b"perf", b"PX", TTL_MS])?;
+            wait_for(follower, b"granted ")?;
+            news.note(clock.now_ns() - sent_ns);
+            let token = token_in(&granted).with_context(|| format!("LEASE.GRANT was answered {granted:?}"))?;
+            ask(fenced, &[b"SET", KEY, VALUE, b"FENCE", token])?;
+            ask(renewal, &[b"LEASE.KEEPALIVE", KEY, b"FENCE", token])?;
+            ask(&mut Figures::default(), &[b"LEASE.RELEASE", KEY, b"FENCE", token])?;
+            wait_for(follower, b"released ")?;
+        }
+        self.write(holder, alone)?;
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let renewing = scope.spawn(|| renew_all(others, &is_over));
+            let written = self.write(holder, beside);
+            is_over.store(true, Ordering::Relaxed);
+            written.and(renewing.join().expect("it does not panic"))
+        })?;
+        Ok(figures)
+    }
+}
+
+fn holder_name(number: u32) -> String {
+    format!("holder {number}")
+}
+
+/// Has one holder after the other renew its leases, each once in a third of their time, until it is over.
+fn renew_all(asker: &mut Asker, is_over: &AtomicBool) -> Result<()> {
+    for number in (0..HOLDERS).cycle() {
+        // Relaxed: nothing else is told by it.
+        if is_over.load(Ordering::Relaxed) {
+            break;
+        }
+        asker.ask(&[b"LEASE", b"KEEPALIVE", holder_name(number).as_bytes()])?;
+        thread::sleep(LIFE / 3 / HOLDERS);
+    }
+    Ok(())
+}
+
+/// Asks a question, and notes how long the reply takes.
+fn timed(clock: &OsClock, asker: &mut Asker, figures: &mut Figures, question: &[&[u8]]) -> Result<Reply> {
+    let sent_ns = clock.now_ns();
+    let reply = asker.ask(question)?;
+    figures.note(clock.now_ns() - sent_ns);
+    Ok(reply)
+}
+
+/// Takes the next message about the lease, which has to begin like this.
+fn wait_for(follower: &mut Asker, word: &[u8]) -> Result<()> {
+    let message = follower.receive()?;
+    let is_it = matches!(&message, Reply::Array(parts) if matches!(parts.last(), Some(Reply::Bulk(text)) if text.starts_with(word)));
+    ensure!(is_it, "expected a lease notification starting with {:?}, got {message:?}", String::from_utf8_lossy(word));
+    Ok(())
+}
+
+/// Finds the token in the reply to a grant: names and values in turn.
+fn token_in(granted: &Reply) -> Option<&[u8]> {
+    let Reply::Array(parts) = granted else { return None };
+    let (pairs, _) = parts.as_chunks::<2>();
+    pairs.iter().find_map(|pair| match pair {
+        [Reply::Word(name), Reply::Bulk(token)] if name == "token" => Some(&token[..]),
+        _ => None,
+    })
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "leases, {} rounds: latency relative to a plain write, median (min-max)", self.rounds)?;
+        let rows = [
+            ("fenced write", &self.fenced_to_write),
+            ("renewal", &self.renewal_to_write),
+            ("grant, until the holder's reply", &self.grant_to_write),
+            ("grant, until notification on another node", &self.news_to_write),
+            ("write during bulk renewals / without", &self.beside_renewals),
+        ];
+        Ratios::write_rows(f, &rows)
+    }
+}
+
+const KEY: &[u8] = b"px:ACME";
+const CHANNEL: &[u8] = b"lease:px:ACME";
+/// Longer than any round: none ends by itself.
+const TTL_MS: &[u8] = b"600000";
+/// Those who have leases all the time.
+const HOLDERS: u32 = 100;
+/// They renew as often as if their leases were so long.
+const LIFE: Duration = Duration::from_secs(5);
+const GRANTED_AT_ONCE: usize = 1_000;
+/// Longer than a daemon has a request wait.
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);

@@ -1,0 +1,177 @@
+//! A node that comes back without its memory: how long until it counts again, and what clients feel of it meanwhile.
+//!
+//! Three nodes hold the keys. In each round clients write at a steady rate; then the last node is killed, the others take over
+//! what it led, it is started again, and the same clients write until the node is a member of all groups. What is compared is the
+//! 99th percentile of both, round by round. The takeover itself is not in it: `faults --only kill-leader` measures that.
+//!
+//! # Time and units
+//! The machine's monotonic clock. Latency counts from when a write was due; the time until the node counts again from before its
+//! process is started.
+//!
+//! # Bounds
+//! A node that does not count again within [`REJOIN_MAX`] is an error.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quorate::cli::events;
+use quorate::cli::status::ask::Asker;
+use serde::Serialize;
+
+use crate::clients::connection::Address;
+use crate::clients::resp::{Promise, RespDriver};
+use crate::clock::{OsClock, SleepingClock};
+use crate::load::{Arrival, Generator, Plan, Spacing};
+use crate::report::{Report, ResultLine, Subject};
+use crate::systems::nodes::{Nodes, VALUE};
+use crate::systems::peers::ratios::{Ratios, Sample, least_and_most, median};
+
+/// What is to be measured.
+#[derive(Clone, Debug)]
+pub struct Trial {
+    /// Keys that the node has lost, at least 1.
+    pub keys: u64,
+    /// Writes per second, at least 1.
+    pub rate: u64,
+    /// How often it is killed, at least once.
+    pub rounds: u32,
+    /// Path of this program.
+    pub harness: PathBuf,
+    /// Path of the daemon.
+    pub daemon: PathBuf,
+}
+
+/// What came of it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Outcome {
+    /// How often the node was killed.
+    pub rounds: u32,
+    /// Keys that it had lost.
+    pub keys: u64,
+    /// Seconds from its start until it counted again: least, median, most.
+    pub seconds: [f64; 3],
+    /// Writes meanwhile, divided by those before.
+    pub meanwhile_to_before: Ratios,
+}
+
+impl Trial {
+    /// Starts the cluster, runs all rounds, reports lines and the outcome, and returns that.
+    ///
+    /// # Errors
+    /// The cluster does not start, the node does not come back in time, or the output is closed.
+    pub fn run(&self, report: &mut Report) -> Result<Outcome> {
+        let mut nodes = Nodes::start_ready(&self.harness, &self.daemon, None)?;
+        let door = Address::Tcp(nodes.resp(ASKED).parse().context("invalid loopback listener address")?);
+        let driver = RespDriver::connect(&door, CONNECTIONS, VALUE, Promise::Reply)?.with_keys(self.keys);
+        let mut generator = Generator::new(Box::new(driver), SleepingClock(OsClock::start()));
+        let filled = generator.run(&Plan { count_max: self.keys, ..plan(Arrival::Window(FILL_WINDOW), FILL_MAX) });
+        let refusal = generator.first_refusal().unwrap_or("it stopped answering");
+        ensure!(filled.count == self.keys, "only {} of {} keys could be written: {refusal}", filled.count, self.keys);
+
+        let (mut before, mut meanwhile, mut seconds) = (Vec::new(), Vec::new(), Vec::new());
+        for round in 1..=self.rounds {
+            let steady = Arrival::Rate { per_second: self.rate, spacing: Spacing::Even };
+            before.push(self.measure(&mut generator, &plan(steady, BEFORE), || false, round, "before", report)?);
+            nodes.kill_last();
+            let groups = nodes.wait_taken_over()?;
+            thread::sleep(MEMORY_RETURNED);
+            let mut asker = Asker::connect(&nodes.resp(ASKED), None, ANSWER_WITHIN)?;
+            let next = events::skip(&mut asker, 1)?;
+            let began = Instant::now();
+            nodes.start_killed()?;
+            let counts = AtomicBool::new(false);
+            let (sample, rejoined) = thread::scope(|scope| {
+                let watching = scope.spawn(|| {
+                    let rejoined = wait_rejoined(&mut asker, next, groups);
+                    counts.store(true, Ordering::Relaxed);
+                    rejoined.map(|()| began.elapsed())
+                });
+                let is_over = || counts.load(Ordering::Relaxed);
+                let sample =
+                    self.measure(&mut generator, &plan(steady, REJOIN_MAX), is_over, round, "meanwhile", report);
+                (sample, watching.join().expect("reading events does not panic"))
+            });
+            meanwhile.push(sample?);
+            seconds.push(rejoined?.as_secs_f64());
+            nodes.wait_ready()?;
+        }
+        let (least, most) = least_and_most(seconds.iter().copied());
+        let outcome = Outcome {
+            rounds: self.rounds,
+            keys: self.keys,
+            seconds: [least, median(seconds.into_iter()), most],
+            meanwhile_to_before: Ratios::new(&meanwhile, &before),
+        };
+        report.show_object(&outcome, &outcome.to_string())?;
+        Ok(outcome)
+    }
+
+    fn measure(
+        &self,
+        generator: &mut Generator<SleepingClock>,
+        plan: &Plan,
+        is_over: impl Fn() -> bool,
+        round: u32,
+        when: &str,
+        report: &mut Report,
+    ) -> Result<Sample> {
+        let figures = generator.run_until(plan, is_over);
+        let refusal = generator.first_refusal().map(|text| format!("first error reply: {text}")).unwrap_or_default();
+        let subject = Subject { system: "quorate", protocol: "resp", value_bytes: VALUE.len() };
+        let note = format!("round {round} of {}, {when}", self.rounds);
+        let line = ResultLine::new(&subject, plan, &figures, &[&note, &refusal]);
+        report.record(&line, &figures, &format!("-{when}-round{round}"))?;
+        Ok(Sample { p50: line.p50_us, p99: line.p99_us, per_second: line.per_second })
+    }
+}
+
+fn plan(arrival: Arrival, duration: Duration) -> Plan {
+    let duration_ns_max = u64::try_from(duration.as_nanos()).expect("a few minutes");
+    Plan { arrival, count_max: u64::MAX, duration_ns_max }
+}
+
+/// Waits until the node is a member of so many groups, by what happens from event `next` on: that costs a node less to tell than
+/// its state.
+fn wait_rejoined(asker: &mut Asker, mut next: u64, groups: usize) -> Result<()> {
+    let deadline = Instant::now() + REJOIN_MAX;
+    let mut rejoined = 0;
+    while rejoined < groups {
+        ensure!(Instant::now() < deadline, "the node did not rejoin all groups within {REJOIN_MAX:?}");
+        thread::sleep(LOOK_INTERVAL);
+        for event in events::page(asker, next)? {
+            next = event["index"].as_u64().context("an event has an index")? + 1;
+            rejoined += usize::from(event["event"] == "resync_done");
+        }
+    }
+    Ok(())
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { rounds, keys, seconds: [least, middle, most], meanwhile_to_before: Ratios { p50, p99, .. } } = self;
+        writeln!(f, "rejoin with {keys} keys, {rounds} rounds, median (min-max)")?;
+        writeln!(f, "  caught up after {middle:.2} s ({least:.2}-{most:.2})")?;
+        write!(f, "  write latency during catch-up / before: p50 {p50}, p99 {p99}")
+    }
+}
+
+/// The node that the client is connected to.
+const ASKED: u16 = 1;
+/// Connections that take turns, as those of many clients do: replies on one come in order, so that a slow one holds up the rest.
+const CONNECTIONS: usize = 16;
+const FILL_WINDOW: u32 = 512;
+const FILL_MAX: Duration = Duration::from_secs(600);
+/// How long writes are measured before the node is killed.
+const BEFORE: Duration = Duration::from_secs(4);
+/// How long the node may take to count again.
+pub const REJOIN_MAX: Duration = Duration::from_secs(120);
+/// How long the memory of a killed process occupies the machine: a virtual one gives it back to its host after two seconds
+/// (`page_reporting` in the kernel), and all its processors stand still for some 25 ms then. On machines of their own, the others
+/// would not notice.
+const MEMORY_RETURNED: Duration = Duration::from_secs(4);
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
