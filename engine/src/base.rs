@@ -2,6 +2,7 @@
 
 pub mod feature;
 pub mod ids;
+pub(crate) mod limits;
 pub mod planted;
 pub mod slots;
 pub mod time;

@@ -10,8 +10,8 @@ use crate::base::time::nanos;
 use crate::machine::hosted::Maker;
 use crate::util::sync::pool::PoolSize;
 
-/// Most members a group can have.
-pub const MEMBERS_MAX: usize = 15;
+pub use crate::base::limits::MEMBERS_MAX;
+
 /// Longest read lease a node can be configured to grant.
 pub const READ_LEASE_MAX: Duration = Duration::from_secs(10);
 /// Largest string value a node can be configured to accept, in bytes; the state machine's own limit is the same.

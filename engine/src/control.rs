@@ -19,6 +19,7 @@ pub mod record;
 pub mod retries;
 pub mod roster;
 pub mod state;
+pub(crate) mod update;
 pub mod upgrade;
 #[doc(hidden)]
 pub mod users;

@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{GroupId, Incarnation, LogIndex, ReplicaId};
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
 use crate::group::cache::Cache;
@@ -54,7 +54,6 @@ use crate::group::replication::notices::Notices;
 use crate::group::replication::pace::Pace;
 use crate::group::replication::witness::Witness;
 use crate::group::replication::write_buffer::WriteBuffers;
-use crate::group::waiting::earlier;
 use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Timer};
 use crate::machine::command::Command;
 use crate::machine::copying::scrub::Scrubbed;
@@ -63,12 +62,15 @@ use crate::protocol::message::{Envelope, Message};
 use crate::util::sync::pool::Pool;
 use crate::util::wheel::Wheel;
 
+pub use crate::group::LogReadError;
+#[doc(hidden)]
+pub use crate::protocol::load::{CpuLoad, GroupLoad};
 use alarms::Alarms;
 use cutover::Retired;
 use deferred::Deferred;
-use load::Meter;
 #[doc(hidden)]
-pub use load::{CpuLoad, GroupLoad, LoadSample};
+pub use load::LoadSample;
+use load::Meter;
 use positions::Positions;
 #[doc(hidden)]
 pub use prefetch::Upcoming;
@@ -98,28 +100,6 @@ pub enum Input<'a> {
         group: GroupId,
         /// The update. It is ignored unless it is newer than the last one.
         news: &'a News,
-    },
-}
-
-/// Why entries of a log cannot be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum LogReadError {
-    /// There is no replica of the group.
-    #[error("this node holds no replica of group {group}")]
-    NotHere {
-        /// The group.
-        group: GroupId,
-    },
-    /// They have left the log, or came here with a snapshot.
-    #[error("entry {from} of group {group} is no longer retained; the oldest is {first}")]
-    Gone {
-        /// The group.
-        group: GroupId,
-        /// The first that was asked for.
-        from: LogIndex,
-        /// The first there is, or would be.
-        first: LogIndex,
     },
 }
 

@@ -26,7 +26,7 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId, Slot};
 use crate::base::planted::{self, coherence, rule};
 use crate::base::slots::SlotRange;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
 use crate::group::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
@@ -34,7 +34,7 @@ use crate::group::replication::batching::Batching;
 use crate::group::replication::bundle::Bundles;
 use crate::group::replication::links::Links;
 use crate::group::replication::pace::Pace;
-use crate::group::waiting::{AckPlace, earlier};
+use crate::group::waiting::AckPlace;
 use crate::machine::keys::kv::Garbage;
 use crate::protocol::message::{Envelope, Message};
 use crate::storage::log::LogFull;
@@ -60,9 +60,11 @@ pub(crate) use reads::offers::Offers;
 pub(crate) use reads::read_index::ReadIndex;
 pub(crate) use takeover::cutover::Source;
 
+pub use content::LogReadError;
 use durability::backup_senders;
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
 use takeover::handover;
+pub(crate) use versions::Site;
 
 /// What all groups of one CPU share.
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 
 pub mod comparison;
 pub mod entry;
+pub(crate) mod load;
 pub mod message;
 #[doc(hidden)]
 pub mod partition;

@@ -16,11 +16,11 @@ pub(crate) mod meter;
 mod policy;
 mod reply;
 
-pub use crate::protocol::quorum_config::{QuorumConfig, QuorumError};
+pub use crate::protocol::quorum_config::{QuorumConfig, QuorumError, ReadOptions, ReadPlan, ReadQuorum, WriteQuorum};
 pub use advisor::{Advice, Advisor, Percentiles};
 pub use meter::{QuorumCounts, Round};
+pub use policy::QuorumPolicy;
 pub(crate) use policy::{Copies, Goal};
-pub use policy::{QuorumPolicy, ReadOptions, ReadPlan, ReadQuorum, WriteQuorum};
 pub(crate) use reply::Evidence;
 pub use reply::{ConfigStatus, ReadReply, WriteReply, WriteState};
 

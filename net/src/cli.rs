@@ -25,12 +25,12 @@ pub mod version;
 
 use std::ffi::OsString;
 use std::io;
-use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use thiserror::Error;
 
 use crate::config::ConfigErrors;
+pub use crate::program::Exit;
 pub use cluster::core;
 pub use cluster::drain;
 pub use cluster::event_summary as happenings;
@@ -111,44 +111,6 @@ enum Verb {
     Man(generate::Man),
     /// Print version and build information
     Version(version::Arguments),
-}
-
-/// How a run ended, as the shell sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Exit {
-    /// Done as asked.
-    Done,
-    /// It was tried and did not work, or a check found something.
-    Failed,
-    /// The call itself is wrong: arguments or flags.
-    Usage,
-    /// Nobody answered at the address.
-    Unreachable,
-    /// Too few nodes answered each other to decide.
-    NoQuorum,
-    /// Somebody else has changed or holds what was to be changed.
-    Conflict,
-}
-
-impl Exit {
-    /// Returns the exit code of the process.
-    #[must_use]
-    pub const fn code(self) -> u8 {
-        match self {
-            Self::Done => 0,
-            Self::Failed => 1,
-            Self::Usage => 2,
-            Self::Unreachable => 3,
-            Self::NoQuorum => 4,
-            Self::Conflict => 5,
-        }
-    }
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        Self::from(exit.code())
-    }
 }
 
 /// Why a verb did not do what it was asked.

@@ -7,6 +7,7 @@ mod connectors;
 mod io;
 #[cfg(test)]
 mod manual;
+mod program;
 mod protocol;
 mod server;
 

@@ -20,8 +20,7 @@ use crate::base::ids::{GroupId, NodeId};
 use crate::config::GroupConfig;
 use crate::control::state::JUMP;
 
-/// The maximum number of nodes in a cluster.
-pub const NODES_MAX: usize = 128;
+pub use crate::base::limits::NODES_MAX;
 
 /// The base addresses of a node's listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

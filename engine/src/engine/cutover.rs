@@ -9,10 +9,10 @@ use crate::base::ids::{Epoch, GroupId, LogIndex};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
 use crate::config::GroupConfig;
+use crate::control::update::GroupNews;
 use crate::group::output::Outputs;
 use crate::group::{Group, Source};
 use crate::protocol::partition::{Origin, PartitionMap};
-use crate::shard::router::GroupNews;
 
 /// A group that successors have replaced.
 #[derive(Debug)]

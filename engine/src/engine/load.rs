@@ -10,11 +10,10 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use super::Engine;
 use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::base::slots::slot_of;
+use crate::protocol::load::{CpuLoad, GroupLoad};
 
 /// A prime, so that it does not fall into step with a pipeline.
 const SAMPLE_EVERY: u32 = 61;
@@ -23,46 +22,6 @@ const SAMPLES_MAX: usize = 256;
 const HOT_SAMPLES_MIN: usize = 8;
 const KEY_BYTES_MAX: usize = 64;
 const GROUPS_REPORTED_MAX: usize = 16;
-
-/// The load of one CPU. Rates are per second.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct CpuLoad {
-    /// How much of the time it had work, without idle polling, in thousandths.
-    pub busy_permille: u64,
-    /// The operations of all its groups.
-    pub operations: u64,
-    /// Bytes of keys and values.
-    pub used_bytes: u64,
-    /// Their limit.
-    pub memory_max: u64,
-    /// The busiest groups, in descending order.
-    pub groups: Vec<GroupLoad>,
-    /// The bytes of each group that it leads.
-    pub sizes: Vec<(GroupId, u64)>,
-}
-
-/// The load of one replica.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct GroupLoad {
-    /// The group.
-    pub group: GroupId,
-    /// Its operations.
-    pub operations: u64,
-    /// Those that would move with its leadership.
-    pub requests: u64,
-    /// The key that most requests name, with unprintable bytes escaped.
-    pub hot_key: Option<String>,
-    /// The slots of a sample of its requests, ascending.
-    #[serde(default)]
-    pub slots: Vec<Slot>,
-}
-
-impl CpuLoad {
-    /// Returns the busy time that so many of its operations take.
-    pub(crate) fn share(&self, operations: u64) -> u64 {
-        self.busy_permille.saturating_mul(operations).checked_div(self.operations).unwrap_or(0)
-    }
-}
 
 /// The counts of one CPU over some time, from which a [`CpuLoad`] is computed.
 #[derive(Debug, Default)]

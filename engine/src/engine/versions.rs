@@ -4,12 +4,12 @@ use super::{Engine, Input};
 use crate::base::ids::{EntryId, GroupId, LogIndex};
 use crate::base::slots::slot_of;
 use crate::base::time::Instant;
+use crate::group::Site;
 use crate::group::output::{Ended, Refusal, Token};
 use crate::group::{Level, Request};
 use crate::machine::versions::Kind;
 use crate::machine::versions::store::Store;
 use crate::machine::versions::write::Operation;
-use crate::shard::versions::Site;
 
 impl Engine {
     pub(crate) fn site(&self, group: GroupId) -> Option<Site<'_>> {

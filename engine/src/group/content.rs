@@ -2,9 +2,8 @@
 
 use core::ops::ControlFlow;
 
-use crate::base::ids::{EntryId, LogIndex};
+use crate::base::ids::{EntryId, GroupId, LogIndex};
 use crate::base::time::LogTime;
-use crate::engine::LogReadError;
 use crate::group::changes::{ChangeId, Proof};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -166,4 +165,26 @@ impl Group {
     pub(crate) fn corrupt(&mut self, key: &[u8], damage: Damage) -> bool {
         self.replica.state.corrupt(key, damage)
     }
+}
+
+/// Why entries of a log cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LogReadError {
+    /// There is no replica of the group.
+    #[error("this node holds no replica of group {group}")]
+    NotHere {
+        /// The group.
+        group: GroupId,
+    },
+    /// They have left the log, or came here with a snapshot.
+    #[error("entry {from} of group {group} is no longer retained; the oldest is {first}")]
+    Gone {
+        /// The group.
+        group: GroupId,
+        /// The first that was asked for.
+        from: LogIndex,
+        /// The first there is, or would be.
+        first: LogIndex,
+    },
 }

@@ -29,14 +29,14 @@ pub(super) mod wait_queues;
 
 use crate::base::ids::{Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, rule};
-use crate::base::time::{Instant, LogTime, nanos};
+use crate::base::time::{Instant, LogTime, earlier, nanos};
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Ended, Event, Refusal, Stuck};
 use crate::group::replication::batching::BatchTimers;
 use crate::group::replication::founding::{Founding, Verdict, view_quorum};
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::{Peer, Progress, SnapshotSend, Tally};
-use crate::group::waiting::{WaitingList, earlier, earliest};
+use crate::group::waiting::{WaitingList, earliest};
 use crate::machine::copying::snapshot::SnapshotSender;
 use crate::protocol::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, StreamId};
 use crate::protocol::quorum::nth_largest;

@@ -1,8 +1,31 @@
 //! What a group shows to [version vectors](crate::shard::versions).
 
 use super::{Group, Shared};
+use crate::base::ids::{EntryId, Epoch, LogIndex, NodeId, ReplicaId};
+use crate::config::Settings;
+use crate::control::record::News;
 use crate::machine::versions::store::Store;
-use crate::shard::versions::Site;
+
+/// What the engine knows about a group, as of now.
+#[derive(Clone, Copy)]
+pub(crate) struct Site<'a> {
+    pub(crate) me: ReplicaId,
+    pub(crate) settings: &'a Settings,
+    pub(crate) news: &'a News,
+    /// `None` while the replica is corrupt.
+    pub(crate) store: Option<&'a Store>,
+    pub(crate) applied: EntryId,
+    /// The last entry in the log.
+    pub(crate) last: LogIndex,
+    pub(crate) leads: bool,
+    /// The epoch in which it leads and takes requests.
+    pub(crate) serving: Option<Epoch>,
+    pub(crate) connected: &'a [ReplicaId],
+    /// Nodes whose connection takes no more bytes for now.
+    pub(crate) busy: &'a [NodeId],
+    /// Of all groups on this CPU, pending writes excluded.
+    pub(crate) used_bytes: usize,
+}
 
 impl Group {
     pub(crate) fn versions_store(&self) -> &Store {

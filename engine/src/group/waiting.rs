@@ -313,15 +313,6 @@ pub(crate) fn earliest(instants: impl IntoIterator<Item = Option<Instant>>) -> O
     (first < never).then_some(first)
 }
 
-/// Returns the earlier of two points in time, if there is one.
-pub(crate) fn earlier<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        (one, None) => one,
-        (None, other) => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use core::time::Duration;

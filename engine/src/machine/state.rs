@@ -42,8 +42,7 @@ use super::registry::Modules;
 use super::table::{AnyTable, Changed, Table};
 use crate::base::ids::{EntryId, Slot};
 use crate::base::slots::{SlotRange, slot_of};
-use crate::base::time::LogTime;
-use crate::group::waiting::earlier;
+use crate::base::time::{LogTime, earlier};
 use crate::util::lazy_box::LazyBox;
 use crate::util::sync::lines::{LineReader, LineWriter};
 

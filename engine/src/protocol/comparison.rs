@@ -16,7 +16,7 @@
 use core::hash::{Hash, Hasher};
 
 use crate::base::ids::{Incarnation, LogIndex};
-use crate::config::MEMBERS_MAX;
+use crate::base::limits::MEMBERS_MAX;
 
 const NOTES: usize = 64;
 /// The notes of one cache line.

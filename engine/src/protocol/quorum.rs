@@ -4,7 +4,7 @@
 //! `nth(k, set)` is the k-th largest value over exactly the given set. In steady state the
 //! commit index is `nth(W, acks)` and the read lease ends at `nth(W, echoed send times) + L(1 - ρ)`.
 
-use crate::config::MEMBERS_MAX;
+use crate::base::limits::MEMBERS_MAX;
 
 /// Returns the `nth`-largest of `values`; `nth` counts from 1.
 ///

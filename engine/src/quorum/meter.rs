@@ -7,8 +7,8 @@ use core::ops::AddAssign;
 use core::time::Duration;
 
 use crate::base::ids::GroupId;
+use crate::base::limits::MEMBERS_MAX;
 use crate::base::time::Instant;
-use crate::config::MEMBERS_MAX;
 
 const ROUND_EVERY: Duration = Duration::from_millis(50);
 const ROUND_MAX: Duration = Duration::from_secs(2);

@@ -6,81 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeId;
 use crate::config::GroupConfig;
-use crate::protocol::quorum_config::{QuorumConfig, QuorumError, check_read, check_write};
+use crate::protocol::quorum_config::{
+    QuorumConfig, QuorumError, ReadOptions, ReadPlan, ReadQuorum, WriteQuorum, check_read, check_write,
+};
 
 /// What the consistent core knows about quorums: the configuration and the zone of each node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumPolicy {
     config: QuorumConfig,
     zones: BTreeMap<NodeId, String>,
-}
-
-/// How many replicas a read involves. `Majority` and `All` refer to the configured N.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ReadQuorum {
-    /// The configured R.
-    #[default]
-    Default,
-    /// This many, 1 to N.
-    Count(u8),
-    /// More than half.
-    Majority,
-    /// All N.
-    All,
-}
-
-/// How many replicas must hold a write before the reply. `Majority` and `All` refer to the configured N.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum WriteQuorum {
-    /// The group's W: the reply follows the commit.
-    #[default]
-    Default,
-    /// This many, 1 to N. Fewer than W is not a commit.
-    Count(u8),
-    /// More than half.
-    Majority,
-    /// All N.
-    All,
-    /// A majority of the replicas in the leader's zone. This is not a commit.
-    Local,
-    /// A commit, and a majority of the replicas in every zone.
-    Each,
-}
-
-/// The options of a quorum read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ReadOptions {
-    /// R.
-    pub quorum: ReadQuorum,
-    /// Whether R + W ≤ N returns a possibly old value instead of an error.
-    pub allows_stale: bool,
-}
-
-impl ReadOptions {
-    /// Creates the options of a read that is linearizable or refused, unless the cluster allows stale reads.
-    #[must_use]
-    pub fn new(quorum: ReadQuorum) -> Self {
-        Self { quorum, allows_stale: false }
-    }
-
-    /// Creates the options of a read that may be stale if R + W ≤ N.
-    #[must_use]
-    pub fn stale(quorum: ReadQuorum) -> Self {
-        Self { quorum, allows_stale: true }
-    }
-}
-
-/// How a read is served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ReadPlan {
-    /// The leader answers once this many members, itself included, have confirmed it.
-    Confirm(usize),
-    /// Any node returns the newest value among this many members.
-    Poll(usize),
 }
 
 /// What the reply to a write waits for.

@@ -58,7 +58,7 @@ pub use reading::Reading;
 pub use request::{Acknowledge, Request};
 
 use group::Group;
-pub(crate) use group::Site;
+use group::Site;
 use message::Message;
 use pacing::Pacing;
 pub(crate) use saving::SavedVersions;
@@ -290,7 +290,7 @@ impl Versions {
         node.pacing.begin_turn(active.len());
         active.retain(|id| {
             let group_wakes_at = groups.get_mut(id).and_then(|group| group.end_turn(node, engine, now));
-            *wake_at = crate::group::waiting::earlier(*wake_at, group_wakes_at);
+            *wake_at = crate::base::time::earlier(*wake_at, group_wakes_at);
             group_wakes_at.is_some()
         });
     }

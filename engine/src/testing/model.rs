@@ -61,7 +61,7 @@ use mail::{Mail, Mails};
 use process::{GROUP, Processes};
 use world::Tables;
 
-use crate::shard::router::GroupNews;
+use crate::control::update::GroupNews;
 
 /// The transition system of one group, for a model checker to explore.
 #[derive(Debug)]

@@ -53,8 +53,8 @@ use crate::config::Placement;
 use crate::control::detector::Heartbeat;
 use crate::control::record::Ask;
 use crate::control::state::Birth;
+use crate::control::update::GroupNews;
 use crate::group::output::{Event as Notice, Outcome, Refusal, Token};
-use crate::shard::router::GroupNews;
 use crate::shard::sink::{Answer as DatabaseAnswer, Ask as DatabaseAsk};
 
 use client::{Client, Histories, Request};

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::terminal::write_output;
 use super::{Exit, Failure};
+pub use crate::program::{COMMIT, VERSION};
 
 /// Arguments of `quorate version`.
 #[derive(Debug, Args)]
@@ -13,15 +14,6 @@ pub struct Arguments {
     #[arg(long)]
     json: bool,
 }
-
-/// The version of this build.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// The commit this was built from: what `QUORATE_COMMIT` said at build time.
-pub const COMMIT: &str = match option_env!("QUORATE_COMMIT") {
-    Some(commit) => commit,
-    None => "unknown",
-};
 
 /// Runs the verb.
 ///

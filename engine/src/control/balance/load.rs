@@ -17,7 +17,7 @@ use super::{BalanceSettings, Cause, Decision, Move, OrderError, Reshape, TRANSFE
 use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::base::time::Instant;
 use crate::control::state::State;
-use crate::engine::{CpuLoad, GroupLoad};
+use crate::protocol::load::{CpuLoad, GroupLoad};
 
 /// Fewer samples say too little about where the load of a part is.
 const PART_SAMPLES_MIN: usize = 8;

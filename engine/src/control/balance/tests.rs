@@ -8,7 +8,7 @@ use crate::control::operation::{self, Outcome, Refusal};
 use crate::control::planner::Planner;
 use crate::control::record::Ask;
 use crate::control::state::{Activation, Birth, Command};
-use crate::engine::{CpuLoad, GroupLoad};
+use crate::protocol::load::{CpuLoad, GroupLoad};
 
 const TICK: Duration = Duration::from_millis(100);
 const GROUP_BYTES: u64 = 100;

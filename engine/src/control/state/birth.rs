@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::NodeId;
+use crate::base::limits::MEMBERS_MAX;
 use crate::base::slots::SlotMap;
-use crate::config::MEMBERS_MAX;
 
 /// The parameters that a cluster was created with.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -13,12 +13,11 @@ use std::collections::VecDeque;
 
 use super::Leader;
 use crate::base::ids::EntryId;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Refusal, Token};
 use crate::group::reads::readers::HeldAnswer;
 use crate::group::replication::progress::{Peer, Progress};
-use crate::group::waiting::earlier;
 use crate::group::{Leading, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::quorum::meter::RoundTimer;

@@ -7,9 +7,9 @@ use core::ops::Range;
 use core::time::Duration;
 
 use crate::base::ids::{EntryId, LogIndex, ReplicaId, Slot};
+use crate::base::limits::MEMBERS_MAX;
 use crate::base::planted;
 use crate::base::time::{Instant, LogTime, nanos};
-use crate::config::MEMBERS_MAX;
 use crate::group::output::{Bottleneck, Ended, Refusal, Token};
 use crate::group::replication::founding::Verdict;
 use crate::group::replication::progress::Peer;
@@ -144,7 +144,8 @@ impl Leading<'_> {
         command: &Command<'_>,
     ) -> Result<Submitted, Refusal> {
         let verdict = self.replica.check_watches(&shared.pool, request.slot, command);
-        let decided = transaction::decided(command, verdict, &shared.settings);
+        let (answer_bytes_max, value_bytes_max) = (shared.settings.answer_bytes_max, shared.settings.value_bytes_max);
+        let decided = transaction::decided(command, verdict, transaction::Limits { answer_bytes_max, value_bytes_max });
         let command = Command::decode(&decided).expect("encoded just now");
         self.submit_write(shared, now, &Request { command: &decided, ..*request }, command)
     }

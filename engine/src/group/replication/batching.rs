@@ -9,8 +9,7 @@
 
 use core::time::Duration;
 
-use crate::base::time::{Instant, nanos};
-use crate::group::waiting::earlier;
+use crate::base::time::{Instant, earlier, nanos};
 use crate::util::delay_queue::{DelayQueue, Ticket};
 
 /// With so many requests waiting, a CPU is busy for [`BUSY_FOR`].

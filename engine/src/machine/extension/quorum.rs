@@ -8,7 +8,7 @@ use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op};
 use crate::machine::keys::kv::{Kv, Moment};
-use crate::quorum::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum};
+use crate::protocol::quorum_config::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum};
 
 pub(super) const MODULE: u8 = 6;
 const GET: u8 = 0;

@@ -17,7 +17,6 @@
 
 use super::{Access, Encoded, Extension, Wrapper, conditional, decimal, push_command, set_value_limit};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
-use crate::config::Settings;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
 use crate::machine::keys::kv::{Kv, Moment};
@@ -128,17 +127,24 @@ pub(crate) enum Verdict {
     Abort,
 }
 
+/// The leader's limits, which every replica must apply alike.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(crate) answer_bytes_max: usize,
+    pub(crate) value_bytes_max: usize,
+}
+
 /// Encodes a transaction, carried or not, with the leader's verdict and limits.
-pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, settings: &Settings) -> Vec<u8> {
+pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, limits: Limits) -> Vec<u8> {
     let mut bytes = Vec::new();
     command.encode_into(&mut bytes);
     let envelope = &mut bytes[command.encoded_len() - command.executed().encoded_len()..];
     let time = match verdict {
-        Verdict::Commit => i64::try_from(settings.answer_bytes_max).unwrap_or(i64::MAX),
+        Verdict::Commit => i64::try_from(limits.answer_bytes_max).unwrap_or(i64::MAX),
         Verdict::Abort => ABORTED,
     };
     envelope[TIME_AT..HEAD_BYTES].copy_from_slice(&time.to_le_bytes());
-    set_value_limit(envelope, settings.value_bytes_max);
+    set_value_limit(envelope, limits.value_bytes_max);
     bytes
 }
 

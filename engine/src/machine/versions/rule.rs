@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::key::Sibling;
 use super::vector::ParseError;
 use crate::base::ids::NodeId;
-use crate::control::roster::NODES_MAX;
+use crate::base::limits::NODES_MAX;
 
 /// How the value of a key is chosen among its siblings. Ties go to the higher node id, then to its later write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

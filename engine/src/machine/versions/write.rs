@@ -8,8 +8,8 @@ use super::codec::{self, Bytes};
 use super::rule::Rule;
 use super::vector::Counts;
 use crate::base::ids::Slot;
+use crate::base::limits::NODES_MAX;
 use crate::base::slots::slot_of;
-use crate::control::roster::NODES_MAX;
 use crate::machine::command::Command;
 
 /// The longest value, in bytes.

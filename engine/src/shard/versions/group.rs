@@ -9,39 +9,17 @@ use super::pending::{Pending, Queue};
 use super::proposals::Proposals;
 use super::retirement::Retirement;
 use super::{Node, Versions};
-use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId, ReplicaId, Slot};
+use crate::base::ids::{EntryId, GroupId, LogIndex, ReplicaId, Slot};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
-use crate::config::Settings;
-use crate::control::record::News;
 use crate::engine::Engine;
+pub(super) use crate::group::Site;
 use crate::machine::versions::clock::Actor;
 use crate::machine::versions::store::Store;
 use crate::protocol::entry::BODY_BYTES_MAX;
 
 /// The envelope and the actor around the writes of a log entry, at most.
 const ENTRY_HEAD_BYTES: usize = 80;
-
-/// What the engine knows about a group, as of now.
-#[derive(Clone, Copy)]
-pub(crate) struct Site<'a> {
-    pub(crate) me: ReplicaId,
-    pub(crate) settings: &'a Settings,
-    pub(crate) news: &'a News,
-    /// `None` while the replica is corrupt.
-    pub(crate) store: Option<&'a Store>,
-    pub(crate) applied: EntryId,
-    /// The last entry in the log.
-    pub(crate) last: LogIndex,
-    pub(crate) leads: bool,
-    /// The epoch in which it leads and takes requests.
-    pub(crate) serving: Option<Epoch>,
-    pub(crate) connected: &'a [ReplicaId],
-    /// Nodes whose connection takes no more bytes for now.
-    pub(crate) busy: &'a [NodeId],
-    /// Of all groups on this CPU, pending writes excluded.
-    pub(crate) used_bytes: usize,
-}
 
 impl Site<'_> {
     /// Iterates over members, future members and learners, with repetitions. A takeover demotes a member that is cut

@@ -7,7 +7,7 @@ use crate::control::operation::Decision;
 use crate::control::record::{Ask, ChangeKind, Record};
 use crate::control::state::Command::{Activate, Change, Operate, Place};
 use crate::control::state::{Activation, Planned, State};
-use crate::shard::router::GroupNews;
+use crate::control::update::GroupNews;
 
 impl Cluster {
     /// Has a member of `group` take over; all members stay.

@@ -6,7 +6,7 @@ use crate::control::balance::{Order, Reshape};
 use crate::control::operation::{Decision, Operation, Outcome};
 use crate::control::state::Command;
 use crate::control::state::State;
-use crate::shard::router::GroupNews;
+use crate::control::update::GroupNews;
 
 impl Cluster {
     /// Has the core begin to split a group in two; the second part begins with the slot `at`.

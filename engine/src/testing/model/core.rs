@@ -14,7 +14,7 @@ use crate::control::balance::{Order, Reshape};
 use crate::control::operation::{Decision, Operation};
 use crate::control::record::{ChangeKind, Record};
 use crate::control::state::{Activation, Birth, Command, Hope, Planned, State};
-use crate::shard::router::GroupNews;
+use crate::control::update::GroupNews;
 
 /// So many groups make for a small one; the others live nowhere.
 const PARTITIONS: u32 = 256;

@@ -3,7 +3,7 @@
 use super::interned::{Interned, Recorder};
 use crate::base::ids::{Epoch, GroupId, ReplicaId};
 use crate::control::record::Ask;
-use crate::shard::router::GroupNews;
+use crate::control::update::GroupNews;
 use crate::testing::parcel::OwnedMessage;
 
 /// One piece of mail.

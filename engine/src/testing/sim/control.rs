@@ -21,8 +21,8 @@ use crate::control::operation::Decision;
 use crate::control::planner::Planner;
 use crate::control::record::{Ask, ChangeKind};
 use crate::control::state::{Activation, Applied, Birth, Command, Planned, State};
+use crate::control::update::GroupNews;
 use crate::protocol::quorum::seal_quorum;
-use crate::shard::router::GroupNews;
 
 /// How often it looks at its groups, in nanoseconds of true time.
 const LOOK_NS: u64 = 10 * MS;

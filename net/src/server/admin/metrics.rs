@@ -19,8 +19,8 @@ use quorate_engine::machine::events::EventCounts;
 use quorate_engine::{GroupState, GroupStatus};
 
 use super::health::unavailable_groups;
-use crate::cli::version::{COMMIT, VERSION};
 use crate::io::clock;
+use crate::program::{COMMIT, VERSION};
 use crate::server::context::census::{Census, GroupCensus, Lead, replica_lags};
 use crate::server::context::exchange::{CoreLog, CorePart, CoreView};
 use crate::server::context::facts::Facts;

@@ -1,10 +1,15 @@
 //! The state of a CPU's groups, as reported to other threads.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
 use quorate_engine::machine::events::EventCounts;
 use quorate_engine::{GroupState, GroupStatus};
+
+use super::Counters;
+use super::latency::Histogram;
+use crate::protocol::report::stats::Stats;
 
 /// The status report of one CPU.
 #[derive(Debug)]
@@ -79,4 +84,22 @@ pub(crate) enum Lead {
 pub(crate) fn run_names(runs: &[ReplicaId]) -> String {
     let names: Vec<String> = runs.iter().map(|run| format!("{}.{}", run.node, run.incarnation)).collect();
     names.join(" ")
+}
+
+/// Returns a CPU's reply to `NODE STATS`.
+pub(crate) fn stats(census: &Census, counters: &Counters, node: NodeId) -> Stats {
+    let latencies = |histogram: &Histogram| histogram.buckets().filter(|(_, count)| *count > 0).collect();
+    Stats {
+        reads: latencies(&counters.reads),
+        writes: latencies(&counters.writes),
+        busy_us: counters.busy_us.load(Ordering::Relaxed),
+        used_bytes: counters.used_bytes.load(Ordering::Relaxed),
+        groups_held: census.groups.iter().filter(|group| group.held.is_some()).count() as u64,
+        groups_led: census.led(node).count() as u64,
+        keys: census.led(node).map(|status| status.key_count as u64).sum(),
+        leases: census.led(node).map(|status| status.lease_count as u64).sum(),
+        held_events: census.events.held,
+        lag: replica_lags(census.led(node), node).into_iter().map(|(peer, lag)| (peer.0, lag)).collect(),
+        conflicts: census.versions.conflicts,
+    }
 }

@@ -52,7 +52,7 @@ use thiserror::Error;
 
 use self::backend::{Backend, Fallback};
 use self::encoding::Encoding;
-use crate::cli::Exit;
+use crate::program::Exit;
 
 /// The on-disk consensus state of a core node. Clones share the same store.
 #[derive(Clone)]

@@ -16,7 +16,7 @@ use crate::control::rates::RoundTrip;
 use crate::control::record::Ask;
 use crate::control::retries::Retries;
 use crate::control::state::State;
-use crate::shard::router::GroupNews;
+use crate::control::update::GroupNews;
 use crate::testing::store::MemoryStore;
 
 const SUSPICION: Duration = Duration::from_millis(150);

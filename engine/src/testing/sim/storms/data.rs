@@ -11,10 +11,10 @@ use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
 use crate::config::{Config, GroupConfig};
 use crate::control::record::Record;
+use crate::control::update::GroupNews;
 use crate::engine::{Engine, Input};
 use crate::group::output::{Output, Outputs};
 use crate::protocol::message::Envelope;
-use crate::shard::router::GroupNews;
 use crate::testing::parcel::OwnedMessage;
 
 /// The cost of sending or receiving a replication message.

@@ -198,7 +198,7 @@ impl Sim {
 
     pub(in crate::testing::sim) fn are_versions_settled(&self) -> bool {
         let Some(workload) = &self.versions else { return true };
-        let is_retired = |site: crate::shard::versions::Site<'_>| {
+        let is_retired = |site: crate::group::Site<'_>| {
             let floors = workload.processes.values().map(|(run, _)| Actor::new(*run, site.news.active.loss_gen));
             let slots = ["a", "b", "c"].map(|tag| slot_of(tag.as_bytes()));
             let mut places = floors.flat_map(|floor| slots.map(|slot| (slot, floor)));

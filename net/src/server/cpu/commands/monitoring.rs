@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::users::admin;
 use super::{Family, row};
 use crate::io::transport::ConnId;
-use crate::protocol::report::stats::Stats;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group};
 use crate::protocol::resp::{Args, Encoder};
 use crate::server::context::Shared;
+use crate::server::context::census;
 use crate::server::context::slow_log::SlowRequest;
 use crate::server::cpu::Cpu;
 use crate::server::cpu::connections::resp::Step;
@@ -69,7 +69,7 @@ impl Family for Monitoring {
 
 impl Cpu {
     pub(crate) fn report_stats(&mut self, origin: Origin) {
-        let stats = Stats::of(&self.census(), self.front.shared.counters(self.front.id), self.front.facts.node);
+        let stats = census::stats(&self.census(), self.front.shared.counters(self.front.id), self.front.facts.node);
         self.answer_text(origin, &serde_json::to_string(&stats).expect("plain data"));
     }
 }

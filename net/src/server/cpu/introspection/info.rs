@@ -8,8 +8,8 @@ use quorate_engine::engine::Engine;
 use quorate_engine::machine::stats::KeyStats;
 use quorate_engine::wal::Mode;
 
-use crate::cli::version::VERSION;
 use crate::io::clock;
+use crate::program::VERSION;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::session::REDIS_VERSION;
 use crate::server::context::exchange::CorePart;
