@@ -161,8 +161,8 @@ impl Cluster {
     /// Cost: allocates, and blocks until both threads respond.
     #[must_use]
     pub fn status(&self) -> Vec<NodeStatus> {
-        let mut nodes = self.leader.inbox.ask_status().recv().unwrap_or_default();
-        nodes.extend(self.followers.ask_status().recv().unwrap_or_default());
+        let mut nodes = self.leader.inbox.request_status().recv().unwrap_or_default();
+        nodes.extend(self.followers.request_status().recv().unwrap_or_default());
         nodes
     }
 

@@ -309,7 +309,7 @@ impl Engine {
             self.handle_timer(now, timer);
         }
         if self.shared.links.next_due().is_some_and(|at| at <= now) {
-            self.ask_peers(now);
+            self.probe_peers(now);
         }
         self.scrub(now);
         self.shared.backups.expire(now);
@@ -525,7 +525,7 @@ impl Engine {
         let (group, from) = (envelope.group, (envelope.from, envelope.epoch));
         let Shared { settings, me, outputs, .. } = &mut self.shared;
         if let Message::Touched(touched) = envelope.message {
-            cache.hear_touched(group, from, touched, outputs);
+            cache.handle_invalidations(group, from, touched, outputs);
             return true;
         }
         if let Message::Append(_) | Message::Chunk(_) = envelope.message {
@@ -533,7 +533,7 @@ impl Engine {
         }
         let is_held = self.groups[position].held_by_others(*me).is_none();
         let Some(told) = envelope.message.coherent().filter(|_| !is_held) else { return false };
-        cache.hear_coherent((settings, now), group, from, told);
+        cache.handle_coherent_index((settings, now), group, from, told);
         true
     }
 
@@ -639,9 +639,9 @@ impl Engine {
 
     /// Probes peers that have been quiet, each through one group led here.
     #[inline(never)]
-    fn ask_peers(&mut self, now: Instant) {
+    fn probe_peers(&mut self, now: Instant) {
         while let Some(node) = self.shared.links.take_due(&self.shared.settings, &self.shared.busy, now) {
-            match self.groups.iter_mut().position(|group| group.ask_members(node)) {
+            match self.groups.iter_mut().position(|group| group.probe_members(node)) {
                 Some(position) => self.mark_dirty(position),
                 None => self.shared.links.leave(node, now),
             }

@@ -47,8 +47,8 @@ use follower::Follower;
 use leader::Leader;
 use reads::readers::Readers;
 use takeover::candidate::Candidate;
-use takeover::config_update::LatestNews;
-use takeover::deposed_writes::LeftWrites;
+use takeover::config_update::LatestUpdate;
+use takeover::deposed_writes::OrphanedWrites;
 use takeover::release::Tenure;
 
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
@@ -198,7 +198,7 @@ pub(crate) struct Group {
     /// When the read leases that this replica has granted, to whichever leader, have run out on its own clock.
     granted_until: Instant,
     /// The core's latest configuration update.
-    news: LatestNews,
+    news: LatestUpdate,
     /// The loss generation of the last active leader whose log this one is known to hold as far as it is committed.
     loss_gen: u64,
     /// Whether the state of the replica is wrong.
@@ -220,9 +220,9 @@ pub(crate) struct Group {
     /// The reader leases that it has granted as leader.
     readers: Readers,
     /// Unanswered writes that it appended as leader.
-    left: LeftWrites,
+    left: OrphanedWrites,
     /// When to process the update again, because the log was full, a handover was pending, or it omits this replica.
-    news_retry_at: Option<Instant>,
+    update_retry_at: Option<Instant>,
     handover: handover::Handover,
     /// The index behind which the group's log begins, if this replica was seeded from the group's sources or a backup.
     seeded_at: Option<LogIndex>,
@@ -263,12 +263,12 @@ impl Group {
             promise: Epoch(0),
             granted_until: Instant(0),
             readers: Readers::default(),
-            news: LatestNews::default(),
+            news: LatestUpdate::default(),
             is_closing: false,
             handover: handover::Handover::default(),
             seeded_at: None,
             has_news: false,
-            news_retry_at: None,
+            update_retry_at: None,
             begun: Epoch(0),
             loss_gen: 0,
             snapshot_count: 0,
@@ -278,7 +278,7 @@ impl Group {
             diverged: None,
             repaired: LogIndex(0),
             scrubbed: [LogIndex(0); 2],
-            left: LeftWrites::default(),
+            left: OrphanedWrites::default(),
             is_dirty: false,
             steady_until: Instant(0),
             was_request_plain: false,
@@ -356,7 +356,7 @@ impl Group {
     pub(crate) fn on_peer_ready(&mut self, node: NodeId) {
         if let Role::Leader(leader) = &mut self.role {
             leader.on_peer_ready(node);
-            self.readers.tell_again(node);
+            self.readers.resend_invalidations(node);
         }
     }
 
@@ -418,7 +418,7 @@ impl Group {
             }
             Message::Sealed(_) if epoch > self.promise => {
                 self.handover.record_yielded(epoch);
-                self.follow_news(shared, now)
+                self.apply_config_update(shared, now)
             }
             // Answers to an earlier candidacy of this replica, or to another one of its node.
             Message::Sealed(_) | Message::Fetched(_) | Message::Unfetchable if epoch != self.promise => Ok(()),
@@ -446,7 +446,7 @@ impl Group {
         if self.news.get().is_none_or(|known| known.version < news.version) {
             (self.news, self.is_closing, self.has_news) = (Some(news.clone()).into(), is_closing, true);
         }
-        self.follow_news(shared, now)
+        self.apply_config_update(shared, now)
     }
 
     /// Returns when the leases have run out that this replica has granted: to leaders, and to those who read.
@@ -487,11 +487,11 @@ impl Group {
         if let Some(news) = self.news.get() {
             self.config = news.active.clone();
         }
-        self.give_up_left(shared);
+        self.end_orphaned_writes(shared);
     }
 
     /// Ends a deposed leader's writes as unknown if the loss generation has risen or this replica has diverged.
-    fn give_up_left(&mut self, shared: &mut Shared) {
+    fn end_orphaned_writes(&mut self, shared: &mut Shared) {
         let is_lost = self.news.get().is_some_and(|News { active, pending, .. }| {
             let pending = pending.as_ref().map(|change| &change.config);
             [Some(active), pending].into_iter().flatten().any(|config| config.loss_gen > self.loss_gen)
@@ -568,7 +568,7 @@ impl Group {
             leading.end_turn(shared, now, position);
             self.follow_own_fault(shared);
             if self.is_closing {
-                self.go_on_closing(shared, now);
+                self.advance_closing(shared, now);
             }
         } else if let Role::Follower(_) = self.role {
             self.flush_acks(shared, false);
@@ -594,9 +594,9 @@ impl Group {
     /// The log is full: the caller makes room and calls again, or leaves it for a moment.
     pub(crate) fn on_alarm(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         // This goes first: the update may cancel other work that is blocked on a full log.
-        let followed = self.follow_news(shared, now);
+        let followed = self.apply_config_update(shared, now);
         self.left.end_late(shared, now);
-        self.tell_diverged(shared, now);
+        self.report_diverged(shared, now);
         match self.leading() {
             Some(mut leading) => leading.on_alarm(shared, now)?,
             None => self.on_candidate_alarm(shared, now)?,
@@ -609,7 +609,7 @@ impl Group {
         let Some(mut leading) = self.leading() else { return };
         match timer {
             Timer::Acks(_, place) => leading.end_ack_wait(shared, place),
-            Timer::Line(_, number) => leading.end_line(shared, now, number),
+            Timer::Line(_, number) => leading.time_out_waiter(shared, now, number),
             // The end of the turn sends it.
             Timer::Chunk(_) => {}
         }
@@ -632,9 +632,9 @@ impl Group {
                 )
             }
             Role::Candidate(candidate) => Some(candidate.ask_at),
-            Role::Follower(_) => self.next_tell(),
+            Role::Follower(_) => self.next_divergence_report(),
         };
-        earlier(earlier(alarm, self.left.next_deadline()), self.news_retry_at)
+        earlier(earlier(alarm, self.left.next_deadline()), self.update_retry_at)
     }
 
     /// Returns the bytes of the entries `first ..= last`, which must lie side by side; empty if `last < first`.
@@ -700,9 +700,9 @@ impl Group {
     }
 
     /// Probes the members if this group can probe `node`. Returns whether it can.
-    pub(crate) fn ask_members(&mut self, node: NodeId) -> bool {
+    pub(crate) fn probe_members(&mut self, node: NodeId) -> bool {
         match &mut self.role {
-            Role::Leader(leader) => leader.ask_members(node, self.replica.commit),
+            Role::Leader(leader) => leader.probe_members(node, self.replica.commit),
             Role::Candidate(_) | Role::Follower(_) => false,
         }
     }

@@ -76,7 +76,7 @@ use crate::control::rates::RoundTrip;
 use crate::control::state::{Birth, Command, State};
 
 /// The maximum number of planning passes per round.
-const LOOKS_PER_ROUND: u32 = 4;
+const PLANS_PER_ROUND: u32 = 4;
 /// Rounds needed to replace a leader: the last with its heartbeat, one without, one for the election, and one more
 /// because the nodes' rounds are not aligned.
 const ELECTION_ROUNDS: u32 = 4;
@@ -110,7 +110,7 @@ pub struct Core<S: EraStore> {
     /// When it looked last at who is silent and, if it leads, at what is to be done.
     looked_at: Instant,
     /// Whether something has changed since.
-    wants_look: bool,
+    needs_planning: bool,
     wall: WallClock,
     outputs: VecDeque<CoreOutput>,
 }
@@ -199,7 +199,7 @@ impl<S: EraStore> Core<S> {
             next_round: now.saturating_add(*round),
             short_rounds: 0,
             looked_at: now,
-            wants_look: false,
+            needs_planning: false,
             wall: WallClock { ahead_ms: 0 },
             settings,
             state: None,
@@ -227,7 +227,7 @@ impl<S: EraStore> Core<S> {
                 self.end_round_with_others(now);
             }
             CoreInput::Message { .. } => return,
-            CoreInput::Standing { from, standing } => self.handle_standing(from, standing),
+            CoreInput::Standing { from, standing } => self.handle_store_status(from, standing),
             CoreInput::Era { from, era } => self.handle_era(from, *era),
             CoreInput::Connected(node) if self.is_peer(node) => self.consensus.on_connected(node),
             CoreInput::Connected(_) => return,
@@ -249,7 +249,7 @@ impl<S: EraStore> Core<S> {
             CoreInput::Heartbeat(heartbeat) => {
                 let Some(state) = &self.state else { return };
                 if state.is_current(heartbeat.from) {
-                    self.wants_look |= self.detector.hear(&heartbeat, now);
+                    self.needs_planning |= self.detector.hear(&heartbeat, now);
                 }
                 let latest = state.stranger(heartbeat.from);
                 self.outputs.extend(latest.map(|latest| CoreOutput::Buried { latest }));
@@ -302,7 +302,7 @@ impl<S: EraStore> Core<S> {
         if now < self.wake_at() {
             return;
         }
-        if self.has_stood_still(now) {
+        if self.was_paused(now) {
             self.detector.stood_still(now);
         }
         if now >= self.next_round {
@@ -327,8 +327,8 @@ impl<S: EraStore> Core<S> {
             self.note_learners();
         }
         self.advance(now);
-        (self.looked_at, self.wants_look) = (now, false);
-        self.look_after_groups(now);
+        (self.looked_at, self.needs_planning) = (now, false);
+        self.plan_groups(now);
         self.advance(now);
     }
 
@@ -351,7 +351,9 @@ impl<S: EraStore> Core<S> {
     #[must_use]
     pub fn wake_at(&self) -> Instant {
         let look_at = match self.role {
-            Role::Leader(_) if self.wants_look => self.looked_at.saturating_add(self.settings.round / LOOKS_PER_ROUND),
+            Role::Leader(_) if self.needs_planning => {
+                self.looked_at.saturating_add(self.settings.round / PLANS_PER_ROUND)
+            }
             Role::Leader(_) | Role::Follower => self.next_round,
             Role::Replaced => return Instant(u64::MAX),
         };
@@ -426,19 +428,19 @@ impl<S: EraStore> Core<S> {
     /// say.
     #[must_use]
     pub fn silent(&self, now: Instant) -> Vec<NodeId> {
-        if self.has_stood_still(now) { Vec::new() } else { self.detector.silent(now).collect() }
+        if self.was_paused(now) { Vec::new() } else { self.detector.silent(now).collect() }
     }
 
     /// Ends a round of the election with that of another core node, if it would soon end anyway: all of them wake at once then,
     /// and not each for the others.
     fn end_round_with_others(&mut self, now: Instant) {
-        if self.next_round.since(now) < self.next_round.since(self.round_began) / LOOKS_PER_ROUND {
+        if self.next_round.since(now) < self.next_round.since(self.round_began) / PLANS_PER_ROUND {
             self.next_round = self.next_round.min(now);
         }
     }
 
     /// Whether the alarm is so late that this node must have been paused.
-    fn has_stood_still(&self, now: Instant) -> bool {
+    fn was_paused(&self, now: Instant) -> bool {
         now.since(self.next_round) > self.settings.suspicion / 2
     }
 }

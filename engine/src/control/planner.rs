@@ -237,23 +237,22 @@ impl Planner {
                 self.is_late(record, change.config.epoch, detector, now) || view.is_doomed(change)
             });
             let leader = record.active().leader_replica();
-            let leads_well = leader.is_some_and(|leader| is_well(leader) && !is_unable(leader));
+            let has_healthy_leader = leader.is_some_and(|leader| is_well(leader) && !is_unable(leader));
             let has_quorum = |run: ReplicaId| !detector.is_unable(run, group, &BTreeMap::new());
-            let leads_by_bad_clock = !leads_well && leader.is_some_and(|leader| is_well(leader) && has_quorum(leader));
+            let leads_by_bad_clock =
+                !has_healthy_leader && leader.is_some_and(|leader| is_well(leader) && has_quorum(leader));
             let deposed = record.active().leader;
             let is_able = |node| state.current(node).is_some_and(|run| !is_unable(run));
             // If clocks disagree and none is known to be right, no other node would be better, so the leader stays.
-            let successor = if leads_by_bad_clock && record.pending().is_none() {
-                view.take_over(|node| node != deposed && is_able(node), &load)
-            } else {
-                None
-            };
+            let successor = (leads_by_bad_clock && record.pending().is_none())
+                .then(|| view.take_over(|node| node != deposed && is_able(node), &load))
+                .flatten();
             let planned = view.hand_over(asked, &load).or_else(|| match record.pending() {
                 None if successor.is_some() => successor,
                 Some(Change { kind: ChangeKind::Loss | ChangeKind::Salvage, .. }) => None,
                 Some(_) if !is_stuck => None,
-                Some(_) if leads_well => view.change_live(view.members(record.active().leader)),
-                None if leads_well || leads_by_bad_clock => {
+                Some(_) if has_healthy_leader => view.change_live(view.members(record.active().leader)),
+                None if has_healthy_leader || leads_by_bad_clock => {
                     let asked = asked.filter(|(from, _)| leader == Some(*from));
                     asked
                         .and_then(|(_, ask)| view.answer(ask))
@@ -274,7 +273,7 @@ impl Planner {
             if let Some(planned) = planned.filter(|planned| !view.is_pending(planned)) {
                 load.add(planned.leader);
                 let asked = asked.filter(|(_, ask)| view.may_keep(*ask));
-                plan.push(Wanted { planned, has_leader: leads_well, asked });
+                plan.push(Wanted { planned, has_leader: has_healthy_leader, asked });
             }
         }
         plan

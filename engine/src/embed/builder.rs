@@ -316,7 +316,7 @@ fn spawn<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> Result<thread::JoinHandle<R>, BuildError> {
     // A new thread inherits its parent's affinity, so pin this thread while spawning.
-    let before = cpu.map(|cpu| go_to(cpu).map_err(|errno| BuildError::Pin { cpu, errno })).transpose()?;
+    let before = cpu.map(|cpu| pin_current_thread(cpu).map_err(|errno| BuildError::Pin { cpu, errno })).transpose()?;
     let spawned = thread::Builder::new().name(name).spawn(work);
     if let Some(before) = before {
         sched_setaffinity(THIS_THREAD, &before).expect("where this thread was allowed to run it still is");
@@ -328,7 +328,7 @@ fn spawn<R: Send + 'static>(
 }
 
 /// Pins this thread to `cpu` and returns where it could run before.
-fn go_to(cpu: usize) -> Result<CpuSet, Errno> {
+fn pin_current_thread(cpu: usize) -> Result<CpuSet, Errno> {
     let before = sched_getaffinity(THIS_THREAD)?;
     let mut cpus = CpuSet::new();
     cpus.set(cpu)?;

@@ -123,7 +123,7 @@ impl<A> Inbox<A> {
 
 impl<A: From<Query>> Inbox<A> {
     /// Asks for the status of the thread's replicas.
-    pub(super) fn ask_status(&self) -> Receiver<Vec<NodeStatus>> {
+    pub(super) fn request_status(&self) -> Receiver<Vec<NodeStatus>> {
         let (reply, receiver) = channel();
         self.send(A::from(Query::Status { reply }));
         receiver

@@ -33,7 +33,9 @@ use super::handle::Handle;
 use super::idle::Bed;
 use super::link::{Inlet, Outlet};
 use super::multicast::Multicast;
-use super::pipeline::{Answered, Completion, Pipeline, RequestError, SubmitError, of_now, slot_for, time_left};
+use super::pipeline::{
+    Answered, Completion, Pipeline, RequestError, SubmitError, slot_for, time_left, with_resolved_time,
+};
 use super::port::{Incoming, Port, Taken, read_requests};
 use super::reader::Reader;
 use crate::base::ids::{NodeId, ReplicaId};
@@ -51,11 +53,11 @@ const ANSWERS_PER_TURN: usize = 256;
 /// Submitted writes that are sent together, so that the followers store one batch while the leader appends the next.
 const WRITES_PER_BATCH: u32 = 64;
 /// Turns between checks of the inbox and for dropped clients.
-const TURNS_PER_LOOK: u32 = 64;
+const TURNS_PER_INBOX_CHECK: u32 = 64;
 /// Idle turns between clock reads.
 const TURNS_PER_CLOCK: u32 = 16;
 /// How long a cluster that stops waits for its followers to apply everything.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const FOLLOWER_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A control request to the leader's thread.
 #[derive(Debug)]
@@ -222,7 +224,7 @@ impl Driver {
     /// `Malformed` if the command is invalid. Nothing is submitted on error.
     #[inline]
     pub fn submit(&mut self, tag: u32, command: Command<'_>) -> Result<(), SubmitError> {
-        let command = of_now(command);
+        let command = with_resolved_time(command);
         let Self { engine, host, connector, .. } = self;
         if host.taken.all as usize >= connector.in_flight_max {
             return Err(SubmitError::Busy);
@@ -259,8 +261,8 @@ impl Driver {
     /// Cost: one load per port and follower when idle; otherwise one clock read for the whole turn.
     pub fn turn(&mut self, mut complete: impl FnMut(Completion<'_>)) -> bool {
         self.turns = self.turns.wrapping_add(1);
-        if self.turns.is_multiple_of(TURNS_PER_LOOK) {
-            self.look_around();
+        if self.turns.is_multiple_of(TURNS_PER_INBOX_CHECK) {
+            self.run_housekeeping();
         }
         if self.outlet.take_drained() {
             let now = self.host.now.unwrap_or_else(clock::now);
@@ -336,7 +338,7 @@ impl Driver {
     #[must_use]
     pub fn status(&self) -> Vec<NodeStatus> {
         let mut nodes = vec![NodeStatus { node: self.me, groups: self.engine.status() }];
-        nodes.extend(self.followers.inbox.ask_status().recv().unwrap_or_default());
+        nodes.extend(self.followers.inbox.request_status().recv().unwrap_or_default());
         nodes
     }
 
@@ -389,7 +391,7 @@ impl Driver {
             }
             empty_turns += 1;
             if self.rest(empty_turns) {
-                self.look_around();
+                self.run_housekeeping();
             }
         }
         self.stop()
@@ -520,7 +522,7 @@ impl Driver {
 
     /// Handles control requests and removes the ports of dropped clients.
     #[cold]
-    fn look_around(&mut self) {
+    fn run_housekeeping(&mut self) {
         while let Some(ask) = self.inbox.take() {
             match ask {
                 Ask::Attach(port) => self.attach(*port),
@@ -558,14 +560,14 @@ impl Driver {
     /// Runs turns until the followers have applied everything or the timeout expires.
     #[expect(clippy::disallowed_methods, reason = "only how long a stop may take is measured by it")]
     fn await_followers(&mut self) {
-        let deadline = time::Instant::now() + STOP_PATIENCE;
+        let deadline = time::Instant::now() + FOLLOWER_APPLY_TIMEOUT;
         let applied = |groups: &NodeStatus| groups.groups.iter().map(|group| group.applied).collect::<Vec<_>>();
         while time_left(deadline).is_some() {
             let nodes = self.status();
             if nodes.len() <= self.peers.len() || nodes.iter().all(|node| applied(node) == applied(&nodes[0])) {
                 return;
             }
-            for _ in 0..TURNS_PER_LOOK {
+            for _ in 0..TURNS_PER_INBOX_CHECK {
                 self.turn_or_yield();
             }
         }

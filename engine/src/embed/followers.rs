@@ -16,7 +16,7 @@ use crate::group::output::{Output, Outputs};
 use crate::protocol::message::{Envelope, Message};
 
 /// Turns between checks of the inbox.
-const TURNS_PER_LOOK: u32 = 64;
+const TURNS_PER_INBOX_CHECK: u32 = 64;
 
 /// A control request to the followers' thread.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Followers {
                 let has_work = || !inbox.is_empty() || !inlet.is_empty();
                 has_slept = bed.rest(empty_turns, || None, has_work);
             }
-            if (has_slept || turns.is_multiple_of(TURNS_PER_LOOK)) && self.answer_asks() {
+            if (has_slept || turns.is_multiple_of(TURNS_PER_INBOX_CHECK)) && self.handle_control_requests() {
                 break;
             }
         }
@@ -126,7 +126,7 @@ impl Followers {
     }
 
     /// Handles queued control requests. Returns whether the thread should stop.
-    fn answer_asks(&mut self) -> bool {
+    fn handle_control_requests(&mut self) -> bool {
         while let Some(ask) = self.inbox.take() {
             match ask {
                 Ask::Query(query) => query.answer(self.replicas.iter().map(|replica| (replica.node, &replica.engine))),

@@ -82,7 +82,7 @@ impl Handle {
     pub fn submit(&mut self, command: Command<'_>) -> Result<Ticket, SubmitError> {
         let mut desk = self.shared.desk.lock();
         if desk.free.is_empty() {
-            desk.sort_in();
+            desk.collect_completions();
         }
         let Some(place) = desk.free.pop() else {
             self.shared.leave(desk);
@@ -121,7 +121,7 @@ impl Ticket {
             return None;
         }
         let mut desk = self.shared.desk.lock();
-        desk.sort_in();
+        desk.collect_completions();
         let ended = desk.take(self.place);
         self.shared.leave(desk);
         self.is_over = ended.is_some();
@@ -165,7 +165,7 @@ impl Future for Ticket {
         assert!(!self.is_over, "a ticket was polled after its end");
         let mut desk = self.shared.desk.lock();
         let ended = loop {
-            desk.sort_in();
+            desk.collect_completions();
             if let Some(ended) = desk.take(self.place) {
                 break Some(ended);
             }
@@ -271,7 +271,7 @@ impl DeskShared {
     fn settle_locked(&self, mut desk: MutexGuard<'_, Desk>) {
         desk.is_armed = false;
         loop {
-            desk.sort_in();
+            desk.collect_completions();
             let has_waiters = desk.waker_count > 0 || desk.blocked > 0;
             if !has_waiters || desk.pipeline.is_stopped() || desk.arm(&self.sleeper) {
                 break;
@@ -318,7 +318,7 @@ enum Place {
 
 impl Desk {
     /// Moves the available completions into their tickets' cells.
-    fn sort_in(&mut self) {
+    fn collect_completions(&mut self) {
         let Self { pipeline, places, free, woken, waker_count, .. } = self;
         let count = pipeline.poll(usize::MAX, |completion| {
             let place = &mut places[completion.tag as usize];

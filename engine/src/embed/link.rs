@@ -4,7 +4,7 @@
 //! and keeps rings small enough for the CPU cache, whatever the value size limit.
 //!
 //! # Bounds
-//! The ring, plus [`ASIDE_MAX`] overflow records. A push to a full link fails without effect.
+//! The ring, plus [`OVERFLOW_MAX`] overflow records. A push to a full link fails without effect.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::util::sync::mailbox::{self, Consumer, Producer};
 
 /// Most records on the heap at one time.
-const ASIDE_MAX: usize = 64;
+const OVERFLOW_MAX: usize = 64;
 
 type Aside = Arc<Mutex<VecDeque<Vec<u8>>>>;
 
@@ -27,7 +27,7 @@ pub(super) fn link(ring_bytes: usize) -> (Outlet, Inlet) {
 pub(super) fn shared_link(ring_bytes: usize, ways: usize) -> (Outlet, Inlet) {
     let (producer, consumer) = mailbox::channel(ring_bytes * ways);
     let (aside, record_bytes_max) = (Aside::default(), producer.record_bytes_max() / ways);
-    let outlet = Outlet { producer, record_bytes_max, aside: Arc::clone(&aside), aside_max: ASIDE_MAX * ways };
+    let outlet = Outlet { producer, record_bytes_max, aside: Arc::clone(&aside), overflow_max: OVERFLOW_MAX * ways };
     (outlet, Inlet { consumer, aside, current: None })
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Outlet {
     /// Longer records use the overflow queue.
     record_bytes_max: usize,
     aside: Aside,
-    aside_max: usize,
+    overflow_max: usize,
 }
 
 impl Outlet {
@@ -52,16 +52,16 @@ impl Outlet {
     #[inline]
     pub(super) fn push(&mut self, parts: &[&[u8]]) -> Result<(), Full> {
         if parts.iter().map(|part| part.len()).sum::<usize>() > self.record_bytes_max {
-            return self.push_aside(parts);
+            return self.push_overflow(parts);
         }
         self.producer.try_push(parts).map_err(|_| Full)
     }
 
     #[cold]
-    fn push_aside(&mut self, parts: &[&[u8]]) -> Result<(), Full> {
+    fn push_overflow(&mut self, parts: &[&[u8]]) -> Result<(), Full> {
         {
             let mut aside = self.aside.lock();
-            if aside.len() == self.aside_max {
+            if aside.len() == self.overflow_max {
                 return Err(Full);
             }
             aside.push_back(parts.concat());
@@ -188,12 +188,12 @@ mod tests {
     #[test]
     fn both_ways_are_bounded() {
         let (mut outlet, mut inlet) = link(2048);
-        for _ in 0..ASIDE_MAX {
+        for _ in 0..OVERFLOW_MAX {
             outlet.push(&[&[0; 2000]]).unwrap();
         }
         assert_eq!(outlet.push(&[&[0; 2000]]), Err(Full));
         assert_eq!(inlet.poll(1, |_| {}), 1);
-        let mut pushed = ASIDE_MAX - 1;
+        let mut pushed = OVERFLOW_MAX - 1;
         while outlet.push(&[b"fill"]).is_ok() {
             pushed += 1;
         }

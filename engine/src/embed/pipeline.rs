@@ -128,7 +128,7 @@ pub enum SubmitError {
 /// Converts an absolute expiry to a relative one, and adds the wall-clock time to commands that need it. Replicas know
 /// only log time.
 #[inline(always)]
-pub(super) fn of_now(command: Command<'_>) -> Command<'_> {
+pub(super) fn with_resolved_time(command: Command<'_>) -> Command<'_> {
     if command.is_plain_set() { command } else { resolve_time(command) }
 }
 
@@ -208,7 +208,7 @@ impl Pipeline {
     /// Nothing is submitted on error.
     #[inline]
     pub fn submit(&mut self, tag: u32, command: Command<'_>) -> Result<(), SubmitError> {
-        let command = of_now(command);
+        let command = with_resolved_time(command);
         let head = self.check(tag, &command)?;
         if self.batch.len() + head.len > BATCH_BYTES {
             if !self.push_batch() {
@@ -226,7 +226,7 @@ impl Pipeline {
     /// As [`Pipeline::submit`], into the ring at once.
     #[inline]
     pub(super) fn submit_at_once(&mut self, tag: u32, command: Command<'_>) -> Result<(), SubmitError> {
-        let command = of_now(command);
+        let command = with_resolved_time(command);
         let head = self.check(tag, &command)?;
         if !self.push_batch() {
             return Err(SubmitError::Busy);

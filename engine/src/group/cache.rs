@@ -143,7 +143,7 @@ impl Cache {
     }
 
     /// Applies and acknowledges invalidations.
-    pub(crate) fn hear_touched(
+    pub(crate) fn handle_invalidations(
         &mut self,
         group: GroupId,
         from: (ReplicaId, Epoch),
@@ -172,7 +172,7 @@ impl Cache {
     }
 
     /// Handles the leader's coherent index and lease grant.
-    pub(crate) fn hear_coherent(
+    pub(crate) fn handle_coherent_index(
         &mut self,
         (settings, now): (&Settings, Instant),
         group: GroupId,

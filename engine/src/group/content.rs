@@ -68,7 +68,7 @@ impl Group {
             Some(entry) => after.proof().fits(entry.id().epoch, Some(entry.header().crc32c)),
             None => after.index == log.base().index && after.proof().fits(log.base().epoch, log.base_checksum()),
         };
-        is_it && (after.index >= known || after.is_behind_entry() && after.index.next() == known)
+        is_it && (after.index >= known || after.is_end_of_entry() && after.index.next() == known)
     }
 
     /// See [`Engine::told`](crate::engine::Engine::told).
@@ -104,7 +104,7 @@ impl Group {
         let entry = self.replica.log.entry(pool, told);
         entry
             .map(|entry| ChangeId::behind(&entry))
-            .or((told == applied.index).then(|| ChangeId::behind_snapshot(applied)))
+            .or((told == applied.index).then(|| ChangeId::after_snapshot(applied)))
     }
 
     pub(crate) fn key_stats(&self) -> crate::machine::keys::stats::KeyStats {

@@ -124,7 +124,7 @@ impl Group {
             Role::Leader(_) | Role::Candidate(_) => self.step_down(shared, None),
             Role::Follower(follower) => {
                 follower.owe_nothing();
-                self.give_up_left(shared);
+                self.end_orphaned_writes(shared);
             }
         }
     }
@@ -180,7 +180,7 @@ impl Group {
 
     /// Tells the leader, if there is one, that this replica needs a snapshot. A candidate is not told: it may have use for the
     /// log.
-    pub(super) fn tell_diverged(&mut self, shared: &mut Shared, now: Instant) {
+    pub(super) fn report_diverged(&mut self, shared: &mut Shared, now: Instant) {
         let is_active = !self.has_core() || self.config.epoch == self.promise;
         let Some(diverged) = self.diverged.as_mut().filter(|diverged| diverged.stuck.is_none()) else { return };
         if diverged.tell_at > now {
@@ -215,7 +215,7 @@ impl Group {
     }
 
     /// Returns when the leader is to be told.
-    pub(super) fn next_tell(&self) -> Option<Instant> {
+    pub(super) fn next_divergence_report(&self) -> Option<Instant> {
         let Role::Follower(follower) = &self.role else { return None };
         let diverged = self.diverged.as_ref().filter(|diverged| diverged.stuck.is_none())?;
         follower.installing().is_none().then_some(diverged.tell_at)
@@ -228,7 +228,7 @@ impl Leading<'_> {
         let told = ack.state;
         if self.leader.peers[position].compared.is_wrong {
             // The notification was lost, or crossed this acknowledgement.
-            self.tell_peer(shared, position);
+            self.notify_diverged_peer(shared, position);
         }
         if let Some(own) = self.replica.notes.at(told.applied) {
             let change = told.digest.wrapping_sub(own);
@@ -271,7 +271,7 @@ impl Leading<'_> {
                 for position in 0..self.leader.peers.len() {
                     let compared = &mut self.leader.peers[position].compared;
                     if compared.differs() && !core::mem::replace(&mut compared.is_wrong, true) {
-                        self.tell_peer(shared, position);
+                        self.notify_diverged_peer(shared, position);
                     }
                 }
             }
@@ -306,7 +306,7 @@ impl Leading<'_> {
 
     /// Tells a peer that it is wrong.
     #[cold]
-    fn tell_peer(&self, shared: &mut Shared, position: usize) {
+    fn notify_diverged_peer(&self, shared: &mut Shared, position: usize) {
         let peer = &self.leader.peers[position];
         if let Some(to) = peer.replica() {
             let message = SmallMessage::Diverged(peer.compared.window());

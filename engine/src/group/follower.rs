@@ -134,7 +134,7 @@ impl Follower {
     }
 
     /// Records the renewals in `(after, through]`. Returns the last one known, or 0 if there is a gap.
-    pub(super) fn hear_renewals(&mut self, after: u64, through: u64) -> u64 {
+    pub(super) fn record_renewal_range(&mut self, after: u64, through: u64) -> u64 {
         self.renewals = if after > self.renewals { 0 } else { self.renewals.max(through) };
         self.renewals
     }
@@ -167,12 +167,12 @@ impl Follower {
         if let Some(owed) = self.ack.take_if(|ack| ack.is_urgent || is_all) {
             let OwedAck { to, epoch, stream, matched, sent, is_urgent: _ } = owed;
             // After a loss that it has not learned of, entries past `matched` may belong to another history.
-            let state = Some(replica.state_to_tell()).filter(|note| note.applied <= matched).unwrap_or_default();
+            let state = Some(replica.digest_to_report()).filter(|note| note.applied <= matched).unwrap_or_default();
             let ack = Ack { stream, matched, sent, state };
             shared.outputs.small(to, group, epoch, SmallMessage::Ack(ack));
             // Acknowledge again after applying: no further append may come to collect the final digest.
-            let is_to_tell = !is_all && replica.applied.index < replica.commit && replica.commit == replica.log.last();
-            self.ack = is_to_tell.then_some(OwedAck { is_urgent: false, ..owed });
+            let owes_digest = !is_all && replica.applied.index < replica.commit && replica.commit == replica.log.last();
+            self.ack = owes_digest.then_some(OwedAck { is_urgent: false, ..owed });
         }
     }
 
@@ -327,7 +327,7 @@ impl Group {
                 let is_urgent = !append.entries.is_empty() || before.is_some_and(|ack| ack.is_urgent);
                 let sent = append.sent;
                 follower.ack = Some(OwedAck { to: from, epoch, stream, matched, sent, is_urgent });
-                self.go_on_installing(shared, from, stream);
+                self.advance_install(shared, from, stream);
             }
             Extended::Mismatch(hint) => {
                 let mismatch = SmallMessage::Mismatch(Mismatch { stream, hint });
@@ -418,7 +418,7 @@ impl Group {
 
     /// Goes on with a copy that lacks nothing but entries, if some have come with its stream. Drops any copy if the leader has
     /// extended the live log instead.
-    fn go_on_installing(&mut self, shared: &mut Shared, from: ReplicaId, stream: StreamId) {
+    fn advance_install(&mut self, shared: &mut Shared, from: ReplicaId, stream: StreamId) {
         let Role::Follower(follower) = &self.role else { return };
         let Install::UnderWay(copy) = &follower.install else { return };
         let (is_live, stream) = (stream == StreamId::LIVE, copy.stream);

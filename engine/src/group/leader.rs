@@ -203,8 +203,8 @@ impl Leader {
     /// Resends what backpressure may have dropped. Acknowledgements reveal lost entries, but not a lost commit index.
     pub(super) fn on_peer_ready(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == node) {
-            (peer.told_commit, peer.told_coherent) = (LogIndex(0), LogIndex(0));
-            peer.tell_renewals_again();
+            (peer.sent_commit, peer.sent_coherent) = (LogIndex(0), LogIndex(0));
+            peer.resend_renewals();
         }
     }
 
@@ -377,7 +377,7 @@ impl Leader {
     }
 
     /// Asks its members for an answer, if `node` is a voter that can be asked. Returns whether it is.
-    pub(super) fn ask_members(&mut self, node: NodeId, commit: LogIndex) -> bool {
+    pub(super) fn probe_members(&mut self, node: NodeId, commit: LogIndex) -> bool {
         let can_answer = |peer: &Peer| {
             peer.node == node && peer.is_voter_present() && matches!(peer.progress, Progress::Replicate { .. })
         };
@@ -409,7 +409,7 @@ impl Leader {
             self.waiting.next_deadline(),
             self.found_at,
             self.ask_at,
-            self.next_listening(config, replica, settings, set),
+            self.next_quorum_check(config, replica, settings, set),
             self.lines.next_alarm(),
             self.spread.next_alarm(),
             self.quorums.next_alarm(settings),
@@ -423,7 +423,7 @@ impl Leading<'_> {
 
     pub(super) fn on_peer_connected(&mut self, shared: &mut Shared, now: Instant, replica: ReplicaId) {
         let last = self.replica.log.last();
-        self.readers.tell_again(replica.node);
+        self.readers.resend_invalidations(replica.node);
         let Some(peer) = self.leader.peers.iter_mut().find(|peer| peer.node == replica.node) else { return };
         peer.on_connected(replica.incarnation, last, now);
         self.judge_again(shared);
@@ -735,7 +735,7 @@ impl Leading<'_> {
     /// Whether the coherent index is needed, for readers or for change feeds.
     #[inline]
     pub(super) fn has_readers(&self, shared: &Shared) -> bool {
-        !self.readers.is_empty() || self.leader.coherence.has_wishes() || shared.settings.tells_agreed
+        !self.readers.is_empty() || self.leader.coherence.has_lease_requests() || shared.settings.tells_agreed
     }
 
     pub(super) fn end_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) {
@@ -762,7 +762,7 @@ impl Leading<'_> {
         let wants_lease = core::mem::take(&mut self.leader.wants_lease);
         let is_behind = self.send_appends(shared, now, position, (wants_lease, has_readers));
         if has_readers {
-            self.tell_readers(shared, now);
+            self.notify_readers(shared, now);
         }
         if self.replica.state.renewals().last() > 0 {
             self.spread_renewals(shared, now);

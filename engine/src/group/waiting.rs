@@ -215,7 +215,7 @@ impl WaitingList {
     }
 
     /// Returns the index awaited by the first read that needs more than `applied`.
-    pub(crate) fn next_read_behind(&self, applied: LogIndex) -> Option<LogIndex> {
+    pub(crate) fn next_read_after(&self, applied: LogIndex) -> Option<LogIndex> {
         self.others.reads.iter().map(|read| read.after).find(|after| *after > applied)
     }
 

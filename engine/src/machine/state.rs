@@ -27,7 +27,7 @@ use super::copying::snapshot::{Coverage, Damaged};
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
 use super::idempotency::request::{self, Answered, Verdict};
-use super::idempotency::source::{self, Brought, Turn};
+use super::idempotency::source::{self, SourceProgress, Turn};
 use super::keys::key::Key;
 use super::keys::key_clock::KeyClock;
 use super::keys::kv::{CapturedEffect, Damage, Garbage, Kv, Moment};
@@ -65,7 +65,7 @@ pub struct State {
     renewals: Renewals,
     staged: LazyBox<Table<Staged>>,
     proposed: LazyBox<Table<Proposed>>,
-    brought: LazyBox<Table<Brought>>,
+    brought: LazyBox<Table<SourceProgress>>,
     answered: LazyBox<Table<Answered>>,
     modules: Modules,
     machines: LazyBox<Table<Automaton>>,
@@ -216,7 +216,7 @@ impl State {
         let due = self.leases.due(time).take(max).map(|(_, slot, name)| (slot, Key::new(name)));
         for (slot, name) in due.collect::<Vec<_>>() {
             let due = (slot, name.as_bytes());
-            if let Some(until) = lease::look_at_due(&mut self.leases, &self.renewals, time, due) {
+            if let Some(until) = lease::check_expiry(&mut self.leases, &self.renewals, time, due) {
                 end(slot, &lease_end(name.as_bytes(), until));
             }
         }
@@ -233,7 +233,7 @@ impl State {
     }
 
     /// Takes what has happened to leases and state machines since it was taken last, or entries were applied again.
-    pub(crate) fn take_news(&mut self) -> Vec<News> {
+    pub(crate) fn take_notifications(&mut self) -> Vec<News> {
         core::mem::take(&mut self.news)
     }
 
@@ -260,8 +260,8 @@ impl State {
     }
 
     /// Returns whether the holder named in `command` already has the lease, or `None` if the lease is free.
-    pub(crate) fn is_leased_to_asker(&self, slot: Slot, command: &Command<'_>) -> Option<bool> {
-        lease::is_held_by_asker(&self.leases, slot, command)
+    pub(crate) fn is_leased_to_requester(&self, slot: Slot, command: &Command<'_>) -> Option<bool> {
+        lease::is_held_by_requester(&self.leases, slot, command)
     }
 
     /// Refuses a lease to a client whose wait has ended without a grant.
@@ -286,7 +286,8 @@ impl State {
             Some(count) if !is_any_due => count,
             Some(_) | None => lease::count_of(&self.leases, &self.renewals, time, holder)?,
         };
-        let number = if count == 0 { self.renewals.note_nobody() } else { self.renewals.note(holder, time, count)? };
+        let number =
+            if count == 0 { self.renewals.record_without_leases() } else { self.renewals.note(holder, time, count)? };
         Some((number, count))
     }
 

@@ -80,7 +80,7 @@ pub struct Router<O> {
     /// Retired groups that requests may still be in flight or parked for.
     draining: Vec<GroupId>,
     /// Until when a partition, keyed by its first group, waits for its successors' configurations.
-    news_due: BTreeMap<GroupId, Instant>,
+    successors_due: BTreeMap<GroupId, Instant>,
     read_indexes: ReadIndexes,
 }
 
@@ -149,7 +149,7 @@ impl<O: Copy> Router<O> {
             parked: Parked::new(),
             held: Parked::new(),
             draining: Vec::new(),
-            news_due: BTreeMap::new(),
+            successors_due: BTreeMap::new(),
             read_indexes: ReadIndexes::new(slots.group_count()),
         }
     }
@@ -249,7 +249,7 @@ impl<O: Copy> Router<O> {
         path_to: impl Fn(NodeId, GroupId) -> Option<Path<L>>,
     ) -> Vec<(O, StoredTask, Action<L>)> {
         let mut unparked = Vec::new();
-        self.news_due.retain(|_, due| now < *due);
+        self.successors_due.retain(|_, due| now < *due);
         let (retired, live): (Vec<_>, _) =
             self.parked.groups().into_iter().partition(|group| self.table.is_retired(*group));
         self.unpark_retired(now, &retired, &mut unparked);

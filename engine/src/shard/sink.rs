@@ -270,9 +270,9 @@ pub struct Sink {
     streams: BTreeMap<GroupId, Stream>,
     /// When to look after which group.
     queue: BTreeSet<(Instant, GroupId)>,
-    last_ask: u64,
+    last_request_number: u64,
     /// Rows in questions that are not answered.
-    rows_under_way: usize,
+    rows_in_flight: usize,
     settled: Vec<Settled>,
     /// Retired groups of which the database has everything, with its mark.
     finished: BTreeMap<GroupId, Mark>,
@@ -294,8 +294,8 @@ impl Sink {
             settings,
             streams,
             queue,
-            last_ask: 0,
-            rows_under_way: 0,
+            last_request_number: 0,
+            rows_in_flight: 0,
             settled: Vec::new(),
             finished: BTreeMap::new(),
         }
@@ -335,7 +335,7 @@ impl Sink {
     /// Stops writing a group.
     pub fn leave(&mut self, group: GroupId) {
         let Some(stream) = self.streams.remove(&group) else { return };
-        self.rows_under_way -= stream.rows_under_way();
+        self.rows_in_flight -= stream.rows_in_flight();
         if let Some(due) = stream.due {
             self.queue.remove(&(due, group));
         }
@@ -381,12 +381,12 @@ impl Sink {
                 continue;
             }
             if let Some((ask, large)) = stream.held.take() {
-                self.rows_under_way += ask.row_count();
+                self.rows_in_flight += ask.row_count();
                 return Some((ask, large));
             }
             stream.look(&self.settings, engine);
-            self.last_ask += 1;
-            let ask = stream.ask(&self.settings, engine, (self.last_ask, now), &mut self.settled);
+            self.last_request_number += 1;
+            let ask = stream.ask(&self.settings, engine, (self.last_request_number, now), &mut self.settled);
             if stream.is_stuck() {
                 // A corrupt state is never exported, so wait for a repair or a new leader. Unlogged settlements are
                 // retried too.
@@ -397,7 +397,7 @@ impl Sink {
                 let stream = self.streams.get_mut(&group).expect("it was asked just now");
                 stream.held = Some((ask, large));
                 if !stream.is_early(engine) {
-                    self.rows_under_way += row_count;
+                    self.rows_in_flight += row_count;
                     return stream.held.take();
                 }
                 self.look_at(now.saturating_add(AGREED_WITHIN), group);
@@ -428,7 +428,7 @@ impl Sink {
     }
 
     fn has_room(&self) -> bool {
-        self.rows_under_way < self.settings.rows_under_way_max
+        self.rows_in_flight < self.settings.rows_under_way_max
     }
 
     /// Handles the answer to a request, ignoring it if the request is obsolete. `refused` lists the rows that the
@@ -442,7 +442,7 @@ impl Sink {
     ) {
         self.leave_if_retired(engine, group);
         let Some(stream) = self.streams.get_mut(&group).filter(|stream| stream.waits_for(number)) else { return };
-        self.rows_under_way -= stream.rows_under_way();
+        self.rows_in_flight -= stream.rows_in_flight();
         stream.look(&self.settings, engine);
         let heard = stream.hear(&self.settings, engine, (answer, refused, now), &mut self.settled);
         let wait = match heard {

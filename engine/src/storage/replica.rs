@@ -259,7 +259,7 @@ impl Replica {
     }
 
     /// Returns what to tell a leader of the state.
-    pub(crate) fn state_to_tell(&self) -> Note {
+    pub(crate) fn digest_to_report(&self) -> Note {
         self.notes.to_tell(self.applied.index, self.log.last())
     }
 

@@ -353,7 +353,7 @@ impl Cluster {
         }
         let links: Vec<(NodeId, NodeId)> = self.stage.links.keys().copied().collect();
         let delivered = links.into_iter().filter(|(from, to)| self.deliver(*from, *to)).count();
-        delivered > 0 || self.answer_asks()
+        delivered > 0 || self.handle_control_requests()
     }
 
     /// Lets time pass, in steps of a millisecond, delivering everything.

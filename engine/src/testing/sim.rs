@@ -462,7 +462,7 @@ impl Sim {
             Event::Beat(run, number) => self.beat(run, number),
             Event::Heard(heartbeat) => self.hear(&heartbeat),
             Event::Gone(run) => self.hear_gone(run),
-            Event::CoreLooks => self.look_after_groups(),
+            Event::CoreLooks => self.plan_groups(),
             Event::Buried(latest) => self.hear_buried(latest),
             Event::OperatorLooks => self.look_for_losses(),
             Event::SinkTurn(run) => self.turn_sink(run),

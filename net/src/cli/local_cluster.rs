@@ -358,7 +358,7 @@ impl LocalCluster {
     /// they were restarted manually; their files are kept.
     pub fn stop(mut self) -> Vec<u16> {
         for node in &mut self.nodes {
-            node.child.ask_to_end();
+            node.child.send_sigterm();
         }
         let deadline = clock::now().saturating_add(STOP_TIME_MAX);
         while self.is_running() && clock::now() < deadline {
@@ -459,7 +459,7 @@ impl LocalCluster {
     /// Returns why the first unready node is not ready.
     fn find_missing(&mut self, askers: &mut [Option<Asker>], password: Option<&str>) -> Option<String> {
         for (node, asker) in self.nodes.iter().zip(askers) {
-            let report = match ask_kept(asker, &node.resp_address(), password) {
+            let report = match fetch_node_report(asker, &node.resp_address(), password) {
                 Ok(report) => report,
                 Err(error) => return Some(format!("node {}: {error}", node.id)),
             };
@@ -547,7 +547,7 @@ impl From<Taken> for LocalError {
 }
 
 /// Fetches a node's report, reusing the connection until it fails.
-fn ask_kept(asker: &mut Option<Asker>, address: &str, password: Option<&str>) -> Result<Report, AskError> {
+fn fetch_node_report(asker: &mut Option<Asker>, address: &str, password: Option<&str>) -> Result<Report, AskError> {
     let mut kept = match asker.take() {
         Some(kept) => kept,
         None => Asker::connect(address, password, ASK_TIMEOUT)?,

@@ -75,9 +75,9 @@ impl Doors {
     /// Returns the timeout of one attempt. `timeout` is divided among the addresses so that an unresponsive one cannot
     /// use it all. The share doubles in each round, to allow for slow networks.
     pub(super) fn share_of(&self, timeout: Duration) -> Duration {
-        let door_count = u32::try_from(self.doors.len()).unwrap_or(u32::MAX);
-        let share = (timeout / door_count).max(ATTEMPT_MIN.min(timeout / 2));
-        share.saturating_mul(1 << (self.failures / door_count).min(16)).min(timeout)
+        let endpoint_count = u32::try_from(self.doors.len()).unwrap_or(u32::MAX);
+        let share = (timeout / endpoint_count).max(ATTEMPT_MIN.min(timeout / 2));
+        share.saturating_mul(1 << (self.failures / endpoint_count).min(16)).min(timeout)
     }
 
     /// Returns when the next attempt is due.
@@ -105,8 +105,8 @@ impl Doors {
     pub(super) fn record_end(&mut self, now: Instant, error: ConnectError, backoff: &Backoff) {
         self.next = (self.next + 1) % self.doors.len();
         self.failures = self.failures.saturating_add(1);
-        let door_count = u32::try_from(self.doors.len()).unwrap_or(u32::MAX);
-        let rounds = self.failures / door_count;
+        let endpoint_count = u32::try_from(self.doors.len()).unwrap_or(u32::MAX);
+        let rounds = self.failures / endpoint_count;
         let pause = match rounds.checked_sub(1) {
             None => Duration::ZERO,
             Some(attempt) => backoff.pause(Duration::from_millis(1), u64::from(self.failures), attempt),

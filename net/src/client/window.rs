@@ -174,7 +174,7 @@ impl Window {
                 .map_or_else(|| Route::Slot(slot_of(submission.command.routing_key())), Route::Group),
             read_after: submission.read_after,
         };
-        let (ticket, place) = self.take_place(task, timeout)?;
+        let (ticket, place) = self.allocate_entry(task, timeout)?;
         submission.command.encode_into(&mut place.command);
         if submission.command.op.is_write() && submission.command.patience_ns() == 0 {
             place.counted_bytes = place.command.len();
@@ -184,13 +184,13 @@ impl Window {
 
     /// Queues a status request.
     pub(super) fn submit_status(&mut self, timeout: Duration) -> Result<Ticket, SubmitError> {
-        self.take_place(Task::Status, timeout).map(|(ticket, _)| ticket)
+        self.allocate_entry(Task::Status, timeout).map(|(ticket, _)| ticket)
     }
 
-    fn take_place(&mut self, task: Task, timeout: Duration) -> Result<(Ticket, &mut Place), SubmitError> {
+    fn allocate_entry(&mut self, task: Task, timeout: Duration) -> Result<(Ticket, &mut Place), SubmitError> {
         let Some(index) = self.free.pop() else { return Err(SubmitError::Full { window: self.places.len() }) };
         self.count += 1;
-        let number = self.count << PLACE_BITS | u64::from(index);
+        let number = self.count << ENTRY_INDEX_BITS | u64::from(index);
         self.queue.push_back(number);
         self.fresh.push(index);
         let place = &mut self.places[index as usize];
@@ -366,11 +366,11 @@ impl Window {
 }
 
 /// Number of low bits of a ticket that hold the table index.
-const PLACE_BITS: u32 = 20;
-const _: () = assert!(1 << PLACE_BITS == super::WINDOW_MAX, "a number must hold every place");
+const ENTRY_INDEX_BITS: u32 = 20;
+const _: () = assert!(1 << ENTRY_INDEX_BITS == super::WINDOW_MAX, "a number must hold every place");
 
 fn index_of(number: u64) -> usize {
-    usize::try_from(number & ((1 << PLACE_BITS) - 1)).expect("20 bits fit")
+    usize::try_from(number & ((1 << ENTRY_INDEX_BITS) - 1)).expect("20 bits fit")
 }
 
 impl Place {

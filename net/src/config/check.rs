@@ -17,7 +17,7 @@ pub(super) fn check(config: &Config) -> Vec<ConfigError> {
     check_missing(config, &mut errors);
     check_quorum(config, &mut errors);
     check_peers(config, &mut errors);
-    check_doors(config, &mut errors);
+    check_listeners(config, &mut errors);
     check_sizes(config, &mut errors);
     check_core(config, &mut errors);
     check_sink(config, &mut errors);
@@ -90,12 +90,12 @@ pub(super) fn write_quorum(config: &Config) -> Option<(u64, Origin)> {
 }
 
 /// Returns the inclusive port range of a listener.
-pub(super) fn door_ports(door: Door, port: u16, cpus: u16) -> (u16, u16) {
+pub(super) fn listener_ports(door: Door, port: u16, cpus: u16) -> (u16, u16) {
     (port, port.saturating_add(if door.is_per_cpu() { cpus } else { 0 }))
 }
 
 /// Returns the key that sets a listener's address.
-pub(super) fn door_key(door: Door) -> KeyId {
+pub(super) fn listener_key(door: Door) -> KeyId {
     match door {
         Door::Resp => KeyId::ListenResp,
         Door::Native => KeyId::ListenNative,
@@ -106,8 +106,8 @@ pub(super) fn door_key(door: Door) -> KeyId {
 
 /// Derives another node's listener port, assuming the same offset from the peer port as on this node. Returns `None` if
 /// the result is out of range.
-pub(super) fn port_beside(peer_port: u16, own_peer: SocketAddr, own_door: SocketAddr) -> Option<u16> {
-    let distance = i32::from(own_door.port()) - i32::from(own_peer.port());
+pub(super) fn port_beside(peer_port: u16, own_peer: SocketAddr, own_listener: SocketAddr) -> Option<u16> {
+    let distance = i32::from(own_listener.port()) - i32::from(own_peer.port());
     u16::try_from(i32::from(peer_port) + distance).ok().filter(|port| *port != 0)
 }
 
@@ -162,7 +162,7 @@ fn hides_keys(problem: &Problem) -> bool {
 
 fn check_peers(config: &Config, errors: &mut Vec<ConfigError>) {
     let own_id = count(config, KeyId::NodeId).map(|(id, _)| id);
-    let own_doors = doors(config);
+    let own_listeners = doors(config);
     let mut seen: Vec<(u64, Origin, Option<Endpoint>)> = Vec::with_capacity(config.peers.len());
     for peer in &config.peers {
         let Some((Value::Count(id), id_origin)) = peer.value(KeyId::PeerId) else { continue };
@@ -177,32 +177,34 @@ fn check_peers(config: &Config, errors: &mut Vec<ConfigError>) {
                 let conflict = Conflict::PeerAddressTwice { id, other: *other, address: endpoint.to_string() };
                 push(errors, origin.clone(), conflict);
             }
-            if let Some((door, first, last)) = own_door_at(&own_doors, endpoint) {
+            if let Some((door, first, last)) = own_listener_at(&own_listeners, endpoint) {
                 let address = endpoint.to_string();
                 push(errors, origin.clone(), Conflict::PeerOnOwnPort { id, address, door, first, last });
             }
         }
         if let Some((endpoint, origin)) = &address {
-            check_derived_doors(config, peer, (id, endpoint, origin), errors);
+            check_derived_ports(config, peer, (id, endpoint, origin), errors);
         }
         seen.push((id, id_origin, address.map(|(endpoint, _)| endpoint)));
     }
 }
 
-fn check_derived_doors(
+fn check_derived_ports(
     config: &Config,
     peer: &PeerEntries,
     (id, endpoint, origin): (u64, &Endpoint, &Origin),
     errors: &mut Vec<ConfigError>,
 ) {
-    let own = |door: Door| match config.value(door_key(door)) {
+    let own = |door: Door| match config.value(listener_key(door)) {
         Some((Value::Address(address), _)) => Some(address),
         _ => None,
     };
     let Some(own_peer) = own(Door::Peer) else { return };
     for (door, key) in [(Door::Resp, KeyId::PeerResp), (Door::Native, KeyId::PeerNative)] {
-        let Some(own_door) = own(door).filter(|_| !peer.entries.contains_key(&Key::of(key).path())) else { continue };
-        if port_beside(endpoint.port(), own_peer, own_door).is_none() {
+        let Some(own_listener) = own(door).filter(|_| !peer.entries.contains_key(&Key::of(key).path())) else {
+            continue;
+        };
+        if port_beside(endpoint.port(), own_peer, own_listener).is_none() {
             let conflict = Conflict::PeerDoorUnknown { id, door, address: endpoint.to_string() };
             push(errors, origin.clone(), conflict);
         }
@@ -217,7 +219,7 @@ fn peer_address(peer: &PeerEntries) -> Option<(Endpoint, Origin)> {
 }
 
 /// Returns this node's listener at `endpoint`, if any, with its port range.
-fn own_door_at(doors: &[OwnDoor], endpoint: &Endpoint) -> Option<(Door, u16, u16)> {
+fn own_listener_at(doors: &[OwnListener], endpoint: &Endpoint) -> Option<(Door, u16, u16)> {
     let Endpoint::Ip(address) = endpoint else { return None };
     doors
         .iter()
@@ -226,7 +228,7 @@ fn own_door_at(doors: &[OwnDoor], endpoint: &Endpoint) -> Option<(Door, u16, u16
 }
 
 /// A listener with its inclusive port range.
-struct OwnDoor {
+struct OwnListener {
     door: Door,
     address: SocketAddr,
     first: u16,
@@ -234,19 +236,19 @@ struct OwnDoor {
     origin: Origin,
 }
 
-fn doors(config: &Config) -> Vec<OwnDoor> {
+fn doors(config: &Config) -> Vec<OwnListener> {
     let Some(cpus) = cpu_count(config) else { return Vec::new() };
-    let own = |door: Door| match config.value(door_key(door)) {
+    let own = |door: Door| match config.value(listener_key(door)) {
         Some((Value::Address(address), origin)) => {
-            let (first, last) = door_ports(door, address.port(), cpus);
-            Some(OwnDoor { door, address, first, last, origin })
+            let (first, last) = listener_ports(door, address.port(), cpus);
+            Some(OwnListener { door, address, first, last, origin })
         }
         _ => None,
     };
     Door::ALL.into_iter().filter_map(own).collect()
 }
 
-fn check_doors(config: &Config, errors: &mut Vec<ConfigError>) {
+fn check_listeners(config: &Config, errors: &mut Vec<ConfigError>) {
     let Some(cpus) = cpu_count(config) else { return };
     let doors = doors(config);
     for (index, own) in doors.iter().enumerate() {

@@ -14,7 +14,7 @@ use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::{CpuId, NodeId};
 use quorate_engine::wal;
 
-use super::check::{core_nodes, door_key, port_beside, write_quorum};
+use super::check::{core_nodes, listener_key, port_beside, write_quorum};
 use super::error::Origin;
 use super::keys::{Key, KeyId, KeyPath};
 use super::security::Protection;
@@ -514,7 +514,7 @@ fn node(config: &Config) -> NodeSettings {
 }
 
 fn listen(config: &Config) -> ListenSettings {
-    let address = |door: Door| match config.value(door_key(door)) {
+    let address = |door: Door| match config.value(listener_key(door)) {
         Some((Value::Address(address), _)) => address,
         other => unreachable!("the table says listen.{} is an address: {other:?}", door.name()),
     };

@@ -166,7 +166,7 @@ impl Report {
         }
         for node in self.nodes.iter_mut().filter(|node| node.state == UP) {
             let id = node.id;
-            if is_heard_by_no_leader(id, &self.groups) {
+            if is_cut_off_from_leaders(id, &self.groups) {
                 CUT_OFF.clone_into(&mut node.state);
             } else if node.note.as_ref().is_some_and(|note| note.starts_with(DRAIN_NOTE)) {
                 let is_member = self.groups.iter().any(|group| group.members.contains(&id));
@@ -224,7 +224,7 @@ const MISSING: &str = "unavailable: missing";
 const FOLLOWING: &str = "following";
 
 /// Whether other nodes lead all groups of a node, and say that they cannot reach it.
-fn is_heard_by_no_leader(node: u16, groups: &[GroupEntry]) -> bool {
+fn is_cut_off_from_leaders(node: u16, groups: &[GroupEntry]) -> bool {
     let holds = |group: &&GroupEntry| group.members.contains(&node) || group.learners.contains(&node);
     let mut own = groups.iter().filter(holds).peekable();
     own.peek().is_some() && own.all(|group| group.leader != node && group.lost.contains(&node))

@@ -30,7 +30,7 @@
 //! are sent and read between any two messages of the core's log.
 //!
 //! # Bounds
-//! Inbound connections beyond `VISITORS_MAX` are closed. So is any connection whose send buffer fills; the full state
+//! Inbound connections beyond `INBOUND_MAX` are closed. So is any connection whose send buffer fills; the full state
 //! is sent again after it reconnects.
 //!
 //! # Threads
@@ -77,7 +77,7 @@ use crate::server::context::members::Members;
 use crate::server::wal::dir::Found;
 use crate::server::wal::manifest::Manifest;
 
-use self::inbound::{VISITORS_MAX, Visitor};
+use self::inbound::{INBOUND_MAX, Visitor};
 use self::known::Known;
 use self::links::{Link, LinkState};
 use self::messages::{FromCore, LogStanding, ToCore, encode};
@@ -133,7 +133,7 @@ pub(crate) struct Control {
     /// The first event of the core here that this node has not copied.
     next_event: u64,
     /// When visitors were told of events last.
-    told_events_at: Instant,
+    events_sent_at: Instant,
     said: Said,
     upgrade: Upgrade,
     sent_users: SentUsers,
@@ -161,9 +161,9 @@ impl Control {
             node: *node,
             state: LinkState::Down,
             retry_at: Instant(0),
-            is_refusal_said: false,
-            stranger_said: None,
-            is_occupied_said: false,
+            is_refusal_logged: false,
+            unknown_store_logged: None,
+            is_occupied_logged: false,
             is_foreign: false,
         };
         let mut control = Self {
@@ -195,7 +195,7 @@ impl Control {
             is_announced: false,
             roster_version: 0,
             next_event: 1,
-            told_events_at: Instant(0),
+            events_sent_at: Instant(0),
             said: Said::default(),
             sent_users: SentUsers::default(),
             register_zone_at: Instant(0),
@@ -281,7 +281,7 @@ impl Control {
         self.report_load();
         self.expire_probes();
         self.pass_on_asks();
-        self.pass_on_wishes();
+        self.submit_operations();
         if let Part::Core(core, _) = &mut self.part
             && core.wake_at() <= now
         {
@@ -328,7 +328,7 @@ impl Control {
     }
 
     /// Sends a message on a node's inbound connection, if there is one.
-    fn say_to_node(&mut self, node: NodeId, words: &FromCore) {
+    fn send_to_node(&mut self, node: NodeId, words: &FromCore) {
         let conns = self.visitors.iter().filter(|visitor| visitor.node == Some(node)).map(|visitor| visitor.conn);
         let conns: Vec<ConnId> = conns.collect();
         self.said.news += conns.len() as u64;
@@ -355,7 +355,7 @@ impl Handler for Control {
     }
 
     fn accepted(&mut self, _listener: ListenerId, conn: ConnId, peer: PeerAddr) {
-        if self.visitors.len() >= VISITORS_MAX {
+        if self.visitors.len() >= INBOUND_MAX {
             return self.outbox.close(conn, Close::Now);
         }
         if let Some(layer) = self.shared.security.accept(Door::Peer, peer) {

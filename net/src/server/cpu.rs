@@ -51,7 +51,7 @@ use crate::protocol::resp::plan::Parts;
 use crate::protocol::wire::{self, About, Audience, Publish, RequestHead};
 use crate::server::context::Shared;
 use crate::server::context::facts::Facts;
-use crate::server::context::greeting::DoorKind;
+use crate::server::context::greeting::ListenerKind;
 use crate::server::context::members::Members;
 
 use connections::table::Conn;
@@ -131,7 +131,7 @@ impl Cpu {
     }
 
     /// Records what a listener is for.
-    pub(crate) fn add_door(&mut self, listener: ListenerId, door: DoorKind, address: &Address) {
+    pub(crate) fn add_door(&mut self, listener: ListenerId, door: ListenerKind, address: &Address) {
         let scope = self.front.listener_scope(address);
         self.front.admission.add_listener(listener, door, scope);
     }
@@ -176,10 +176,10 @@ impl Cpu {
             self.follow_log(is_tracked);
         }
         if !self.front.questions.is_empty() {
-            self.answer_questions();
+            self.answer_long_polls();
         }
         has_worked |= self.front.gathers.has_due() && self.continue_gathers();
-        has_worked |= self.front.readers.has_due() && self.go_on_reading();
+        has_worked |= self.front.readers.has_due() && self.resume_readers();
         // What was answered just now may let a connection go on.
         has_worked |= !self.front.backlog.is_empty() && self.resume_clients();
         has_worked |= !self.front.orphans.granted.is_empty() && self.release_orphans();
@@ -304,7 +304,7 @@ impl Cpu {
                 self.front.peers.cpu_counts().for_each(|(node, count)| self.engine.allow_bundles(node, count));
             }
             // One more connection to a node that is connected is no change by itself.
-            self.front.note_hearing(&self.engine, &self.front.home_groups());
+            self.front.review_change_feeds(&self.engine, &self.front.home_groups());
         }
         self.sample_load(now);
         self.front.obey_kills();
@@ -346,8 +346,8 @@ impl Cpu {
         let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
         for (group, news) in mail.groups {
             let retired = self.front.router.update(self.front.now, group, news, self.front.run);
-            self.front.note_hearing(&self.engine, &retired);
-            self.front.note_hearing(&self.engine, &[group]);
+            self.front.review_change_feeds(&self.engine, &retired);
+            self.front.review_change_feeds(&self.engine, &[group]);
         }
         if let Some(policy) = mail.quorum_policy {
             self.set_quorum_policy(policy);
@@ -374,7 +374,7 @@ impl Cpu {
                 }
                 if update.map.is_some() {
                     // The engine did not have a new successor when the table got it.
-                    self.front.note_hearing(&self.engine, &[group]);
+                    self.front.review_change_feeds(&self.engine, &[group]);
                 }
             }
         }
@@ -416,7 +416,7 @@ impl Cpu {
         }
         let followed = self.engine.take_followed();
         if is_tracked {
-            self.tell_changes(&followed);
+            self.notify_changes(&followed);
         }
         self.write_out(&followed);
     }
@@ -458,7 +458,7 @@ impl Cpu {
                 self.front.complete(Token(refusal.number), &Ending::from_refusal(&refusal));
             }
             (RecordKind::Frame, wire::Body::Publish(publish)) => self.front.deliver(&publish),
-            (RecordKind::Changed, wire::Body::Publish(publish)) => self.front.hear_change(&publish),
+            (RecordKind::Changed, wire::Body::Publish(publish)) => self.front.handle_remote_change(&publish),
             (RecordKind::Frame, wire::Body::Request(request)) => {
                 let origin = Origin::Cpu { cpu, key: request.head.number };
                 self.execute(origin, &task_of(&self.front.facts, frame.about.group, &request));
@@ -513,7 +513,7 @@ impl Cpu {
             }
             self.review_versions();
         }
-        self.front.note_hearing(&self.engine, &self.front.home_groups());
+        self.front.review_change_feeds(&self.engine, &self.front.home_groups());
     }
 
     /// Handles a message of a replica.

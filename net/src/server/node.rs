@@ -27,7 +27,7 @@ use crate::server::admin::{self, Admin};
 use crate::server::context::Shared;
 use crate::server::context::bell::Bell;
 use crate::server::context::conflict::marker_path;
-use crate::server::context::greeting::DoorKind;
+use crate::server::context::greeting::ListenerKind;
 use crate::server::control::store::{Store, StoreError, Use, draw};
 use crate::server::control::{Control, FOUNDING_DELAY, Part, store_of};
 use crate::server::cpu::{Cpu, Link};
@@ -487,9 +487,9 @@ fn open_cpu(
     let _ = shared.io.set(choice);
     let mut state = Cpu::new(cpu, Arc::clone(&facts), Arc::clone(&shared), links, &settings);
     for (door, kind, key, remote) in [
-        (Door::Resp, DoorKind::Resp, "listen.resp", Remote::Client),
-        (Door::Native, DoorKind::Native, "listen.native", Remote::Client),
-        (Door::Peer, DoorKind::Peer, "listen.peer", Remote::Node),
+        (Door::Resp, ListenerKind::Resp, "listen.resp", Remote::Client),
+        (Door::Native, ListenerKind::Native, "listen.native", Remote::Client),
+        (Door::Peer, ListenerKind::Peer, "listen.peer", Remote::Node),
     ] {
         for (address, port) in doors_of(&facts, door, cpu) {
             let options = ListenOptions { port, remote, ..ListenOptions::default() };

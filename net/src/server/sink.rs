@@ -395,7 +395,7 @@ struct Writer<'a> {
 impl Writer<'_> {
     fn run(mut self, database: &mut impl Database) {
         let mut history = None;
-        while let Some(wishes) = self.next_wishes() {
+        while let Some(wishes) = self.next_requests() {
             while !self.is_open {
                 match self.history(&mut history).and_then(|history| database.open(history, self.partitions)) {
                     Ok(()) => (self.is_open, self.verify_at) = (true, Some(clock::now())),
@@ -460,7 +460,7 @@ impl Writer<'_> {
     }
 
     /// Returns the next requests, or none if only a verification is due; `None` when the node stops.
-    fn next_wishes(&mut self) -> Option<Vec<Wish>> {
+    fn next_requests(&mut self) -> Option<Vec<Wish>> {
         let first = loop {
             self.try_refused_again();
             match self.wished.recv_timeout(LOOK_EVERY) {

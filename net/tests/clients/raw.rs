@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use crate::tools::DEADLINE;
 
-/// See the module.
+/// A RESP connection that does not decode replies.
 #[derive(Debug)]
 pub(crate) struct Raw {
     stream: TcpStream,

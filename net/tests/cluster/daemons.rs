@@ -593,7 +593,7 @@ impl Drop for Folder {
 /// Returns the base ports of a node's doors: RESP, native, peer, admin.
 fn doors(base: u16, id: u16) -> [u16; 4] {
     let resp = base + (id - 1) * NODE_DISTANCE;
-    [resp, resp + DOOR_DISTANCE, resp + 2 * DOOR_DISTANCE, resp + 3 * DOOR_DISTANCE]
+    [resp, resp + LISTENER_DISTANCE, resp + 2 * LISTENER_DISTANCE, resp + 3 * LISTENER_DISTANCE]
 }
 
 /// Returns all ports that a node may take.
@@ -613,9 +613,9 @@ pub(crate) fn address(port: u16) -> String {
 /// other tests out of the range while the nodes are down.
 fn reserve_ports(shape: &Shape) -> (u16, TcpListener) {
     let start = u16::try_from(random_number() % u64::from(RANGES)).expect("below the count");
-    let mut bases = (start..start + RANGES).map(|range| FIRST_PORT + range % RANGES * 4 * DOOR_DISTANCE);
+    let mut bases = (start..start + RANGES).map(|range| FIRST_PORT + range % RANGES * 4 * LISTENER_DISTANCE);
     let reserve = |base: u16| {
-        let reservation = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 4 * DOOR_DISTANCE - 1)).ok()?;
+        let reservation = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 4 * LISTENER_DISTANCE - 1)).ok()?;
         (1..=shape.node_count()).flat_map(|id| ports(base, id)).all(is_free).then_some((base, reservation))
     };
     bases.find_map(reserve).expect("a range of ports is free")
@@ -625,7 +625,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 const PORT_ATTEMPTS_MAX: u32 = 5;
 const CPUS_MAX: u16 = 2;
 const NODE_DISTANCE: u16 = 20;
-const DOOR_DISTANCE: u16 = 100;
+const LISTENER_DISTANCE: u16 = 100;
 /// Below the ports that systems give to clients, so that no connection happens to have one of ours.
 const FIRST_PORT: u16 = 10_000;
 const RANGES: u16 = 55;

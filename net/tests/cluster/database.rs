@@ -13,7 +13,7 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use super::daemons::until;
 
-/// See the module.
+/// A PostgreSQL server for one test.
 #[derive(Debug)]
 pub(crate) struct Database {
     programs: PathBuf,

@@ -129,7 +129,7 @@ impl Node {
 
 /// Picks free ports, nodes 20 apart and doors 100 apart, as the defaults are.
 fn place_nodes(setup: &Setup, folder: &TempFolder) -> Result<Vec<Node>> {
-    let rows = DOOR_DISTANCE / NODE_DISTANCE;
+    let rows = LISTENER_DISTANCE / NODE_DISTANCE;
     let ports = free_ports(rows * DOORS, NODE_DISTANCE, PORTS_OF_DOOR)?;
     (0..setup.nodes)
         .map(|index| {
@@ -190,7 +190,7 @@ const OPEN_LOOP_WINDOW: u32 = 16_384;
 /// Distance between the ports of two nodes.
 const NODE_DISTANCE: u16 = 20;
 /// Distance between the ports of two doors of one node.
-const DOOR_DISTANCE: u16 = 100;
+const LISTENER_DISTANCE: u16 = 100;
 /// RESP, native, peer, admin.
 const DOORS: u16 = 4;
 /// A door's base port, and the one of its only CPU.

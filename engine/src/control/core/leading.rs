@@ -56,7 +56,7 @@ impl<S: EraStore> Core<S> {
     fn become_leader(&mut self, round: u32, now: Instant) {
         let mut planner = Planner::new(self.settings.patience);
         planner.inherit(self.state.as_ref(), now);
-        self.wants_look = true;
+        self.needs_planning = true;
         self.balancer.restart();
         let (proposed, learners, activations) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
         let reads = Default::default();
@@ -78,7 +78,7 @@ impl<S: EraStore> Core<S> {
     }
 
     /// Proposes what the planner wants changed, if this core node leads.
-    pub(super) fn look_after_groups(&mut self, now: Instant) {
+    pub(super) fn plan_groups(&mut self, now: Instant) {
         if !self.hears_majority(now) {
             return;
         }

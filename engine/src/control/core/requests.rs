@@ -75,7 +75,7 @@ impl<S: EraStore> Core<S> {
         }
         leadership.planner.note(from, group, ask);
         // A plan visits every group, so one serves many requests.
-        self.wants_look = true;
+        self.needs_planning = true;
     }
 
     /// Proposes the activations that wait, if there are none in the log.

@@ -8,7 +8,7 @@ use super::{Core, CoreOutput, CoreSettings, Entry, Era, EraStore, Role, Standing
 use crate::base::ids::NodeId;
 
 impl<S: EraStore> Core<S> {
-    pub(super) fn handle_standing(&mut self, from: NodeId, Standing { number, place }: Standing) {
+    pub(super) fn handle_store_status(&mut self, from: NodeId, Standing { number, place }: Standing) {
         if !self.is_peer(from) {
             return;
         }

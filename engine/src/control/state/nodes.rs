@@ -46,7 +46,7 @@ impl State {
     /// Gives an incarnation to the process that drew `nonce`.
     pub(super) fn welcome(&mut self, run: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
         let ReplicaId { node, incarnation } = run;
-        self.forget_condition(node);
+        self.clear_health(node);
         let replaced = self.replaced_by(run);
         self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce), has_log: false, replaced });
         happened.push(Event::NodeUp { run });
@@ -129,7 +129,7 @@ impl State {
         }
         self.nodes.remove(&node);
         self.answered.remove(&node);
-        self.forget_condition(node);
+        self.clear_health(node);
         self.roster.remove(node);
         self.keyspace.delete(&zone_key(node), None).expect("no version is expected");
         happened.push(Event::NodeRemoved { node });
@@ -168,7 +168,7 @@ impl State {
     }
 
     /// Clears a node's health flags, which described its previous process.
-    fn forget_condition(&mut self, node: NodeId) {
+    fn clear_health(&mut self, node: NodeId) {
         self.down.retain(|run| run.node != node);
         self.off.retain(|run| run.node != node);
     }
@@ -179,7 +179,7 @@ impl State {
             return;
         }
         self.last_incarnation = Incarnation(self.last_incarnation.0 + 1);
-        self.forget_condition(run.node);
+        self.clear_health(run.node);
         self.nodes.insert(
             run.node,
             Registered { incarnation: self.last_incarnation, holder: Holder::Nobody, has_log: false, replaced: None },

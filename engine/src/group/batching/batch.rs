@@ -122,7 +122,7 @@ impl Leading<'_> {
 
     /// Returns the commit index for an append. It stands still during a batch, so that all followers apply its entries together.
     #[inline]
-    pub(in crate::group) fn commit_to_tell(&self) -> LogIndex {
+    pub(in crate::group) fn commit_to_send(&self) -> LogIndex {
         self.leader.batch.map_or(self.replica.commit, |batch| batch.after.min(self.replica.commit))
     }
 
@@ -181,7 +181,7 @@ impl Leading<'_> {
     /// Whether the entries that some follower does not know to be committed would make one batch.
     #[inline]
     pub(in crate::group) fn untold_fits(&self, shared: &Shared) -> bool {
-        let told = self.leader.peers.iter().map(|peer| peer.told_commit).min();
+        let told = self.leader.peers.iter().map(|peer| peer.sent_commit).min();
         told.is_some_and(|told| self.batch_bytes(shared, told).is_some())
     }
 

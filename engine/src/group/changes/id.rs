@@ -52,12 +52,12 @@ impl ChangeId {
     }
 
     /// Returns the id after an entry whose checksum is unknown.
-    pub(crate) fn behind_snapshot(EntryId { epoch, index }: EntryId) -> Self {
+    pub(crate) fn after_snapshot(EntryId { epoch, index }: EntryId) -> Self {
         Self { index, rest: (CHECKSUMS + epoch.0 % CHECKSUMS) * CHANGES_MAX + CHANGES_MAX - 1 }
     }
 
     /// Whether this is the last id of its entry.
-    pub(crate) fn is_behind_entry(self) -> bool {
+    pub(crate) fn is_end_of_entry(self) -> bool {
         self.rest % CHANGES_MAX == CHANGES_MAX - 1
     }
 
@@ -145,7 +145,7 @@ mod tests {
         let id = ChangeId { index: LogIndex(812), rest: 7_000_001 };
         assert!(id.proof().fits(Epoch(3), Some(7)) && !id.proof().fits(Epoch(3), Some(8)));
         assert!(!id.proof().fits(Epoch(3), None), "the entry is not there any more");
-        let behind = ChangeId::behind_snapshot(EntryId { epoch: Epoch(3 + CHECKSUMS), index: LogIndex(812) });
+        let behind = ChangeId::after_snapshot(EntryId { epoch: Epoch(3 + CHECKSUMS), index: LogIndex(812) });
         assert!(behind > id && behind.proof().fits(Epoch(3), None) && !behind.proof().fits(Epoch(4), None));
         assert_eq!(ChangeId::parse(b"812", 0).map(ChangeId::proof), Some(Proof::None));
     }

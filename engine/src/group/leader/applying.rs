@@ -41,7 +41,7 @@ impl Leading<'_> {
                 // No lease, or the turn's answer budget is spent. The remaining reads will see a later state.
                 break;
             }
-            let next = self.leader.waiting.next_read_behind(self.replica.applied.index);
+            let next = self.leader.waiting.next_read_after(self.replica.applied.index);
             let Some(next) = next.filter(|next| *next < self.replica.commit) else { break };
             self.apply(shared, now, next);
         }
@@ -75,7 +75,7 @@ impl Leading<'_> {
             }
             *waiter_count -= 1;
             if let Some(called) = called
-                && state.is_leased_to_asker(entry.slot(), &called.command()) == Some(false)
+                && state.is_leased_to_requester(entry.slot(), &called.command()) == Some(false)
             {
                 debug_assert!(called.is(token), "I8: whoever was called waits for the entry");
                 apply(state, entry, &mut AnswerSink::discard());
@@ -93,7 +93,7 @@ impl Leading<'_> {
         if let Some(expiry) = self.leader.expiry.existing_mut() {
             expiry.advance(self.replica.applied.index);
         }
-        self.spread_news(shared, now);
+        self.publish_effects(shared, now);
     }
 
     /// Answers the reads that may be answered now.

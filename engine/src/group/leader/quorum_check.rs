@@ -77,7 +77,7 @@ impl Leader {
     }
 
     /// Returns when to check the quorum next. A result at or after `set` is only a lower bound.
-    pub(in crate::group) fn next_listening(
+    pub(in crate::group) fn next_quorum_check(
         &self,
         config: &GroupConfig,
         replica: &Replica,
@@ -149,7 +149,7 @@ impl Leading<'_> {
     /// Starts or times out a probe when due.
     pub(in crate::group) fn listen(&mut self, shared: &mut Shared, now: Instant) {
         self.note_echoes(now);
-        let due = self.leader.next_listening(self.config, self.replica, &shared.settings, None);
+        let due = self.leader.next_quorum_check(self.config, self.replica, &shared.settings, None);
         let Some(due) = due.filter(|due| *due <= now) else { return };
         let silence = shared.settings.quorum_silence;
         match self.leader.hearing {

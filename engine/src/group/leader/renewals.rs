@@ -76,7 +76,7 @@ impl Leading<'_> {
             self.replica.state.forget_idle_holders();
             if !self.replica.state.renewals().is_full() {
                 // Send the full set, so that peers drop the same holders.
-                self.leader.peers.iter_mut().for_each(|peer| peer.told_renewals = 0);
+                self.leader.peers.iter_mut().for_each(|peer| peer.sent_renewals = 0);
             }
         }
         let time = self.leader.log_time(now);
@@ -104,10 +104,10 @@ impl Leading<'_> {
         let (group, epoch, last) = (self.config.group, self.epoch(), renewals.last());
         for peer in &mut self.leader.peers {
             let (Some(to), Progress::Replicate { .. }) = (peer.replica(), &peer.progress) else { continue };
-            if peer.told_renewals == last || shared.busy.contains(&to.node) {
+            if peer.sent_renewals == last || shared.busy.contains(&to.node) {
                 continue;
             }
-            let after = core::mem::replace(&mut peer.told_renewals, last);
+            let after = core::mem::replace(&mut peer.sent_renewals, last);
             shared.outputs.renewals(to, group, epoch, (after, last), |out| renewals.tell(after, out));
             let again_at = now.saturating_add(shared.settings.probe_after);
             self.leader.spread.again_at.get_or_insert(again_at);
@@ -154,7 +154,7 @@ impl Leading<'_> {
             return shared.outputs.notify(Event::Malformed { group: self.config.group, from, what });
         }
         if through == 0 {
-            peer.told_renewals = 0;
+            peer.sent_renewals = 0;
             return;
         }
         peer.on_renewed(through);
@@ -174,7 +174,7 @@ impl Leading<'_> {
             shared.outputs.reply(waiter.token, Ended::Refused(Refusal::NoQuorum { group, have, need }));
         }
         if self.leader.spread.again_at.take_if(|at| *at <= now).is_some() {
-            self.leader.peers.iter_mut().for_each(Peer::tell_renewals_again);
+            self.leader.peers.iter_mut().for_each(Peer::resend_renewals);
         }
     }
 }
@@ -192,7 +192,7 @@ impl Group {
             return;
         }
         let Role::Follower(follower) = &mut self.role else { return };
-        let through = follower.hear_renewals(heard.after, heard.through);
+        let through = follower.record_renewal_range(heard.after, heard.through);
         if through > 0 {
             // A full set that arrives out of order must not replace newer renewals.
             let is_all = heard.after == 0 && heard.through == through;

@@ -162,7 +162,7 @@ impl Leading<'_> {
         }
         let growth = self.check_room(shared, &command)?;
         if command.patience_ns() > 0 {
-            return self.submit_patient(shared, now, request, &command);
+            return self.submit_blocking(shared, now, request, &command);
         }
         if command.op == Op::LeaseRenew && self.renew(shared, now, request.token, command.value) {
             return Ok(Submitted::Taken);

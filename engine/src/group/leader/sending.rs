@@ -42,7 +42,7 @@ impl Leading<'_> {
             (0..self.leader.peers.len()).for_each(|peer| self.send_to(shared, now, position, peer, wants_lease));
         }
         let is_behind =
-            |peer: &Peer| matches!(peer.progress, Progress::Replicate { .. }) && peer.told_commit < self.replica.commit;
+            |peer: &Peer| matches!(peer.progress, Progress::Replicate { .. }) && peer.sent_commit < self.replica.commit;
         self.leader.peers.iter().any(is_behind)
     }
 
@@ -109,7 +109,7 @@ impl Leading<'_> {
         let prev = EntryId { epoch, index: prev };
         let frame = AppendFrame { prev, commit: self.replica.commit, sent: now, last: prev.index };
         shared.outputs.append(to, position, message_epoch, StreamId::LIVE, frame);
-        peer.told_commit = self.replica.commit;
+        peer.sent_commit = self.replica.commit;
     }
 
     /// Sends the entries from `next` on that fit into the window; returns how many bytes.
@@ -125,7 +125,7 @@ impl Leading<'_> {
             Progress::Snapshot(send) => send.stream,
             Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => StreamId::LIVE,
         };
-        let (message_epoch, commit) = (self.epoch(), self.commit_to_tell());
+        let (message_epoch, commit) = (self.epoch(), self.commit_to_send());
         let (mut next, mut sent_bytes) = (next, 0);
         let last = self.replica.log.last();
         while next <= last {
@@ -141,7 +141,7 @@ impl Leading<'_> {
             let prev = EntryId { epoch, index: next.previous() };
             let frame = AppendFrame { prev, commit, sent: now, last: through };
             shared.outputs.append(to, position, message_epoch, stream, frame);
-            peer.told_commit = commit;
+            peer.sent_commit = commit;
             peer.on_sent(through, bytes, now);
             sent_bytes += bytes;
             next = through.next();

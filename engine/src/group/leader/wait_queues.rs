@@ -216,7 +216,7 @@ pub(in crate::group) fn gives_up_lease(command: &Command<'_>) -> bool {
 }
 
 /// Refuses if the wait queues are full.
-fn check_lines(shared: &Shared) -> Result<(), Refusal> {
+fn check_queue_capacity(shared: &Shared) -> Result<(), Refusal> {
     let has_room = shared.parked_count < shared.settings.waiters_max.div_ceil(2);
     let refusal = Refusal::Overload { what: Bottleneck::Waiters, retry_after: RETRY_AFTER };
     if has_room { Ok(()) } else { Err(refusal) }
@@ -225,7 +225,7 @@ fn check_lines(shared: &Shared) -> Result<(), Refusal> {
 impl Leading<'_> {
     /// Takes a request for a lease that waits until it is free; the log has room for it.
     #[cold]
-    pub(in crate::group) fn submit_patient(
+    pub(in crate::group) fn submit_blocking(
         &mut self,
         shared: &mut Shared,
         now: Instant,
@@ -234,7 +234,7 @@ impl Leading<'_> {
     ) -> Result<Submitted, Refusal> {
         let what = What::Lease(request.slot, command.key.to_vec());
         // The holder may have lost its token, and must not queue for its own lease.
-        let has_to_wait = match self.replica.state.is_leased_to_asker(request.slot, command) {
+        let has_to_wait = match self.replica.state.is_leased_to_requester(request.slot, command) {
             Some(is_his) => !is_his,
             None => self.leader.lines.lines.contains_key(&what),
         };
@@ -243,7 +243,7 @@ impl Leading<'_> {
         let waiter = Waiter { what, token, deadline, timer: None, command: command.to_vec(), level };
         let number = self.leader.lines.number();
         if has_to_wait {
-            check_lines(shared)?;
+            check_queue_capacity(shared)?;
             self.park(shared, number, waiter);
         } else if self.call(shared, now, number, waiter).is_err() {
             return Ok(Submitted::LogFull);
@@ -308,8 +308,8 @@ impl Leading<'_> {
     }
 
     /// Publishes what the entries applied last have done, and answers the reads that they unblock.
-    pub(in crate::group) fn spread_news(&mut self, shared: &mut Shared, now: Instant) {
-        for news in self.replica.state.take_news() {
+    pub(in crate::group) fn publish_effects(&mut self, shared: &mut Shared, now: Instant) {
+        for news in self.replica.state.take_notifications() {
             match news {
                 News::Lease(news) => {
                     if let LeaseChange::Released { .. } | LeaseChange::Expired { .. } = news.what {
@@ -377,7 +377,7 @@ impl Leading<'_> {
         let Some(topic) = (!timeout.is_zero()).then(|| self.replica.state.blocks_on(command)).flatten() else {
             return false;
         };
-        if let Err(refusal) = check_lines(shared) {
+        if let Err(refusal) = check_queue_capacity(shared) {
             shared.outputs.reply(token, Ended::Refused(refusal));
             return true;
         }
@@ -415,7 +415,7 @@ impl Leading<'_> {
     }
 
     /// Times out a waiter.
-    pub(in crate::group) fn end_line(&mut self, shared: &mut Shared, now: Instant, number: u64) {
+    pub(in crate::group) fn time_out_waiter(&mut self, shared: &mut Shared, now: Instant, number: u64) {
         let Some(waiter) = self.leader.lines.take(number) else { return };
         shared.parked_count -= 1;
         let command = waiter.command();

@@ -5,7 +5,7 @@
 //! many, the whole group is invalidated.
 //!
 //! # Bounds
-//! [`TOLD_AT_ONCE_MAX`] entries and [`TOLD_BYTES_MAX`] bytes in one message.
+//! [`INVALIDATED_ENTRIES_MAX`] entries and [`INVALIDATION_BYTES_MAX`] bytes in one message.
 //!
 //! # Source
 //! `docs/replication.md`, "Coherent reads". A cache receives invalidations instead of entries.
@@ -21,9 +21,9 @@ use crate::util::sync::pool::Pool;
 use crate::group::{Leading, Shared};
 
 /// Most entries to invalidate individually. Beyond that, the whole group is invalidated.
-const TOLD_AT_ONCE_MAX: u64 = 4096;
+const INVALIDATED_ENTRIES_MAX: u64 = 4096;
 /// The same limit in bytes, since one entry can set many keys.
-const TOLD_BYTES_MAX: usize = 256 << 10;
+const INVALIDATION_BYTES_MAX: usize = 256 << 10;
 
 /// A cache's invalidation progress in one epoch.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -37,7 +37,7 @@ pub(in crate::group) struct Cached {
 
 impl Cached {
     /// Rewinds to the acknowledged index.
-    pub(in crate::group) fn tell_again(&mut self) {
+    pub(in crate::group) fn resend_invalidations(&mut self) {
         self.told = self.told.min(self.seen);
     }
 
@@ -81,7 +81,7 @@ impl Leading<'_> {
     }
 
     /// Sends each cache the invalidations for new entries.
-    pub(in crate::group) fn tell_caches(&mut self, shared: &mut Shared) {
+    pub(in crate::group) fn send_invalidations(&mut self, shared: &mut Shared) {
         let (group, epoch, log) = (self.config.group, self.epoch(), &self.replica.log);
         let last = log.last();
         let Shared { outputs, pool, busy, .. } = shared;
@@ -104,15 +104,15 @@ pub(in crate::group) fn tell(
 ) {
     let start = out.len();
     let count = through.0.checked_sub(after.0);
-    let is_known = after.next() >= replica.log.first() && count.is_some_and(|count| count <= TOLD_AT_ONCE_MAX);
+    let is_known = after.next() >= replica.log.first() && count.is_some_and(|count| count <= INVALIDATED_ENTRIES_MAX);
     if is_known {
         replica.visit_until(pool, after.next(), through, |entry| {
-            if out.len() - start <= TOLD_BYTES_MAX {
+            if out.len() - start <= INVALIDATION_BYTES_MAX {
                 touched::push_entry(out, through, entry);
             }
         });
     }
-    if !is_known || out.len() - start > TOLD_BYTES_MAX {
+    if !is_known || out.len() - start > INVALIDATION_BYTES_MAX {
         out.truncate(start);
         touched::push(out, through, (through, Scope::Group));
     }

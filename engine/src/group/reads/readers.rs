@@ -114,8 +114,8 @@ impl Readers {
     }
 
     /// Resends unacknowledged invalidations to a node, if it is a cache.
-    pub(in crate::group) fn tell_again(&mut self, node: NodeId) {
-        self.caches_mut().filter(|(run, _)| run.node == node).for_each(|(_, cached)| cached.tell_again());
+    pub(in crate::group) fn resend_invalidations(&mut self, node: NodeId) {
+        self.caches_mut().filter(|(run, _)| run.node == node).for_each(|(_, cached)| cached.resend_invalidations());
     }
 
     /// Notes how far a cache is to be told from, if this leader has not told it anything yet.
@@ -191,7 +191,7 @@ impl Coherence {
         self.through = through;
     }
 
-    pub(in crate::group) fn has_wishes(&self) -> bool {
+    pub(in crate::group) fn has_lease_requests(&self) -> bool {
         !self.wishes.is_empty()
     }
 
@@ -264,7 +264,7 @@ impl Leading<'_> {
         let patience = shared.settings.read_lease / 2;
         // A lease runs from when it was asked for: one that has waited long is of no use any more.
         coherence.wishes.retain(|wish| now.since(wish.came) < patience);
-        if self.leader.coherence.has_wishes() && self.lease_for_readers(shared, now).is_none() {
+        if self.leader.coherence.has_lease_requests() && self.lease_for_readers(shared, now).is_none() {
             // Only once per request: without a quorum, each response would trigger another renewal.
             let wishes = self.leader.coherence.wishes.iter_mut();
             let fresh = wishes.filter_map(|wish| (!core::mem::replace(&mut wish.is_noted, true)).then_some(()));
@@ -282,14 +282,15 @@ impl Leading<'_> {
 
     /// Grants requested leases, after this turn's appends, and sends readers the coherent index.
     #[cold]
-    pub(in crate::group) fn tell_readers(&mut self, shared: &mut Shared, now: Instant) {
+    pub(in crate::group) fn notify_readers(&mut self, shared: &mut Shared, now: Instant) {
         let is_early = planted::is(coherence::ACTIVE_FIRST);
         if !self.leader.is_serving(self.replica.commit) && !is_early {
             // Those of an earlier epoch are not told what is not decided in this one.
             return;
         }
         let (group, epoch, last) = (self.config.group, self.epoch(), self.replica.log.last());
-        let may_grant = (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_wishes();
+        let may_grant =
+            (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_lease_requests();
         let (through, mut granted) = (self.leader.coherence.through, Vec::new());
         if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
             for Wish { from, asked, seen, .. } in core::mem::take(&mut *self.leader.coherence.wishes) {
@@ -312,15 +313,15 @@ impl Leading<'_> {
             }
         }
         // Send invalidations before the leases that depend on them.
-        self.tell_caches(shared);
+        self.send_invalidations(shared);
         for (to, lease) in granted {
             let told = SmallMessage::Coherent(Coherent { through, lease: Some(lease) });
             shared.outputs.small(to, group, epoch, told);
         }
         if shared.settings.tells_agreed {
-            let behind = self.leader.peers.iter_mut().filter(|peer| peer.told_coherent < through);
+            let behind = self.leader.peers.iter_mut().filter(|peer| peer.sent_coherent < through);
             for (to, peer) in behind.filter_map(|peer| Some((peer.replica()?, peer))) {
-                peer.told_coherent = through;
+                peer.sent_coherent = through;
                 let told = SmallMessage::Coherent(Coherent { through, lease: None });
                 shared.outputs.small(to, group, epoch, told);
             }

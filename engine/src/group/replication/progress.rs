@@ -27,7 +27,7 @@ use crate::util::inline_queue::InlineQueue;
 use crate::util::sync::hardware::{lines_of, touch_lines};
 
 /// How much longer than for other answers a leader waits for that to a chunk: with the defaults, as long as for a connection.
-const SNAPSHOT_PATIENCE: u32 = 15;
+const SNAPSHOT_TIMEOUT_FACTOR: u32 = 15;
 
 /// One other member of a group, as its leader sees it. The order of the fields is that of [`Peer::prefetch_rest`].
 #[derive(Debug, Hash)]
@@ -50,7 +50,7 @@ pub(crate) struct Peer {
     window: InlineQueue<(LogIndex, usize)>,
     window_bytes: usize,
     /// The commit index it was told last.
-    pub(crate) told_commit: LogIndex,
+    pub(crate) sent_commit: LogIndex,
     /// When it last answered, or was first owed an answer.
     pub(crate) heard: Instant,
     /// Largest index the present incarnation has acknowledged, since the last change began.
@@ -62,9 +62,9 @@ pub(crate) struct Peer {
     pub(crate) next_voter: Option<Incarnation>,
     pub(crate) next_voted: LogIndex,
     /// The last coherent entry that it was told of, if all are told.
-    pub(crate) told_coherent: LogIndex,
+    pub(crate) sent_coherent: LogIndex,
     /// The last renewal of leases that it was told of; 0 if it has to be told of all.
-    pub(crate) told_renewals: u64,
+    pub(crate) sent_renewals: u64,
     /// The last one that an incarnation has said it knows, and which incarnation.
     renewals: u64,
     renewals_known_by: Option<Incarnation>,
@@ -156,9 +156,9 @@ impl Peer {
             matched: LogIndex(0),
             echo: Instant(0),
             echoed_by: None,
-            told_commit: LogIndex(0),
-            told_coherent: LogIndex(0),
-            told_renewals: 0,
+            sent_commit: LogIndex(0),
+            sent_coherent: LogIndex(0),
+            sent_renewals: 0,
             renewals: 0,
             renewals_known_by: None,
             heard: Instant(0),
@@ -191,7 +191,7 @@ impl Peer {
         }
         self.present = Some(incarnation);
         self.compared.begin(incarnation);
-        self.tell_renewals_again();
+        self.resend_renewals();
         self.begin_probe(last.next(), now);
     }
 
@@ -215,7 +215,7 @@ impl Peer {
 
     pub(crate) fn begin_probe(&mut self, next: LogIndex, now: Instant) {
         self.progress = Progress::Probe { next, is_sent: false };
-        (self.told_commit, self.told_coherent) = (LogIndex(0), LogIndex(0));
+        (self.sent_commit, self.sent_coherent) = (LogIndex(0), LogIndex(0));
         self.heard = now;
         self.clear_window();
     }
@@ -231,7 +231,7 @@ impl Peer {
         if !planted::is(coherence::ACKNOWLEDGED_ANEW) {
             self.matched = LogIndex(0);
         }
-        (self.renewals, self.told_renewals) = (0, 0);
+        (self.renewals, self.sent_renewals) = (0, 0);
         if let Progress::Probe { next, is_sent } = &mut self.progress {
             (*next, *is_sent) = (last.next(), false);
         }
@@ -254,8 +254,8 @@ impl Peer {
     }
 
     /// Rewinds to the last renewal that the peer has acknowledged.
-    pub(crate) fn tell_renewals_again(&mut self) {
-        self.told_renewals = self.renewals_of(self.present);
+    pub(crate) fn resend_renewals(&mut self) {
+        self.sent_renewals = self.renewals_of(self.present);
     }
 
     /// Notes which renewals the incarnation at the other end of the connection knows.
@@ -363,7 +363,7 @@ impl Peer {
         Some(match &self.progress {
             Progress::Snapshot(send) => {
                 let since = if send.awaits_answer() { send.progressed_at } else { since };
-                since.max(send.next_at).saturating_add(SNAPSHOT_PATIENCE * probe_after)
+                since.max(send.next_at).saturating_add(SNAPSHOT_TIMEOUT_FACTOR * probe_after)
             }
             Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => since.saturating_add(probe_after),
         })

@@ -198,7 +198,7 @@ impl Candidate {
 impl Leading<'_> {
     /// Handles a late promise from the previous leader. It has stopped serving reads, so its own lease no longer
     /// matters.
-    fn hear_deposed(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, sealed: Sealed<'_>) {
+    fn handle_late_promise(&mut self, shared: &mut Shared, now: Instant, from: ReplicaId, sealed: Sealed<'_>) {
         let Status::Adopted { wait_until, awaited, .. } = &mut self.leader.status else { return };
         if awaited.take_if(|leader| *leader == from).is_some() {
             *wait_until = (*wait_until).min(now.saturating_add(sealed.grant_left));
@@ -271,7 +271,7 @@ impl Group {
     ) -> Result<(), LogFull> {
         if let Role::Leader(_) = &self.role {
             if let Some(mut leading) = self.leading() {
-                leading.hear_deposed(shared, now, from, sealed);
+                leading.handle_late_promise(shared, now, from, sealed);
             }
             return Ok(());
         }

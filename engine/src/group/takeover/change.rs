@@ -174,7 +174,7 @@ impl Leading<'_> {
     ///
     /// # Errors
     /// The log has no room for the first entry of a change; nothing was changed.
-    pub(in crate::group) fn follow_news(
+    pub(in crate::group) fn apply_config_update(
         &mut self,
         shared: &mut Shared,
         now: Instant,

@@ -14,9 +14,9 @@ use crate::group::{Group, Leading, Role, Shared};
 
 /// A group's latest configuration update. It is boxed, with inline copies of the fields that appends and reads need.
 #[derive(Debug, Default, Hash)]
-pub(in crate::group) struct LatestNews(Option<(Box<News>, Epoch, u64)>);
+pub(in crate::group) struct LatestUpdate(Option<(Box<News>, Epoch, u64)>);
 
-impl LatestNews {
+impl LatestUpdate {
     #[inline]
     pub(in crate::group) fn get(&self) -> Option<&News> {
         self.0.as_ref().map(|(news, ..)| &**news)
@@ -29,7 +29,7 @@ impl LatestNews {
     }
 }
 
-impl From<Option<News>> for LatestNews {
+impl From<Option<News>> for LatestUpdate {
     fn from(news: Option<News>) -> Self {
         Self(news.map(|news| {
             let (epoch, loss_gen) = (news.active.epoch, news.active.loss_gen);
@@ -40,15 +40,16 @@ impl From<Option<News>> for LatestNews {
 
 impl Group {
     /// Applies the latest configuration update, if it is pending. If the log is full, an alarm retries.
-    pub(in crate::group) fn follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+    pub(in crate::group) fn apply_config_update(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         if !self.has_news {
             return Ok(());
         }
-        self.news_retry_at = None;
-        self.try_follow_news(shared, now).inspect_err(|_| self.news_retry_at = Some(now.saturating_add(RETRY_AFTER)))
+        self.update_retry_at = None;
+        self.try_apply_config_update(shared, now)
+            .inspect_err(|_| self.update_retry_at = Some(now.saturating_add(RETRY_AFTER)))
     }
 
-    fn try_follow_news(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
+    fn try_apply_config_update(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
         let Some(news) = self.news.get().cloned() else { return Ok(()) };
         let News { active, pending, .. } = &news;
         let pending_epoch = pending.as_ref().map(|change| change.config.epoch);
@@ -65,7 +66,7 @@ impl Group {
                     readers: &mut self.readers,
                     leader,
                 };
-                let is_over = leading.follow_news(shared, now, &news, &mut self.promise)?;
+                let is_over = leading.apply_config_update(shared, now, &news, &mut self.promise)?;
                 if is_over {
                     self.step_down(shared, None);
                 }
@@ -80,7 +81,7 @@ impl Group {
                 self.announce_seeded(shared);
             }
         }
-        self.give_up_left(shared);
+        self.end_orphaned_writes(shared);
         if self.leads() && self.config.epoch == active.epoch {
             self.loss_gen = active.loss_gen;
         }
@@ -90,14 +91,14 @@ impl Group {
             && config.epoch > self.promise.max(self.begun)
             && self.diverged.is_none()
         {
-            self.news_retry_at = self.await_handover(shared, now);
-            if self.news_retry_at.is_none() {
+            self.update_retry_at = self.await_handover(shared, now);
+            if self.update_retry_at.is_none() {
                 self.begun = config.epoch;
                 self.start_takeover(shared, now, change, active);
             }
         }
         self.release_if_removed(shared);
-        self.has_news = self.news_retry_at.is_some();
+        self.has_news = self.update_retry_at.is_some();
         Ok(())
     }
 

@@ -97,7 +97,7 @@ impl Leading<'_> {
 impl Group {
     /// Ends the waits that have no end of their own, and closes the log or hands over once it has drained.
     #[cold]
-    pub(in crate::group) fn go_on_closing(&mut self, shared: &mut Shared, now: Instant) {
+    pub(in crate::group) fn advance_closing(&mut self, shared: &mut Shared, now: Instant) {
         let refusal = Refusal::NotLeader { group: self.id(), leader: shared.me.node };
         let Some(leading) = self.leading().filter(|leading| leading.leader.is_closing && !leading.leader.is_closed())
         else {
@@ -117,7 +117,7 @@ impl Group {
             (None, _) => self.has_news = true,
         }
         // If the log has no room, an alarm comes back to it.
-        let (_, position) = (self.follow_news(shared, now), self.position);
+        let (_, position) = (self.apply_config_update(shared, now), self.position);
         if let Some(mut leading) = self.leading() {
             leading.end_turn(shared, now, position);
         }
@@ -148,7 +148,7 @@ impl Group {
         }
         (self.tenure, self.news, self.has_news, self.is_closing) =
             (Tenure::Retired { is_complete }, None.into(), false, false);
-        (self.news_retry_at, self.replica.recorded) = (None, None);
+        (self.update_retry_at, self.replica.recorded) = (None, None);
         let (granted_until, readers) = (self.granted_until, core::mem::take(&mut self.readers));
         Source {
             group: self.id(),

@@ -28,16 +28,16 @@ use crate::group::Shared;
 
 /// A deposed leader's unanswered writes, in log order.
 #[derive(Debug, Default, Hash)]
-pub(in crate::group) struct LeftWrites(VecDeque<LeftWrite>);
+pub(in crate::group) struct OrphanedWrites(VecDeque<OrphanedWrite>);
 
 #[derive(Debug, Hash)]
-struct LeftWrite {
+struct OrphanedWrite {
     id: EntryId,
     token: Token,
     deadline: Instant,
 }
 
-impl LeftWrites {
+impl OrphanedWrites {
     pub(in crate::group) fn len(&self) -> usize {
         self.0.len()
     }
@@ -53,13 +53,13 @@ impl LeftWrites {
                 end(shared, id, write.token);
                 continue;
             }
-            self.0.push_back(LeftWrite { id, token: write.token, deadline: write.deadline });
+            self.0.push_back(OrphanedWrite { id, token: write.token, deadline: write.deadline });
         }
     }
 
     /// Gives a leader the writes that are in its log, and ends the others.
     pub(in crate::group) fn hand_to(&mut self, waiting: &mut WaitingList, shared: &mut Shared, replica: &Replica) {
-        for LeftWrite { id, token, deadline } in core::mem::take(&mut self.0) {
+        for OrphanedWrite { id, token, deadline } in core::mem::take(&mut self.0) {
             let is_here = id.index > replica.applied.index
                 && id.index <= replica.log.last()
                 && (planted::is(11) || replica.log.epoch_at(&shared.pool, id.index) == Some(id.epoch));

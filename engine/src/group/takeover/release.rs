@@ -18,7 +18,7 @@ impl Group {
     pub(in crate::group) fn recheck_unnamed_copy(&mut self, shared: &Shared, now: Instant) {
         let is_unnamed = || self.news.get().is_some_and(|news| !news.names_node(shared.me.node));
         if self.tenure == Tenure::Never && !self.has_news && is_unnamed() {
-            (self.has_news, self.news_retry_at) = (true, Some(now.saturating_add(shared.settings.request_timeout)));
+            (self.has_news, self.update_retry_at) = (true, Some(now.saturating_add(shared.settings.request_timeout)));
         }
     }
 

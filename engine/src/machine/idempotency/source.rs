@@ -40,7 +40,7 @@ pub(crate) fn source_in<'a>(write: &Command<'a>) -> Option<&'a [u8]> {
 
 /// The highest sequence number that a slot has applied from one source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::machine) struct Brought {
+pub(in crate::machine) struct SourceProgress {
     number: u64,
     /// The same without those that were [`Turn::Ahead`], if there were others.
     in_order: Option<u64>,
@@ -57,7 +57,7 @@ pub(in crate::machine) enum Turn {
     Settled,
 }
 
-impl Record for Brought {
+impl Record for SourceProgress {
     const KIND: u8 = 8;
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -77,7 +77,7 @@ impl Record for Brought {
 
 /// Whether a message is a duplicate.
 pub(in crate::machine) fn is_known(
-    brought: &Table<Brought>,
+    brought: &Table<SourceProgress>,
     slot: Slot,
     (source, number): (&[u8], u64),
     turn: Turn,
@@ -97,9 +97,14 @@ pub fn is_passing(why: &[u8]) -> bool {
 }
 
 /// Notes a message that has had its effect.
-pub(in crate::machine) fn note(brought: &mut Table<Brought>, slot: Slot, (source, number): (&[u8], u64), turn: Turn) {
+pub(in crate::machine) fn note(
+    brought: &mut Table<SourceProgress>,
+    slot: Slot,
+    (source, number): (&[u8], u64),
+    turn: Turn,
+) {
     brought.change(slot, source, |last| {
-        let last = last.get_or_insert(Brought { number, in_order: None });
+        let last = last.get_or_insert(SourceProgress { number, in_order: None });
         last.number = last.number.max(number);
         if turn != Turn::Ahead {
             last.in_order = Some(number);
@@ -110,7 +115,7 @@ pub(in crate::machine) fn note(brought: &mut Table<Brought>, slot: Slot, (source
 /// Called when `write` is queued behind `waiting`. If none of those shares its source, everything applied from that
 /// source precedes it and now counts as in order.
 pub(in crate::machine) fn catch_up<'a>(
-    brought: &mut Table<Brought>,
+    brought: &mut Table<SourceProgress>,
     slot: Slot,
     write: &Command<'_>,
     mut waiting: impl Iterator<Item = Command<'a>>,

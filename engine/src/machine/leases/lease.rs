@@ -344,7 +344,11 @@ pub(in crate::machine) fn protects(leases: &Table<Lease>, at: At, key: &[u8]) ->
 }
 
 /// Returns whether the holder named in `command` already has the lease, or `None` if the lease is free.
-pub(in crate::machine) fn is_held_by_asker(leases: &Table<Lease>, slot: Slot, command: &Command<'_>) -> Option<bool> {
+pub(in crate::machine) fn is_held_by_requester(
+    leases: &Table<Lease>,
+    slot: Slot,
+    command: &Command<'_>,
+) -> Option<bool> {
     let held = held_of(leases.get(slot, command.key));
     held.map(|held| held.holder.as_bytes() == command.value)
 }
@@ -525,7 +529,7 @@ pub(in crate::machine) fn count_of(
 }
 
 /// Returns a due lease's logged deadline if it has expired at `time`, counting renewals. Otherwise postpones the check.
-pub(in crate::machine) fn look_at_due(
+pub(in crate::machine) fn check_expiry(
     leases: &mut Table<Lease>,
     renewals: &Renewals,
     time: LogTime,
@@ -539,7 +543,7 @@ pub(in crate::machine) fn look_at_due(
     (ends <= time).then_some(until)
 }
 
-/// As [`look_at_due`], for any lease and without postponing it.
+/// As [`check_expiry`], for any lease and without postponing it.
 pub(in crate::machine) fn overdue(
     leases: &Table<Lease>,
     renewals: &Renewals,
@@ -566,7 +570,7 @@ pub(in crate::machine) fn read(
         }
         Some(held) => {
             answer.map(4);
-            answer_facts(held, renewals, time, answer);
+            answer_lease_fields(held, renewals, time, answer);
             answer.word("protected");
             answer.int(i64::from(lease.is_protected));
         }
@@ -582,12 +586,12 @@ pub(in crate::machine) fn list(leases: &Table<Lease>, renewals: &Renewals, time:
         answer.map(4);
         answer.word("resource");
         answer.bulk(name);
-        answer_facts(held, renewals, time, answer);
+        answer_lease_fields(held, renewals, time, answer);
     }
 }
 
 /// Answers three pairs.
-fn answer_facts(held: &Held, renewals: &Renewals, time: LogTime, answer: &mut AnswerSink<'_>) {
+fn answer_lease_fields(held: &Held, renewals: &Renewals, time: LogTime, answer: &mut AnswerSink<'_>) {
     answer.word("holder");
     answer.bulk(held.holder.as_bytes());
     answer.word("token");

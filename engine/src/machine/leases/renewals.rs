@@ -89,7 +89,7 @@ impl Renewals {
     }
 
     /// Assigns a sequence number to a renewal by a client without leases.
-    pub(in crate::machine) fn note_nobody(&mut self) -> u64 {
+    pub(in crate::machine) fn record_without_leases(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
@@ -142,7 +142,7 @@ impl Renewals {
         if is_all {
             self.holders.clear();
         }
-        told_in(told).for_each(|(holder, at)| self.record(holder, at));
+        decode_renewals(told).for_each(|(holder, at)| self.record(holder, at));
     }
 }
 
@@ -150,14 +150,14 @@ impl Renewals {
 #[must_use]
 pub fn is_valid(told: &[u8]) -> bool {
     let is_holder = |(holder, _): &(&[u8], LogTime)| (1..=HOLDER_BYTES_MAX).contains(&holder.len());
-    let pairs = told_in(told).take_while(is_holder);
+    let pairs = decode_renewals(told).take_while(is_holder);
     pairs.map(|(holder, _)| 4 + holder.len() + 4 + size_of::<LogTime>()).sum::<usize>() == told.len()
 }
 
 /// Returns the renewals that turn `known` into `all` when merged, or `None` if merging cannot do that.
 pub(crate) fn added(known: &[u8], all: &[u8]) -> Option<Vec<u8>> {
-    let (mut known, mut added) = (told_in(known).peekable(), Vec::new());
-    for (holder, at) in told_in(all) {
+    let (mut known, mut added) = (decode_renewals(known).peekable(), Vec::new());
+    for (holder, at) in decode_renewals(all) {
         match known.next_if(|(other, _)| *other == holder) {
             Some((_, before)) if before > at => return None,
             Some((_, before)) if before == at => {}
@@ -167,7 +167,7 @@ pub(crate) fn added(known: &[u8], all: &[u8]) -> Option<Vec<u8>> {
     known.peek().is_none().then_some(added)
 }
 
-fn told_in(told: &[u8]) -> impl Iterator<Item = (&[u8], LogTime)> {
+fn decode_renewals(told: &[u8]) -> impl Iterator<Item = (&[u8], LogTime)> {
     let mut items = items(told);
     core::iter::from_fn(move || {
         let (holder, at) = (items.next()?, items.next()?);

@@ -9,7 +9,7 @@
 //! update arrives: refusing it would let the next request overtake it.
 //!
 //! # Bounds
-//! Held requests have the limits of parked ones. A partition waits [`NEWS_WITHIN`] for its successors' configurations;
+//! Held requests have the limits of parked ones. A partition waits [`SUCCESSOR_TIMEOUT`] for its successors' configurations;
 //! then only the requests for those still missing fail.
 
 use core::time::Duration;
@@ -23,7 +23,7 @@ use crate::protocol::partition::PartitionMap;
 use crate::shard::versions::Versions;
 
 /// The core announces all successors together, unless it was restored and some are still uncertain.
-const NEWS_WITHIN: Duration = Duration::from_secs(1);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What becomes of a request for a partition that has been split.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +85,8 @@ impl<O: Copy> Router<O> {
     }
 
     fn awaits_news(&self, first: GroupId) -> bool {
-        self.news_due.contains_key(&first) && self.table.groups_of(first).any(|(group, _)| self.table.is_awaited(group))
+        self.successors_due.contains_key(&first)
+            && self.table.groups_of(first).any(|(group, _)| self.table.is_awaited(group))
     }
 
     fn has_drained(&self, group: GroupId) -> bool {
@@ -98,7 +99,7 @@ impl<O: Copy> Router<O> {
         let leaders: Vec<_> = self.table.groups_of(first).map(|(group, _)| (group, self.table.leader(group))).collect();
         let retired = self.table.update_map(map);
         if !retired.is_empty() {
-            self.news_due.insert(first, now.saturating_add(NEWS_WITHIN));
+            self.successors_due.insert(first, now.saturating_add(SUCCESSOR_TIMEOUT));
         }
         for (group, leader) in leaders.into_iter().filter(|(group, _)| retired.contains(group)) {
             // Its leader has answered all that it took, and refuses the rest.
@@ -166,7 +167,7 @@ mod tests {
 
     impl Host {
         fn closing() -> Self {
-            let mut host = Self(Router::new(HERE, SlotMap::new(1).unwrap(), 5 * NEWS_WITHIN, 16), Vec::new());
+            let mut host = Self(Router::new(HERE, SlotMap::new(1).unwrap(), 5 * SUCCESSOR_TIMEOUT, 16), Vec::new());
             host.hear(0);
             host
         }
@@ -265,7 +266,7 @@ mod tests {
         host.hear(1);
         host.write(1);
         assert_eq!(host.1, []);
-        host.unpark(START.saturating_add(NEWS_WITHIN));
+        host.unpark(START.saturating_add(SUCCESSOR_TIMEOUT));
         host.write(2);
         assert_eq!(host.1, [(1, true), (2, true)]);
     }

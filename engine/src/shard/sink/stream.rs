@@ -153,7 +153,7 @@ impl Stream {
     }
 
     /// Returns how many rows the database has been asked to write and has not answered for.
-    pub(super) fn rows_under_way(&self) -> usize {
+    pub(super) fn rows_in_flight(&self) -> usize {
         self.asked.filter(|_| self.held.is_none()).map_or(0, |asked| asked.row_count)
     }
 

@@ -105,7 +105,7 @@ impl Cluster {
     }
 
     /// Does what replicas have asked for; returns whether they have.
-    pub(super) fn answer_asks(&mut self) -> bool {
+    pub(super) fn handle_control_requests(&mut self) -> bool {
         let asks = core::mem::take(&mut self.stage.asks);
         for (caller, group, ask) in &asks {
             let Some(record) = self.core().group(*group) else { continue };

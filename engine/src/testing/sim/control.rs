@@ -304,7 +304,7 @@ impl Sim {
     }
 
     /// Looks at all groups, and tells everybody what there is to know.
-    pub(super) fn look_after_groups(&mut self) {
+    pub(super) fn plan_groups(&mut self) {
         self.schedule(self.now + LOOK_NS, Event::CoreLooks);
         if self.is_healed {
             self.restore_members();

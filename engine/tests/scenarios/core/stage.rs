@@ -37,7 +37,7 @@ const BEAT_MS: u64 = 37;
 const ASK_MS: u64 = 20;
 const RETELL_MS: u64 = 100;
 
-/// See the module.
+/// Core nodes on a simulated network.
 pub(crate) struct Stage {
     pub(crate) now: u64,
     pub(crate) random: Random,

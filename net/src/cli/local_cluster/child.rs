@@ -109,7 +109,7 @@ impl Child {
     }
 
     /// Sends SIGTERM.
-    pub(super) fn ask_to_end(&mut self) {
+    pub(super) fn send_sigterm(&mut self) {
         if self.try_ended().is_none() {
             self.signal(Signal::SIGTERM);
         }

@@ -19,8 +19,8 @@ pub const NODES_MAX: u16 = 5;
 pub const CPUS_MAX: u16 = 7;
 
 const NODE_DISTANCE: u16 = 20;
-const DOOR_DISTANCE: u16 = 100;
-const _: () = assert!(NODES_MAX * NODE_DISTANCE <= DOOR_DISTANCE, "nodes must not reach the next door");
+const LISTENER_DISTANCE: u16 = 100;
+const _: () = assert!(NODES_MAX * NODE_DISTANCE <= LISTENER_DISTANCE, "nodes must not reach the next door");
 const _: () = assert!(CPUS_MAX < NODE_DISTANCE, "CPUs must not reach the next node");
 
 /// Below the ephemeral range, so that outgoing connections cannot take these ports.
@@ -107,7 +107,7 @@ impl PortPlan {
     fn at(base: u16, nodes: u16, cpus: u16) -> Result<Self, LocalError> {
         for node in 0..nodes {
             for (door, key) in ["listen.resp", "listen.native", "listen.peer", "listen.admin"].into_iter().enumerate() {
-                let door = u32::try_from(door).expect("one of four") * u32::from(DOOR_DISTANCE);
+                let door = u32::try_from(door).expect("one of four") * u32::from(LISTENER_DISTANCE);
                 let port = u32::from(base) + door + u32::from(node * NODE_DISTANCE);
                 if base == 0 || port + u32::from(cpus) > u32::from(u16::MAX) {
                     return Err(LocalError::PortRange { base, node: node + 1, port, key });
@@ -116,7 +116,7 @@ impl PortPlan {
         }
         let ports = |node: u16| {
             let resp = base + node * NODE_DISTANCE;
-            let door = |number: u16| resp + number * DOOR_DISTANCE;
+            let door = |number: u16| resp + number * LISTENER_DISTANCE;
             (node + 1, NodePorts { resp, native: door(1), peer: door(2), admin: door(3) })
         };
         Ok(Self { nodes: (0..nodes).map(ports).collect(), cpus })

@@ -140,7 +140,7 @@ impl MioTransport {
             self.end_grace(handler.outbox());
         }
         self.flush(handler.outbox());
-        self.tell_pending(handler);
+        self.deliver_pending(handler);
 
         let is_direct = self.is_direct();
         self.epoll.turns_since_poll += 1;

@@ -46,7 +46,7 @@ impl Pending {
 
     /// Delivers the next event, or returns `None` if there is none. For a `Closed` event, the inner value is the
     /// connection, whose index the transport releases once the kernel is done with it.
-    pub(super) fn tell_next<H: Handler>(&mut self, handler: &mut H) -> Option<Option<ConnId>> {
+    pub(super) fn deliver_next_event<H: Handler>(&mut self, handler: &mut H) -> Option<Option<ConnId>> {
         match self.events.pop_front()? {
             Event::Connected(conn) => {
                 if handler.outbox().is_open(conn) {

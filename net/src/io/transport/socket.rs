@@ -184,7 +184,7 @@ fn try_listen(
     }
     if let Err(error) = socket.bind(&target) {
         let Address::Unix(path) = address else { return Err(error) };
-        if !is_left_behind(path, &target) {
+        if !is_stale_socket(path, &target) {
             return Err(error);
         }
         std::fs::remove_file(path)?;
@@ -195,7 +195,7 @@ fn try_listen(
 }
 
 /// Whether `path` is a socket file without a listener.
-fn is_left_behind(path: &PathBuf, target: &SockAddr) -> bool {
+fn is_stale_socket(path: &PathBuf, target: &SockAddr) -> bool {
     use std::os::unix::fs::FileTypeExt as _;
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     let Ok(knock) = Socket::new(Domain::UNIX, Type::STREAM, None) else { return false };

@@ -134,7 +134,7 @@ impl UringTransport {
             self.end_grace(handler.outbox());
         }
         self.prepare(handler.outbox());
-        self.tell_pending(handler);
+        self.deliver_pending(handler);
         self.deliver_resumed(handler);
         self.fetch(handler);
 

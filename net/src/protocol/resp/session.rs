@@ -128,7 +128,7 @@ impl Session {
             return Outcome::Answered;
         }
         let resolved = self.catalog.resolve(args);
-        let is_reply_wanted = self.take_reply_wish() || turns_replies_on(&resolved, args);
+        let is_reply_wanted = self.take_reply_wanted() || turns_replies_on(&resolved, args);
         let mut muted = Muted;
         let buffer: &mut dyn ReplyBuffer = if is_reply_wanted { out } else { &mut muted };
         let mut reply = Encoder::new(buffer, self.record.protocol);
@@ -170,7 +170,7 @@ impl Session {
     /// Consumes the one-request flags for a request that is refused without dispatch. Returns whether to reply.
     pub(crate) fn skip_request(&mut self) -> bool {
         self.record.tracking.iter_mut().for_each(Tracking::forget_caching);
-        self.take_reply_wish()
+        self.take_reply_wanted()
     }
 
     pub(crate) fn set_queueing(&mut self, is_queueing: bool) {
@@ -305,7 +305,7 @@ impl Session {
     }
 
     /// Whether the reply to the request at hand is wanted; a skip is used up.
-    fn take_reply_wish(&mut self) -> bool {
+    fn take_reply_wanted(&mut self) -> bool {
         match self.replies {
             Replies::Wanted => true,
             Replies::Off => false,

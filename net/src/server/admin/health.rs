@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_engine::GroupState;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 
-use crate::server::context::census::{Census, GroupCensus, Lead, run_names};
+use crate::server::context::census::{Census, GroupCensus, Lead, incarnation_names};
 use crate::server::context::exchange::CorePart;
 use crate::server::context::facts::Facts;
 use crate::server::context::{Counters, Shared};
@@ -118,7 +118,7 @@ fn obstacle(own: NodeId, census: &GroupCensus, is_down: impl Fn(NodeId) -> bool)
         Lead::Lost(missing) => Some(format!(
             "group {group} is unavailable: replicas {} (node.incarnation) lost their data; `quorate core accept-loss {group}` \
              recovers it from the remaining replicas",
-            run_names(missing)
+            incarnation_names(missing)
         )),
         _ if matches!(state, Some(GroupState::Diverged { why: Some(_) })) => {
             Some(format!("group {group} has diverged on this node; restart the node"))

@@ -81,7 +81,7 @@ pub(crate) enum Lead {
 }
 
 /// Formats incarnations as `node.incarnation`, separated by spaces.
-pub(crate) fn run_names(runs: &[ReplicaId]) -> String {
+pub(crate) fn incarnation_names(runs: &[ReplicaId]) -> String {
     let names: Vec<String> = runs.iter().map(|run| format!("{}.{}", run.node, run.incarnation)).collect();
     names.join(" ")
 }

@@ -36,7 +36,7 @@ use super::census::Census;
 use super::declines::Declines;
 use super::members::Members;
 use super::quorums::QuorumView;
-use super::tally::{NodeRun, Tally};
+use super::tally::{NodeIncarnation, Tally};
 use crate::io::transport::Waker;
 use crate::server::sink::Halt;
 
@@ -257,7 +257,7 @@ impl Exchange {
     // ---- the control thread ----
 
     /// Tells all CPUs which run of the node this is.
-    pub(crate) fn post_run(&self, run: ReplicaId) {
+    pub(crate) fn post_incarnation(&self, run: ReplicaId) {
         self.post(|mail| mail.run = Some(run));
     }
 
@@ -383,7 +383,7 @@ impl Exchange {
     }
 
     /// Returns the nodes whose state is known here, as the core has said last.
-    pub(crate) fn nodes(&self) -> BTreeMap<NodeId, NodeRun> {
+    pub(crate) fn nodes(&self) -> BTreeMap<NodeId, NodeIncarnation> {
         self.tally.lock().nodes().clone()
     }
 

@@ -35,7 +35,7 @@ pub struct Facts {
     /// Limits of the engine of one CPU.
     pub engine: EngineSettings,
     /// The resolved base addresses of the other nodes' peer listeners.
-    peer_doors: RwLock<BTreeMap<NodeId, SocketAddr>>,
+    peer_listeners: RwLock<BTreeMap<NodeId, SocketAddr>>,
     /// The addresses at which clients reach each node.
     pub addresses: BTreeMap<NodeId, NodeAddresses>,
 }
@@ -81,7 +81,7 @@ pub enum FactsError {
 }
 
 /// Returns the address of a CPU's listener, or of the control thread's for `None`, given the base address.
-pub(crate) fn door_of(base: SocketAddr, cpu: Option<CpuId>) -> Option<SocketAddr> {
+pub(crate) fn listener_address(base: SocketAddr, cpu: Option<CpuId>) -> Option<SocketAddr> {
     let port = match cpu {
         Some(cpu) => base.port().checked_add(1)?.checked_add(cpu.0)?,
         None => base.port(),
@@ -117,8 +117,8 @@ impl Facts {
             Endpoint::Ip(address) => Some((peer.id, address)),
             Endpoint::Name { .. } => None,
         });
-        let peer_doors = RwLock::new(known.collect());
-        Ok(Self { settings, node, placement, cpu_count, fingerprint, started, engine, peer_doors, addresses })
+        let peer_listeners = RwLock::new(known.collect());
+        Ok(Self { settings, node, placement, cpu_count, fingerprint, started, engine, peer_listeners, addresses })
     }
 
     /// Returns what is fixed when the cluster is created.
@@ -200,14 +200,14 @@ impl Facts {
         if let Some(path) = peer.unix_socket(Door::Peer, cpu) {
             return Some(Address::Unix(path));
         }
-        Some(Address::Tcp(door_of(*self.peer_doors.read().get(&node)?, cpu)?))
+        Some(Address::Tcp(listener_address(*self.peer_listeners.read().get(&node)?, cpu)?))
     }
 
     /// Records the resolved address of a peer; returns whether it changed.
     pub(crate) fn note_peer(&self, node: NodeId, address: SocketAddr) -> bool {
         // Read first: it hardly ever changes.
-        self.peer_doors.read().get(&node) != Some(&address)
-            && self.peer_doors.write().insert(node, address) != Some(address)
+        self.peer_listeners.read().get(&node) != Some(&address)
+            && self.peer_listeners.write().insert(node, address) != Some(address)
     }
 
     /// Returns the limits of RESP requests.

@@ -10,7 +10,7 @@ use crate::protocol::wire::{AddressList, Hello, RejectCode, Role, Welcome};
 
 /// What a listener is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DoorKind {
+pub(crate) enum ListenerKind {
     /// RESP clients.
     Resp,
     /// Native clients.
@@ -65,7 +65,7 @@ pub(crate) fn welcome<'a>(
 }
 
 /// Returns the reason to reject `hello`, if any. On the control listener, the membership check is left to the core.
-pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
+pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, door: ListenerKind) -> Option<Objection> {
     let own = &facts.settings.cluster().id;
     let is_any_cluster = hello.cluster.is_empty() && hello.role == Role::Client;
     if hello.cluster != own && !is_any_cluster {
@@ -74,24 +74,24 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
     }
     let listen = facts.settings.listen();
     let wrong_door = match (hello.role, door) {
-        (Role::Client, DoorKind::Native | DoorKind::Resp) => return None,
-        (Role::Client, DoorKind::Peer | DoorKind::Control) => {
+        (Role::Client, ListenerKind::Native | ListenerKind::Resp) => return None,
+        (Role::Client, ListenerKind::Peer | ListenerKind::Control) => {
             Some(format!("clients connect to port {}", listen.native.port()))
         }
-        (Role::Peer | Role::Control, DoorKind::Native | DoorKind::Resp) => {
+        (Role::Peer | Role::Control, ListenerKind::Native | ListenerKind::Resp) => {
             Some(format!("nodes connect to port {}", listen.peer.port()))
         }
-        (Role::Peer, DoorKind::Control) => {
+        (Role::Peer, ListenerKind::Control) => {
             Some(format!("replication connections use port {} and above", listen.peer.port().saturating_add(1)))
         }
-        (Role::Control, DoorKind::Peer) => {
+        (Role::Control, ListenerKind::Peer) => {
             Some(format!("control threads of nodes connect to port {}", listen.peer.port()))
         }
-        (Role::Control, DoorKind::Control) if !facts.settings.is_core() => Some(format!(
+        (Role::Control, ListenerKind::Control) if !facts.settings.is_core() => Some(format!(
             "node {} does not belong to the consistent core: core = true must be the same everywhere",
             facts.node
         )),
-        (Role::Peer, DoorKind::Peer) | (Role::Control, DoorKind::Control) => None,
+        (Role::Peer, ListenerKind::Peer) | (Role::Control, ListenerKind::Control) => None,
     };
     if let Some(text) = wrong_door {
         return Some((RejectCode::NoSuchDoor, [0; 2], text));
@@ -100,7 +100,7 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
         let text = format!("this is node {} itself: two nodes have the same node.id", facts.node);
         return Some((RejectCode::OwnNode, [0; 2], text));
     }
-    if door == DoorKind::Peer && !members.contains(hello.node) {
+    if door == ListenerKind::Peer && !members.contains(hello.node) {
         let text = format!(
             "node {} is not in the member list of node {}: it is still joining or was removed",
             hello.node, facts.node

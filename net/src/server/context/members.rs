@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use quorate_engine::control::roster::Doors;
 use quorate_engine::ids::{CpuId, NodeId};
 
-use super::facts::{Facts, NodeAddresses, door_of};
+use super::facts::{Facts, NodeAddresses, listener_address};
 use crate::io::transport::Address;
 
 /// The nodes of the cluster and their addresses.
@@ -18,13 +18,13 @@ use crate::io::transport::Address;
 pub(crate) struct Members {
     nodes: BTreeMap<NodeId, NodeAddresses>,
     /// Base addresses of the peer listeners that the core has reported.
-    peer_doors: BTreeMap<NodeId, SocketAddr>,
+    peer_listeners: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl Members {
     /// Returns the members listed in the configuration.
     pub(crate) fn configured(facts: &Facts) -> Self {
-        Self { nodes: facts.addresses.clone(), peer_doors: BTreeMap::new() }
+        Self { nodes: facts.addresses.clone(), peer_listeners: BTreeMap::new() }
     }
 
     /// Merges the core's roster with the configuration.
@@ -38,7 +38,7 @@ impl Members {
                 peer_port: doors.peer.port(),
             };
             members.nodes.insert(*node, addresses);
-            members.peer_doors.insert(*node, doors.peer);
+            members.peer_listeners.insert(*node, doors.peer);
         }
         members.nodes.retain(|node, _| !removed.contains(node));
         members
@@ -67,8 +67,8 @@ impl Members {
 
     /// Returns where to reach one CPU of another node, or its control thread.
     pub(crate) fn peer_door(&self, facts: &Facts, node: NodeId, cpu: Option<CpuId>) -> Option<Address> {
-        match self.peer_doors.get(&node) {
-            Some(base) => Some(Address::Tcp(door_of(*base, cpu)?)),
+        match self.peer_listeners.get(&node) {
+            Some(base) => Some(Address::Tcp(listener_address(*base, cpu)?)),
             None => facts.peer_door(node, cpu).filter(|_| self.contains(node)),
         }
     }

@@ -12,7 +12,7 @@ use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 /// Node states, and counts of takeovers and balancer decisions.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    nodes: BTreeMap<NodeId, NodeRun>,
+    nodes: BTreeMap<NodeId, NodeIncarnation>,
     draining: BTreeSet<NodeId>,
     /// Takeovers started, by cause: leader gone, down, moved.
     takeovers: [u64; 3],
@@ -23,7 +23,7 @@ pub(crate) struct Tally {
 
 /// The latest registered incarnation of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeRun {
+pub(crate) struct NodeIncarnation {
     pub(crate) incarnation: Incarnation,
     /// Whether the core considers it reachable and making progress.
     pub(crate) is_up: bool,
@@ -51,7 +51,7 @@ impl Tally {
     }
 
     fn see(&mut self, run: ReplicaId, is_up: bool) {
-        self.nodes.insert(run.node, NodeRun { incarnation: run.incarnation, is_up });
+        self.nodes.insert(run.node, NodeIncarnation { incarnation: run.incarnation, is_up });
     }
 
     /// Replaces the node states with those of the local core.
@@ -64,7 +64,7 @@ impl Tally {
         self.draining.contains(&node)
     }
 
-    pub(crate) fn nodes(&self) -> &BTreeMap<NodeId, NodeRun> {
+    pub(crate) fn nodes(&self) -> &BTreeMap<NodeId, NodeIncarnation> {
         &self.nodes
     }
 
@@ -102,7 +102,7 @@ mod tests {
         add(1, Event::NodeUp { run: run(1, 4) });
         add(2, Event::NodeUp { run: run(2, 5) });
         add(3, Event::NodeDown { run: run(1, 4) });
-        assert_eq!(tally.nodes()[&NodeId(1)], NodeRun { incarnation: Incarnation(4), is_up: false });
+        assert_eq!(tally.nodes()[&NodeId(1)], NodeIncarnation { incarnation: Incarnation(4), is_up: false });
         assert!(tally.nodes()[&NodeId(2)].is_up);
         tally.add(&Recorded { index: 4, at_ms: 0, event: Event::NodeBack { run: run(1, 4) } });
         assert!(tally.nodes()[&NodeId(1)].is_up);

@@ -61,24 +61,24 @@ impl Control {
                     self.know_visitor(run);
                     let state = self.core().and_then(Core::state).filter(|state| state.has_accepted_log(run));
                     let log = state.map(|state| LogStanding { last_operation: state.last_operation(run) });
-                    self.say_to_node(run.node, &FromCore::Registered { run, nonce, log });
+                    self.send_to_node(run.node, &FromCore::Registered { run, nonce, log });
                     self.hear_registered(run, nonce, log);
                 }
                 CoreOutput::Buried { latest } => {
-                    self.say_to_node(latest.node, &FromCore::Current { run: latest });
+                    self.send_to_node(latest.node, &FromCore::Current { run: latest });
                     self.hear_current(latest);
                 }
                 CoreOutput::Operated { to, number, outcome } => self.send_outcome((to, number, outcome)),
                 CoreOutput::Unwelcome { node, why } => {
-                    self.say_to_node(node, &FromCore::Unwelcome(why));
+                    self.send_to_node(node, &FromCore::Unwelcome(why));
                     if node == self.facts.node {
-                        self.hear_unwelcome(why);
+                        self.handle_unwelcome(why);
                     }
                 }
                 CoreOutput::Roster => {
                     let Some(state) = self.core().and_then(Core::state) else { continue };
                     let roster = state.roster().clone();
-                    self.say_to_all(&roster_words(state));
+                    self.send_to_all(&roster_message(state));
                     let removed: Vec<NodeId> = roster.removed().iter().copied().collect();
                     self.hear_roster(roster.version(), roster.doors(), &removed);
                 }
@@ -98,12 +98,12 @@ impl Control {
     fn send_updates(&mut self, batch: Vec<News>) {
         let Some(state) = self.core().and_then(Core::state) else { return };
         let batch: Vec<GroupNews> = batch.into_iter().map(|news| GroupNews::of(state, news)).collect();
-        updates::messages(&batch, self.shared.feature_version()).iter().for_each(|message| self.say_to_all(message));
+        updates::messages(&batch, self.shared.feature_version()).iter().for_each(|message| self.send_to_all(message));
         self.handle_updates(batch);
     }
 
     /// Says something to all nodes that are connected to this one.
-    pub(super) fn say_to_all(&mut self, words: &FromCore) {
+    pub(super) fn send_to_all(&mut self, words: &FromCore) {
         let known = self.visitors.iter().filter(|visitor| visitor.node.is_some() && !visitor.is_rival);
         let conns: Vec<ConnId> = known.map(|visitor| visitor.conn).collect();
         self.said.news += conns.len() as u64;
@@ -127,7 +127,7 @@ impl Control {
         if self.events_due().is_none_or(|due| self.now < due) {
             return;
         }
-        self.told_events_at = self.now;
+        self.events_sent_at = self.now;
         let Part::Core(core, _) = &self.part else { return };
         let Some(journal) = core.state().map(State::journal) else { return };
         let wants = |visitor: &&mut Visitor| visitor.next_event.is_some_and(|next| next < journal.next());
@@ -147,7 +147,7 @@ impl Control {
         let round = if core.is_leader() { LEADER_TELLS_EVERY } else { OTHERS_TELL_EVERY };
         let told = self.visitors.iter().filter_map(|visitor| visitor.next_event);
         let (count, is_any_behind) = told.fold((0, false), |(count, is_any), told| (count + 1, is_any | (told < next)));
-        is_any_behind.then(|| self.told_events_at.saturating_add(round / count))
+        is_any_behind.then(|| self.events_sent_at.saturating_add(round / count))
     }
 
     fn end_replaced(&self) -> ! {
@@ -165,7 +165,7 @@ impl Control {
         let roster = state.roster();
         let unwelcome = roster.removed().contains(&node).then_some(FromCore::Unwelcome(Unwelcome::Removed));
         let current = state.latest(node).map(|run| FromCore::Current { run });
-        let roster = [roster_words(state)];
+        let roster = [roster_message(state)];
         let news = state.groups().filter_map(|record| state.news(record.active().group));
         // Not batched: an outdated build must get as far as registering, to learn why it is refused.
         let news = news.map(|news| FromCore::from(&GroupNews::of(state, news)));
@@ -176,7 +176,7 @@ impl Control {
 }
 
 /// Returns what nodes are told of the roster.
-pub(super) fn roster_words(state: &State) -> FromCore {
+pub(super) fn roster_message(state: &State) -> FromCore {
     let (roster, upgrade) = (state.roster(), Some((state.journal().next(), state.upgrade_status())));
     let removed = roster.removed().iter().copied().collect();
     let quorums = state.quorum_policy().map(|policy| (state.journal().next(), policy));

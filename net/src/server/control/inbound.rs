@@ -13,12 +13,12 @@ use super::messages::ToCore;
 use super::{Control, Next};
 use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{AddressList, Body, BodyLimits, Frame, FrameReader, Reject, RejectCode, Stage};
-use crate::server::context::greeting::{self, DoorKind};
+use crate::server::context::greeting::{self, ListenerKind};
 
 /// The handshake timeout.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 /// Connections from other nodes: several runs of all of them.
-pub(super) const VISITORS_MAX: usize = 256;
+pub(super) const INBOUND_MAX: usize = 256;
 
 /// An inbound connection.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Control {
             _ if is_rival => Next::Stay,
             (Body::Hello(hello), None) => {
                 if let Some((code, [theirs, ours], text)) =
-                    greeting::objection(&self.facts, &self.members, &hello, DoorKind::Control)
+                    greeting::objection(&self.facts, &self.members, &hello, ListenerKind::Control)
                         .or_else(|| greeting::check_certificate(&self.outbox, conn, &hello))
                         .or_else(|| self.upgrade.take_objection(hello.node))
                 {

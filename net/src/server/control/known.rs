@@ -12,7 +12,7 @@ use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
 use quorate_engine::router::GroupNews;
 use quorate_engine::slots::SlotMap;
 
-use crate::server::context::census::run_names;
+use crate::server::context::census::incarnation_names;
 
 #[derive(Debug)]
 pub(super) struct Known {
@@ -64,7 +64,7 @@ impl Known {
             self.lost.remove(&group);
         } else if self.lost.insert(group) && self.lost.len() == 1 {
             tracing::warn!(
-                missing = %run_names(missing),
+                missing = %incarnation_names(missing),
                 "groups refuse reads and writes because too many replicas lost their data; `quorate status` lists them; run \
                  `quorate core accept-loss --all` to continue with what is left"
             );

@@ -24,11 +24,11 @@ pub(super) struct Link {
     pub(super) state: LinkState,
     pub(super) retry_at: Instant,
     /// Whether a rejected handshake has been logged.
-    pub(super) is_refusal_said: bool,
+    pub(super) is_refusal_logged: bool,
     /// The number of the peer's store that was last logged as unknown to the core.
-    pub(super) stranger_said: Option<u64>,
+    pub(super) unknown_store_logged: Option<u64>,
     /// Whether it has been said that another process of this node is heard there.
-    pub(super) is_occupied_said: bool,
+    pub(super) is_occupied_logged: bool,
     /// Whether this connection leads to another cluster, so that nothing on it counts.
     pub(super) is_foreign: bool,
 }
@@ -88,7 +88,7 @@ impl Control {
         let node = self.links[index].node;
         match frame.body {
             Body::Welcome(welcome) if greeting::is_expected(&self.facts, &welcome, node) => {
-                self.links[index].is_refusal_said = false;
+                self.links[index].is_refusal_logged = false;
                 self.links[index].is_foreign = false;
                 if let Some(standing) = self.standing() {
                     self.send(conn, &ToCore::Store(standing.into()));
@@ -127,7 +127,7 @@ impl Control {
 
     fn say_refused(&mut self, index: usize, text: &str, by: NodeId) {
         let link = &mut self.links[index];
-        if !core::mem::replace(&mut link.is_refusal_said, true) {
+        if !core::mem::replace(&mut link.is_refusal_logged, true) {
             tracing::error!(node = by.0, text, "a core node rejected this node");
         }
     }
@@ -139,18 +139,18 @@ impl Control {
             }
             FromCore::Store(store) => {
                 if self.upgrade.admit(from, store.supported) {
-                    self.hear_standing(from, store.standing);
+                    self.handle_store_status(from, store.standing);
                 }
             }
             FromCore::Era(era) => self.hear_era(from, era),
-            FromCore::Occupied => self.hear_occupied(from),
+            FromCore::Occupied => self.handle_occupied(from),
             FromCore::Registered { run, nonce, log } => self.hear_registered(run, nonce, log),
             FromCore::Current { run } => self.hear_current(run),
             FromCore::Events(events) => {
                 self.hear_events(&events);
             }
             FromCore::Operated { to, number, outcome } => self.hear_outcome(to, number, outcome),
-            FromCore::Unwelcome(why) => self.hear_unwelcome(why),
+            FromCore::Unwelcome(why) => self.handle_unwelcome(why),
             FromCore::Roster { version, doors, removed, upgrade, quorums, users } => {
                 if let Some((index, rules)) = users {
                     self.hear_users(index, &rules);

@@ -28,7 +28,7 @@ fn own(operation: Operation) -> Wanted {
 
 impl Control {
     /// Sends the queued operations to the core, one at a time, once this node is registered.
-    pub(super) fn pass_on_wishes(&mut self) {
+    pub(super) fn submit_operations(&mut self) {
         let Some(from) = self.run else { return };
         self.wish.take_if(|wish| wish.wanted.until <= self.now);
         if self.wish.is_none() {
@@ -96,7 +96,7 @@ impl Control {
                 // The caller may have timed out.
                 Asker::Thread(asked) => drop(asked.send(outcome)),
             }
-            self.pass_on_wishes();
+            self.submit_operations();
         }
     }
 }

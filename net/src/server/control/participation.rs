@@ -59,7 +59,7 @@ impl Control {
     }
 
     /// Handles the store status of another core node.
-    pub(super) fn hear_standing(&mut self, node: NodeId, standing: Standing) {
+    pub(super) fn handle_store_status(&mut self, node: NodeId, standing: Standing) {
         let is_of_another = self.is_of_another_core(standing.place);
         let Some(link) = self.links.iter_mut().find(|link| link.node == node) else { return };
         let Standing { number, place } = standing;
@@ -69,7 +69,7 @@ impl Control {
             Part::Restoring(_) => self.hear_while_restoring(node, standing),
             Part::Meeting(_, meeting) if matches!(place, Place::Founding(nodes) if nodes != self.facts.founders()) => {
                 meeting.forget(node);
-                if link.stranger_said.replace(number) != Some(number) {
+                if link.unknown_store_logged.replace(number) != Some(number) {
                     tracing::error!(
                         node = node.0,
                         "this core node would create the cluster with other nodes; list the same nodes in [[peers]] \
@@ -84,7 +84,7 @@ impl Control {
             }
             Part::Meeting(_, meeting) => {
                 meeting.forget(node);
-                if place.era().number == 0 && link.stranger_said.replace(number) != Some(number) {
+                if place.era().number == 0 && link.unknown_store_logged.replace(number) != Some(number) {
                     tracing::warn!(
                         node = node.0,
                         "this core node has no cluster and was started without --create; if the cluster is new, \
@@ -94,7 +94,7 @@ impl Control {
             }
             Part::Core(core, _) => {
                 let is_named = core.era().names(node, number);
-                let said = core::mem::replace(&mut link.stranger_said, (!is_named).then_some(number));
+                let said = core::mem::replace(&mut link.unknown_store_logged, (!is_named).then_some(number));
                 if !is_named && said != Some(number) && is_of_another {
                     tracing::error!(
                         node = node.0,
@@ -108,7 +108,7 @@ impl Control {
                         "this core node has lost its disk and does not vote; run `quorate core replace {node} \
                          --connect HOST:PORT`"
                     );
-                    self.say_if_majority_is_lost();
+                    self.log_if_majority_is_lost();
                 }
                 self.input(CoreInput::Standing { from: node, standing });
             }
@@ -116,8 +116,8 @@ impl Control {
     }
 
     /// Logs if so many core nodes have lost their stores that none can be readmitted.
-    fn say_if_majority_is_lost(&self) {
-        let lost = self.links.iter().filter(|link| link.stranger_said.is_some());
+    fn log_if_majority_is_lost(&self) {
+        let lost = self.links.iter().filter(|link| link.unknown_store_logged.is_some());
         let lost: Vec<u16> = lost.map(|link| link.node.0).collect();
         let node_count = self.facts.settings.core_nodes().len();
         if 2 * (node_count - lost.len()) <= node_count {
@@ -152,7 +152,7 @@ impl Control {
             self.send(conn, &FromCore::Era(Box::new(era)));
         }
         self.input(CoreInput::Connected(node));
-        self.hear_standing(node, standing);
+        self.handle_store_status(node, standing);
     }
 
     fn is_other_core_node(&self, node: NodeId) -> bool {

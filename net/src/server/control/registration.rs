@@ -124,11 +124,11 @@ impl Control {
     }
 
     /// Delays redialling a core node that still sees another process of this node.
-    pub(super) fn hear_occupied(&mut self, by: NodeId) {
+    pub(super) fn handle_occupied(&mut self, by: NodeId) {
         let suspicion = self.facts.settings.replication().suspicion;
         let Some(link) = self.links.iter_mut().find(|link| link.node == by) else { return };
         link.retry_at = self.now.saturating_add(2 * suspicion);
-        if !core::mem::replace(&mut link.is_occupied_said, true) {
+        if !core::mem::replace(&mut link.is_occupied_logged, true) {
             tracing::warn!(
                 node = self.facts.node.0,
                 by = by.0,
@@ -139,7 +139,7 @@ impl Control {
     }
 
     /// Ends this process if its node does not belong to the cluster.
-    pub(super) fn hear_unwelcome(&self, why: Unwelcome) -> ! {
+    pub(super) fn handle_unwelcome(&self, why: Unwelcome) -> ! {
         tracing::error!(node = self.facts.node.0, "{why}; exiting");
         std::process::exit(1);
     }

@@ -10,7 +10,7 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::quorum::QuorumPolicy;
 
-use super::broadcast::roster_words;
+use super::broadcast::roster_message;
 use super::{Control, Part};
 use crate::protocol::wire::RejectCode;
 use crate::server::context::greeting::Objection;
@@ -70,7 +70,7 @@ impl Control {
         let (index, status, step) = (state.journal().next(), state.upgrade_status(), core.upgrade_step());
         let quorums = state.quorum_policy();
         if status != self.upgrade.status || quorums != self.upgrade.quorums {
-            self.say_to_all(&roster_words(state));
+            self.send_to_all(&roster_message(state));
             if let Some(policy) = &quorums {
                 self.record_quorum_policy(index, policy.clone());
             }

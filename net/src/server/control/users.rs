@@ -11,7 +11,7 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 
 use super::Control;
-use super::broadcast::roster_words;
+use super::broadcast::roster_message;
 use super::messages::{FromCore, ToCore};
 use crate::server::cpu::commands::CATALOG;
 use barrier::{Barrier, Reply};
@@ -69,7 +69,7 @@ impl Control {
     }
 
     fn send_outcome_now(&mut self, (to, number, outcome): Reply) {
-        self.say_to_node(to.node, &FromCore::Operated { to, number, outcome: outcome.clone() });
+        self.send_to_node(to.node, &FromCore::Operated { to, number, outcome: outcome.clone() });
         self.hear_outcome(to, number, outcome);
     }
 
@@ -78,10 +78,10 @@ impl Control {
         let Some(state) = state.filter(|state| state.journal().next() != self.sent_users.index) else { return };
         let versions = state.keyspace().users().map(|(_, stored)| stored.version);
         let fingerprint = versions.fold((0, 0), |(count, highest), version| (count + 1, version.max(highest)));
-        let words = (fingerprint != self.sent_users.fingerprint).then(|| roster_words(state));
+        let words = (fingerprint != self.sent_users.fingerprint).then(|| roster_message(state));
         (self.sent_users.index, self.sent_users.fingerprint) = (state.journal().next(), fingerprint);
         if let Some(words @ FromCore::Roster { users: Some((index, rules)), .. }) = &words {
-            self.say_to_all(words);
+            self.send_to_all(words);
             self.hear_users(*index, rules);
             if self.shared.feature_version() >= FeatureVersion::V3 {
                 let timeout = CONFIRM_WITHIN.min(self.facts.settings.limits().request_timeout / 2);

@@ -66,7 +66,7 @@ pub(crate) struct Front {
     pub(crate) peers: Peers,
     pub(crate) subscriptions: Subscriptions,
     /// Whether a client on this CPU subscribes to key events.
-    pub(crate) tells_key_events: bool,
+    pub(crate) has_key_event_subscribers: bool,
     pub(crate) trackers: Trackers,
     pub(crate) readers: Readers,
     pub(crate) questions: Questions,
@@ -135,7 +135,7 @@ impl Front {
             outbox: Outbox::new(transport),
             conns: Conns::default(),
             subscriptions: Subscriptions::default(),
-            tells_key_events: false,
+            has_key_event_subscribers: false,
             trackers: Trackers::default(),
             readers: Readers::default(),
             questions: Questions::default(),
@@ -265,7 +265,7 @@ impl Front {
     }
 
     /// Returns the connection to the leader of a group, if it can be reached.
-    pub(crate) fn way_to(&self, leader: NodeId, group: GroupId) -> Option<ConnId> {
+    pub(crate) fn conn_to_leader(&self, leader: NodeId, group: GroupId) -> Option<ConnId> {
         self.peers.open_conn(&self.outbox, leader, group)
     }
 

@@ -363,7 +363,7 @@ impl Cpu {
             front.perform(output);
         }
         settled.into_iter().for_each(|settled| self.settle(&settled));
-        self.go_on_loading();
+        self.advance_loading();
     }
 
     /// Writes to the log what the database has decided about a write.

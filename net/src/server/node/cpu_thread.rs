@@ -30,19 +30,19 @@ impl CpuThread {
         cpu: CpuId,
         open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
     ) -> Result<Self, StartError> {
-        let ((tell_opened, opened), (tell_loaded, loaded)) = (bounded(1), bounded(1));
-        let ((tell_stopped, stopped), (tell_saved, saved)) = (bounded(1), bounded(1));
+        let ((opened_tx, opened), (loaded_tx, loaded)) = (bounded(1), bounded(1));
+        let ((stopped_tx, stopped), (saved_tx, saved)) = (bounded(1), bounded(1));
         let ((load, to_load), (save, to_save)) = (bounded(1), bounded(1));
         let thread = std::thread::Builder::new().name(format!("cpu-{cpu}")).spawn(move || {
             let mut driver = match open() {
                 Ok(driver) => driver,
-                Err(error) => return drop(tell_opened.send(error)),
+                Err(error) => return drop(opened_tx.send(error)),
             };
-            drop(tell_opened);
-            let _ = tell_loaded.send(to_load.recv().map_or(Ok(0), |found| driver.cpu_mut().load_saved(&found)));
+            drop(opened_tx);
+            let _ = loaded_tx.send(to_load.recv().map_or(Ok(0), |found| driver.cpu_mut().load_saved(&found)));
             let mut cpu = driver.run();
-            let _ = tell_stopped.send(());
-            to_save.into_iter().for_each(|stamp| drop(tell_saved.send(cpu.save(stamp))));
+            let _ = stopped_tx.send(());
+            to_save.into_iter().for_each(|stamp| drop(saved_tx.send(cpu.save(stamp))));
         });
         let thread =
             Self { thread: thread.map_err(StartError::Thread)?, load: Some(load), loaded, stopped, save, saved };

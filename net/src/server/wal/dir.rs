@@ -35,7 +35,7 @@ pub struct LoadError {
     remedy: String,
 }
 
-/// See the module.
+/// The directory of a node's write-ahead logs.
 #[derive(Debug)]
 pub(crate) struct WalDir {
     path: PathBuf,

@@ -21,7 +21,7 @@ const RUNNING_STEP_BYTES: u64 = 8 << 20;
 static ZEROS: [u8; 256 << 10] = [0; _];
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The files of one CPU's write-ahead log.
 pub(crate) struct FileDisk {
     dir: PathBuf,
     stamp: u64,

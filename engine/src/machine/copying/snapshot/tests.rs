@@ -191,7 +191,8 @@ fn no_chunk_holds_a_whole_hash_stream_or_table() {
 #[test]
 fn a_copy_outpaces_a_hash_that_is_appended_to_rewritten_or_replaced() {
     let key = key("large");
-    let writes: [&dyn Fn(&mut Pair, u32); 3] = [
+    type Write<'a> = &'a dyn Fn(&mut Pair, u32);
+    let writes: [Write<'_>; 3] = [
         &|pair, turn| pair.set_fields(&key, 100 * turn + 100..100 * turn + 200, b"new"),
         &|pair, turn| pair.set_fields(&key, 0..100, &turn.to_le_bytes()),
         &|pair, _| {

@@ -51,15 +51,15 @@ impl MioTransport {
         }
         self.complete_dials(handler.outbox());
         self.accept_some(handler);
-        self.tell_pending(handler);
+        self.deliver_pending(handler);
     }
 
-    pub(super) fn tell_pending<H: Handler>(&mut self, handler: &mut H) {
+    pub(super) fn deliver_pending<H: Handler>(&mut self, handler: &mut H) {
         if self.pending.is_empty() {
             return;
         }
         handler.fetched();
-        while let Some(ended) = self.pending.tell_next(handler) {
+        while let Some(ended) = self.pending.deliver_next_event(handler) {
             self.stats.events += 1;
             if let Some(conn) = ended
                 && self.conns[conn.index()].stage == Stage::Gone
@@ -92,7 +92,7 @@ impl MioTransport {
         // Connections that were skipped go ahead of those that were read and have more.
         list.append(&mut self.lists.ready);
         self.lists.scratch = std::mem::replace(&mut self.lists.ready, list);
-        self.tell_pending(handler);
+        self.deliver_pending(handler);
     }
 
     /// Reads a connection that was ready until it has no more, or `enough` bytes have come; returns how many were delivered.

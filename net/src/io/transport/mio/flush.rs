@@ -54,7 +54,7 @@ impl MioTransport {
                 self.send(index, outbox);
             }
             (Stage::Open, Some(Phase::Closing(Close::AfterFlush))) => self.close_after_flush(index, outbox),
-            (Stage::Dialling, Some(Phase::Closing(Close::AfterFlush))) => self.be_patient(index),
+            (Stage::Dialling, Some(Phase::Closing(Close::AfterFlush))) => self.start_close_timer(index),
             _ => {}
         }
     }
@@ -100,7 +100,7 @@ impl MioTransport {
     fn close_after_flush(&mut self, index: u32, outbox: &mut Outbox) {
         if !self.send(index, outbox) {
             if self.conns[index as usize].stage == Stage::Open {
-                self.be_patient(index);
+                self.start_close_timer(index);
             }
             return;
         }
@@ -119,10 +119,10 @@ impl MioTransport {
         conn.is_held = false;
         conn.mark_ready(&mut self.lists.ready);
         self.pending.closed(conn.id, CloseReason::Asked);
-        self.be_patient(index);
+        self.start_close_timer(index);
     }
 
-    fn be_patient(&mut self, index: u32) {
+    fn start_close_timer(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         if !conn.is_timed {
             conn.is_timed = true;

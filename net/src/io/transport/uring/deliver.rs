@@ -36,7 +36,7 @@ impl UringTransport {
             }
         }
         self.receive.publish();
-        self.tell_pending(handler);
+        self.deliver_pending(handler);
     }
 
     fn note_completion(&mut self, completion: Completion) -> Tag {
@@ -47,12 +47,12 @@ impl UringTransport {
         Tag::from_bits(completion.user_data)
     }
 
-    pub(super) fn tell_pending<H: Handler>(&mut self, handler: &mut H) {
+    pub(super) fn deliver_pending<H: Handler>(&mut self, handler: &mut H) {
         if self.pending.is_empty() {
             return;
         }
         handler.fetched();
-        while let Some(ended) = self.pending.tell_next(handler) {
+        while let Some(ended) = self.pending.deliver_next_event(handler) {
             self.stats.events += 1;
             if let Some(conn) = ended {
                 self.settle(index_of(conn), handler.outbox());
@@ -123,7 +123,7 @@ impl UringTransport {
         }
         if !has_more && (stage == Stage::Lingering || handler.outbox().reading(index) != Delivery::Hold) {
             self.slots[index as usize].wants.receive = true;
-            self.line_up(index);
+            self.enqueue_slot(index);
         }
     }
 
@@ -211,7 +211,7 @@ impl UringTransport {
         self.pending.connected(slot.id);
         if outbox.reading(index) != Delivery::Hold {
             slot.wants.receive = true;
-            self.line_up(index);
+            self.enqueue_slot(index);
         }
         self.review(index, outbox);
     }
@@ -247,7 +247,7 @@ impl UringTransport {
         slot.socket = Some(socket);
         slot.stage = Stage::Open;
         slot.wants.receive = true;
-        self.line_up(index_of(id));
+        self.enqueue_slot(index_of(id));
         self.stats.events += 1;
         self.stats.syscalls += 2;
         handler.accepted(ListenerId(number), id, peer);

@@ -68,7 +68,7 @@ impl UringTransport {
                 self.review_output(index, outbox);
             }
             (Stage::Open, Some(Phase::Closing(Close::AfterFlush))) => self.close_after_flush(index, outbox),
-            (Stage::Dialling, Some(Phase::Closing(Close::AfterFlush))) => self.be_patient(index),
+            (Stage::Dialling, Some(Phase::Closing(Close::AfterFlush))) => self.start_close_timer(index),
             _ => {}
         }
     }
@@ -82,12 +82,12 @@ impl UringTransport {
                 }
                 if slot.receive == Receive::Idle && !slot.is_read_to_end {
                     slot.wants.receive = true;
-                    self.line_up(index);
+                    self.enqueue_slot(index);
                 }
             }
             Delivery::Hold if slot.receive == Receive::Armed => {
                 slot.wants.stop_receive = true;
-                self.line_up(index);
+                self.enqueue_slot(index);
             }
             Delivery::Hold => slot.wants.receive = false,
             Delivery::Discard => {}
@@ -119,14 +119,14 @@ impl UringTransport {
         }
         if slot.send.is_loaded() || (slot.send.is_free() && !outbox.output(index).is_empty()) {
             slot.wants.send = true;
-            self.line_up(index);
+            self.enqueue_slot(index);
         }
         if outbox.note_queued(index) {
             self.pending.drained(self.slots[index as usize].id);
         }
     }
 
-    pub(super) fn line_up(&mut self, index: u32) {
+    pub(super) fn enqueue_slot(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         if !slot.is_listed {
             slot.is_listed = true;
@@ -288,7 +288,7 @@ impl UringTransport {
                 slot.target = Some(Box::new(target));
                 slot.stage = Stage::Dialling;
                 slot.wants.connect = true;
-                self.line_up(index_of(id));
+                self.enqueue_slot(index_of(id));
             }
             Err(error) => {
                 self.place(id).stage = Stage::Gone;
@@ -304,7 +304,7 @@ impl UringTransport {
             return;
         }
         if !slot.send.is_free() || !outbox.output(index).is_empty() {
-            return self.be_patient(index);
+            return self.start_close_timer(index);
         }
         if slot.is_read_to_end {
             return self.finish(index, CloseReason::Ended);
@@ -324,11 +324,11 @@ impl UringTransport {
         if is_ended {
             return self.drain(index, outbox);
         }
-        self.line_up(index);
-        self.be_patient(index);
+        self.enqueue_slot(index);
+        self.start_close_timer(index);
     }
 
-    fn be_patient(&mut self, index: u32) {
+    fn start_close_timer(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         if !slot.is_timed {
             slot.is_timed = true;
@@ -378,7 +378,7 @@ impl UringTransport {
             let _ = socket.shutdown(Shutdown::Both);
         }
         slot.wants.cancel_all = true;
-        self.line_up(index);
+        self.enqueue_slot(index);
     }
 
     /// Closes a draining connection's descriptor once nothing is in flight, and releases its index once `closed` has

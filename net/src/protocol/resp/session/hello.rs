@@ -9,14 +9,14 @@ use crate::protocol::resp::{Args, Protocol};
 pub(super) fn hello(session: &mut Session, args: Args<'_>, view: &mut dyn ServerView, out: &mut Reply<'_>) {
     let greeting = match Greeting::read(args) {
         Ok(greeting) => greeting,
-        Err(GreetingError::Version) => {
+        Err(HelloArgsError::Version) => {
             return out.error("ERR Protocol version is not an integer or out of range");
         }
-        Err(GreetingError::Unsupported) => return out.error("NOPROTO unsupported protocol version"),
-        Err(GreetingError::Option { index }) => {
+        Err(HelloArgsError::Unsupported) => return out.error("NOPROTO unsupported protocol version"),
+        Err(HelloArgsError::Option { index }) => {
             return out.error_bytes(&[b"ERR Syntax error in HELLO option '", &args[index], b"'"]);
         }
-        Err(GreetingError::Name(error)) => return error.write("Client names", out),
+        Err(HelloArgsError::Name(error)) => return error.write("Client names", out),
     };
     if let Some((username, password)) = greeting.credentials
         && let Err(error) = authenticate(session, "HELLO", (username, password), view)
@@ -135,7 +135,7 @@ struct Greeting<'a> {
 }
 
 /// An error in the arguments of `HELLO`.
-enum GreetingError {
+enum HelloArgsError {
     Version,
     Unsupported,
     Option { index: usize },
@@ -143,19 +143,19 @@ enum GreetingError {
 }
 
 impl<'a> Greeting<'a> {
-    fn read(args: Args<'a>) -> Result<Self, GreetingError> {
+    fn read(args: Args<'a>) -> Result<Self, HelloArgsError> {
         let protocol = match args.get(1) {
             None => None,
-            Some(version) => match parse_integer(version).ok_or(GreetingError::Version)? {
+            Some(version) => match parse_integer(version).ok_or(HelloArgsError::Version)? {
                 2 => Some(Protocol::V2),
                 3 => Some(Protocol::V3),
-                _ => return Err(GreetingError::Unsupported),
+                _ => return Err(HelloArgsError::Unsupported),
             },
         };
         let mut greeting = Self { protocol, credentials: None, name: None };
         let mut index = 2;
         while let Some(option) = args.get(index) {
-            let broken = GreetingError::Option { index };
+            let broken = HelloArgsError::Option { index };
             if option.eq_ignore_ascii_case(b"AUTH") {
                 let (Some(username), Some(password)) = (args.get(index + 1), args.get(index + 2)) else {
                     return Err(broken);
@@ -164,7 +164,7 @@ impl<'a> Greeting<'a> {
                 index += 3;
             } else if option.eq_ignore_ascii_case(b"SETNAME") {
                 let name = args.get(index + 1).ok_or(broken)?;
-                greeting.name = Some(client::checked_name(name).map_err(GreetingError::Name)?);
+                greeting.name = Some(client::checked_name(name).map_err(HelloArgsError::Name)?);
                 index += 2;
             } else {
                 return Err(broken);

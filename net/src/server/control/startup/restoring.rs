@@ -20,7 +20,7 @@ pub(crate) struct Restoring {
     known: Box<State>,
     restoration: Restoration,
     /// The awaited nodes, as last logged.
-    waiting_said: Vec<NodeId>,
+    waiting_logged: Vec<NodeId>,
 }
 
 impl Restoring {
@@ -29,7 +29,7 @@ impl Restoring {
         let era = store.era()?;
         let known = core::known(&store).filter(State::is_formed)?;
         let restoration = Restoration::new((me, store.number()), era, nodes);
-        Some(Self { store, known: Box::new(known), restoration, waiting_said: Vec::new() })
+        Some(Self { store, known: Box::new(known), restoration, waiting_logged: Vec::new() })
     }
 
     /// Returns the state that the core is restored from.
@@ -63,9 +63,9 @@ impl Control {
         let Part::Restoring(restoring) = &mut self.part else { return };
         match restoring.restoration.prospect() {
             Prospect::Waiting(nodes) => {
-                if restoring.waiting_said != nodes {
+                if restoring.waiting_logged != nodes {
                     tracing::info!(?nodes, "{WAITING}");
-                    restoring.waiting_said = nodes;
+                    restoring.waiting_logged = nodes;
                 }
             }
             Prospect::None(why) => {

@@ -34,7 +34,7 @@ impl Control {
             std::process::exit(1);
         }
         self.end_resuming(run, self.log_standing);
-        self.shared.exchange.post_run(run);
+        self.shared.exchange.post_incarnation(run);
     }
 
     /// Takes over the logs or rejects them, before the CPUs talk to peers.

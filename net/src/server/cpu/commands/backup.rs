@@ -61,6 +61,6 @@ fn read_keys(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> 
     let after = std::str::from_utf8(&args[1]).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
     let operation = Page::operation(after.ok_or("ERR that is not a key of the consistent core")?);
     let place = cpu.expect_answer(conn);
-    cpu.front.ask_of_core(Origin::Resp { conn, place, part: 0 }, operation);
+    cpu.front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
     Ok(())
 }

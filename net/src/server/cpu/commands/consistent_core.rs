@@ -37,13 +37,13 @@ impl Cpu {
             Err(text) => return self.front.reply_now(conn, |out| out.error(&text)),
         };
         let place = self.expect_answer(conn);
-        self.front.ask_of_core(Origin::Resp { conn, place, part: 0 }, operation);
+        self.front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
     }
 }
 
 impl Front {
     /// Submits an operation to the consistent core. The outcome goes to `origin`.
-    pub(crate) fn ask_of_core(&mut self, origin: Origin, operation: Operation) {
+    pub(crate) fn submit_to_core(&mut self, origin: Origin, operation: Operation) {
         let core = self.shared.exchange.core();
         if core.part == CorePart::Suspended && !core.reaches_majority {
             let text = "UNAVAILABLE the core store cannot be written; free space in node.data_dir; nothing was changed";

@@ -112,7 +112,7 @@ impl Family for Partitions {
             Ok(Request::Core(operation, finish)) => {
                 let Some(resp) = front.conns.resp_mut(conn) else { return Step::Close };
                 let place = resp.replies.add(Waiting::new(finish, Parts::One));
-                front.ask_of_core(Origin::Resp { conn, place, part: 0 }, operation);
+                front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
             }
             Err(text) => front.reply_now(conn, |out| out.error(&text)),
         }

@@ -137,7 +137,7 @@ impl Cpu {
             CommandId::CoreEvents => self.serve_events(conn, args),
             CommandId::CoreStatus => self.front.serve_core_status(conn, args),
             CommandId::CoreWatch => self.serve_watch(conn, args),
-            CommandId::LeaseUse | CommandId::RequestId => self.serve_brings(conn, spec.id, args),
+            CommandId::LeaseUse | CommandId::RequestId => self.serve_write_options(conn, spec.id, args),
             CommandId::CoherenceCheck => self.serve_coherence(conn, &args[2]),
             CommandId::SinkLoad
             | CommandId::SinkOverwrite

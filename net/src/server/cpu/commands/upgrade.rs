@@ -67,7 +67,7 @@ fn finalize(cpu: &mut Cpu, conn: ConnId, status: &UpgradeStatus) {
         Ok(_) if status.target >= FeatureVersion::LATEST => cpu.front.reply_now(conn, |out| out.integer(0)),
         Ok(operation) => {
             let place = cpu.expect_answer(conn);
-            cpu.front.ask_of_core(Origin::Resp { conn, place, part: 0 }, operation);
+            cpu.front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
         }
         Err(outdated) => {
             let nodes: Vec<String> = outdated.iter().map(|node| format!("node {node}")).collect();

@@ -127,7 +127,7 @@ fn submit(
     let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Ok(()) };
     let place = resp.replies.add(Waiting::new(Finish::Render(shape), Parts::of(operations.len())));
     for (part, operation) in (0..).zip(operations) {
-        cpu.front.ask_of_core(Origin::Resp { conn, place, part }, operation);
+        cpu.front.submit_to_core(Origin::Resp { conn, place, part }, operation);
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use super::table::Conn;
 use crate::config::Door;
 use crate::io::transport::{Close, ConnId, Layer, ListenerId, PeerAddr};
 use crate::protocol::wire::{FrameReader, Reject, RejectCode, Stage};
-use crate::server::context::greeting::DoorKind;
+use crate::server::context::greeting::ListenerKind;
 use crate::server::cpu::front::Front;
 
 /// Time to send the error. A graceful close would hold the descriptor until the client closes too.
@@ -24,7 +24,7 @@ const RESERVED_FOR_NODES: usize = 48;
 /// The listeners and client connections of one CPU.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    listeners: Vec<(ListenerId, DoorKind, Scope)>,
+    listeners: Vec<(ListenerId, ListenerKind, Scope)>,
     connections_max: usize,
     /// Connections that have to finish their handshake, and by when.
     handshakes: VecDeque<(Instant, ConnId)>,
@@ -38,7 +38,7 @@ impl Admission {
         Self { connections_max, ..Self::default() }
     }
 
-    pub(crate) fn add_listener(&mut self, listener: ListenerId, kind: DoorKind, scope: Scope) {
+    pub(crate) fn add_listener(&mut self, listener: ListenerId, kind: ListenerKind, scope: Scope) {
         self.listeners.push((listener, kind, scope));
     }
 
@@ -61,27 +61,27 @@ impl Front {
             return self.outbox.close(conn, Close::Now);
         };
         let is_full = self.outbox.connection_count() + RESERVED_FOR_NODES > self.admission.connections_max;
-        if door != DoorKind::Peer && (is_full || !self.try_admit(conn, peer)) {
+        if door != ListenerKind::Peer && (is_full || !self.try_admit(conn, peer)) {
             return self.refuse_client(conn, door);
         }
         match door {
             // A successor may still need this node's log.
-            _ if self.is_stopping && door != DoorKind::Peer => self.outbox.close(conn, Close::Now),
-            DoorKind::Resp => self.accept_resp(scope, conn, peer),
-            DoorKind::Native | DoorKind::Peer => {
+            _ if self.is_stopping && door != ListenerKind::Peer => self.outbox.close(conn, Close::Now),
+            ListenerKind::Resp => self.accept_resp(scope, conn, peer),
+            ListenerKind::Native | ListenerKind::Peer => {
                 let reader = FrameReader::new(Stage::Greeting, self.facts.body_limits());
                 let native = Native::new(reader, Party::Stranger { door });
                 self.conns.insert(conn, Conn::Native(Box::new(native)));
             }
-            DoorKind::Control => self.outbox.close(conn, Close::Now),
+            ListenerKind::Control => self.outbox.close(conn, Close::Now),
         }
         let listener = match door {
-            DoorKind::Resp => Door::Resp,
-            DoorKind::Native => Door::Native,
-            DoorKind::Peer | DoorKind::Control => Door::Peer,
+            ListenerKind::Resp => Door::Resp,
+            ListenerKind::Native => Door::Native,
+            ListenerKind::Peer | ListenerKind::Control => Door::Peer,
         };
         let layer = self.shared.security.accept(listener, peer);
-        if layer.is_some() || door != DoorKind::Resp {
+        if layer.is_some() || door != ListenerKind::Resp {
             self.begin_handshake(conn, layer);
         }
     }
@@ -115,11 +115,11 @@ impl Front {
     }
 
     /// Tells a client in its own protocol that the node is full.
-    fn refuse_client(&mut self, conn: ConnId, listener: DoorKind) {
+    fn refuse_client(&mut self, conn: ConnId, listener: ListenerKind) {
         let text = "max number of clients reached";
         let ours = self.shared.client_slots.limit().min(self.facts.settings.limits().clients_len_max) as u64;
         self.send_frame(conn, |out| match listener {
-            DoorKind::Native => Reject { code: RejectCode::TooManyConnections, theirs: 0, ours, text }.encode(out),
+            ListenerKind::Native => Reject { code: RejectCode::TooManyConnections, theirs: 0, ours, text }.encode(out),
             _ => out.extend_from_slice(format!("-ERR {text}\r\n").as_bytes()),
         });
         self.admission.refused.push_back((None, conn));

@@ -24,7 +24,7 @@ use crate::protocol::wire::{
 };
 use crate::server::access::User;
 use crate::server::context::facts::Facts;
-use crate::server::context::greeting::{self, DoorKind, Objection};
+use crate::server::context::greeting::{self, ListenerKind, Objection};
 
 use super::timing::Stamp;
 use crate::server::cpu::front::Front;
@@ -58,7 +58,7 @@ pub(crate) enum Party {
     /// An inbound connection before its handshake.
     Stranger {
         /// The listener that accepted it.
-        door: DoorKind,
+        door: ListenerKind,
     },
     /// A node that this one has dialled and that has not answered.
     Dialled {
@@ -130,7 +130,7 @@ impl Front {
     }
 
     /// Returns the reason to reject a handshake, if any.
-    fn objection(&self, conn: ConnId, hello: &Hello<'_>, door: DoorKind) -> Option<Objection> {
+    fn objection(&self, conn: ConnId, hello: &Hello<'_>, door: ListenerKind) -> Option<Objection> {
         let objection = greeting::objection(&self.facts, &self.members, hello, door)
             .or_else(|| greeting::check_certificate(&self.outbox, conn, hello));
         objection.or_else(|| {
@@ -270,7 +270,7 @@ impl Cpu {
         }
     }
 
-    fn handle_hello(&mut self, conn: ConnId, hello: &Hello<'_>, door: DoorKind) -> Next {
+    fn handle_hello(&mut self, conn: ConnId, hello: &Hello<'_>, door: ListenerKind) -> Next {
         match self.front.objection(conn, hello, door).map_or_else(|| self.front.log_in(hello), Err) {
             Ok(user) => self.front.conns.native_mut(conn).into_iter().for_each(|native| native.user.clone_from(&user)),
             Err((code, [theirs, ours], text)) => {

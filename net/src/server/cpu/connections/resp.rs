@@ -232,7 +232,7 @@ impl Front {
                 Some(Waiting { parts: ReplyParts::Many { answers, error: None, .. }, .. }) => {
                     self.readers.hear((conn, place), answers)
                 }
-                Some(_) | None => self.readers.hear_nothing((conn, place)),
+                Some(_) | None => self.readers.on_scan_failed((conn, place)),
             };
             if goes_on {
                 return resp.replies.ask_again(place);

@@ -97,7 +97,7 @@ impl Brings {
 
 impl Cpu {
     /// Serves the commands that set a fencing token or request id for later writes.
-    pub(crate) fn serve_brings(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
+    pub(crate) fn serve_write_options(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
         let Some(resp) = self.front.conns.resp_mut(conn) else { return };
         let done = if id == CommandId::LeaseUse {
             resp.brings.use_token(&args[1], &args[2])

@@ -17,7 +17,7 @@ impl Cpu {
                 Route::Unformed => Lead::Unformed,
                 Route::Lost(missing) => Lead::Lost(missing.to_vec()),
                 Route::Led(leader) => {
-                    let is_reached = leader == front.facts.node || front.way_to(leader, group).is_some();
+                    let is_reached = leader == front.facts.node || front.conn_to_leader(leader, group).is_some();
                     Lead::Node { leader, is_reached }
                 }
             };

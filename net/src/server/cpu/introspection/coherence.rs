@@ -45,7 +45,7 @@ impl Cpu {
 
     /// Queries the replica on the node that the command names, by default this one. Only the CPU that owns a group is
     /// connected to all its replicas.
-    pub(crate) fn ask_replica(&mut self, origin: Origin, task: &Task<'_>) {
+    pub(crate) fn query_replica(&mut self, origin: Origin, task: &Task<'_>) {
         if crate::server::cpu::requests::quorums::is_poll(&task.command) {
             return self.answer_poll(origin, task.group, task.command.key);
         }
@@ -53,7 +53,7 @@ impl Cpu {
         if task.hops > 0 || node == NodeId(0) || node == self.front.facts.node {
             return self.peek(origin, task);
         }
-        let Some(way) = self.front.way_to(node, task.group) else {
+        let Some(way) = self.front.conn_to_leader(node, task.group) else {
             let text = "UNAVAILABLE this node has no connection to it";
             return self.front.finish(origin, &Ending::Failed(Failed::never(RefusalCode::Unavailable, [0; 2], text)));
         };

@@ -110,7 +110,7 @@ impl Front {
                     "replica discarded entries that the leader lacks, following accept-loss"
                 );
                 let (group, commit) = (*group, *commit);
-                self.trackers.look_anew(group);
+                self.trackers.restart_scan(group);
                 self.report(|replica| Happened::Forgotten { group, replica, commit });
             }
             Event::Diverged { group, window } => {

@@ -10,7 +10,7 @@ use crate::protocol::resp::Encoder;
 use crate::server::context::exchange::CorePart;
 
 use super::cluster::Map;
-use crate::server::context::census::run_names;
+use crate::server::context::census::incarnation_names;
 use crate::server::cpu::Cpu;
 
 /// What is shown of the state.
@@ -118,7 +118,7 @@ fn group(status: &GroupStatus, directory: &RoutingTable, is_registered: bool) ->
     };
     let (leader, state) = match directory.route(status.group) {
         // A lost group has no leader.
-        Route::Lost(missing) => (0, format!("unavailable: missing {}", run_names(missing))),
+        Route::Lost(missing) => (0, format!("unavailable: missing {}", incarnation_names(missing))),
         Route::Unformed | Route::Led(_) => (status.leader.0, state),
     };
     GroupEntry {

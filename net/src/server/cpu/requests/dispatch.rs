@@ -86,7 +86,7 @@ impl Cpu {
             return self.execute_versioned(origin, task);
         }
         if task.command.op == Op::Held {
-            return self.ask_replica(origin, task);
+            return self.query_replica(origin, task);
         }
         let may_read_here = task.level == Level::Coherent || self.front.is_read_anywhere(&task.command);
         let task = &Task { level: self.front.level_of(task), ..*task };

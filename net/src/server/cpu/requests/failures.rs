@@ -7,7 +7,7 @@ use super::origin::{InFlight, Origin};
 use super::outcome::{Ending, Failed};
 use crate::protocol::resp::plan::PlanError;
 use crate::protocol::wire::RefusalCode;
-use crate::server::context::census::run_names;
+use crate::server::context::census::incarnation_names;
 use crate::server::cpu::front::Front;
 
 pub(crate) fn overload(what: &str) -> Failed {
@@ -73,7 +73,7 @@ impl Front {
                     "UNAVAILABLE missing {}: group {group} lost these replicas (node.incarnation) and may have lost \
                      acknowledged writes; run `quorate core accept-loss {group}`, or `--all` for every group, to \
                      resume with the surviving data",
-                    run_names(missing)
+                    incarnation_names(missing)
                 )
             }
             Route::Unformed if self.run.is_none() => format!(

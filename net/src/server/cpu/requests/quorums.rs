@@ -35,7 +35,7 @@ impl Cpu {
         let out = &mut AnswerSink::into(&mut answer);
         match command {
             QuorumCommand::Configure(config) => {
-                return self.front.ask_of_core(origin, Operation::configure_quorums(config));
+                return self.front.submit_to_core(origin, Operation::configure_quorums(config));
             }
             QuorumCommand::Advise => {
                 self.report_quorums();

@@ -76,7 +76,7 @@ impl Cpu {
 
 impl Front {
     fn forward_versioned(&mut self, origin: Origin, task: &Task<'_>, replica: Option<NodeId>) {
-        let Some(link) = replica.and_then(|node| Some((node, self.way_to(node, task.group)?))) else {
+        let Some(link) = replica.and_then(|node| Some((node, self.conn_to_leader(node, task.group)?))) else {
             let failed = Failed::never(RefusalCode::Unavailable, [0; 2], Error::Unavailable.to_string());
             return self.finish(origin, &Ending::Failed(failed));
         };

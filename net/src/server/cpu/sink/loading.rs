@@ -124,7 +124,7 @@ impl Cpu {
         let Some(load) = self.front.loading.groups.get_mut(&group) else { return };
         load.is_reading = false;
         let rows = match rows {
-            // `go_on_loading` ends it.
+            // `advance_loading` ends it.
             Ok(_) if load.loss_gen != self.front.router.table().loss_gen(group) => return,
             Ok(rows) => rows,
             Err(halt) => {
@@ -154,7 +154,7 @@ impl Cpu {
     }
 
     /// Goes on with what is being loaded.
-    pub(super) fn go_on_loading(&mut self) {
+    pub(super) fn advance_loading(&mut self) {
         for group in self.front.loading.groups.keys().copied().collect::<Vec<_>>() {
             while let Some(load) = self.front.loading.groups.get_mut(&group)
                 && load.halt.is_none()

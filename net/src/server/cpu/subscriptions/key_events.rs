@@ -22,16 +22,16 @@ impl Front {
     /// Follows this node's logs while a client on this CPU subscribes to key events.
     pub(crate) fn follow_for_listeners(&mut self) {
         let is_wanted = self.subscriptions.has_key_events();
-        if is_wanted == self.tells_key_events {
+        if is_wanted == self.has_key_event_subscribers {
             return;
         }
-        self.tells_key_events = is_wanted;
+        self.has_key_event_subscribers = is_wanted;
         if is_wanted { self.begin_following() } else { self.end_following() }
     }
 
     /// Publishes an event about a key, or a whole group, to this CPU's subscribers.
-    pub(crate) fn tell_key_event(&mut self, event: &str, key: Option<&[u8]>, group: GroupId) {
-        if !self.tells_key_events {
+    pub(crate) fn publish_key_event(&mut self, event: &str, key: Option<&[u8]>, group: GroupId) {
+        if !self.has_key_event_subscribers {
             return;
         }
         let group = group.to_string();

@@ -85,7 +85,7 @@ impl Cpu {
     }
 
     /// Executes the long polls whose group has changed or has another leader, and those that have timed out.
-    pub(crate) fn answer_questions(&mut self) {
+    pub(crate) fn answer_long_polls(&mut self) {
         let Self { engine, front, .. } = self;
         let (now, is_stopping) = (front.now, front.is_stopping);
         let mut due = Vec::new();

@@ -67,17 +67,17 @@ impl Cpu {
         let waiting = Waiting::new(finish, Parts::all_of(streams.len()));
         let place = resp.replies.add(Waiting { pattern: names.into(), ..waiting });
         self.front.readers.add((conn, place), Reader::new(streams, shown, patience));
-        self.ask_streams((conn, place));
+        self.scan_streams((conn, place));
     }
 
     /// Resumes the readers whose streams may have new entries. Returns whether there were any.
-    pub(crate) fn go_on_reading(&mut self) -> bool {
+    pub(crate) fn resume_readers(&mut self) -> bool {
         let due = self.front.readers.take_due();
-        due.iter().for_each(|reader| self.ask_streams(*reader));
+        due.iter().for_each(|reader| self.scan_streams(*reader));
         !due.is_empty()
     }
 
-    fn ask_streams(&mut self, name: (ConnId, u64)) {
+    fn scan_streams(&mut self, name: (ConnId, u64)) {
         let Some(reader) = self.front.readers.get_mut(name) else { return };
         let (begins_to_follow, questions) = (reader.begins_to_follow(), reader.streams().to_vec());
         if begins_to_follow {
@@ -93,7 +93,7 @@ impl Cpu {
         }
     }
 
-    /// Reads changes from the log of this node; the task was made by [`Cpu::ask_streams`].
+    /// Reads changes from the log of this node; the task was made by [`Cpu::scan_streams`].
     pub(crate) fn read_changes(&mut self, origin: Origin, task: &Task<'_>) {
         let group = task.group;
         let Some(key) = self.front.begin_reading(origin, RecordKind::Changes, task) else { return };
@@ -125,7 +125,7 @@ impl Cpu {
                 found.write(progress, &mut answer);
                 Ending::of_node(&answer)
             }
-            Err(untold) => Ending::Failed(self.front.refuse_to_tell(group, untold)),
+            Err(untold) => Ending::Failed(self.front.stream_refusal(group, untold)),
         };
         self.front.complete(key, &ending);
     }
@@ -133,7 +133,7 @@ impl Cpu {
 
 impl Front {
     /// Returns the error for a stream that this node cannot serve.
-    fn refuse_to_tell(&self, group: GroupId, untold: Untold) -> Failed {
+    fn stream_refusal(&self, group: GroupId, untold: Untold) -> Failed {
         let text = match untold {
             Untold::NotHere { .. } if self.router.table().is_retired(group) => format!(
                 "ERR group {group} has been split or merged, and this node does not have its log; read its keys anew and follow \

@@ -189,7 +189,7 @@ impl Trackers {
     }
 
     /// Restarts the scan of a group whose log was replaced, which invalidates its keys.
-    pub(crate) fn look_anew(&mut self, group: GroupId) {
+    pub(crate) fn restart_scan(&mut self, group: GroupId) {
         if let Some(looked_at) = &mut self.looked_at {
             looked_at.insert(group, LogIndex(0));
         }
@@ -293,7 +293,7 @@ impl Front {
     fn note_change(&mut self, changed: &Changed<'_>) {
         self.readers.on_change(changed.at.0, changed.key);
         if !changed.event.is_empty() {
-            self.tell_key_event(changed.event, changed.key, changed.at.0);
+            self.publish_key_event(changed.event, changed.key, changed.at.0);
         }
         let keys: Vec<Vec<u8>> = match changed.key {
             Some(key) => vec![key.to_vec()],
@@ -363,7 +363,7 @@ impl Front {
     }
 
     /// Notes a change that another CPU has seen.
-    pub(crate) fn hear_change(&mut self, publish: &Publish<'_>) {
+    pub(crate) fn handle_remote_change(&mut self, publish: &Publish<'_>) {
         let (place, event) = publish.payload.split_first_chunk::<PLACE_BYTES>().expect("CPUs of one process agree");
         let event = std::str::from_utf8(event).expect("CPUs of one process agree");
         let [first, last] = [0, 2].map(|at| Slot(u16::from_le_bytes([place[at], place[at + 1]])));
@@ -377,7 +377,7 @@ impl Front {
     }
 
     /// Invalidates all tracked keys of `groups`, and publishes `event` unless it is empty.
-    fn forget_copies(&mut self, groups: impl Iterator<Item = GroupId>, event: &str) {
+    fn invalidate_groups(&mut self, groups: impl Iterator<Item = GroupId>, event: &str) {
         for group in groups {
             let slots = self.router.table().slots_around(group);
             self.spread_change(&Changed { slots, key: None, at: (group, NOWHERE), event });
@@ -387,26 +387,26 @@ impl Front {
     /// Whether this CPU receives all changes of one of its groups: the node holds the group, and leads it or is
     /// connected to the leader. It must also reach a write quorum, since a node partitioned together with the leader
     /// would miss a failover.
-    fn hears_of(&self, engine: &Engine, group: GroupId) -> bool {
+    fn receives_changes_of(&self, engine: &Engine, group: GroupId) -> bool {
         let Some(config) = self.router.table().active(group) else { return false };
-        let is_heard = |node| node == self.facts.node || self.way_to(node, group).is_some();
+        let is_heard = |node| node == self.facts.node || self.conn_to_leader(node, group).is_some();
         let heard = config.members.iter().filter(|member| is_heard(member.node)).count();
         self.holds(group) && is_heard(config.leader) && heard >= config.write_quorum && engine.hears(group)
     }
 
     /// Rechecks which of `groups` this CPU receives changes for, after a change of connections or configuration.
     /// Invalidates those that it has lost.
-    pub(crate) fn note_hearing(&mut self, engine: &Engine, groups: &[GroupId]) {
+    pub(crate) fn review_change_feeds(&mut self, engine: &Engine, groups: &[GroupId]) {
         let mut unheard = Vec::new();
         for group in groups.iter().copied().filter(|group| self.facts.home_of(*group) == self.id) {
-            let is_heard = self.hears_of(engine, group);
+            let is_heard = self.receives_changes_of(engine, group);
             // Set before invalidating, so that a concurrent read sees the flag or gets the invalidation.
             let was_heard = self.shared.set_heard(group, is_heard);
             unheard.extend((was_heard && !is_heard).then_some(group));
         }
         if self.trackers.is_following() {
             // No key event: the log will supply them later.
-            self.forget_copies(unheard.into_iter(), "");
+            self.invalidate_groups(unheard.into_iter(), "");
         }
     }
 
@@ -509,7 +509,7 @@ impl Cpu {
 
     /// Notifies clients of what these groups have committed since the last call.
     #[cold]
-    pub(crate) fn tell_changes(&mut self, followed: &[GroupId]) {
+    pub(crate) fn notify_changes(&mut self, followed: &[GroupId]) {
         let Some(mut looked_at) = self.front.trackers.looked_at.take() else { return };
         for &group in followed {
             if !self.engine.has_group(group) && !looked_at.contains_key(&group) {
@@ -542,12 +542,12 @@ impl Cpu {
                 // They have left the log, or were lost.
                 Ok(commit) => {
                     *known = commit;
-                    self.front.forget_copies([group].into_iter(), "reset");
+                    self.front.invalidate_groups([group].into_iter(), "reset");
                 }
                 Err(_) => {
                     let status = self.engine.status().into_iter().find(|status| status.group == group);
                     *known = status.map_or(LogIndex(0), |status| status.commit);
-                    self.front.forget_copies([group].into_iter(), "reset");
+                    self.front.invalidate_groups([group].into_iter(), "reset");
                 }
             }
         }

@@ -113,7 +113,7 @@ impl Cpu {
 
 impl Front {
     fn send_poll(&mut self, number: u64, node: NodeId, group: GroupId, key: &[u8]) {
-        let Some(conn) = self.way_to(node, group) else { return self.record_poll_answer(number, &no_answer()) };
+        let Some(conn) = self.conn_to_leader(node, group) else { return self.record_poll_answer(number, &no_answer()) };
         let origin = Origin::Poll { number };
         let in_flight = InFlight { origin, executor: Executor::Node(node), effect: Effect::None, group };
         let Some(request) = self.add_request(in_flight) else { return };

@@ -234,7 +234,7 @@ impl Readers {
 
     /// Handles a failed scan, for example during a failover. Returns whether the reader keeps waiting, as it does if
     /// the scan was periodic.
-    pub(crate) fn hear_nothing(&mut self, name: Name) -> bool {
+    pub(crate) fn on_scan_failed(&mut self, name: Name) -> bool {
         let Some(reader) = self.all.get_mut(&name).filter(|reader| reader.is_idle_look) else { return false };
         if reader.stage == (Stage::LookingAgain { is_outdated: true }) {
             // Something has happened meanwhile.
