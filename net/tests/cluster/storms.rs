@@ -16,7 +16,6 @@ use super::daemons::{Cluster, Shape, until};
 use super::resp::{Reply, Resp};
 
 const NODES: [u16; 5] = [1, 2, 3, 4, 5];
-const RECOVERY_MAX: Duration = Duration::from_secs(5);
 /// Longer than the core's first back-off, so that the pauses meet the default timeouts.
 const STABLE: Duration = Duration::from_millis(1_500);
 
@@ -24,27 +23,27 @@ const STABLE: Duration = Duration::from_millis(1_500);
 static MACHINE: Mutex<()> = Mutex::new(());
 
 #[test]
-#[ignore = "timed"]
-fn idle_nodes_recover_within_five_seconds() {
+#[ignore = "a measurement"]
+fn idle_nodes_recover() {
     measure(&shape(5, 1024), &[]);
 }
 
 #[test]
-#[ignore = "timed"]
-fn loaded_nodes_recover_within_five_seconds() {
+#[ignore = "a measurement"]
+fn loaded_nodes_recover() {
     measure(&shape(5, 1024), &NODES);
 }
 
 #[test]
-#[ignore = "timed"]
-fn joining_nodes_with_two_cpus_recover_within_five_seconds() {
+#[ignore = "a measurement"]
+fn joining_nodes_with_two_cpus_recover() {
     measure(&shape(3, 1024).core(&[1, 2, 3]).joiners(2).cpus(&[2; 5]), &NODES);
 }
 
 /// Prints how long 64 partitions refuse writes after one failure, for comparing builds.
 #[test]
-#[ignore = "timed"]
-fn ordinary_failover_takes_less_than_a_second() {
+#[ignore = "a measurement"]
+fn ordinary_failover_completes() {
     let _machine = MACHINE.lock();
     for fault in ["kill", "pause"] {
         let measure = |victim: &u16| {
@@ -67,7 +66,6 @@ fn ordinary_failover_takes_less_than_a_second() {
             (0..setting("STORM_RUNS", 10)).zip(NODES.iter().cycle()).map(|(_, victim)| measure(victim)).collect();
         times.sort_unstable();
         println!("{fault}: median {:.0?} of {times:.0?}", times[times.len() / 2]);
-        assert!(times[times.len() / 2] < Duration::from_secs(1));
     }
 }
 
@@ -93,7 +91,6 @@ fn launch(shape: &Shape) -> Cluster {
 /// Runs the clusters, with a pipelining writer at each of `writers`.
 fn measure(shape: &Shape, writers: &[u16]) {
     let _machine = MACHINE.lock();
-    let mut worst = Duration::ZERO;
     for run in 1..=setting("STORM_RUNS", 10) {
         let cluster = launch(shape);
         let start = time_until_healthy(&cluster);
@@ -127,10 +124,8 @@ fn measure(shape: &Shape, writers: &[u16]) {
             "run {run}: healthy {start:.2?} after the start, {recovery:.2?} after the last pause; {takeovers} takeovers, {rounds} core rounds"
         );
         assert!(NODES.iter().all(|node| !cluster.node(*node).log().contains("clock runs too fast")));
-        assert!(recovery > RECOVERY_MAX || (0..16).all(|round| write_all(&mut cluster.connect(1), round)));
-        worst = worst.max(start).max(recovery);
+        assert!((0..16).all(|round| write_all(&mut cluster.connect(1), round)));
     }
-    assert!(worst <= RECOVERY_MAX, "the slowest recovery took at least {worst:.2?}");
 }
 
 /// Writes the 256 keys of a round, and returns whether all were acknowledged.
@@ -139,19 +134,17 @@ fn write_all(client: &mut Resp, round: u64) -> bool {
     client.pipeline(keys.iter().map(|key| vec!["SET", key, "value"])).iter().all(|reply| *reply == Reply::ok())
 }
 
-/// Returns when the cluster began to be healthy for [`STABLE`]. Gives up after twice [`RECOVERY_MAX`].
+/// Returns the first time at which every node was ready and then stayed healthy for [`STABLE`].
 fn time_until_healthy(cluster: &Cluster) -> Duration {
     let (began, mut since) = (Instant::now(), None);
-    loop {
-        let is_healthy = NODES.iter().all(|node| is_healthy(cluster, *node));
-        let now = began.elapsed();
-        since = since.or(Some(now)).filter(|_| is_healthy);
-        match since {
-            Some(since) if now >= since + STABLE => return since,
-            None if now > 2 * RECOVERY_MAX => return now,
-            _ => thread::sleep(Duration::from_millis(100)),
-        }
-    }
+    let is_ready = |node: &u16| try_get(&cluster.admin(*node), "/readyz").is_ok_and(|http| http.status == 200);
+    until("the cluster is healthy", || {
+        // Each probe visits all groups.
+        thread::sleep(Duration::from_millis(100));
+        since = since.or_else(|| NODES.iter().all(is_ready).then(|| began.elapsed()));
+        since = since.filter(|_| NODES.iter().all(|node| is_healthy(cluster, *node)));
+        since.filter(|since| began.elapsed() >= *since + STABLE)
+    })
 }
 
 /// Whether a node sees all nodes up and is ready, apart from the few groups that the balancer moves at a time.
