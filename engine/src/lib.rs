@@ -1,8 +1,58 @@
-//! The deterministic core of Quorate: replicated logs, write quorums, the waiting list and the state machine.
+//! The replication protocol and state machine of Quorate, without I/O.
 //!
-//! Everything that decides lives in this crate, and nothing in it acts: no clock, socket, file, thread or randomness.
-//! The host passes inputs with the time at which they were received, and performs the outputs. Such a host is in this
-//! crate too, behind the feature `embed`: three replicas on two threads of one process, with a clock.
+//! An [`Engine`](engine::Engine) holds the replicas of one CPU. It has no clock, socket, file, thread or randomness: its
+//! host passes in each input with the current time, and performs the outputs. The daemon, the embedded cluster and the
+//! simulator are three such hosts.
+//!
+//! Most programs need no host of their own. Use the `quorate` crate for a client or a networked node, or the `embed`
+//! module for a cluster inside one process.
+//!
+//! # Example
+//!
+//! Committing a write in a group of one replica:
+//!
+//! ```
+//! use quorate_engine::config::{Config, Placement};
+//! use quorate_engine::engine::{Engine, Input};
+//! use quorate_engine::ids::{GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+//! use quorate_engine::machine::command::{Command, Op};
+//! use quorate_engine::output::{Outcome, Output, Token};
+//! use quorate_engine::slots::{SlotMap, slot_of};
+//! use quorate_engine::{Level, Request, time::Instant};
+//!
+//! let (node, group, now) = (NodeId(1), GroupId(0), Instant(0));
+//! let placement = Placement::new(SlotMap::new(1).unwrap(), vec![node], 1, 1).unwrap();
+//! let replica = ReplicaId { node, incarnation: Incarnation(1) };
+//! let mut engine = Engine::new(Config::default().build().unwrap(), replica, vec![placement.group(group)]);
+//! engine.end_turn(now).for_each(drop);
+//!
+//! let mut set = Vec::new();
+//! Command { value: b"100.25", ..Command::new(Op::Set, b"px") }.encode_into(&mut set);
+//! let (slot, level, after) = (slot_of(b"px"), Level::Commit, LogIndex(0));
+//! let request = Request { token: Token(7), group, slot, command: &set, level, after };
+//! engine.handle(now, Input::Request(request)).for_each(drop);
+//!
+//! // With more replicas, this turn would return messages to send, and a later one the reply.
+//! let mut outputs = engine.end_turn(now);
+//! assert!(outputs.any(|output| matches!(output, Output::Reply { token: Token(7), outcome: Outcome::Done { .. } })));
+//! ```
+//!
+//! # Modules
+//!
+//! | Purpose | Modules |
+//! |---|---|
+//! | Drive an engine | [`engine`], [`output`], [`message`], [`config`] |
+//! | Build commands, read replies, or add a state machine | [`machine`] |
+//! | Choose leaders and members | [`control`] |
+//! | Other consistency levels | [`quorum`], [`versions`], [`cache`] |
+//! | Follow committed writes | [`changes`], [`sink`] |
+//! | Basic types | [`ids`], [`slots`], [`time`], [`feature`](mod@feature) |
+//! | Building blocks | [`log`], [`entry`], [`replication`], [`waiting`], [`wheel`], [`sync`] |
+//!
+//! # Feature flags
+//!
+//! - `embed`: three replicas on two threads of the calling process.
+//! - `testing`: the simulator, the model checker's model and the linearizability checker.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -22,30 +72,19 @@ mod storage;
 pub mod testing;
 mod util;
 
-pub use base::feature;
-pub use base::ids;
-pub use base::planted;
-pub use base::slots;
-pub use base::time;
-pub use group::cache;
-pub use group::changes;
-pub use group::output;
-pub use group::replication;
-pub use group::waiting;
+pub use base::{feature, ids, planted, slots, time};
 pub use group::{GroupState, GroupStatus, Level, MemberStatus, Request, Standing};
-pub use protocol::entry;
-pub use protocol::message;
+pub use group::{cache, changes, output, replication, waiting};
 #[doc(hidden)]
 pub use protocol::partition;
+pub use protocol::{entry, message};
 #[doc(hidden)]
 pub use shard::router;
-pub use shard::sink;
-pub use shard::versions;
+pub use shard::{sink, versions};
 pub use storage::log;
 #[doc(hidden)]
 pub use storage::wal;
-pub use util::sync;
-pub use util::wheel;
+pub use util::{sync, wheel};
 
 /// The example in `docs/embedding.md` is compiled and run with the others.
 #[cfg(all(doctest, feature = "embed"))]

@@ -24,14 +24,7 @@ pub mod state;
 mod table;
 pub(crate) mod versions;
 
-pub use copying::scrub;
-pub use copying::snapshot;
-pub use idempotency::request;
-pub use idempotency::source;
-pub use keys::kv;
-pub use keys::stats;
-pub use keys::stored;
-pub use keys::strings;
-pub use leases::lease;
-pub use leases::renewals;
-pub use leases::staged;
+pub use copying::{scrub, snapshot};
+pub use idempotency::{request, source};
+pub use keys::{kv, stats, stored, strings};
+pub use leases::{lease, renewals, staged};

@@ -1,4 +1,32 @@
-//! Everything that acts: clocks, transports, the wire, the doors of the daemon, the client library and the command line.
+//! The client library and server of Quorate, a replicated in-memory store.
+//!
+//! A quorum of nodes holds every write before it is acknowledged, and reads are linearizable. Use this crate to connect to
+//! a cluster, or to run a node inside your own process. The protocol itself is in [`quorate_engine`].
+//!
+//! # Example
+//!
+//! With `quorate dev` running:
+//!
+//! ```no_run
+//! use quorate::client::{ClientOptions, blocking::Client};
+//!
+//! let mut client = Client::connect(ClientOptions::default())?;
+//! client.set(b"px:ACME", b"100.25")?; // returns once a quorum holds it
+//! assert_eq!(client.get(b"px:ACME")?.as_deref(), Some(&b"100.25"[..]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Modules
+//!
+//! | Purpose | Modules |
+//! |---|---|
+//! | Connect to a cluster, blocking or from an event loop | [`client`] |
+//! | Run a node | [`node`], [`config`], [`control`] |
+//! | Start a temporary cluster for tests | [`local_cluster`] |
+//! | Load files and consume brokers | [`feed`], [`ingest`] |
+//! | Encode and decode requests and status reports | [`resp`], [`wire`], [`report`] |
+//! | io_uring, epoll and clocks | [`transport`], [`clock`] |
+//! | The `quorate` command | [`cli`] |
 
 pub mod cli;
 pub mod client;
@@ -12,15 +40,10 @@ mod protocol;
 mod server;
 
 pub use cli::local_cluster;
-pub use connectors::feed;
-pub use connectors::ingest;
-pub use io::clock;
-pub use io::transport;
-pub use protocol::report;
-pub use protocol::resp;
-pub use protocol::wire;
-pub use server::control;
-pub use server::node;
+pub use connectors::{feed, ingest};
+pub use io::{clock, transport};
+pub use protocol::{report, resp, wire};
+pub use server::{control, node};
 
 /// The command families, for the fuzz targets. Not a stable API.
 #[doc(hidden)]
