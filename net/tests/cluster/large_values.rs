@@ -145,12 +145,15 @@ fn storing_60_mb_in_a_database_deposes_no_leader() {
         (1..=3).for_each(|node| _ = ask(&cluster, node, "SINK PAUSE"));
         large.fill(&cluster);
         large.during(&mut cluster, "sink", |cluster| {
+            let filled = cluster.status(1).groups[0].applied;
             ask(cluster, 1, "SINK RESUME");
-            for round in 0..3 {
-                // The reply waits for every earlier change of the group.
-                let write = format!("SET round {round} ACK SINK");
-                until("the hash is stored", || (ask(cluster, 1, &write) == Reply::ok()).then_some(()));
-            }
+            until("the hash is stored", || {
+                let Reply::Array(behind) = crate::sink::status(cluster, 1, "behind") else { panic!("not a list") };
+                let Some(Reply::Bulk(line)) = behind.first() else { return Some(()) };
+                let line = String::from_utf8_lossy(line);
+                let through: u64 = line.split_once("through entry ")?.1.split(' ').next()?.parse().ok()?;
+                (through >= filled).then_some(())
+            });
         });
     }
 }

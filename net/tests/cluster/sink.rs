@@ -74,7 +74,7 @@ fn set(client: &mut Resp, key: &str, value: &str) {
 }
 
 /// Returns one line of `SINK STATUS`.
-fn status(cluster: &Cluster, node: u16, name: &str) -> Reply {
+pub(crate) fn status(cluster: &Cluster, node: u16, name: &str) -> Reply {
     let Reply::Array(lines) = cluster.connect(node).ask(&["SINK", "STATUS"]) else { panic!("no status") };
     let line = lines.chunks(2).find(|line| line[0] == Reply::bulk(name)).expect("it is told");
     line[1].clone()

@@ -280,8 +280,9 @@ fn write_batch(keys: &mut Keys<'_>, loss_gen: u64, batch: &Batch, guard: &Guard)
         }
     }
     let spared: BTreeSet<&[u8]> = guard.spared().collect();
-    for slot in &batch.whole {
-        delete_old(keys, SlotRange { first: *slot, last: *slot }, |place, value| {
+    // One sweep per range: each one reads the neighbouring row, which may be a hash too large for the cache.
+    for slots in batch.whole.chunk_by(|slot, next| slot.0 + 1 == next.0) {
+        delete_old(keys, SlotRange { first: slots[0], last: slots[slots.len() - 1] }, |place, value| {
             numbers(value).is_some_and(|([of, at], _)| of == loss_gen && at >= batch.fresh.0)
                 || place.get(2..).is_some_and(|key| spared.contains(key))
         })?;
