@@ -1,7 +1,7 @@
 //! Builds a [backup](super::backup) from the logs of stopped nodes, for a cluster that has lost every core store.
 //!
 //! As in a takeover, each group continues from the replica with the highest tail, uncommitted entries included. That replica has every
-//! acknowledged write if the logs include the leader's or those of a seal quorum.
+//! acknowledged write if the logs include those of a seal quorum. The leader's alone is not enough: it may have been deposed.
 //!
 //! # Bounds
 //! It holds one replica of each group.
@@ -82,7 +82,6 @@ impl Salvaged {
         let is_covered = |config: &GroupConfig| {
             let count = self.compared.iter().filter(|replica| config.counts(**replica)).count();
             count >= seal_quorum(config.members.len(), config.write_quorum)
-                || config.leader_replica().is_some_and(|leader| self.compared.contains(&leader))
         };
         let Some(News { active, pending, .. }) = &self.news else { return false };
         is_covered(active) && pending.iter().all(|change| is_covered(&change.config))
