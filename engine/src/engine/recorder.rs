@@ -61,7 +61,7 @@ pub struct Recorder {
     checkpoints: Checkpoints,
     next: Batch,
     flight: Flight,
-    /// How much of the last file is in use.
+    /// How much of the last file counts toward its replacement.
     file_bytes: u64,
 }
 
@@ -312,7 +312,12 @@ impl Recorder {
         };
         let batch = core::mem::replace(&mut self.next, spare);
         self.file_bytes += batch.padded_len();
-        if is_done && self.file_bytes > self.limits.file_bytes.saturating_add(2 * engine.shared.used_bytes as u64) {
+        let allowance = 2 * engine.shared.used_bytes as u64;
+        if batch.ends_checkpoint {
+            // With small slices, the padding of a checkpoint could fill the file and so start the next one, for ever.
+            self.file_bytes = self.file_bytes.min(allowance);
+        }
+        if is_done && self.file_bytes > self.limits.file_bytes.saturating_add(allowance) {
             self.begin_file(engine, versions);
         }
         batch
