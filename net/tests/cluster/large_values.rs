@@ -78,7 +78,9 @@ impl Large {
 }
 
 fn succeed(cluster: &Cluster, arguments: &[&str]) {
-    let (code, output) = verb(cluster, arguments, 1);
+    // A move is refused until the nodes have sent their first load reports.
+    let attempt = || Some(verb(cluster, arguments, 1)).filter(|(_, output)| !output.contains("has not reported"));
+    let (code, output) = until("the nodes report their load", attempt);
     assert_eq!(code, 0, "{output}");
 }
 
