@@ -75,8 +75,8 @@ pub struct State {
     /// Where other threads read the keys, if any do.
     lines: Option<Box<LineWriter>>,
     /// Notifications from the most recently applied entries.
-    news: Vec<News>,
-    notices: Vec<Notice>,
+    news: LazyBox<Vec<News>>,
+    notices: LazyBox<Vec<Notice>>,
     scratch: LazyBox<Vec<u8>>,
 }
 
@@ -131,8 +131,8 @@ impl State {
             hosted: Hosted::default(),
             scrubbed: 0,
             lines: None,
-            news: Vec::new(),
-            notices: Vec::new(),
+            news: LazyBox::default(),
+            notices: LazyBox::default(),
             scratch: LazyBox::default(),
         }
     }
@@ -229,12 +229,12 @@ impl State {
 
     /// Takes what modules want the leader to do about the entries applied last.
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
-        core::mem::take(&mut self.notices)
+        self.notices.existing_mut().map(core::mem::take).unwrap_or_default()
     }
 
     /// Takes what has happened to leases and state machines since it was taken last, or entries were applied again.
     pub(crate) fn take_notifications(&mut self) -> Vec<News> {
-        core::mem::take(&mut self.news)
+        self.news.existing_mut().map(core::mem::take).unwrap_or_default()
     }
 
     /// Returns what the last flush has left to free.
@@ -255,8 +255,8 @@ impl State {
 
     /// Drops undelivered notifications.
     pub fn forget_news(&mut self) {
-        self.news.clear();
-        self.notices.clear();
+        self.news.reset();
+        self.notices.reset();
     }
 
     /// Returns whether the holder named in `command` already has the lease, or `None` if the lease is free.

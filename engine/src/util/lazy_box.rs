@@ -25,6 +25,16 @@ impl<T> LazyBox<T> {
     }
 }
 
+impl<T> LazyBox<Vec<T>> {
+    /// Removes all elements. Unlike `clear`, it does not allocate the box.
+    #[inline]
+    pub(crate) fn reset(&mut self) {
+        if let Some(elements) = self.existing_mut() {
+            elements.clear();
+        }
+    }
+}
+
 impl<T: Empty> Deref for LazyBox<T> {
     type Target = T;
 

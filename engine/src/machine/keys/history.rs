@@ -16,7 +16,7 @@ const BUCKETS: usize = 1024;
 pub(in crate::machine) struct History {
     current: LogIndex,
     /// Positions of the writes in the current transaction that changed nothing.
-    idle_writes: Vec<usize>,
+    idle_writes: LazyBox<Vec<usize>>,
     deleted: LazyBox<Vec<LogIndex>>,
     flushed: LogIndex,
 }
@@ -25,7 +25,7 @@ impl History {
     #[inline]
     pub(in crate::machine) fn begin_entry(&mut self, index: LogIndex) {
         self.current = index;
-        self.idle_writes.clear();
+        self.idle_writes.reset();
     }
 
     pub(in crate::machine) fn current(&self) -> LogIndex {
