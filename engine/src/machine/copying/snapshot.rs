@@ -9,7 +9,7 @@
 //! writes during the transfer. They are sent again with its last keys, replacing the first copy, because a stored reply
 //! may depend on a key that was not yet covered.
 //!
-//! From feature version 3, what is larger than a chunk is [pre-copied](super::precopy) over many. A large value counts as
+//! From feature version 3, what is larger than a chunk is pre-copied over many. A large value counts as
 //! not covered until its last step. Large records come before the first key of their slot, and instead of the second copy,
 //! those that change are sent again until the slot ends.
 //!
