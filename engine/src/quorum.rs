@@ -6,7 +6,7 @@
 //! or fewer copies than the commit rule does.
 //!
 //! This module holds the settings, replies and measurements. The commands are in
-//! [`extension::quorum`](crate::machine::extension::quorum), and the leader's rules in `group::quorums`.
+//! [`extension::quorum`](crate::machine::extension::quorum), and the leader's rules in `leader::quorums`.
 //!
 //! # Source
 //! `docs/quorums.md`. ReadIndex: D. Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.4.

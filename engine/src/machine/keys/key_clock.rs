@@ -2,7 +2,7 @@
 //!
 //! Logged time stands still while a group has no leader, so that no lease, session or pending request ends early. Keys must
 //! expire regardless. Their deadlines are therefore in *key time*: logged time plus the group's downtime. Counting more downtime
-//! ages all keys at once, in O(1). The leader decides how much: see `group::downtime`.
+//! ages all keys at once, in O(1). The leader decides how much: see `leader::downtime`.
 //!
 //! # Format
 //! In the log, an [`Op::Tick`] whose `number` is the origin and whose `time` is the downtime; in a snapshot, those two numbers.
