@@ -3,6 +3,7 @@
 //! [`CommandId`] is a closed public enum, so new commands have no id. They carry [`CommandId::UNLISTED`] and are reachable
 //! only through a [`Catalog`], which keeps that placeholder out of the public API.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::Args;
@@ -26,6 +27,7 @@ impl Catalog {
     /// If a name is taken, a container is missing, or a spec has a public id.
     pub(crate) fn new(added: impl IntoIterator<Item = &'static CommandSpec>) -> Self {
         let mut catalog = Self { commands: table::commands().copied().collect() };
+        let mut merged: BTreeMap<usize, Vec<CommandSpec>> = BTreeMap::new();
         for spec in added {
             assert_eq!(spec.id, CommandId::UNLISTED, "{} is not built with CommandSpec::named", spec.name);
             assert!(catalog.find_full(spec.name.as_bytes()).is_none(), "{} is registered twice", spec.name);
@@ -33,11 +35,15 @@ impl Catalog {
                 catalog.commands.push(*spec);
                 continue;
             };
-            let container = catalog.commands.iter_mut().find(|command| command.name == name);
+            let container = catalog.commands.iter().position(|command| command.name == name);
             let container = container.expect("a container is registered before its subcommands");
-            let mut subcommands = container.subcommands.to_vec();
+            let subcommands =
+                merged.entry(container).or_insert_with(|| catalog.commands[container].subcommands.to_vec());
+            assert!(subcommands.iter().all(|other| other.name != spec.name), "{} is registered twice", spec.name);
             subcommands.insert(subcommands.partition_point(|other| other.name < spec.name), *spec);
-            container.subcommands = subcommands.leak();
+        }
+        for (container, subcommands) in merged {
+            catalog.commands[container].subcommands = subcommands.leak();
         }
         catalog
     }
