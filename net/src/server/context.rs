@@ -16,6 +16,7 @@ pub(crate) mod latency;
 pub(crate) mod members;
 pub(crate) mod pubsub;
 mod quorums;
+pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
 mod tally;
 mod upgrade;
@@ -30,13 +31,13 @@ use parking_lot::{Mutex, RwLock};
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, GroupId};
 use quorate_engine::sync::lines::leased::LeasedReader;
+use quorate_engine::wal::Heir;
 
 use crate::io::security::Security;
 use crate::io::transport::Choice;
 use crate::protocol::resp::session::{ClientRecord, Password, Pause};
 use crate::server::access::Directory;
 use crate::server::access::log::AclLog;
-use crate::server::sink::Outlet;
 
 use bell::Bell;
 use client_slots::ClientSlots;
@@ -46,6 +47,7 @@ use huge_pages::HugePages;
 use key_counters::KeyCounters;
 use latency::Histogram;
 use pubsub::Channels;
+use sink_queue::Outlet;
 use slow_log::SlowLog;
 use upgrade::UpgradeView;
 
@@ -103,7 +105,7 @@ pub(crate) struct Shared {
     /// The cluster's feature version and upgrade progress.
     pub upgrade: UpgradeView,
     /// Set when the process is registered, before the CPUs hear of that.
-    pub wal: std::sync::OnceLock<crate::server::wal::Verdict>,
+    pub wal: std::sync::OnceLock<Verdict>,
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
     /// The queue to the database sink, if there is one.
@@ -202,6 +204,15 @@ impl Shared {
     pub(crate) fn sum(&self, counter: impl Fn(&Counters) -> &AtomicU64) -> u64 {
         self.all_counters().map(|counters| counter(counters).load(Ordering::Relaxed)).sum()
     }
+}
+
+/// What the CPUs do with their logs once the process is registered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Verdict {
+    /// `None` if the node starts empty.
+    pub(crate) heir: Option<Heir>,
+    /// That of the logs to be continued.
+    pub(crate) stamp: u64,
 }
 
 /// Counters written by one CPU and read by any thread. Relaxed: they are independent.

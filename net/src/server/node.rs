@@ -4,7 +4,7 @@ mod cpu_thread;
 mod handle;
 mod handover;
 mod names;
-pub(crate) mod saving;
+mod saving;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -28,12 +28,13 @@ use crate::server::context::Shared;
 use crate::server::context::bell::Bell;
 use crate::server::context::conflict::marker_path;
 use crate::server::context::greeting::ListenerKind;
+use crate::server::context::sink_queue::{Outlet, Wish};
 use crate::server::control::store::{Store, StoreError, Use, draw};
 use crate::server::control::{Control, FOUNDING_DELAY, Part, store_of};
 use crate::server::cpu::{Cpu, Link};
 use crate::server::driver::Driver;
 use crate::server::scheduler;
-use crate::server::sink::{self, Outlet, Wish};
+use crate::server::sink;
 use crate::server::wal::dir::{Found, WalDir};
 use crate::server::wal::manifest::Manifest;
 

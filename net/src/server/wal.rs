@@ -10,13 +10,20 @@ pub(crate) mod disk;
 pub(crate) mod manifest;
 pub(crate) mod thread;
 
-use quorate_engine::wal::Heir;
+use quorate_engine::feature::FeatureVersion;
 
-/// What the CPUs do with their logs once the process is registered.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Verdict {
-    /// `None` if the node starts empty.
-    pub(crate) heir: Option<Heir>,
-    /// That of the logs to be continued.
-    pub(crate) stamp: u64,
+use crate::server::context::Shared;
+use crate::server::context::facts::Facts;
+
+/// Returns why a node that holds groups would not save them.
+pub(crate) fn obstacle(facts: &Facts, shared: &Shared) -> Option<&'static str> {
+    if facts.settings.wal_mode().is_some() {
+        None
+    } else if !facts.settings.saves_on_stop() {
+        Some("node.save_on_stop is false")
+    } else if shared.feature_version() < FeatureVersion::V2 {
+        Some("saving needs feature version 2; see `quorate upgrade status`")
+    } else {
+        None
+    }
 }

@@ -36,9 +36,9 @@ use super::census::Census;
 use super::declines::Declines;
 use super::members::Members;
 use super::quorums::QuorumView;
+use super::sink_queue::Halt;
 use super::tally::{NodeIncarnation, Tally};
 use crate::io::transport::Waker;
-use crate::server::sink::Halt;
 
 /// The mailboxes and cluster status that the control thread shares with the CPUs.
 #[derive(Debug)]

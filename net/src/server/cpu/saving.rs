@@ -8,7 +8,7 @@ use quorate_engine::wal::{End, Limits, Log, Recorder, Recovery};
 
 use super::Cpu;
 use crate::io::clock;
-use crate::server::wal::Verdict;
+use crate::server::context::Verdict;
 use crate::server::wal::dir::{Found, LoadError, path_of};
 use crate::server::wal::disk::FileDisk;
 use crate::server::wal::thread::WriterThread;

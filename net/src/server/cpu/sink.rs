@@ -36,7 +36,7 @@ use quorate_engine::{Level, Request};
 use crate::config::{DatabaseAddress, SinkMode, SinkSettings};
 use crate::protocol::wire::{About, Audience, Certainty, Publish, RefusalCode};
 use crate::server::context::exchange::FromDatabase;
-use crate::server::sink::{CpuProgress, Outlet};
+use crate::server::context::sink_queue::{CpuProgress, Outlet};
 
 use super::front::Front;
 use super::requests::failures::overload;

@@ -31,7 +31,7 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Returns when no more groups can be handed over, or after [`HANDOVER_MAX`]; `true` if the cluster goes on without this node.
 pub(super) fn run(facts: &Facts, shared: &Shared) -> bool {
     let left = Handover { facts, shared, deadline: Instant::now() + HANDOVER_MAX }.run();
-    match (left, super::saving::obstacle(facts, shared)) {
+    match (left, crate::server::wal::obstacle(facts, shared)) {
         (Some(0), _) => tracing::info!("handover complete: this node leads no group"),
         (Some(groups), None) => {
             tracing::info!(groups, "no node can take over these groups; they wait for this node's next start")

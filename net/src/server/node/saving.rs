@@ -4,7 +4,6 @@ use std::io;
 use std::time::Duration;
 
 use quorate_engine::control::state::Saved;
-use quorate_engine::feature::FeatureVersion;
 use quorate_engine::wal::End;
 
 use super::cpu_thread::CpuThread;
@@ -13,6 +12,7 @@ use crate::io::clock;
 use crate::server::context::Shared;
 use crate::server::wal::dir::WalDir;
 use crate::server::wal::manifest::Manifest;
+use crate::server::wal::obstacle;
 
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
@@ -21,19 +21,6 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 pub(super) enum OnFailure {
     GiveUp,
     Retry,
-}
-
-/// Returns why a node that holds groups would not save them.
-pub(crate) fn obstacle(facts: &Facts, shared: &Shared) -> Option<&'static str> {
-    if facts.settings.wal_mode().is_some() {
-        None
-    } else if !facts.settings.saves_on_stop() {
-        Some("node.save_on_stop is false")
-    } else if shared.feature_version() < FeatureVersion::V2 {
-        Some("saving needs feature version 2; see `quorate upgrade status`")
-    } else {
-        None
-    }
 }
 
 /// Whether the node saves its data when it stops. A cache has none.

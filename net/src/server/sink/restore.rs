@@ -8,23 +8,15 @@ use quorate_engine::sink::Row;
 use serde::{Deserialize, Serialize};
 
 use crate::server::context::exchange::FromDatabase;
+use crate::server::context::sink_queue::{Halt, Page};
 
 use super::copies::{Age, BUNDLE, Bundle, Copies, Verdict};
-use super::{Database, Page, Writer};
+use super::{Database, Writer};
 
 /// Prefix of the core keys that hold a [`Bundle`].
 const COPIES_KEY: &str = "quorate:copies:";
 /// Attempts to update a bundle that other nodes update at the same time.
 const ATTEMPTS_MAX: u32 = 16;
-
-/// Why the load of a group has stopped. `SINK LOAD` starts it again.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Halt {
-    /// Another attempt may succeed as it is.
-    Retry(String),
-    /// An operator has to act first.
-    Failed(String),
-}
 
 /// The reply to `SINK PROGRESS`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,7 +25,7 @@ pub(crate) struct RestoreProgress {
     pub(crate) per_node: bool,
     /// Groups that have nothing left to load, and that this node's database follows again.
     pub(crate) restored: BTreeSet<u32>,
-    /// This and the next two are sums of [`CpuProgress`](super::CpuProgress).
+    /// This and the next two are sums of [`CpuProgress`](crate::server::context::sink_queue::CpuProgress).
     pub(crate) unrestored: u64,
     pub(crate) loaded: u64,
     pub(crate) rewritten: u64,

@@ -9,9 +9,9 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::wal::{Heir, Mode, Writer};
 
+use crate::server::context::Verdict;
 use crate::server::control::Control;
 use crate::server::control::messages::LogStanding;
-use crate::server::wal::Verdict;
 use crate::server::wal::dir::{Found, path_of};
 use crate::server::wal::disk::FileDisk;
 use crate::server::wal::manifest::{self, Manifest};

@@ -14,7 +14,7 @@ use crate::protocol::resp::table::{Argument, CommandSpec, Flags};
 use crate::server::cpu::Cpu;
 use crate::server::cpu::connections::resp::Step;
 use crate::server::cpu::front::Front;
-use crate::server::node::saving::obstacle;
+use crate::server::wal::obstacle;
 
 pub(super) struct Stopping;
 

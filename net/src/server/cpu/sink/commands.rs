@@ -9,8 +9,8 @@ use crate::io::transport::ConnId;
 use crate::protocol::resp::Encoder;
 use crate::protocol::resp::table::CommandId;
 use crate::server::context::exchange::FromDatabase;
+use crate::server::context::sink_queue::{Board, Outlet, State};
 use crate::server::cpu::front::Front;
-use crate::server::sink::{Board, Outlet, State};
 
 use super::NO_DATABASE;
 

@@ -22,11 +22,11 @@ use quorate_engine::time::Instant;
 
 use crate::io::clock;
 use crate::protocol::wire::RefusalCode;
+use crate::server::context::sink_queue::{Halt, Page};
 use crate::server::cpu::front::Front;
 use crate::server::cpu::requests::origin::Origin;
 use crate::server::cpu::requests::outcome::Ending;
 use crate::server::cpu::{Cpu, Task};
-use crate::server::sink::{Halt, Page};
 
 /// Maximum number of writes in flight per group.
 const UNDER_WAY_MAX: usize = 32;

@@ -8,10 +8,11 @@ use crate::config::DatabaseAddress;
 use crate::io::transport::ConnId;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::table::{Categories, CommandSpec, Flags, Group};
+use crate::server::context::sink_queue::{Halt, Outlet};
 use crate::server::cpu::Cpu;
 use crate::server::cpu::commands::Family;
 use crate::server::cpu::connections::resp::Step;
-use crate::server::sink::{Halt, Outlet, RestoreProgress};
+use crate::server::sink::RestoreProgress;
 
 use super::NO_DATABASE;
 
