@@ -13,23 +13,23 @@
 
 mod argument;
 mod bits;
-mod connection;
-mod hashes;
+pub(crate) mod connection;
+pub(crate) mod hashes;
 mod ids;
-mod keys;
-mod leases;
-mod machines;
-mod ours;
-mod pubsub;
+pub(crate) mod keys;
+pub(crate) mod leases;
+pub(crate) mod machines;
+pub(crate) mod ours;
+pub(crate) mod pubsub;
 mod refused;
-mod requests;
-mod server;
-mod sink;
+pub(crate) mod requests;
+pub(crate) mod server;
+pub(crate) mod sink;
 mod spec;
-mod streams;
-mod strings;
+pub(crate) mod streams;
+pub(crate) mod strings;
 pub(crate) mod tips;
-mod waitlist;
+pub(crate) mod waitlist;
 
 pub use argument::{Argument, ArgumentKind};
 pub use bits::{Categories, Flags, KeyFlags};

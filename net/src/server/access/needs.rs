@@ -14,8 +14,6 @@ use quorate_engine::machine::pending::{PendingQuestion, PendingVerb};
 use quorate_engine::versions;
 
 use super::Denial;
-use crate::protocol::resp::catalog::Catalog;
-use crate::protocol::resp::{Args, CommandSpec};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Right {
@@ -37,84 +35,15 @@ pub(crate) enum Need<'a> {
     ChannelPattern(&'a [u8]),
 }
 
-const READ_ALL: Need<'static> = Need::Prefix(b"", Right::Read);
+pub(crate) const READ_ALL: Need<'static> = Need::Prefix(b"", Right::Read);
 
 /// Checks one need. The first denial ends the walk.
 pub(crate) type Check<'c> = &'c dyn Fn(Need<'_>) -> Result<(), Denial>;
 
-/// Walks the needs of a RESP request that its arguments show. Returns whether those are all; otherwise the engine commands that
-/// it is planned into must be checked too.
-pub(crate) fn of_request(
-    spec: &CommandSpec,
-    args: Args<'_>,
-    catalog: &'static Catalog,
-    check: Check<'_>,
-) -> Result<bool, Denial> {
-    check(Need::Command(spec.name))?;
-    let mut rest = args.iter().skip(1);
-    let is = |arg: &[u8], word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
-    match spec.name {
-        "keys" => check(Need::Matching(&args[1])),
-        "scan" => {
-            let patterns = options(args.skip(2)).filter(|(name, _)| is(name, "match"));
-            check(Need::Matching(patterns.last().map_or(b"*", |(_, pattern)| pattern)))
-        }
-        "xrange" => check(of_stream(&args[1])),
-        "xread" => {
-            let names: Vec<&[u8]> = rest.skip_while(|arg| !is(arg, "streams")).skip(1).collect();
-            names[..names.len() / 2].iter().try_for_each(|name| check(of_stream(name)))
-        }
-        "client|tracking" => of_tracking(args, check),
-        "subscribe" | "ssubscribe" => rest.try_for_each(|channel| check(Need::Channel(channel))),
-        "psubscribe" => rest.try_for_each(|pattern| check(Need::ChannelPattern(pattern))),
-        "publish" | "spublish" => check(Need::Channel(&args[1])),
-        "lease.watch" | "sm.watch" => rest.try_for_each(|key| check(Need::Key(key, Right::Read))),
-        "coherence|check" => check(Need::Key(&args[2], Right::Read)),
-        "core.get" => check(Need::Key(&args[1], Right::Read)),
-        "core.set" | "core.del" => check(Need::Key(&args[1], Right::Write)),
-        "core.watch" => check(Need::Prefix(&args[1], Right::Read)),
-        "log|read" | "backup.read" | "backup.keys" | "vv|conflicts" => check(READ_ALL),
-        "sink|load" | "sink|overwrite" => check(Need::Prefix(b"", Right::Write)),
-        "vv|sync" if args.len() > 2 => of_pause(check),
-        "event.add" => {
-            let write = options(args.skip(4)).position(|(name, _)| is(name, "do")).map(|at| args.skip(5 + 2 * at));
-            write.and_then(|write| catalog.resolve(write).ok()).map_or(Ok(()), |it| check(Need::Command(it.name)))?;
-            return Ok(false);
-        }
-        _ => return Ok(false),
-    }?;
-    Ok(true)
-}
-
-fn options(args: Args<'_>) -> impl Iterator<Item = (&[u8], &[u8])> {
-    args.iter().zip(args.iter().skip(1)).step_by(2)
-}
-
 /// `VV SYNC PAUSE` holds up the versioned writes of all keys.
-fn of_pause(check: Check<'_>) -> Result<(), Denial> {
+pub(crate) fn of_pause(check: Check<'_>) -> Result<(), Denial> {
     check(Need::Command("vv.put"))?;
     check(Need::Prefix(b"", Right::Write))
-}
-
-/// `log:GROUP[:PREFIX]`.
-fn of_stream(name: &[u8]) -> Need<'_> {
-    Need::Prefix(name.splitn(3, |byte| *byte == b':').nth(2).unwrap_or_default(), Right::Read)
-}
-
-/// With `BCAST` the names of keys are sent that the client has not read.
-fn of_tracking(args: Args<'_>, check: Check<'_>) -> Result<(), Denial> {
-    let (mut rest, mut is_broadcast, mut prefixes) = (args.iter().skip(3), false, Vec::new());
-    while let Some(word) = rest.next() {
-        match word.to_ascii_lowercase().as_slice() {
-            b"bcast" => is_broadcast = true,
-            b"prefix" => prefixes.extend(rest.next()),
-            _ => {}
-        }
-    }
-    if is_broadcast && prefixes.is_empty() {
-        prefixes.push(b"");
-    }
-    prefixes.into_iter().try_for_each(|prefix| check(Need::Prefix(prefix, Right::Read)))
 }
 
 /// Walks the needs of a validated engine command and of those nested in it.

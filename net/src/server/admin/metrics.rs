@@ -4,27 +4,25 @@
 //! local replica, or the groups of an unresponsive CPU.
 
 mod latency;
-mod versions;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::encoding::text;
 use prometheus_client::registry::Registry;
+use quorate_engine::GroupStatus;
 use quorate_engine::control::balance::Cause;
 use quorate_engine::ids::NodeId;
-use quorate_engine::machine::events::EventCounts;
-use quorate_engine::{GroupState, GroupStatus};
 
 use super::health::unavailable_groups;
 use crate::io::clock;
 use crate::program::{COMMIT, VERSION};
-use crate::server::context::census::{Census, GroupCensus, Lead, replica_lags};
+use crate::server::context::census::{Census, Lead, replica_lags};
 use crate::server::context::exchange::{CoreLog, CorePart, CoreView};
 use crate::server::context::facts::Facts;
 use crate::server::context::{Counters, Shared};
+use crate::server::cpu::commands::add_metrics;
+use crate::server::metrics::{Page, Scrape, labelled, whole};
 
 /// The media type of the response.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -39,14 +37,11 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     page.security(shared);
     page.cpus(shared);
     page.core(shared);
-    page.sink(shared);
-    page.quorums(facts, shared);
-    let groups: Vec<&GroupCensus> = census.iter().flatten().flat_map(|census| &census.groups).collect();
-    page.versions(census);
-    page.groups(&groups);
+    let scrape = Scrape { facts, shared, census };
+    page.groups(&scrape);
     page.availability(facts, shared, census);
     page.replicas(facts.node, census);
-    page.events(census.iter().flatten().map(|census| census.events).sum());
+    add_metrics(&scrape, &mut page);
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(page));
     registry.register_collector(Box::new(latency::Requests::of(shared)));
@@ -55,40 +50,7 @@ pub(super) fn encode(facts: &Facts, shared: &Shared, census: &[Option<Census>]) 
     Ok(out)
 }
 
-/// All metrics of one scrape.
-#[derive(Debug, Default)]
-struct Page(Vec<Metric>);
-
-#[derive(Debug)]
-struct Metric {
-    name: &'static str,
-    help: &'static str,
-    kind: Kind,
-    samples: Vec<(Labels, f64)>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Kind {
-    /// It only grows, until the process ends or `CONFIG RESETSTAT` sets it back.
-    Counter,
-    Gauge,
-}
-
-type Labels = Vec<(&'static str, String)>;
-
 impl Page {
-    fn counter(&mut self, name: &'static str, help: &'static str, samples: impl IntoIterator<Item = (Labels, f64)>) {
-        self.0.push(Metric { name, help, kind: Kind::Counter, samples: samples.into_iter().collect() });
-    }
-
-    fn gauge(&mut self, name: &'static str, help: &'static str, samples: impl IntoIterator<Item = (Labels, f64)>) {
-        self.0.push(Metric { name, help, kind: Kind::Gauge, samples: samples.into_iter().collect() });
-    }
-
-    fn one(&mut self, name: &'static str, help: &'static str, value: f64) {
-        self.gauge(name, help, [(Labels::new(), value)]);
-    }
-
     fn node(&mut self, facts: &Facts, shared: &Shared) {
         let driver = shared.io.get().map_or_else(String::new, |choice| choice.driver.to_string());
         let build = vec![("version", VERSION.to_owned()), ("commit", COMMIT.to_owned()), ("io_driver", driver)];
@@ -143,46 +105,6 @@ impl Page {
         self.gauge("memory_used_bytes", "Bytes of keys and values, with overhead", used);
         let under_way = of_each(|counters| &counters.under_way);
         self.gauge("requests_under_way", "Requests in flight", under_way);
-    }
-
-    fn sink(&mut self, shared: &Shared) {
-        let Some(outlet) = &shared.outlet else { return };
-        let (board, groups) = (outlet.board(), outlet.progress());
-        let waiting = groups.iter().map(|group| group.waiting as u64).sum();
-        self.one("sink_queue_entries", "Keys that the database has still to get from this node", whole(waiting));
-        let is_stuck = f64::from(u8::from(outlet.is_stuck()));
-        self.one("sink_stuck", "Whether nothing can be written to the database: it fails, or that is paused", is_stuck);
-        for (name, help, count) in [
-            ("sink_transactions", "Transactions of this node that the database has committed", board.transactions),
-            ("sink_rows", "Rows written in them", board.rows),
-            ("sink_errors", "Attempts that have failed", board.failures),
-            ("sink_refused_rows", "Rows that the database does not take", board.refused_count),
-        ] {
-            self.counter(name, help, [(Labels::new(), whole(count))]);
-        }
-    }
-
-    fn quorums(&mut self, facts: &Facts, shared: &Shared) {
-        let config = shared.exchange.quorums.config(facts);
-        let sizes = [("n", config.replicas()), ("r", config.read_quorum()), ("w", config.write_quorum())];
-        let sizes = sizes.map(|(name, size)| (labelled("parameter", name), whole(size as u64)));
-        self.gauge("quorum_config", "The cluster's replica count, read quorum and write quorum", sizes);
-        let measured = shared.exchange.quorums.measured();
-        let (counts, outcome) = (measured.counts, |(name, count)| (labelled("outcome", name), whole(count)));
-        let reads = [
-            ("confirmed", counts.reads_confirmed),
-            ("stale", measured.stale_reads),
-            ("noquorum", counts.reads_refused),
-        ];
-        self.counter("quorum_reads", "QUORUM.GET requests that this node has led or polled", reads.map(outcome));
-        let writes = [
-            ("committed", counts.writes_committed),
-            ("accepted", counts.writes_accepted),
-            ("underreplicated", counts.writes_underreplicated),
-        ];
-        self.counter("quorum_writes", "QUORUM.SET requests that this node has led", writes.map(outcome));
-        let help = "Replicas that caught up while a quorum read waited for them";
-        self.counter("quorum_repairs", help, [(Labels::new(), whole(counts.repairs))]);
     }
 
     fn core(&mut self, shared: &Shared) {
@@ -243,13 +165,10 @@ impl Page {
         }
     }
 
-    fn groups(&mut self, groups: &[&GroupCensus]) {
-        let held = || groups.iter().filter_map(|group| group.held.as_ref());
-        let led = || held().filter(|status| status.state == GroupState::Serving);
+    fn groups(&mut self, scrape: &Scrape<'_>) {
+        let held = || scrape.held();
         self.one("groups_held", "Groups of which there is a replica here", whole(held().count() as u64));
-        self.one("groups_led", "Groups that are led here, and served", whole(led().count() as u64));
-        let leases = led().map(|status| status.lease_count as u64).sum();
-        self.one("leases_held", "Active leases in groups led by this node", whole(leases));
+        self.one("groups_led", "Groups that are led here, and served", whole(scrape.led().count() as u64));
         let waiting = held().map(|status| status.waiter_count as u64).sum();
         self.one("requests_waiting_for_quorum", "Requests at leaders here that wait for their quorum", whole(waiting));
         let mut of_each = |name, help, value: fn(&GroupStatus) -> u64| {
@@ -261,14 +180,6 @@ impl Page {
         of_each("log_applied_index", "The last entry that a replica here has executed", |status| status.applied.0);
     }
 
-    /// Gauges, because they move with leadership and fall when a stream is dropped.
-    fn events(&mut self, counts: EventCounts) {
-        let EventCounts { applied, side, rejected, held, .. } = counts;
-        let states = [("applied", applied), ("side", side), ("rejected", rejected), ("held", held)];
-        let states = states.map(|(state, count)| (labelled("state", state), whole(count)));
-        self.gauge("delay_buffer_events", "Events of the streams led by this node, by state", states);
-    }
-
     /// Adds the lag of followers in the groups that this node leads.
     fn replicas(&mut self, node: NodeId, census: &[Option<Census>]) {
         let lags = replica_lags(census.iter().flatten().flat_map(|census| census.led(node)), node);
@@ -276,42 +187,6 @@ impl Page {
         let help = "Largest replication lag of a peer over the groups led by this node";
         self.gauge("replica_lag_entries", help, lags);
     }
-}
-
-impl Collector for Page {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        for Metric { name, help, kind, samples } in self.0.iter().filter(|metric| !metric.samples.is_empty()) {
-            let kind_of_library = match kind {
-                Kind::Counter => MetricType::Counter,
-                Kind::Gauge => MetricType::Gauge,
-            };
-            let mut metric = encoder.encode_descriptor(name, help, None, kind_of_library)?;
-            for (labels, value) in samples {
-                // Without labels there are no braces either.
-                match labels.is_empty() {
-                    true => write(*kind, *value, &mut metric)?,
-                    false => write(*kind, *value, &mut metric.encode_family(labels)?)?,
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-fn write(kind: Kind, value: f64, metric: &mut MetricEncoder<'_>) -> Result<(), fmt::Error> {
-    match kind {
-        Kind::Counter => metric.encode_counter::<NoLabelSet, f64, f64>(&value, None),
-        Kind::Gauge => metric.encode_gauge(&value),
-    }
-}
-
-fn labelled(name: &'static str, value: impl fmt::Display) -> Labels {
-    vec![(name, value.to_string())]
-}
-
-/// Returns a count as the number that goes out; beyond 2^53 the last digits are lost.
-fn whole(count: u64) -> f64 {
-    count as f64
 }
 
 /// Returns the resident memory of this process, where the system tells it.

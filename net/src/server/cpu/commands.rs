@@ -1,16 +1,18 @@
-//! The registry of RESP commands that have no public [`CommandId`].
+//! The registry of RESP command families. See `docs/extending.md`.
 //!
-//! To add a command family, implement [`Family`] in one file and list it in [`FAMILIES`]. Arity and authentication checks,
-//! `COMMAND`, `COMMAND DOCS`, `ACL CAT` and `HELP` then follow from its specs.
+//! Every command belongs to one [`Family`]. Arity and authentication checks, `COMMAND`, `COMMAND DOCS`, `ACL CAT` and `HELP`
+//! follow from its specs. The specs and planners of commands with a [`CommandId`] are public, so they lie in `protocol::resp`.
 
 mod backup;
 pub(super) mod consistent_core;
+mod data;
 mod events;
 mod monitoring;
 mod ordering;
 mod partitions;
 mod quorums;
 pub(super) mod server;
+mod services;
 mod shards;
 mod stopping;
 pub(super) mod token;
@@ -20,9 +22,11 @@ pub(crate) mod users;
 pub(crate) mod versions;
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use quorate_engine::machine::command::Command;
+use quorate_engine::machine::extension::Extension;
 
 use super::Cpu;
 use super::connections::resp::Step;
@@ -32,18 +36,34 @@ use crate::protocol::resp::plan::{self, Context, Parts, Plan, PlanError, Planner
 use crate::protocol::resp::session::{ClientRecord, ServerView};
 use crate::protocol::resp::table::{Categories, Flags, Group};
 use crate::protocol::resp::{Args, CommandId, CommandSpec, Session};
+use crate::server::access::Denial;
+use crate::server::access::needs::{Check, Need};
+use crate::server::metrics::{Page, Scrape};
 
 pub(crate) use partitions::Format;
 
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &backup::Backup,
+    &data::automata::Automata,
+    &data::keys::Hashes,
+    &data::keys::Keys,
+    &data::keys::Strings,
+    &data::leases::Leases,
+    &data::requests::Requests,
+    &data::waitlist::WaitingList,
     &events::Events,
     &monitoring::Monitoring,
     &ordering::Ordering,
     &partitions::Partitions,
     &quorums::Quorums,
     &upgrade::Upgrade,
+    &services::ChangeStreams,
+    &services::Cluster,
+    &services::Connection,
+    &services::PubSub,
+    &services::Server,
+    &services::Sink,
     &shards::Shards,
     &stopping::Stopping,
     &transactions::Transactions,
@@ -54,6 +74,16 @@ static FAMILIES: &[&dyn Family] = &[
 
 /// Every command that a node serves.
 pub(crate) static CATALOG: LazyLock<Catalog> = LazyLock::new(|| Catalog::new(specs()));
+
+/// The family of each command and subcommand.
+static BY_NAME: LazyLock<HashMap<&str, &dyn Family>> = LazyLock::new(|| {
+    let rows = |family: &dyn Family| family.specs().iter().flat_map(|spec| spec.subcommands.iter().chain([spec]));
+    FAMILIES.iter().flat_map(|&family| rows(family).map(move |spec| (spec.name, family))).collect()
+});
+
+/// The same by [`CommandId`], which saves hashing the names of frequent commands.
+static BY_ID: LazyLock<Vec<&dyn Family>> =
+    LazyLock::new(|| CommandId::ALL.iter().map(|id| BY_NAME[id.spec().name]).collect());
 
 /// Related commands. `name` is always the full lower-case name from the spec, such as `client|ordered`.
 pub(crate) trait Family: Sync {
@@ -72,10 +102,38 @@ pub(crate) trait Family: Sync {
         Step::Handled
     }
 
+    /// Checks the permissions that the descriptors of a request's engine commands do not state, such as those for channels.
+    fn needs(&self, _name: &str, _args: Args<'_>, _check: Check<'_>) -> Result<Checked, Denial> {
+        Ok(Checked::Partly)
+    }
+
+    /// Adds the family's metrics to `/metrics`.
+    fn metrics(&self, _scrape: &Scrape<'_>, _page: &mut Page) {}
+
     /// Formats a log entry of this family as a client command, for `LOG READ`. Returns `None` for other entries.
-    fn log_args<'a>(&self, _command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+    fn log_args<'a>(&self, _command: &Command<'a>) -> Option<LogArgs<'a>> {
         None
     }
+}
+
+/// How much of a request [`Family::needs`] has checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Checked {
+    Fully,
+    /// The engine commands that it is planned into must be checked too.
+    Partly,
+}
+
+/// The name and arguments of a client command.
+pub(crate) type LogArgs<'a> = Vec<Cow<'a, [u8]>>;
+
+fn text<'a>(value: impl ToString) -> Cow<'a, [u8]> {
+    value.to_string().into_bytes().into()
+}
+
+/// Iterates over options that each have a name and one value.
+fn pairs(args: Args<'_>) -> impl Iterator<Item = (&[u8], &[u8])> {
+    args.iter().zip(args.iter().skip(1)).step_by(2)
 }
 
 /// Starts the spec of a command that Redis does not have.
@@ -83,18 +141,15 @@ const fn row(name: &'static str, arity: i16, flags: &[Flags]) -> CommandSpec {
     CommandSpec::named(name, arity, Group::Quorate).flags(flags).category(Categories::QUORATE)
 }
 
-/// Returns the family that registered `spec`.
+/// Returns the family that plans and serves `spec`; `None` for commands that are dispatched by their id.
 #[inline]
 pub(crate) fn family_of(spec: &CommandSpec) -> Option<&'static dyn Family> {
-    if spec.id != CommandId::UNLISTED {
-        return None;
-    }
-    FAMILIES.iter().copied().find(|family| family.specs().iter().any(|own| own.name == spec.name))
+    if spec.id == CommandId::UNLISTED { BY_NAME.get(spec.name).copied() } else { None }
 }
 
-/// Iterates over the commands of all families.
+/// Iterates over the commands that the public table lacks.
 pub fn specs() -> impl Iterator<Item = &'static CommandSpec> {
-    FAMILIES.iter().flat_map(|family| family.specs())
+    FAMILIES.iter().flat_map(|family| family.specs()).filter(|spec| spec.id.spec().name != spec.name)
 }
 
 /// Starts a session that accepts every command that a node serves.
@@ -120,9 +175,22 @@ pub fn plan(
     }
 }
 
-/// Formats a log entry that a registered command wrote.
-pub(crate) fn log_args<'a>(command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
-    FAMILIES.iter().find_map(|family| family.log_args(command))
+/// Checks the permissions that a request's name and arguments show. Returns whether it needs no others.
+pub(crate) fn check_needs(spec: &CommandSpec, args: Args<'_>, check: Check<'_>) -> Result<bool, Denial> {
+    check(Need::Command(spec.name))?;
+    let family = family_of(spec).unwrap_or_else(|| BY_ID[spec.id as usize]);
+    Ok(family.needs(spec.name, args, check)? == Checked::Fully)
+}
+
+/// Adds the metrics of all families.
+pub(crate) fn add_metrics(scrape: &Scrape<'_>, page: &mut Page) {
+    FAMILIES.iter().for_each(|family| family.metrics(scrape, page));
+}
+
+/// Formats a logged write as a client command, if there is one. By default a wrapper is shown as the write in it.
+pub(crate) fn log_args<'a>(command: &Command<'a>) -> Option<LogArgs<'a>> {
+    let wrapped = || log_args(&Extension::of(command).filter(|_| !command.is_internal())?.commands().next()?);
+    FAMILIES.iter().find_map(|family| family.log_args(command)).or_else(wrapped)
 }
 
 #[cfg(test)]

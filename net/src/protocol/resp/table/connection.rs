@@ -7,7 +7,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Hello, "hello", -1, BEFORE_AUTH)
         .docs(
             "6.0.0",

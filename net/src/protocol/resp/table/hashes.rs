@@ -8,7 +8,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Hset, "hset", -4, WRITE)
         .one_key(&[KeyFlags::RW, KeyFlags::UPDATE])
         .docs("2.0.0", "O(N) in the fields", "Sets fields of a hash and returns how many are new.")

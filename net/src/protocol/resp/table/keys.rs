@@ -7,7 +7,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Del, "del", -2, &[Flags::WRITE])
         .all_keys(&[KeyFlags::RM, KeyFlags::DELETE])
         .docs("1.0.0", "O(N) in the keys", "Deletes keys and returns how many existed.")

@@ -7,7 +7,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Lease, "lease", -2, &[])
         .docs("0.2.0", "see the subcommands", "A container for commands on all leases.")
         .subcommands(&[

@@ -6,7 +6,7 @@ use super::ids::CommandId;
 use super::spec::{CommandSpec, Group};
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::SmApply, "sm.apply", -3, &[Flags::WRITE])
         .one_key(&[KeyFlags::RW, KeyFlags::ACCESS, KeyFlags::UPDATE])
         .docs("0.2.0", "O(N) in the rules", "Applies an event to a state machine and returns the resulting state.")

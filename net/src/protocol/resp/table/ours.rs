@@ -7,7 +7,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::CachePeek, "cache.peek", 2, &[Flags::READONLY, Flags::STALE, Flags::FAST])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
         .docs(

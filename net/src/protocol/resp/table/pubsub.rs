@@ -6,7 +6,7 @@ use super::ids::CommandId;
 use super::spec::{CommandSpec, Group};
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     subscription(CommandId::Subscribe, "subscribe", -2)
         .docs("2.0.0", "O(N) in the channels", "Subscribes to channels.")
         .args(&[CHANNEL.multiple()]),

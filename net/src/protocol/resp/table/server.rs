@@ -7,7 +7,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Command, "command", -1, &[Flags::LOADING, Flags::STALE])
         .category(Categories::CONNECTION)
         .docs("2.8.13", "O(N) in all commands", "Returns details about all commands.")

@@ -6,7 +6,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[row(CommandId::Sink, "sink", -2, &[])
+pub(crate) static COMMANDS: &[CommandSpec] = &[row(CommandId::Sink, "sink", -2, &[])
     .docs("0.1.0", "see the subcommands", "A container for database sink commands.")
     .subcommands(&[
         row(CommandId::SinkHelp, "sink|help", 2, &[Flags::LOADING, Flags::STALE]).docs(

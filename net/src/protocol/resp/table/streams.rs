@@ -6,7 +6,7 @@ use super::ids::CommandId;
 use super::spec::{CommandSpec, Group};
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Xrange, "xrange", &[Flags::READONLY])
         .docs(
             "5.0.0",

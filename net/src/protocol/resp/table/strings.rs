@@ -7,7 +7,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Get, "get", 2, &[Flags::READONLY, Flags::FAST])
         .one_key(&[KeyFlags::RO, KeyFlags::ACCESS])
         .docs("1.0.0", "O(1)", "Returns the value of a key.")

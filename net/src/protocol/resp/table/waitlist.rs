@@ -7,7 +7,7 @@ use super::spec::{CommandSpec, Group};
 use super::tips;
 
 /// All commands of this family.
-pub(super) static COMMANDS: &[CommandSpec] = &[
+pub(crate) static COMMANDS: &[CommandSpec] = &[
     row(CommandId::Waitlist, "waitlist", -2, &[])
         .docs("0.2.0", "see the subcommands", "A container for commands on the whole waiting list.")
         .subcommands(&[

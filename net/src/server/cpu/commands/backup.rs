@@ -5,10 +5,12 @@ use quorate_engine::ids::Slot;
 use quorate_engine::slots::SLOT_COUNT;
 use quorate_engine::wal::Batch;
 
-use super::{Family, row};
+use super::{Checked, Family, row};
 use crate::io::transport::ConnId;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags};
+use crate::server::access::Denial;
+use crate::server::access::needs::{Check, READ_ALL};
 use crate::server::cpu::Cpu;
 use crate::server::cpu::connections::resp::Step;
 use crate::server::cpu::requests::origin::Origin;
@@ -27,6 +29,10 @@ static SPECS: &[CommandSpec] = &[
 impl Family for Backup {
     fn specs(&self) -> &'static [CommandSpec] {
         SPECS
+    }
+
+    fn needs(&self, _name: &str, _args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        check(READ_ALL).map(|()| Checked::Fully)
     }
 
     fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {

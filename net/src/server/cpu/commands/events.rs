@@ -8,15 +8,17 @@ use std::time::Duration;
 use quorate_engine::Level;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::events::{
-    self, Heartbeat, InvalidEvent, LatePolicy, List, Logged, MissingPolicy, NewEvent, StreamOptions,
+    self, EventCounts, Heartbeat, InvalidEvent, LatePolicy, List, Logged, MissingPolicy, NewEvent, StreamOptions,
 };
 use quorate_engine::machine::extension::Encoded;
 
-use super::{CATALOG, Family};
+use super::{CATALOG, Checked, Family, LogArgs, log_args, pairs, text};
 use crate::protocol::resp::plan::{self, Options, Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::{Args, CommandSpec};
-use crate::server::cpu::introspection::log_read::words;
+use crate::server::access::Denial;
+use crate::server::access::needs::{Check, Need};
+use crate::server::metrics::{Page, Scrape, labelled, whole};
 
 const COUNT_DEFAULT: usize = 100;
 const LATE: [(&str, LatePolicy); 3] =
@@ -28,6 +30,25 @@ pub(super) struct Events;
 impl Family for Events {
     fn specs(&self) -> &'static [CommandSpec] {
         specs::SPECS
+    }
+
+    fn needs(&self, name: &str, args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        if name == "event.add"
+            && let Some(at) = pairs(args.skip(4)).position(|(name, _)| name.eq_ignore_ascii_case(b"do"))
+            && let Ok(write) = CATALOG.resolve(args.skip(5 + 2 * at))
+        {
+            check(Need::Command(write.name))?;
+        }
+        Ok(Checked::Partly)
+    }
+
+    /// Gauges, because they move with leadership and fall when a stream is dropped.
+    fn metrics(&self, scrape: &Scrape<'_>, page: &mut Page) {
+        let counts: EventCounts = scrape.census.iter().flatten().map(|census| census.events).sum();
+        let EventCounts { applied, side, rejected, held, .. } = counts;
+        let states = [("applied", applied), ("side", side), ("rejected", rejected), ("held", held)];
+        let states = states.map(|(state, count)| (labelled("state", state), whole(count)));
+        page.gauge("delay_buffer_events", "Events of the streams led by this node, by state", states);
     }
 
     fn planner(&self, name: &str) -> Option<Planner> {
@@ -44,7 +65,7 @@ impl Family for Events {
         })
     }
 
-    fn log_args<'a>(&self, command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+    fn log_args<'a>(&self, command: &Command<'a>) -> Option<LogArgs<'a>> {
         let (name, args) = match Logged::of(command)? {
             Logged::Configure(options) => ("EVENT.CONFIG", option_args(&options)),
             Logged::Add(event) => {
@@ -55,7 +76,7 @@ impl Family for Events {
                 args.extend(
                     event
                         .write
-                        .and_then(|write| words(&write))
+                        .and_then(|write| log_args(&write))
                         .into_iter()
                         .flat_map(|write| [vec![text("DO")], write].concat()),
                 );
@@ -191,10 +212,6 @@ fn why(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
 fn pending(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let (count, _) = count_and_timeout(request.args.skip(2), "COUNT")?;
     submit(events::pending(request.key(), count), Level::Commit, parts)
-}
-
-fn text<'a>(value: impl ToString) -> Cow<'a, [u8]> {
-    value.to_string().into_bytes().into()
 }
 
 fn origin_args<'a>(origin: &Heartbeat<'a>, wall_ns: i64) -> Vec<Cow<'a, [u8]>> {

@@ -13,6 +13,7 @@ use crate::server::cpu::commands::server::Finish;
 use crate::server::cpu::connections::replies::{Parts, Waiting};
 use crate::server::cpu::connections::resp::Step;
 use crate::server::cpu::requests::origin::Origin;
+use crate::server::metrics::{Labels, Page, Scrape, labelled, whole};
 
 pub(super) struct Quorums;
 
@@ -66,6 +67,29 @@ const CONFIG: &[Argument] = &[
 impl Family for Quorums {
     fn specs(&self) -> &'static [CommandSpec] {
         SPECS
+    }
+
+    fn metrics(&self, Scrape { facts, shared, .. }: &Scrape<'_>, page: &mut Page) {
+        let config = shared.exchange.quorums.config(facts);
+        let sizes = [("n", config.replicas()), ("r", config.read_quorum()), ("w", config.write_quorum())];
+        let sizes = sizes.map(|(name, size)| (labelled("parameter", name), whole(size as u64)));
+        page.gauge("quorum_config", "The cluster's replica count, read quorum and write quorum", sizes);
+        let measured = shared.exchange.quorums.measured();
+        let (counts, outcome) = (measured.counts, |(name, count)| (labelled("outcome", name), whole(count)));
+        let reads = [
+            ("confirmed", counts.reads_confirmed),
+            ("stale", measured.stale_reads),
+            ("noquorum", counts.reads_refused),
+        ];
+        page.counter("quorum_reads", "QUORUM.GET requests that this node has led or polled", reads.map(outcome));
+        let writes = [
+            ("committed", counts.writes_committed),
+            ("accepted", counts.writes_accepted),
+            ("underreplicated", counts.writes_underreplicated),
+        ];
+        page.counter("quorum_writes", "QUORUM.SET requests that this node has led", writes.map(outcome));
+        let help = "Replicas that caught up while a quorum read waited for them";
+        page.counter("quorum_repairs", help, [(Labels::new(), whole(counts.repairs))]);
     }
 
     fn planner(&self, name: &str) -> Option<Planner> {

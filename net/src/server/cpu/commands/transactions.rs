@@ -1,6 +1,10 @@
 //! Specs of the transaction and compare-and-delete commands. `cpu::transaction` handles `MULTI`, `EXEC` and `WATCH`.
 
-use super::Family;
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::extension::Extension;
+use quorate_engine::machine::extension::conditional::Condition;
+
+use super::{Family, LogArgs, log_args, text};
 use crate::protocol::resp::plan::{self, Planner};
 use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
 
@@ -49,6 +53,18 @@ const fn delete(name: &'static str, arity: i16) -> CommandSpec {
 impl Family for Transactions {
     fn specs(&self) -> &'static [CommandSpec] {
         SPECS
+    }
+
+    fn log_args<'a>(&self, command: &Command<'a>) -> Option<LogArgs<'a>> {
+        let extension = Extension::of(command)?;
+        let (option, value) = match Condition::of(&extension)? {
+            Condition::Equal(value) => ("IFEQ", value),
+            Condition::NotEqual(value) => ("IFNE", value),
+            _ => return None,
+        };
+        let write = extension.commands().next()?;
+        let args = if write.op == Op::Delete { vec![text("DELEX"), command.key.into()] } else { log_args(&write)? };
+        Some([args, vec![text(option), value.into()]].concat())
     }
 
     fn planner(&self, name: &str) -> Option<Planner> {

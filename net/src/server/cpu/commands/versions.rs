@@ -7,20 +7,23 @@ use quorate_engine::Level;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Encoded;
-use quorate_engine::versions::{Acknowledge, ParseError, Request as Versioned, VersionVector, describe_entry};
+use quorate_engine::versions::{Acknowledge, ParseError, Request as Versioned, Stats, VersionVector, describe_entry};
 
-use super::{Family, row};
+use super::{Checked, Family, LogArgs, row};
 use crate::io::transport::ConnId;
 use crate::protocol::resp::plan::{Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
 use crate::protocol::resp::{Args, Encoder};
+use crate::server::access::Denial;
+use crate::server::access::needs::{Check, READ_ALL, of_pause};
 use crate::server::cpu::commands::server::Finish;
 use crate::server::cpu::connections::replies::{Parts as ReplyParts, Waiting};
 use crate::server::cpu::connections::resp::Step;
 use crate::server::cpu::front::Front;
 use crate::server::cpu::requests::origin::Origin;
 use crate::server::cpu::{Cpu, Task};
+use crate::server::metrics::{Labels, Page, Scrape, whole};
 
 pub(super) struct VersionVectors;
 
@@ -100,6 +103,34 @@ impl Family for VersionVectors {
         SPECS
     }
 
+    fn needs(&self, name: &str, args: Args<'_>, check: Check<'_>) -> Result<Checked, Denial> {
+        match name {
+            "vv|conflicts" => check(READ_ALL),
+            "vv|sync" if args.len() > 2 => of_pause(check),
+            _ => return Ok(Checked::Partly),
+        }?;
+        Ok(Checked::Fully)
+    }
+
+    /// Adds the sums over all CPUs, unless one has not answered.
+    fn metrics(&self, Scrape { census, .. }: &Scrape<'_>, page: &mut Page) {
+        if census.iter().any(Option::is_none) {
+            return;
+        }
+        let sum = |of: fn(&Stats) -> u64| whole(census.iter().flatten().map(|census| of(&census.versions)).sum());
+        let help = "Versioned writes held here that are not logged yet";
+        page.one("vv_pending_writes", help, sum(|stats| stats.pending_writes as u64));
+        page.one("vv_pending_bytes", "Memory of pending versioned writes", sum(|stats| stats.pending_bytes as u64));
+        for (name, help, count) in [
+            ("vv_writes", "Versioned writes accepted from clients", sum(|stats| stats.accepted)),
+            ("vv_conflicts", "Conflicts applied by the current replicas here", sum(|stats| stats.conflicts)),
+            ("vv_sent_bytes", "Bytes of anti-entropy messages sent", sum(|stats| stats.sent_bytes)),
+            ("vv_retirements", "Retirements of replaced actors appended, one per slot", sum(|stats| stats.retirements)),
+        ] {
+            page.counter(name, help, [(Labels::new(), count)]);
+        }
+    }
+
     fn planner(&self, name: &str) -> Option<Planner> {
         Some(match name {
             "vv.put" => |request, parts| {
@@ -138,7 +169,7 @@ impl Family for VersionVectors {
         Step::Handled
     }
 
-    fn log_args<'a>(&self, command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
+    fn log_args<'a>(&self, command: &Command<'a>) -> Option<LogArgs<'a>> {
         Some(describe_entry(command)?.into_iter().map(Cow::Owned).collect())
     }
 }

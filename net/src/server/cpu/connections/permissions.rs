@@ -21,7 +21,7 @@ use crate::server::access::needs::{self, Need, Right};
 use crate::server::access::{Denial, User};
 use crate::server::context::greeting::{self, Objection};
 use crate::server::cpu::Cpu;
-use crate::server::cpu::commands::{CATALOG, plan};
+use crate::server::cpu::commands::{CATALOG, check_needs, plan};
 use crate::server::cpu::front::Front;
 use crate::server::cpu::requests::outcome::{Ending, Failed};
 
@@ -62,7 +62,7 @@ impl Cpu {
     ) -> Result<(), Denial> {
         let rights = RefCell::new(rights);
         let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
-        if needs::of_request(spec, args, &CATALOG, &check)? || rights.borrow_mut().try_use(user, ALL_KEYS) {
+        if check_needs(spec, args, &check)? || rights.borrow_mut().try_use(user, ALL_KEYS) {
             return Ok(());
         }
         let context = self.plan_context();

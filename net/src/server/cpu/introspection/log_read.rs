@@ -11,17 +11,13 @@
 //! # Bounds
 //! A page has at most `COUNT_MAX` entries and about `PAGE_BYTES_MAX` bytes, but always has space for one entry.
 
-mod extensions;
-mod records;
-
 use core::ops::ControlFlow;
-use std::borrow::Cow;
 
 use quorate_engine::entry::{Entry, EntryHeader, EntryKind};
 use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::carried::Carried;
-use quorate_engine::machine::command::{Command, Flags, Op, items};
+use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::proposed::ACCEPTED;
 use quorate_engine::output::Token;
@@ -29,8 +25,7 @@ use quorate_engine::router::Executor;
 
 use crate::io::transport::ConnId;
 use crate::protocol::resp::Args;
-use crate::protocol::resp::plan::deadline_ms;
-
+use crate::server::cpu::commands::log_args;
 use crate::server::cpu::front::Front;
 use crate::server::cpu::peers::links::RecordKind;
 use crate::server::cpu::requests::origin::Origin;
@@ -182,14 +177,14 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
     let (carried, command) = brought.unwrap_or((Carried::default(), command));
     let brought = usize::from(carried.fence.is_some()) + usize::from(carried.request.is_some());
     if let Some(transaction) = Extension::of(&command).filter(Extension::is_transaction) {
-        extensions::write_transaction(entry, &transaction, brought, sink);
+        write_transaction(entry, &transaction, brought, sink);
         return write_carried(&carried, sink);
     }
-    let args = crate::server::cpu::commands::log_args(&command);
-    if let Some(extension) = Extension::of(&command).filter(|_| args.is_none() && command.is_internal()) {
-        return extensions::write_internal(entry, command.key, &extension, sink);
+    let args = log_args(&command);
+    if let Some(extension) = Extension::of(&command).filter(|_| args.is_none()) {
+        return write_internal(entry, command.key, &extension, sink);
     }
-    match args.or_else(|| words(&command)).or_else(|| records::words(&command)) {
+    match args {
         Some(words) => {
             let command = Extension::of(&command)
                 .filter(|extension| !extension.defers())
@@ -209,7 +204,7 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
             write_carried(&carried, sink);
         }
         None if command.is_internal() => {
-            write_fields(entry, records::end_of(&command), 2, sink);
+            write_fields(entry, end_of(&command), 2, sink);
             sink.bulk(b"key");
             sink.bulk(command.key);
             sink.bulk(b"ends_at_ns");
@@ -218,6 +213,43 @@ fn write_entry(entry: &Entry<'_>, downtime_ns: u64, sink: &mut AnswerSink<'_>) {
         }
         // Flushes one group, whereas a client can only flush all.
         None => write_fields(entry, "flush", 0, sink),
+    }
+}
+
+/// Writes an entry that the leader appended for a module, with the write that it executes, if any.
+fn write_internal(entry: &EntryHeader, key: &[u8], extension: &Extension<'_>, sink: &mut AnswerSink<'_>) {
+    let write = extension.commands().next().and_then(|write| log_args(&write)).unwrap_or_default();
+    write_fields(entry, "internal", 2, sink);
+    sink.bulk(b"key");
+    sink.bulk(key);
+    sink.bulk(b"write");
+    sink.array(write.len());
+    write.iter().for_each(|word| sink.bulk(word));
+}
+
+/// Writes the entry of a transaction; `more` fields follow. Answers cannot nest deeper, so the arguments of all writes
+/// form one list, and `lengths` says where to split it.
+fn write_transaction(entry: &EntryHeader, transaction: &Extension<'_>, more: usize, sink: &mut AnswerSink<'_>) {
+    if transaction.is_aborted() {
+        return write_fields(entry, "transaction_aborted", more, sink);
+    }
+    let writes: Vec<_> = transaction.commands().filter_map(|command| log_args(&command)).collect();
+    write_fields(entry, "transaction", more + 2, sink);
+    sink.bulk(b"commands");
+    sink.array(writes.iter().map(Vec::len).sum());
+    writes.iter().flatten().for_each(|word| sink.bulk(word));
+    sink.bulk(b"lengths");
+    sink.array(writes.len());
+    writes.iter().for_each(|words| sink.count(words.len()));
+}
+
+/// Returns the kind of an expiry entry.
+fn end_of(command: &Command<'_>) -> &'static str {
+    match command.op {
+        Op::Lease => "lease_expired",
+        Op::Pending => "request_expired",
+        Op::RequestForget => "answers_forgotten",
+        _ => "expired",
     }
 }
 
@@ -247,165 +279,9 @@ fn field(sink: &mut AnswerSink<'_>, name: &str, value: u64) {
     sink.int(i64::try_from(value).unwrap_or(i64::MAX));
 }
 
-/// Returns the equivalent client command, or `None` if there is none for a single group.
-pub(crate) fn words<'a>(command: &Command<'a>) -> Option<Vec<Cow<'a, [u8]>>> {
-    if let Some(extension) = Extension::of(command) {
-        return extensions::words(&extension);
-    }
-    let flags = command.flags;
-    let key = || Cow::Borrowed(command.key);
-    let value = || Cow::Borrowed(command.value);
-    let number = || text(command.number.to_string());
-    let listed = || items(command.value).map(Cow::Borrowed);
-    let mut words = Vec::new();
-    match command.op {
-        Op::Set => {
-            words.extend([text("SET"), key(), value()]);
-            words.extend(options(flags, [(Flags::IF_ABSENT, "NX"), (Flags::IF_PRESENT, "XX"), (Flags::GET, "GET")]));
-            words.extend(options(flags, [(Flags::KEEP_TTL, "KEEPTTL")]));
-            words.extend(end(command));
-        }
-        Op::SetMany => {
-            words.push(text("MSET"));
-            words.extend(listed());
-        }
-        Op::SetRange => words.extend([text("SETRANGE"), key(), number(), value()]),
-        Op::Append => words.extend([text("APPEND"), key(), value()]),
-        Op::Increment => words.extend([text("INCRBY"), key(), number()]),
-        Op::IncrementFloat => words.extend([text("INCRBYFLOAT"), key(), value()]),
-        Op::GetDelete => words.extend([text("GETDEL"), key()]),
-        Op::GetExpire => {
-            words.extend([text("GETEX"), key()]);
-            let end = end(command);
-            words.extend(if end.is_empty() { vec![text("PERSIST")] } else { end });
-        }
-        Op::Delete => {
-            words.push(text("DEL"));
-            words.extend(listed());
-        }
-        Op::Expire => {
-            // PXAT or PX becomes the name of the command.
-            let mut end = end(command);
-            let name = if end.first().is_some_and(|word| **word == *b"PXAT") { "PEXPIREAT" } else { "PEXPIRE" };
-            words.extend([text(name), key(), end.pop().unwrap_or_else(|| text("0"))]);
-            words.extend(options(flags, [(Flags::IF_ABSENT, "NX"), (Flags::IF_PRESENT, "XX")]));
-            words.extend(options(flags, [(Flags::IF_LATER, "GT"), (Flags::IF_EARLIER, "LT")]));
-        }
-        Op::Persist => words.extend([text("PERSIST"), key()]),
-        Op::HashSet => {
-            words.extend([text(if flags.has(Flags::IF_ABSENT) { "HSETNX" } else { "HSET" }), key()]);
-            words.extend(listed());
-        }
-        Op::HashDelete => {
-            words.extend([text("HDEL"), key()]);
-            words.extend(listed());
-        }
-        Op::HashIncrement => words.extend([text("HINCRBY"), key(), value(), number()]),
-        Op::HashIncrementFloat => {
-            words.extend([text("HINCRBYFLOAT"), key()]);
-            words.extend(listed());
-        }
-        // Reads are in no log.
-        _ => return None,
-    }
-    Some(words)
-}
-
-fn text<'a>(word: impl Into<String>) -> Cow<'a, [u8]> {
-    Cow::Owned(word.into().into_bytes())
-}
-
-fn options<'a, const N: usize>(flags: Flags, known: [(Flags, &str); N]) -> impl Iterator<Item = Cow<'a, [u8]>> {
-    known.into_iter().filter(move |(flag, _)| flags.has(*flag)).map(|(_, word)| text(word))
-}
-
-/// Returns the expiry arguments of `SET`, if any. The time is absolute if the writer gave it that way.
-fn end<'a>(command: &Command<'_>) -> Vec<Cow<'a, [u8]>> {
-    if !command.flags.has(Flags::TTL) {
-        return Vec::new();
-    }
-    match command.number {
-        // `SET` rejects 0, so an elapsed time to live becomes 1 ms.
-        0 => vec![text("PX"), text(command.time.div_euclid(MILLISECOND_NS).max(1).to_string())],
-        until => vec![text("PXAT"), text(deadline_ms(until).max(1).to_string())],
-    }
-}
-
-const MILLISECOND_NS: i64 = 1_000_000;
-
 #[cfg(test)]
 mod tests {
-    use quorate_engine::slots::SlotMap;
-
     use super::*;
-    use crate::protocol::resp::plan::{Context, Parts, plan};
-    use crate::protocol::resp::{Limits, Parser, Trust, table};
-
-    fn planned(request: &[&str], parts: &mut Parts) {
-        let mut bytes = format!("*{}\r\n", request.len()).into_bytes();
-        request.iter().for_each(|word| bytes.extend(format!("${}\r\n{word}\r\n", word.len()).bytes()));
-        let mut parser = Parser::new(Limits::default());
-        let _ = parser.parse(&bytes, Trust::Authenticated);
-        let args = parser.args(&bytes);
-        let context = Context { map: SlotMap::new(1).expect("in range"), wall_now_ns: 5_000_000_000, random: 0 };
-        plan(table::resolve(args).expect("a command"), args, &context, parts).expect("a plan");
-        assert_eq!(parts.len(), 1);
-    }
-
-    fn words_of(parts: &Parts) -> Vec<String> {
-        let command = Command::check(parts.get(0).command).expect("parts are commands");
-        let words = words(&command).expect("a client said it");
-        words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
-    }
-
-    #[test]
-    fn words_mean_the_command_that_they_were_told_of() {
-        let (mut parts, mut again) = (Parts::default(), Parts::default());
-        for (request, expected) in [
-            ("SET k v", "SET k v"),
-            ("SET k v NX GET", "SET k v NX GET"),
-            ("SET k v XX KEEPTTL", "SET k v XX KEEPTTL"),
-            ("SETNX k v", "SET k v NX"),
-            ("GETSET k v", "SET k v GET"),
-            ("MSET {a}1 x {a}2 y", "MSET {a}1 x {a}2 y"),
-            ("SETRANGE k 3 v", "SETRANGE k 3 v"),
-            ("APPEND k v", "APPEND k v"),
-            ("DECRBY k 3", "INCRBY k -3"),
-            ("INCRBYFLOAT k 1.5", "INCRBYFLOAT k 1.5"),
-            ("GETDEL k", "GETDEL k"),
-            ("GETEX k PERSIST", "GETEX k PERSIST"),
-            ("UNLINK k", "DEL k"),
-            ("PERSIST k", "PERSIST k"),
-            ("HSET k f v g w", "HSET k f v g w"),
-            ("HSETNX k f v", "HSETNX k f v"),
-            ("HDEL k f g", "HDEL k f g"),
-            ("HINCRBY k f 3", "HINCRBY k f 3"),
-            ("HINCRBYFLOAT k f 1.5", "HINCRBYFLOAT k f 1.5"),
-        ] {
-            planned(&request.split(' ').collect::<Vec<_>>(), &mut parts);
-            assert_eq!(words_of(&parts).join(" "), expected);
-            planned(&expected.split(' ').collect::<Vec<_>>(), &mut again);
-            assert_eq!(again.get(0).command, parts.get(0).command, "{request}");
-        }
-    }
-
-    #[test]
-    fn times_to_live_are_told_as_the_time_when_they_end() {
-        let mut parts = Parts::default();
-        for (request, expected) in [
-            ("SET k v EX 2", "SET k v PXAT 7000"),
-            ("PSETEX k 1500 v", "SET k v PXAT 6500"),
-            ("GETEX k PX 10", "GETEX k PXAT 5010"),
-            ("EXPIRE k 2 GT", "PEXPIREAT k 7000 GT"),
-        ] {
-            planned(&request.split(' ').collect::<Vec<_>>(), &mut parts);
-            assert_eq!(words_of(&parts).join(" "), expected);
-        }
-        // A native client need not say when it ends.
-        let nameless = Command { flags: Flags::TTL, time: 1_999_999, ..Command::new(Op::Expire, b"k") };
-        let words = words(&nameless).expect("a client said it");
-        assert_eq!(words.concat(), b"PEXPIREk1");
-    }
 
     #[test]
     fn a_page_travels_between_cpus() {
