@@ -16,3 +16,4 @@ pub mod sink;
 pub mod sweep;
 pub(crate) mod throughput;
 pub(crate) mod versions;
+pub(crate) mod workloads;

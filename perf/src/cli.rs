@@ -49,10 +49,10 @@ struct OutputArgs {
     /// Print one JSON object per result instead of a table
     #[arg(long, global = true)]
     json: bool,
-    /// Save every histogram as .hgrm and .json in this directory
+    /// Save results in this directory: histograms as .hgrm and .json, workloads as .json and .svg
     #[arg(long, global = true, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Random seed for arrival times and fault schedules
+    /// Random seed for arrival times, keys and fault schedules
     #[arg(long, global = true, default_value_t = 24_301)]
     seed: u64,
 }
@@ -67,6 +67,8 @@ enum Verb {
     Embed(EmbedArgs),
     /// Compare Quorate, the baseline and each installed system in interleaved rounds
     Peers(PeersArgs),
+    /// Compare fifteen everyday workloads with Valkey, or run them against your own cluster
+    Workloads(crate::benchmarks::workloads::Trial),
     /// Compare SET and GET rates and memory per key with Valkey, through redis-benchmark
     Throughput(crate::benchmarks::throughput::Trial),
     /// Compare the native client's latency with the floor, and its rate with Valkey SET + WAIT, at the default configuration
@@ -374,6 +376,7 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Rejoin(arguments) => run_rejoin(&output, &arguments),
         Verb::Leases(arguments) => run_leases(&output, &arguments),
         Verb::Throughput(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
+        Verb::Workloads(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Verb::Moves(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::HotKey(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),

@@ -66,7 +66,7 @@ impl Fingerprint {
             commit: env!("QUORATE_PERF_COMMIT").to_owned(),
             build: env!("QUORATE_PERF_BUILD").to_owned(),
             seed,
-            command: std::env::args().collect::<Vec<_>>().join(" "),
+            command: command_line(),
             hiccup: hiccup(clock),
             steal_percent: None,
             times_at_start: CpuTimes::parse(&read("/proc/stat")),
@@ -86,6 +86,17 @@ impl Fingerprint {
             self.steal_percent = Some(now.steal_percent_since(start));
         }
     }
+}
+
+/// Returns the command line without its passwords, including those in URLs and connection strings.
+fn command_line() -> String {
+    let mut is_password = false;
+    let words = std::env::args().map(|word| {
+        let is_secret = is_password || word.contains("password=") || (word.contains('@') && word.contains(':'));
+        is_password = word == "--password";
+        if is_secret { "(hidden)".to_owned() } else { word }
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 impl fmt::Display for Fingerprint {

@@ -104,7 +104,7 @@ pub(crate) fn warm_up(plan: &Plan) -> Plan {
     }
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     let value: f64 = text.parse().map_err(|_| "not a number of seconds".to_owned())?;
     if (0.01..=3_600.0).contains(&value) { Ok(Duration::from_secs_f64(value)) } else { Err("0.01 to 3600".to_owned()) }
 }

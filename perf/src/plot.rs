@@ -4,6 +4,7 @@
 //! tenths; the vertical axis is logarithmic too. A curve ends where it would say more than its number of requests can
 //! show. Everything in one chart was measured at the client.
 
+mod bars;
 mod scale;
 mod svg;
 
@@ -15,6 +16,8 @@ use serde::Deserialize;
 
 use crate::histogram::{CurvePoint, parse_hgrm};
 use crate::report::{KeptCurve, ResultLine};
+
+pub(crate) use bars::RatioChart;
 
 /// One curve with what the legend says about it.
 #[derive(Clone, Debug)]

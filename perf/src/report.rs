@@ -250,6 +250,20 @@ impl Report {
         Ok(())
     }
 
+    /// Returns the fingerprint, with the steal time so far.
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
+        let mut fingerprint = self.fingerprint.clone();
+        fingerprint.finish();
+        fingerprint
+    }
+
+    /// Writes a file to the output folder, if there is one.
+    pub(crate) fn save(&self, name: &str, contents: &str) -> Result<()> {
+        let Some(path) = self.folder.as_ref().map(|folder| folder.join(name)) else { return Ok(()) };
+        fs::write(&path, contents).with_context(|| format!("cannot write {}", path.display()))?;
+        self.remark(&format!("saved    {}", path.display()))
+    }
+
     /// Keeps a line and its histogram; `suffix` tells several of one kind apart.
     pub fn keep(&mut self, line: &ResultLine, latencies: &Latencies, suffix: &str) {
         if self.folder.is_some() {
@@ -283,7 +297,7 @@ impl Report {
         }
         let steal = self.fingerprint.steal_percent.map_or("unknown".to_owned(), |percent| format!("{percent:.2} %"));
         self.remark(&format!("steal    {steal} of CPU time during this command"))?;
-        if let Some(folder) = &self.folder {
+        if let Some(folder) = self.folder.as_ref().filter(|_| !self.kept.is_empty()) {
             for kept in &self.kept {
                 write_kept(folder, kept, &self.fingerprint)
                     .with_context(|| format!("cannot save {} in {}", kept.stem, folder.display()))?;

@@ -154,16 +154,21 @@ impl Trial {
                 .with_context(|| format!("cannot read the result of redis-benchmark: {text}"))
         };
         let window = (self.clients, self.pipeline);
-        // Buffers and logs become resident before the keys are counted. Under a heavier load than the one that writes the keys,
-        // Valkey's replication buffers would grow, and keys that reuse their memory would not be counted.
-        write_keys(address, self.keys.min(1000), self.requests.min(WARM_UP_WRITES))?;
-        let before = server.resident_bytes()?;
-        load_keys(address, self.keys)?;
-        let bytes_per_key = server.resident_bytes()?.saturating_sub(before) as f64 / self.keys as f64;
+        let bytes_per_key = bytes_per_key(address, server, self.keys, self.requests)?;
         let [set, get] =
             [run("set", self.keys, window, self.requests)?.0, run("get", self.keys, window, self.requests)?.0];
         Ok([set, get, 1000.0 * run("set", self.keys, (1, 1), self.requests / 100)?.1, bytes_per_key])
     }
+}
+
+/// Loads `keys` keys into an empty server, and returns the growth of its resident memory per key.
+pub(super) fn bytes_per_key(address: &str, server: &Process, keys: u64, warm_up_writes_max: u64) -> Result<f64> {
+    // Buffers and logs become resident before the keys are counted. Under a heavier load than the one that writes the keys,
+    // Valkey's replication buffers would grow, and keys that reuse their memory would not be counted.
+    write_keys(address, keys.min(1000), warm_up_writes_max.min(WARM_UP_WRITES))?;
+    let before = server.resident_bytes()?;
+    load_keys(address, keys)?;
+    Ok(server.resident_bytes()?.saturating_sub(before) as f64 / keys as f64)
 }
 
 /// Sets every key that `redis-benchmark -r` can draw.

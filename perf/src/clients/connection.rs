@@ -48,6 +48,11 @@ impl Connection {
         Self::new(stream)
     }
 
+    /// As [`Connection::connect`], to `HOST:PORT`.
+    pub(crate) fn connect_to_host(address: &str) -> io::Result<Self> {
+        Self::new(Stream::Tcp(TcpStream::connect(address)?))
+    }
+
     fn new(stream: Stream) -> io::Result<Self> {
         match &stream {
             Stream::Tcp(stream) => {

@@ -15,9 +15,8 @@ pub(super) fn draw(chart: &Chart) -> String {
     let across = Nines::new(LEFT, RIGHT, quantile_max);
     let up = Latency::new(TOP, BOTTOM, least, most);
 
-    let mut out = Svg::begin();
-    out.text(LEFT, 34.0, "font-size=\"20\" font-weight=\"600\" fill=\"#1a1a1a\"", &chart.title);
-    out.text(LEFT, 56.0, "font-size=\"14\" fill=\"#555\"", &chart.subtitle);
+    let mut out = Svg::begin(HEIGHT);
+    out.captions(&chart.title, &chart.subtitle);
     draw_grid(&mut out, &across, &up);
     let mut entries: Vec<Entry<'_>> = chart.curves.iter().map(Entry::new).collect();
     entries.sort_by(|a, b| b.level_us.total_cmp(&a.level_us));
@@ -26,8 +25,7 @@ pub(super) fn draw(chart: &Chart) -> String {
         draw_curve(&mut out, &across, &up, entry.curve, &style);
         draw_legend(&mut out, index, entry, &style);
     }
-    out.text(LEFT, HEIGHT - 14.0, "font-size=\"12\" fill=\"#777\"", &chart.footer);
-    out.end()
+    out.end(HEIGHT - 14.0, &chart.footer)
 }
 
 fn draw_grid(out: &mut Svg, across: &Nines, up: &Latency) {
@@ -112,23 +110,28 @@ impl Style {
 }
 
 /// An SVG document being written.
-struct Svg(String);
+pub(super) struct Svg(String);
 
 impl Svg {
-    fn begin() -> Self {
+    pub(super) fn begin(height: f64) -> Self {
         Self(format!(
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"{WIDTH}\" \
-             height=\"{HEIGHT}\" font-family=\"Helvetica, Arial, sans-serif\">\n\
+            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" width=\"{WIDTH}\" \
+             height=\"{height}\" font-family=\"Helvetica, Arial, sans-serif\">\n\
              <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n"
         ))
     }
 
-    fn text(&mut self, x: f64, y: f64, attributes: &str, text: &str) {
+    pub(super) fn captions(&mut self, title: &str, subtitle: &str) {
+        self.text(LEFT, 34.0, "font-size=\"20\" font-weight=\"600\" fill=\"#1a1a1a\"", title);
+        self.text(LEFT, 56.0, "font-size=\"14\" fill=\"#555\"", subtitle);
+    }
+
+    pub(super) fn text(&mut self, x: f64, y: f64, attributes: &str, text: &str) {
         let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         self.push(&format!("<text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{text}</text>"));
     }
 
-    fn line(&mut self, from: (f64, f64), to: (f64, f64), colour: &str) {
+    pub(super) fn line(&mut self, from: (f64, f64), to: (f64, f64), colour: &str) {
         let ((x1, y1), (x2, y2)) = (from, to);
         self.push(&format!(
             "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\" stroke=\"{colour}\" stroke-width=\"1\"/>"
@@ -143,12 +146,13 @@ impl Svg {
         ));
     }
 
-    fn push(&mut self, line: &str) {
+    pub(super) fn push(&mut self, line: &str) {
         self.0.push_str(line);
         self.0.push('\n');
     }
 
-    fn end(mut self) -> String {
+    pub(super) fn end(mut self, footer_y: f64, footer: &str) -> String {
+        self.text(LEFT, footer_y, "font-size=\"12\" fill=\"#777\"", footer);
         self.push("</svg>");
         self.0
     }

@@ -236,6 +236,10 @@ impl Nodes {
         &self.processes[usize::from(id - 1)]
     }
 
+    pub(crate) fn processes(&self) -> &[Process] {
+        &self.processes
+    }
+
     /// Returns the length of each file of a node's write-ahead logs.
     pub(crate) fn wal_files(&self, id: u16) -> Result<Vec<u64>> {
         let files = fs::read_dir(self.folder.path().join(format!("core-{id}/saved-{id}")))?.flatten();

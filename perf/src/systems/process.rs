@@ -24,6 +24,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::Signal;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
 /// A program to start: its path or name, and its arguments.
 #[derive(Clone, Debug)]
@@ -121,6 +123,11 @@ impl Process {
         let kibibytes =
             status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok());
         Ok(kibibytes.context("the process has ended")? << 10)
+    }
+
+    /// Returns the user and system time of all its threads.
+    pub(crate) fn processor_time(&self) -> Result<Duration> {
+        Ok(ClockId::pid_cpu_clock_id(Pid::from_raw(self.pid().try_into()?))?.now()?.into())
     }
 
     /// Fails if the process has ended, with the end of its log.

@@ -23,7 +23,7 @@ const WRITES: u32 = 100;
 static TURN: Mutex<()> = Mutex::new(());
 
 /// Returns the paths of the harness and of the daemon, if it is there, once it is this test's turn.
-fn find_programs() -> Option<(MutexGuard<'static, ()>, PathBuf, PathBuf)> {
+pub(crate) fn find_programs() -> Option<(MutexGuard<'static, ()>, PathBuf, PathBuf)> {
     let harness = PathBuf::from(env!("CARGO_BIN_EXE_quorate-perf"));
     match find_daemon(&harness, None) {
         Ok(daemon) => Some((TURN.lock().unwrap_or_else(PoisonError::into_inner), harness, daemon)),

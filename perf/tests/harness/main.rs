@@ -5,3 +5,4 @@ mod command_line;
 mod faults;
 mod floor;
 mod peers;
+mod workloads;

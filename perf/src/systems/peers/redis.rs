@@ -101,7 +101,7 @@ pub(crate) fn start_durable(folder: TempFolder, program: &Program, setup: &Setup
 }
 
 /// Checks that every replica is online and confirms a write.
-fn ensure_replicated(primary: &Address, replicas: u16) -> Result<()> {
+pub(crate) fn ensure_replicated(primary: &Address, replicas: u16) -> Result<()> {
     let info = call(primary, &["INFO", "replication"])?;
     let online = info.lines().filter(|line| line.starts_with("slave") && line.contains("state=online")).count();
     ensure!(online == usize::from(replicas), "{online} of {replicas} replicas are online");

@@ -1,0 +1,243 @@
+//! The workloads that applications commonly send, beside Valkey with two asynchronous replicas.
+//!
+//! Each round starts every system anew and stops it after its turn, because an idle server still takes processor time
+//! from the others. The order of the systems rotates between rounds.
+
+mod catalog;
+mod generator;
+mod requests;
+mod results;
+mod target;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::builder::PossibleValuesParser;
+use nix::time::ClockId;
+
+use super::throughput::bytes_per_key;
+use crate::measure::seconds;
+use crate::report::Report;
+use crate::rounds::Valkey;
+use crate::systems::nodes::Nodes;
+use crate::systems::peers::redis;
+use crate::systems::process::{Process, Program, TempFolder, find_program};
+use crate::systems::quorum::find_daemon;
+use catalog::{CPU_COUNTS, MEMORY, Section, WORKLOADS, Workload};
+use generator::Generator;
+use requests::{Dataset, Requests};
+use results::{Figure, Results, Sample};
+use target::{Login, Target};
+
+/// What to measure.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Trial {
+    /// Only these sections or workloads
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = PossibleValuesParser::new(catalog::names()))]
+    only: Vec<String>,
+    /// Interleaved rounds
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+    /// Seconds for each workload, system and round, like 0.25
+    #[arg(long, default_value = "1", value_parser = seconds)]
+    seconds: Duration,
+    /// Keys that a workload chooses from; the memory section stores five times as many
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(100..=20_000_000))]
+    keys: u32,
+    /// The daemon's binary [default: quorate beside this program]
+    #[arg(long, value_name = "PATH")]
+    quorate: Option<PathBuf>,
+    /// A second Quorate binary to compare with
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
+    #[command(flatten)]
+    valkey: Valkey,
+    /// Measure neither Valkey nor Redis, which otherwise stands in if Valkey is not installed
+    #[arg(long, conflicts_with = "valkey")]
+    no_valkey: bool,
+    /// Saturate a running cluster instead, without TLS, under a new key prefix that is removed afterwards
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["quorate", "baseline", "valkey"])]
+    connect: Option<String>,
+    #[command(flatten)]
+    login: Login,
+}
+
+enum System {
+    Quorate(PathBuf),
+    Valkey(PathBuf),
+}
+
+impl Trial {
+    pub(crate) fn run(&self, harness: &Path, seed: u64, report: &mut Report) -> Result<()> {
+        match &self.connect {
+            Some(address) => self.run_remote(address, seed, report),
+            None => self.run_local(harness, seed, report),
+        }
+    }
+
+    fn run_local(&self, harness: &Path, seed: u64, report: &Report) -> Result<()> {
+        let (names, systems): (Vec<_>, Vec<_>) = self.systems(harness)?.into_iter().unzip();
+        let mut results = Results::new(names.clone());
+        for round in 0..self.rounds {
+            eprintln!("round {} of {}", round + 1, self.rounds);
+            for (index, system) in systems.iter().enumerate().cycle().skip(round as usize).take(systems.len()) {
+                let samples = self.measure_system(system, harness, seed.wrapping_add(round.into()));
+                results.record(index, samples.with_context(|| names[index].clone())?);
+            }
+        }
+        results.report(report)
+    }
+
+    fn run_remote(&self, address: &str, seed: u64, report: &Report) -> Result<()> {
+        ensure!(
+            !self.only.iter().any(|name| catalog::is_local(name)),
+            "the cpus and memory sections start their own nodes; remove them from --only, or omit --connect"
+        );
+        let prefix = format!("quorate-perf:{:012x}:", quorate::local_cluster::random_number() >> 16);
+        let target = Target::remote(address, self.login.clone(), &prefix)?;
+        eprintln!("writing keys that begin with {prefix}");
+        let mut dataset = Dataset::new(&prefix, self.keys);
+        let mut results = Results::new(vec![address.to_owned()]);
+        let measured = (1..=self.rounds).try_for_each(|round| {
+            // On a closed output `eprintln!` would panic, and leave the keys behind.
+            report.remark(&format!("round {round} of {}", self.rounds))?;
+            let samples = self.measure(None, (&target, &[]), &mut dataset, seed.wrapping_add(round.into()))?;
+            results.record(0, samples);
+            Ok(())
+        });
+        let measured = measured.and_then(|()| results.report(report));
+        target.delete(dataset.keys()).with_context(|| {
+            let first = measured.as_ref().err().map_or_else(String::new, |error| format!("{error:#}\n"));
+            format!("{first}keys may remain; delete those that match {prefix}*")
+        })?;
+        measured
+    }
+
+    /// Returns the systems with their names, the subject first.
+    fn systems(&self, harness: &Path) -> Result<Vec<(String, System)>> {
+        let mut systems = vec![("Quorate".to_owned(), System::Quorate(find_daemon(harness, self.quorate.as_ref())?))];
+        if !self.no_valkey {
+            let server = self.valkey.find().or_else(|| find_program("redis-server"));
+            let server = server.context("valkey-server is not installed; install it, or pass --no-valkey")?;
+            systems.push((server_name(&server)?, System::Valkey(server)));
+        }
+        if self.baseline.is_some() {
+            systems.push(("baseline".to_owned(), System::Quorate(find_daemon(harness, self.baseline.as_ref())?)));
+        }
+        Ok(systems)
+    }
+
+    fn selects(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|chosen| chosen == name)
+    }
+
+    /// Returns the selected workloads that need this `node.cpus`, or else the default configuration.
+    fn workloads(&self, cpus: Option<u16>) -> impl Iterator<Item = &'static Workload> {
+        WORKLOADS.iter().filter(move |workload| {
+            (workload.section == Section::Cpus) == cpus.is_some()
+                && (self.selects(workload.name) || self.selects(workload.section.name()))
+        })
+    }
+
+    /// Runs one system's turn of a round.
+    fn measure_system(&self, system: &System, harness: &Path, seed: u64) -> Result<Vec<Sample>> {
+        let mut samples = Vec::new();
+        let counts = CPU_COUNTS.into_iter().filter(|_| matches!(system, System::Quorate(_)));
+        for cpus in [None].into_iter().chain(counts.map(Some)).filter(|&cpus| self.workloads(cpus).next().is_some()) {
+            samples.extend(system.serve(harness, cpus, |address, servers| {
+                self.measure(cpus, (&Target::local(address), servers), &mut Dataset::new("bench:", self.keys), seed)
+            })?);
+        }
+        if self.selects(MEMORY) {
+            samples.extend(system.serve(harness, None, |address, servers| self.measure_memory(address, &servers[0]))?);
+        }
+        Ok(samples)
+    }
+
+    fn measure(
+        &self,
+        cpus: Option<u16>,
+        (target, servers): (&Target, &[Process]),
+        dataset: &mut Dataset,
+        seed: u64,
+    ) -> Result<Vec<Sample>> {
+        let times = || -> Result<_> {
+            let servers = servers.iter().map(Process::processor_time).sum::<Result<Duration>>()?;
+            Ok((Instant::now(), servers, Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now()?)))
+        };
+        let mut samples = Vec::new();
+        for workload in self.workloads(cpus) {
+            let loader = workload.loader();
+            if let Some(mut requests) = Requests::preload(&loader, dataset) {
+                let loaded = Generator::connect(target, &loader)?.run(&mut requests, Duration::MAX);
+                loaded.with_context(|| format!("preloading for {}", workload.name))?;
+            }
+            let mut requests = Requests::random(workload, dataset, seed);
+            let mut generator = Generator::connect(target, workload)?;
+            generator.run(&mut requests, self.seconds / WARM_UP_DIVISOR).context(workload.name)?;
+            let before = times()?;
+            let count = generator.run(&mut requests, self.seconds).context(workload.name)? as f64;
+            let after = times()?;
+            let mut record = |figure, value| samples.push(Sample { figure, name: workload.name, cpus, value });
+            record(Figure::PerSecond, count / (after.0 - before.0).as_secs_f64());
+            if !servers.is_empty() {
+                record(Figure::ServerUs, 1e6 * (after.1 - before.1).as_secs_f64() / count);
+            }
+            record(Figure::ClientUs, 1e6 * (after.2 - before.2).as_secs_f64() / count);
+        }
+        Ok(samples)
+    }
+
+    fn measure_memory(&self, address: &str, server: &Process) -> Result<Vec<Sample>> {
+        let bytes = bytes_per_key(address, server, 5 * u64::from(self.keys), 50 * u64::from(self.keys))?;
+        // Let the work that the load left behind finish first.
+        sleep(self.seconds);
+        let (start, before) = (Instant::now(), server.processor_time()?);
+        sleep(3 * self.seconds);
+        let idle = 100.0 * (server.processor_time()? - before).div_duration_f64(start.elapsed());
+        let figures = [(Figure::BytesPerKey, bytes), (Figure::IdlePercent, idle)];
+        Ok(figures.map(|(figure, value)| Sample { figure, name: MEMORY, cpus: None, value }).into())
+    }
+}
+
+impl System {
+    /// Runs three servers while `measure` uses the address of the first.
+    fn serve(
+        &self,
+        harness: &Path,
+        cpus: Option<u16>,
+        measure: impl FnOnce(&str, &[Process]) -> Result<Vec<Sample>>,
+    ) -> Result<Vec<Sample>> {
+        match self {
+            Self::Quorate(daemon) => {
+                let flags =
+                    cpus.map_or_else(String::new, |cpus| format!("--set node.cpus={cpus} --set node.poll=park"));
+                let nodes = Nodes::start_in(TempFolder::in_memory()?, (harness, daemon), flags, cpus.unwrap_or(1))?;
+                measure(&nodes.resp(1), nodes.processes())
+            }
+            Self::Valkey(server) => {
+                let (processes, _folder, primary) = redis::serve_replicated(&Program::new(server), harness, 2)?;
+                let samples = measure(&primary.to_string(), &processes)?;
+                // A primary that has dropped a replica does less work.
+                redis::ensure_replicated(&primary, 2)?;
+                Ok(samples)
+            }
+        }
+    }
+}
+
+/// Returns a name like `Valkey 9.1.0` or `Redis 7.0.15`. The file name does not tell, since it may be a link.
+fn server_name(server: &Path) -> Result<String> {
+    let output = Command::new(server).arg("--version").output();
+    let output = output.with_context(|| format!("cannot run {}", server.display()))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text.split(' ').find_map(|word| word.strip_prefix("v="));
+    let version = version.with_context(|| format!("{} is not a Valkey or Redis server", server.display()))?;
+    Ok(format!("{} {version}", if text.starts_with("Redis") { "Redis" } else { "Valkey" }))
+}
+
+/// Each measurement follows a warm-up that is this many times shorter.
+const WARM_UP_DIVISOR: u32 = 10;

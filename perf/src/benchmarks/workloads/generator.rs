@@ -1,0 +1,150 @@
+//! A closed-loop load generator: each client sends a pipeline, waits for all its replies, and sends the next.
+//!
+//! It shares the processors with the servers, so unlike [`crate::load`] it sleeps while it waits, and it times no single
+//! request. Replies are compared with the expected bytes instead of being parsed.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use nix::errno::Errno;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
+
+use super::catalog::Workload;
+use super::requests::{Batch, OK, Requests};
+use super::target::{Routes, TIMEOUT, Target};
+use crate::clients::connection::Connection;
+use crate::clients::resp::encode;
+
+pub(super) struct Generator<'a> {
+    target: &'a Target,
+    workload: Workload,
+    routes: Routes,
+    /// For each client in turn, one for each address.
+    links: Vec<Link>,
+    epoll: Epoll,
+}
+
+impl<'a> Generator<'a> {
+    pub(super) fn connect(target: &'a Target, workload: &Workload) -> Result<Self> {
+        let routes = if workload.is_routed() { target.routes()? } else { Routes::to(target.address()) };
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        let mut links = Vec::new();
+        for (token, address) in (0..).zip((0..workload.clients).flat_map(|_| &routes.addresses)) {
+            let connection = Connection::connect_to_host(address);
+            let connection = connection.with_context(|| format!("cannot connect to {}", address.escape_debug()))?;
+            let interest = EpollEvent::new(EpollFlags::EPOLLIN, token);
+            epoll.add(&connection, interest)?;
+            let login = target.auth_request().map(|requests| Batch { requests, replies: OK.into() });
+            links.push(Link { connection, interest, batch: login.unwrap_or_default(), checked_bytes: 0 });
+        }
+        Ok(Self { target, workload: *workload, routes, links, epoll })
+    }
+
+    /// Sends pipelines until the time is over or the requests end. Returns their count when all are answered.
+    pub(super) fn run(&mut self, requests: &mut Requests<'_>, time: Duration) -> Result<u64> {
+        self.exchange(requests, time).inspect_err(|_| self.drain())
+    }
+
+    fn exchange(&mut self, requests: &mut Requests<'_>, time: Duration) -> Result<u64> {
+        let (start, timeout) = (Instant::now(), EpollTimeout::try_from(TIMEOUT)?);
+        let mut events = vec![EpollEvent::empty(); self.links.len()];
+        let mut count = (0..self.workload.clients).map(|client| self.send(client, requests)).sum::<Result<u64>>()?;
+        let width = self.routes.addresses.len();
+        while self.links.iter().any(Link::is_waiting) {
+            ensure!(!self.target.is_interrupted(), "interrupted");
+            let ready = match self.epoll.wait(&mut events, timeout) {
+                Ok(0) => bail!("no reply within {TIMEOUT:?}"),
+                Err(Errno::EINTR) => continue,
+                ready => ready?,
+            };
+            let has_time = start.elapsed() < time;
+            for event in &events[..ready] {
+                let index = usize::try_from(event.data())?;
+                self.links[index].flush(&self.epoll)?;
+                self.links[index].receive()?;
+                let client = index / width;
+                if has_time && !self.links[client * width..][..width].iter().any(Link::is_waiting) {
+                    count += self.send(client.try_into()?, requests)?;
+                }
+            }
+        }
+        Ok(count)
+    }
+
+    /// Sends a client's next pipeline, and returns its length.
+    fn send(&mut self, client: u32, requests: &mut Requests<'_>) -> Result<u64> {
+        let width = self.routes.addresses.len();
+        let links = &mut self.links[client as usize * width..][..width];
+        let mut count = 0;
+        for _ in 0..self.workload.pipeline {
+            let Some(number) = requests.choose(client) else { break };
+            let index = if self.workload.is_routed() { self.routes.by_slot[requests.slot(number)] } else { 0 };
+            requests.append(number, &mut links[usize::from(index)].batch);
+            count += 1;
+        }
+        links.iter_mut().try_for_each(|link| link.flush(&self.epoll))?;
+        Ok(count)
+    }
+
+    /// Waits for the writes in flight, which could otherwise recreate keys after their removal. A server answers all
+    /// earlier requests before `QUIT` closes the connection.
+    fn drain(&mut self) {
+        let start = Instant::now();
+        for Link { connection, .. } in &mut self.links {
+            connection.queue(&encode(&["QUIT"]));
+            while start.elapsed() < TIMEOUT && connection.flush().and_then(|()| connection.fill()).is_ok() {
+                connection.consume(connection.received().len());
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+}
+
+/// A connection and its part of a pipeline.
+struct Link {
+    connection: Connection,
+    interest: EpollEvent,
+    batch: Batch,
+    /// How much of the batch's replies has arrived.
+    checked_bytes: usize,
+}
+
+impl Link {
+    fn is_waiting(&self) -> bool {
+        !self.batch.replies.is_empty()
+    }
+
+    fn flush(&mut self, epoll: &Epoll) -> Result<()> {
+        if self.batch.requests.is_empty() && self.connection.queued_bytes() == 0 {
+            return Ok(());
+        }
+        self.connection.send(&self.batch.requests)?;
+        self.batch.requests.clear();
+        let mut flags = EpollFlags::EPOLLIN;
+        flags.set(EpollFlags::EPOLLOUT, self.connection.queued_bytes() > 0);
+        if flags != self.interest.events() {
+            self.interest = EpollEvent::new(flags, self.interest.data());
+            epoll.modify(&self.connection, &mut self.interest)?;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self) -> Result<()> {
+        let len = self.connection.fill()?;
+        let (expected, received) = (&self.batch.replies[self.checked_bytes..], self.connection.received());
+        if !expected.starts_with(received) {
+            let [expected, received] = [expected, received].map(|bytes| bytes.split_inclusive(|&byte| byte == b'\n'));
+            let mut lines = expected.chain([&b""[..]]).zip(received);
+            let (expected, received) = lines.find(|(expected, received)| expected != received).unwrap_or_default();
+            let [expected, received] = [expected, received].map(|line| line.trim_ascii_end().escape_ascii());
+            bail!("wrong reply: expected \"{expected}\", received \"{received}\"");
+        }
+        self.connection.consume(len);
+        self.checked_bytes += len;
+        if self.checked_bytes == self.batch.replies.len() {
+            self.batch.replies.clear();
+            self.checked_bytes = 0;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+//! `quorate-perf workloads`, against servers that it starts and against a running cluster.
+
+use std::fs;
+use std::process::{Command, Output, Stdio};
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use quorate::cli::status::ask::{Asker, Reply};
+use quorate_perf::nodes::Nodes;
+use quorate_perf::process::{READY_WITHIN, TempFolder, await_ready, find_program};
+use serde_json::Value;
+
+use crate::clusters::find_programs;
+
+fn workloads(flags: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-perf"));
+    command.args(["--json", "workloads", "--keys=100"]).args(flags.split(' '));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+fn result(output: &Output) -> Value {
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).expect("one object")
+}
+
+fn rows<'a>(result: &'a Value, figure: &str) -> Vec<&'a Value> {
+    result["rows"].as_array().expect("a list").iter().filter(|row| row["figure"] == figure).collect()
+}
+
+fn assert_fails(output: &Output, cause: &str) {
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && output.stdout.is_empty() && text.contains(cause), "{output:?}");
+    assert!(!text.contains("s3cret"), "{text}");
+}
+
+fn ask(client: &mut Asker, line: &str) -> Result<Reply> {
+    Ok(client.ask(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())?)
+}
+
+/// Runs `test` on a cluster with one key, which must be the only key afterwards.
+fn with_cluster(test: impl FnOnce(&str, &mut Asker) -> Result<()>) -> Result<()> {
+    let Some((_turn, harness, daemon)) = find_programs() else { return Ok(()) };
+    let nodes = Nodes::start_ready(&harness, &daemon, None)?;
+    let mut client = Asker::connect(&nodes.resp(1), None, READY_WITHIN)?;
+    ask(&mut client, "SET quorate-perf:other kept")?;
+    test(&nodes.resp(1), &mut client)?;
+    assert_eq!(ask(&mut client, "KEYS *")?, Reply::Array(vec![Reply::Bulk("quorate-perf:other".into())]));
+    assert_eq!(ask(&mut client, "GET quorate-perf:other")?, Reply::Bulk("kept".into()));
+    Ok(())
+}
+
+/// Waits until a run has written the key with number 7, and returns its name.
+fn await_key(client: &mut Asker) -> Result<String> {
+    await_ready("the key", &mut [], || {
+        let Reply::Array(keys) = ask(client, "KEYS *:00000007")? else { panic!("not a list") };
+        ensure!(!keys.is_empty(), "not written yet");
+        let Reply::Bulk(key) = &keys[0] else { panic!("not a key") };
+        Ok(String::from_utf8(key.clone())?)
+    })
+}
+
+#[test]
+fn all_sections_are_reported_and_the_fifteen_are_summarised_and_drawn() -> Result<()> {
+    let Some((_turn, _, daemon)) = find_programs() else { return Ok(()) };
+    let folder = TempFolder::new()?;
+    let mut command = workloads("--rounds=1 --seconds=0.01");
+    let name = match find_program("valkey-server").or_else(|| find_program("redis-server")) {
+        Some(server) => String::from_utf8(Command::new(server).arg("--version").output()?.stdout)?,
+        None => {
+            command.args(["--no-valkey", "--baseline"]).arg(daemon);
+            "baseline".to_owned()
+        }
+    };
+    let result = result(&command.arg("--out").arg(folder.path()).output()?);
+    let figures = ["per_second", "server_us", "server_time_to_one_cpu", "bytes_per_key", "idle_percent"];
+    assert_eq!(figures.map(|figure| rows(&result, figure).len()), [29, 29, 4, 1, 1]);
+
+    let summary = &result["summaries"][0];
+    let reference = summary["reference"].as_str().unwrap();
+    assert_eq!(reference.split(' ').next(), name.split(' ').next());
+    let rates = rows(&result, "per_second");
+    let ratios = || rates[..15].iter().map(|row| row["ratios"][reference]["median"].as_f64().unwrap());
+    let rate = |system: &str| rates[0]["values"][system]["median"].as_f64().unwrap();
+    assert!((ratios().next().unwrap() - rate("Quorate") / rate(reference)).abs() < 0.01);
+    assert!((summary["geometric_mean"].as_f64().unwrap() - ratios().product::<f64>().powf(1.0 / 15.0)).abs() < 1e-6);
+    assert_eq!(summary["worst_ratio"].as_f64(), ratios().reduce(f64::min));
+
+    assert_eq!(serde_json::from_slice::<Value>(&fs::read(folder.path().join("workloads.json"))?)?, result);
+    let chart = fs::read_to_string(folder.path().join("workloads.svg"))?;
+    assert_eq!(chart.matches("<rect x=").count(), 15);
+    assert!(chart.contains(reference) && chart.contains("MGET of 10, 8 × 8") && !chart.contains("NaN"));
+    Ok(())
+}
+
+#[test]
+fn selected_workloads_are_compared_with_a_second_binary() -> Result<()> {
+    let Some((_turn, _, daemon)) = find_programs() else { return Ok(()) };
+    let flags = "--rounds=2 --seconds=0.01 --only=mget,zipfian --no-valkey --baseline";
+    let result = result(&workloads(flags).arg(daemon).output()?);
+    let names: Vec<_> = rows(&result, "per_second").iter().map(|row| &row["name"]).collect();
+    assert_eq!(names, ["mget", "zipfian-set", "zipfian-get", "zipfian-mixed"]);
+    assert_eq!([&result["summaries"][0]["reference"], &result["summaries"][0]["worst"]], ["baseline", "mget"]);
+    Ok(())
+}
+
+#[test]
+fn connect_logs_in_and_removes_only_its_own_keys() -> Result<()> {
+    with_cluster(|address, client| {
+        ask(client, "ACL SETUSER writer on >s3cret ~* +@all -del")?;
+        ask(client, "ACL SETUSER bench on >s3cret ~quorate-perf:* +@all")?;
+        ask(client, "CONFIG SET requirepass other")?;
+        let run = |flags: &str| workloads(&format!("--connect={address} --rounds=2 --seconds=0.01 {flags}")).output();
+        assert_fails(&run("--password=s3cret")?, "WRONGPASS");
+        assert_fails(&run("--user=writer --password=s3cret")?, "NOPERM");
+        let output = run("--user bench --password s3cret")?;
+        assert_eq!(rows(&result(&output), "per_second").len(), 23);
+        assert!(!format!("{output:?}").contains("s3cret"));
+        assert_fails(&run("--only=cpus-get")?, "omit --connect");
+        assert_fails(&workloads(&format!("--connect redis://bench:s3cret@{address}")).output()?, "not a URL");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_wrong_reply_fails_the_run_and_the_keys_are_removed() -> Result<()> {
+    with_cluster(|address, client| {
+        // The value of another key, and a counter that has jumped.
+        for (workload, value) in [("get", format!("{:v<64}", "00000008")), ("incr", "-5".to_owned())] {
+            let child = workloads(&format!("--connect={address} --rounds=1 --seconds=30 --only={workload}")).spawn()?;
+            let key = await_key(client)?;
+            ask(client, &format!("SET {key} {value}"))?;
+            assert_fails(&child.wait_with_output()?, &format!("{workload}: wrong reply: expected"));
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn ctrl_c_during_writes_removes_the_keys() -> Result<()> {
+    with_cluster(|address, client| {
+        let child = workloads(&format!("--connect={address} --rounds=1 --seconds=30 --only=mixed")).spawn()?;
+        await_key(client)?;
+        kill(Pid::from_raw(child.id().try_into()?), Signal::SIGINT)?;
+        assert_fails(&child.wait_with_output()?, "interrupted");
+        Ok(())
+    })
+}
