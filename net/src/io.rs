@@ -1,6 +1,7 @@
 //! The operating system: clocks, sockets, TLS and private files.
 
-pub mod clock;
 pub(crate) mod private_file;
 pub(crate) mod security;
 pub mod transport;
+
+pub use quorate_client::clock;

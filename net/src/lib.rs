@@ -29,7 +29,6 @@
 //! | The `quorate` command | [`cli`] |
 
 pub mod cli;
-pub mod client;
 pub mod config;
 mod connectors;
 mod io;
@@ -41,8 +40,12 @@ mod server;
 
 pub use cli::local_cluster;
 pub use connectors::{feed, ingest};
+#[doc(inline)]
 pub use io::{clock, transport};
+#[doc(inline)]
 pub use protocol::{report, resp, wire};
+#[doc(inline)]
+pub use quorate_client as client;
 pub use server::{control, node};
 
 /// The command families, for the fuzz targets. Not a stable API.

@@ -2,4 +2,5 @@
 
 pub mod report;
 pub mod resp;
-pub mod wire;
+
+pub use quorate_client::wire;

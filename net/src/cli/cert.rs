@@ -21,10 +21,9 @@ use x509_parser::extensions::GeneralName;
 
 use super::terminal::write_output;
 use super::{Exit, Failure};
-use crate::io::security::certificates::{
-    TlsError, check_validity, node_name, parse, read, read_certificates, read_identity,
-};
-use crate::io::security::tls::explain;
+use crate::client::tls::explain;
+use crate::client::trust::{TlsError, read, read_certificates};
+use crate::io::security::certificates::{check_validity, node_name, parse, read_identity};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const CA_DAYS: u32 = 3650;

@@ -16,8 +16,9 @@ use rskafka::client::partition::{PartitionClient, UnknownTopicHandling};
 use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::client::trust::{client_config, read_roots};
 use crate::connectors::ingest::address::{Login, variable};
-use crate::io::security::certificates::{client_config, read_identity, read_roots};
+use crate::io::security::certificates::read_identity;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the library retries a call by itself, as after a leader change.

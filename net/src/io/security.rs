@@ -15,7 +15,6 @@ pub(crate) mod certificates;
 mod handshake;
 mod secret;
 mod secret_in_tls;
-pub(crate) mod tls;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use quorate_client::TlsError;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
@@ -32,7 +32,7 @@ use crate::config::security::{Mode, Protection};
 use crate::config::{Door, Settings};
 use crate::io::clock;
 use crate::io::transport::{Layer, PeerAddr};
-use certificates::{Credentials, TlsError};
+use certificates::Credentials;
 use handshake::Handshake;
 
 /// Longer than the pause between two attempts to dial.

@@ -22,7 +22,6 @@ pub mod plan;
 pub mod render;
 pub mod session;
 pub mod table;
-pub(crate) mod wording;
 
 pub use encode::{Encoder, Protocol, ReplyBuffer};
 pub use parse::{Args, Limits, Parsed, Parser, ProtocolError, Refusal, Trust};

@@ -42,7 +42,7 @@ use cpu_thread::CpuThread;
 use facts::{Facts, FactsError};
 use saving::OnFailure;
 
-pub use crate::io::security::certificates::TlsError;
+pub use crate::client::TlsError;
 pub use crate::server::context::{STOP_GRACE, facts};
 pub use crate::server::wal::dir::LoadError;
 pub use handle::Handle;

@@ -2,45 +2,24 @@
 //!
 //! A node's certificate is verified at load as its peers will verify it, so that a bad one is an error at the node that has it.
 
-use std::fmt::Display;
-use std::fs::File;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use quorate_client::tls::{CA_AS_SERVER, KEY_TYPES, explain};
+use quorate_client::trust::{TlsError, client_config, provider, read, read_certificates, read_roots};
 use quorate_engine::ids::NodeId;
 use rustls::client::danger::ServerCertVerifier as _;
-use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, CipherSuite, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use x509_parser::certificate::X509Certificate;
 
 use super::secret_in_tls::PROTOCOL;
-use super::tls::{CA_AS_SERVER, KEY_TYPES, explain};
 use crate::config::security::TlsFiles;
-
-/// Several times a system's bundle of authorities.
-const FILE_BYTES_MAX: u64 = 4 << 20;
-
-/// A certificate or key file that cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("{}: {why}", .path.display())]
-#[non_exhaustive]
-pub struct TlsError {
-    path: PathBuf,
-    why: String,
-}
-
-impl TlsError {
-    pub(crate) fn new(path: &Path, why: impl Display) -> Self {
-        Self { path: path.to_owned(), why: why.to_string() }
-    }
-}
 
 /// What a node presents and trusts.
 #[derive(Clone, Debug)]
@@ -104,17 +83,6 @@ pub(super) fn is_for_node(certificate: &CertificateDer<'_>, node: NodeId) -> boo
     ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &node_name(node)).is_ok())
 }
 
-pub(crate) fn client_config(roots: Arc<RootCertStore>, identity: Option<Arc<CertifiedKey>>) -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.expect("the provider has both versions").with_root_certificates(roots);
-    let mut config = match identity {
-        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
-        None => builder.with_no_client_auth(),
-    };
-    config.resumption = Resumption::disabled();
-    Arc::new(config)
-}
-
 /// Sessions are not resumed, so that each connection is verified against the current files.
 fn server_config(identity: &Arc<CertifiedKey>, verifier: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
@@ -122,22 +90,6 @@ fn server_config(identity: &Arc<CertifiedKey>, verifier: Arc<dyn ClientCertVerif
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(identity))));
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
     Arc::new(config)
-}
-
-/// Prefers AES-128, the fastest cipher where the processor has instructions for it.
-#[expect(deprecated, reason = "the post-quantum provider needs CMake to build")]
-fn provider() -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    Arc::new(provider)
-}
-
-pub(crate) fn read_roots(path: &Path) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in read_certificates(path)? {
-        roots.add(certificate).map_err(|error| TlsError::new(path, format_args!("invalid CA: {}", explain(&error))))?;
-    }
-    Ok(roots)
 }
 
 pub(crate) fn read_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
@@ -153,27 +105,6 @@ pub(crate) fn read_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, Tls
         Error::InvalidCertificate(_) => TlsError::new(cert, explain(&error)),
         _ => TlsError::new(key, format_args!("the key is damaged or of an unsupported type; use {KEY_TYPES}")),
     })
-}
-
-pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(path)?.as_bytes()).collect();
-    match certificates {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(TlsError::new(path, "contains no certificate; expected PEM, with BEGIN CERTIFICATE")),
-        Err(_) => Err(TlsError::new(path, "is damaged or cut off; expected PEM certificates")),
-    }
-}
-
-/// Reads a PEM file.
-pub(crate) fn read(path: &Path) -> Result<String, TlsError> {
-    let mut bytes = Vec::new();
-    let len = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let len = len.map_err(|error| TlsError::new(path, format_args!("cannot be read: {error}")))?;
-    if len as u64 > FILE_BYTES_MAX {
-        return Err(TlsError::new(path, "is too large for a PEM file"));
-    }
-    // Follows a byte order mark, which would hide the first BEGIN line.
-    Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
 }
 
 pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {

@@ -110,7 +110,7 @@ pub fn write_many<B: ReplyBuffer + ?Sized>(
 ) {
     let written = examine(answers, count).and_then(|verdict| match verdict {
         Verdict::Error(text) => {
-            out.error_bytes(&[&crate::protocol::resp::wording::reword(text)]);
+            out.error_bytes(&[&crate::client::wording::reword(text)]);
             Ok(())
         }
         Verdict::Good => {

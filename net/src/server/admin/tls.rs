@@ -7,10 +7,10 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::client::tls::{FIRST_BYTE, explain};
 use crate::config::Door;
 use crate::config::security::Mode;
 use crate::io::security::Security;
-use crate::io::security::tls::{FIRST_BYTE, explain};
 
 pub(super) const REQUIRED: &str = "this port requires TLS; use https://";
 

@@ -7,7 +7,7 @@ use std::panic::AssertUnwindSafe;
 use rustls::{ClientConnection, StreamOwned};
 
 use crate::client::Security;
-use crate::io::security::tls::{explained, server_name};
+use crate::client::tls::{explained, server_name};
 
 #[derive(Debug)]
 pub(super) enum Stream {

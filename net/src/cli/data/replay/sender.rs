@@ -24,10 +24,10 @@ use super::order::KeyOrder;
 use super::tally::Tally;
 use crate::cli::Failure;
 use crate::client::polling::Client;
+use crate::client::wording::reword;
 use crate::client::{Completion, Outcome, SubmitError, Token};
 use crate::connectors::feed::{Feed, FeedError, Pacer, Row, Speed};
 use crate::io::clock;
-use crate::protocol::resp::wording::reword;
 
 /// Who watches a replay, and may end it.
 pub trait Watcher {

@@ -70,7 +70,7 @@ fn write_head<B: ReplyBuffer + ?Sized>(answer: Answer<'_>, out: &mut Encoder<'_,
         Answer::Int(number) => out.integer(number),
         Answer::Bulk(bytes) => out.bulk(bytes),
         Answer::Word(word) => out.simple(std::str::from_utf8(word).expect("`split` found that words are ASCII")),
-        Answer::Error(text) => out.error_bytes(&[&crate::protocol::resp::wording::reword(text)]),
+        Answer::Error(text) => out.error_bytes(&[&crate::client::wording::reword(text)]),
         Answer::Array { count, .. } => out.array(count as usize),
         Answer::Map { count, .. } => out.map(count as usize),
     }

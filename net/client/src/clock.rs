@@ -34,7 +34,8 @@ pub fn wall_clock_ns() -> u64 {
 }
 
 /// Reads both clocks at the same moment. Retries a few times if the thread was preempted in between.
-pub(crate) fn now_and_wall_clock_ns() -> (Instant, u64) {
+#[doc(hidden)]
+pub fn now_and_wall_clock_ns() -> (Instant, u64) {
     let read = || (now(), wall_clock_ns(), now());
     let is_close = |(before, _, after): &(Instant, u64, Instant)| after.since(*before).as_millis() == 0;
     let (_, wall_ns, now) = std::iter::repeat_with(read).take(3).find(is_close).unwrap_or_else(read);
@@ -42,7 +43,8 @@ pub(crate) fn now_and_wall_clock_ns() -> (Instant, u64) {
 }
 
 /// Returns the processor time that the calling thread has used.
-pub(crate) fn thread_time() -> std::time::Duration {
+#[doc(hidden)]
+pub fn thread_time() -> std::time::Duration {
     std::time::Duration::from_nanos(read_ns(ClockId::CLOCK_THREAD_CPUTIME_ID))
 }
 

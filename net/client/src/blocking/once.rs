@@ -20,9 +20,9 @@ use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::request::SESSION_NS;
 use quorate_engine::time::Instant;
 
-use super::blocking::{Client, RequestError, Response, Value};
-use super::{Submission, SubmitError, UnknownCause, now};
-use crate::protocol::wire::RefusalCode;
+use super::{Client, RequestError, Response, Value};
+use crate::wire::RefusalCode;
+use crate::{Submission, SubmitError, UnknownCause, now};
 
 /// Sessions of one client.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Sessions {
 
 impl Client {
     /// Executes a write at most once, retrying if a connection or a leader is lost. The outcome is unknown only if the
-    /// retries take longer than [`request_timeout`](super::ClientOptions::request_timeout).
+    /// retries take longer than [`request_timeout`](crate::ClientOptions::request_timeout).
     ///
     /// Cost: a few more bytes on the wire and in the log, and cluster memory for ten minutes.
     ///

@@ -5,10 +5,11 @@ use std::time::Duration;
 use quorate_engine::machine::answer::Answer;
 
 use super::{Outcome, RefusedBy, Token, UnknownCause};
-use crate::protocol::wire::{About, Body, Certainty, Frame, Level, Refusal, RefusalCode, Reply};
+use crate::wire::{About, Body, Certainty, Frame, Level, Refusal, RefusalCode, Reply};
 
 /// What a frame means for a command.
-pub(crate) enum Verdict<'a> {
+#[derive(Debug)]
+pub enum Verdict<'a> {
     /// The command has completed.
     Ended(Outcome<'a>),
     /// The command had no effect and can be retried.
@@ -20,7 +21,7 @@ pub(crate) enum Verdict<'a> {
 
 impl<'a> Verdict<'a> {
     /// Returns the request number and the verdict, or `None` if the frame is not a reply.
-    pub(crate) fn of(frame: &Frame<'a>, reports_sink_refusals: bool) -> Option<(u64, Self)> {
+    pub fn of(frame: &Frame<'a>, reports_sink_refusals: bool) -> Option<(u64, Self)> {
         match frame.body {
             Body::Reply(reply) => Some((reply.head.number, Verdict::Ended(outcome_of_reply(frame.about, reply)?))),
             Body::Refusal(refusal) if reports_sink_refusals && refusal.text.starts_with("SINKREFUSED") => {

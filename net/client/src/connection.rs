@@ -17,7 +17,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::endpoint::Door;
 use super::security::Tunnel;
 use super::{ClientOptions, Cluster, ConnectError};
-use crate::protocol::wire::{Body, Frame, FrameReader, Hello, RefusalCode, RejectCode, Stage, Welcome};
+use crate::wire::{Body, Frame, FrameReader, Hello, RefusalCode, RejectCode, Stage, Welcome};
 
 /// Bytes queued above which no further request is encoded.
 pub(super) const OUTPUT_BYTES_MAX: usize = 256 << 10;
@@ -81,7 +81,7 @@ impl Connection {
         }
         match socket.connect(&door.address) {
             Ok(()) => (),
-            Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => (),
+            Err(error) if error.raw_os_error() == Some(nix::libc::EINPROGRESS) => (),
             Err(error) => return Err(unreachable(error)),
         }
         let tunnel = if domain == Domain::UNIX { Ok(None) } else { door.security.begin(&door.name) };

@@ -7,16 +7,16 @@ use quorate_engine::machine::events::reply::{Admission, EventInfo, Page, Pending
 use quorate_engine::machine::events::{self, Heartbeat, InvalidEvent, List, NewEvent, StreamOptions};
 use quorate_engine::machine::extension::Encoded;
 
-use super::Submission;
-use super::blocking::{Client, RequestError};
-use crate::protocol::wire::Level;
+use super::{Client, RequestError};
+use crate::Submission;
+use crate::wire::Level;
 
 /// One method for each `EVENT.*` command. A `timeout` of zero does not block; keep others below
-/// [`request_timeout`](super::ClientOptions::request_timeout).
+/// [`request_timeout`](crate::ClientOptions::request_timeout).
 ///
 /// ```no_run
 /// use std::time::Duration;
-/// use quorate::client::{ClientOptions, blocking::Client};
+/// use quorate_client::{ClientOptions, blocking::Client};
 /// use quorate_engine::machine::events::{List, NewEvent};
 ///
 /// let mut client = Client::connect(ClientOptions::default())?;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 
-use crate::io::security::certificates::{TlsError, client_config, read_roots};
-use crate::io::security::tls::{Session, explained, server_name};
+use crate::tls::{Session, explained, server_name};
+use crate::trust::{TlsError, client_config, read_roots};
 
 /// How a client secures its connections. The default is plaintext, as the user `default`.
 ///
 /// ```no_run
-/// use quorate::client::{blocking::Client, ClientOptions, Security};
+/// use quorate_client::{blocking::Client, ClientOptions, Security};
 ///
 /// let security = Security::default().with_tls_ca("certs/ca.crt")?.with_user("pricing");
 /// let options = ClientOptions { password: std::env::var("PRICING_PASSWORD")?, ..ClientOptions::default() };
@@ -44,11 +44,13 @@ impl Security {
         Self { user: Some(user.into()), ..self }
     }
 
-    pub(crate) fn user(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn user(&self) -> Option<&str> {
         self.user.as_deref()
     }
 
-    pub(crate) fn tls(&self) -> Option<Arc<ClientConfig>> {
+    #[doc(hidden)]
+    pub fn tls(&self) -> Option<Arc<ClientConfig>> {
         self.tls.as_ref().map(|config| Arc::clone(&config.0))
     }
 

@@ -33,7 +33,7 @@ pub const REMAINDER_KEPT_BYTES: usize = 256 << 10;
 /// Reassembles and decodes the frames of one connection.
 ///
 /// ```
-/// use quorate::wire::{Body, BodyLimits, FrameReader, Stage, StatusRequest};
+/// use quorate_client::wire::{Body, BodyLimits, FrameReader, Stage, StatusRequest};
 ///
 /// let mut bytes = Vec::new();
 /// StatusRequest { number: 1 }.encode(&mut bytes);
@@ -50,7 +50,7 @@ pub const REMAINDER_KEPT_BYTES: usize = 256 << 10;
 ///     }
 /// }
 /// assert_eq!(seen, [1, 2]);
-/// # Ok::<(), quorate::wire::DecodeError>(())
+/// # Ok::<(), quorate_client::wire::DecodeError>(())
 /// ```
 #[derive(Debug)]
 pub struct FrameReader {
@@ -139,7 +139,8 @@ impl Frames<'_> {
 
     /// Fills `upcoming` with what the next frames are likely to touch; returns how many frames it has looked at, and how many
     /// of them concern a group. Nothing is checked: this is a hint for prefetching.
-    pub(crate) fn peek(&self, upcoming: &mut [Upcoming]) -> (usize, usize) {
+    #[doc(hidden)]
+    pub fn peek(&self, upcoming: &mut [Upcoming]) -> (usize, usize) {
         let mut rest = if self.taken < self.reader.remainder.len() { &[] } else { self.received };
         let (mut frames, mut len) = (0, 0);
         while len < upcoming.len()

@@ -23,7 +23,7 @@ use super::{
 /// A client driven by its caller.
 ///
 /// ```no_run
-/// use quorate::client::{polling::Client, ClientOptions, Outcome};
+/// use quorate_client::{polling::Client, ClientOptions, Outcome};
 /// use quorate_engine::machine::command::{Command, Op};
 ///
 /// let mut client = Client::connect(ClientOptions::default())?;
@@ -79,7 +79,7 @@ impl Client {
     /// As [`Client::start`].
     pub fn start_with(mut options: ClientOptions, security: &Security) -> Result<Self, ConnectError> {
         if let Some(user) = security.user() {
-            options.password = crate::protocol::wire::join_login(user, &options.password);
+            options.password = crate::wire::join_login(user, &options.password);
         }
         options.check()?;
         Ok(Self {
@@ -230,7 +230,8 @@ impl Client {
 
     /// Reports a write that the cluster holds but the database refused as [`Outcome::Refused`], with the reason. By default
     /// it is [`Outcome::Unknown`], which invites a retry.
-    pub(crate) fn report_sink_refusals(&mut self) {
+    #[doc(hidden)]
+    pub fn report_sink_refusals(&mut self) {
         self.reports_sink_refusals = true;
     }
 

@@ -3,12 +3,12 @@
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::quorum::{Advice, ConfigStatus, QuorumConfig, ReadOptions, ReadReply, WriteQuorum, WriteReply};
 
-use super::blocking::{Client, RequestError};
+use super::{Client, RequestError};
 
 /// Requests with their own read or write quorum. They need feature version 2.
 ///
 /// ```no_run
-/// use quorate::client::{ClientOptions, blocking::Client};
+/// use quorate_client::{ClientOptions, blocking::Client};
 /// use quorate_engine::quorum::{ReadOptions, WriteQuorum};
 ///
 /// let mut client = Client::connect(ClientOptions::default())?;

@@ -33,20 +33,26 @@
 //! Single owner; a client is `Send`.
 
 pub mod blocking;
-mod endpoint;
+pub mod clock;
 pub mod polling;
+pub mod wire;
+
+// Hidden items, here and elsewhere, are shared with the `quorate` crate and are not a stable API.
+#[doc(hidden)]
+pub mod tls;
+#[doc(hidden)]
+pub mod trust;
+#[doc(hidden)]
+pub mod verdict;
+#[doc(hidden)]
+pub mod wording;
 
 mod backoff;
 mod connection;
-mod copies;
-mod events;
+mod endpoint;
 mod lanes;
-mod once;
-mod quorums;
 mod routes;
 mod security;
-pub(crate) mod verdict;
-mod versions;
 mod window;
 
 use std::io;
@@ -57,17 +63,17 @@ use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op, items};
 use quorate_engine::machine::extension::Extension;
-use quorate_engine::time::Instant;
 use thiserror::Error;
 
-use crate::protocol::wire::{
+use crate::clock::now;
+use crate::wire::{
     About, BodyLimits, CLUSTER_BYTES_MAX, DecodeError, Level, PASSWORD_BYTES_MAX, RefusalCode, RejectCode, RequestHead,
 };
 
-pub use crate::io::security::certificates::TlsError;
 pub use backoff::Backoff;
-pub use copies::{CopyCounts, CopyOptions};
+pub use blocking::cache::{CopyCounts, CopyOptions};
 pub use security::Security;
+pub use trust::TlsError;
 
 /// Maximum number of outstanding commands per client.
 pub const WINDOW_MAX: usize = 1 << 20;
@@ -202,7 +208,8 @@ impl<'a> Submission<'a> {
     }
 
     /// Appends the request frame, without a number or a timeout.
-    pub(crate) fn encode(&self, group: GroupId, out: &mut Vec<u8>) {
+    #[doc(hidden)]
+    pub fn encode(&self, group: GroupId, out: &mut Vec<u8>) {
         let (about, head) = request_head(group, self.level, self.read_after);
         head.encode(out, about, &self.command);
     }
@@ -284,7 +291,8 @@ pub struct RefusedBy<'a> {
 
 impl RefusedBy<'static> {
     /// The deadline passed before the command could have an effect.
-    pub(crate) const TIMED_OUT: Self = Self {
+    #[doc(hidden)]
+    pub const TIMED_OUT: Self = Self {
         code: RefusalCode::Timeout,
         details: [0, 0],
         text: "TIMEOUT the deadline passed; the command had no effect and can be retried",
@@ -455,9 +463,4 @@ pub struct Cluster {
     pub write_quorum: u16,
     /// The native listener address of each node.
     pub addresses: Vec<(NodeId, String)>,
-}
-
-/// Reads the monotonic clock: the one place where a client does.
-fn now() -> Instant {
-    crate::io::clock::now()
 }

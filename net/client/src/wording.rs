@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 /// Returns the text to show for the error answer `stored`.
 #[cold]
-pub(crate) fn reword(stored: &[u8]) -> Cow<'_, [u8]> {
+pub fn reword(stored: &[u8]) -> Cow<'_, [u8]> {
     let reworded = str::from_utf8(stored).ok().and_then(|text| TEXTS.iter().find_map(|row| rewrite(text, *row)));
     reworded.map_or(Cow::Borrowed(stored), |text| Cow::Owned(text.into_bytes()))
 }

@@ -5,12 +5,12 @@ use quorate_engine::machine::extension::Encoded;
 use quorate_engine::slots::SlotRange;
 use quorate_engine::versions::{Acknowledge, Reading, Request, Rule, VersionVector};
 
-use super::blocking::{Client, RequestError, Value};
+use super::{Client, RequestError, Value};
 
 /// Versioned keys are served by the node that the client is connected to.
 ///
 /// ```no_run
-/// use quorate::client::{ClientOptions, blocking::Client};
+/// use quorate_client::{ClientOptions, blocking::Client};
 /// use quorate_engine::versions::Acknowledge;
 ///
 /// let mut client = Client::connect(ClientOptions::default())?;

@@ -8,23 +8,23 @@ use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection,
 use rustls::{ServerConfig, ServerConnection};
 
 /// The first byte of a TLS handshake.
-pub(crate) const FIRST_BYTE: u8 = 0x16;
+pub const FIRST_BYTE: u8 = 0x16;
 /// Plaintext that is encrypted at a time, so that it is copied out while cached.
 const CHUNK_BYTES: usize = 32 << 10;
 
-pub(super) const KEY_TYPES: &str = "an RSA (2048 to 4096 bits), ECDSA P-256 or P-384, or Ed25519 key";
-pub(super) const CA_AS_SERVER: &str = "the certificate is marked as a CA, so nodes, the command line and the native client refuse it; \
+pub const KEY_TYPES: &str = "an RSA (2048 to 4096 bits), ECDSA P-256 or P-384, or Ed25519 key";
+pub const CA_AS_SERVER: &str = "the certificate is marked as a CA, so nodes, the command line and the native client refuse it; \
                                        issue it with basicConstraints=CA:FALSE";
 
 #[derive(Debug)]
-pub(crate) struct Session(Connection);
+pub struct Session(Connection);
 
 impl Session {
-    pub(crate) fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> Result<Self, Error> {
+    pub fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> Result<Self, Error> {
         Ok(Self::new(ClientConnection::new(config, name)?.into()))
     }
 
-    pub(super) fn server(config: Arc<ServerConfig>) -> Result<Self, Error> {
+    pub fn server(config: Arc<ServerConfig>) -> Result<Self, Error> {
         Ok(Self::new(ServerConnection::new(config)?.into()))
     }
 
@@ -34,27 +34,27 @@ impl Session {
         Self(connection)
     }
 
-    pub(crate) fn is_handshaking(&self) -> bool {
+    pub fn is_handshaking(&self) -> bool {
         self.0.is_handshaking()
     }
 
-    pub(super) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
+    pub fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.0.peer_certificates()?.first()
     }
 
     /// Returns the protocol that ALPN has negotiated.
-    pub(super) fn protocol(&self) -> Option<&[u8]> {
+    pub fn protocol(&self) -> Option<&[u8]> {
         self.0.alpn_protocol()
     }
 
     /// Returns bytes that only the two ends of this session know.
-    pub(super) fn keying_material(&self, label: &[u8]) -> Result<[u8; 32], Error> {
+    pub fn keying_material(&self, label: &[u8]) -> Result<[u8; 32], Error> {
         self.0.export_keying_material([0; 32], label, None)
     }
 
     /// Decrypts `bytes` into `plain`. Replies of the handshake, and the alert for an error, go to `wire`. Returns whether the other
     /// end has closed with these bytes.
-    pub(crate) fn receive(&mut self, bytes: &[u8], plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Result<bool, Error> {
+    pub fn receive(&mut self, bytes: &[u8], plain: &mut Vec<u8>, wire: &mut Vec<u8>) -> Result<bool, Error> {
         let result = self.decrypt(bytes, plain);
         self.drain(wire);
         result
@@ -76,7 +76,7 @@ impl Session {
     }
 
     /// Encrypts `plain` into `wire`. Returns `false`, and takes nothing, during the handshake.
-    pub(crate) fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> bool {
+    pub fn send(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> bool {
         self.drain(wire);
         if self.is_handshaking() {
             return false;
@@ -88,12 +88,12 @@ impl Session {
         true
     }
 
-    pub(super) fn close(&mut self, wire: &mut Vec<u8>) {
+    pub fn close(&mut self, wire: &mut Vec<u8>) {
         self.0.send_close_notify();
         self.drain(wire);
     }
 
-    pub(super) fn drain(&mut self, wire: &mut Vec<u8>) {
+    pub fn drain(&mut self, wire: &mut Vec<u8>) {
         while self.0.wants_write() {
             self.0.write_tls(wire).expect("a vector takes everything");
         }
@@ -101,18 +101,18 @@ impl Session {
 }
 
 /// Returns the name to verify for `HOST:PORT`.
-pub(crate) fn server_name(address: &str) -> Result<ServerName<'static>, Error> {
+pub fn server_name(address: &str) -> Result<ServerName<'static>, Error> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     ServerName::try_from(host.to_owned()).map_err(|error| Error::General(error.to_string()))
 }
 
 /// As [`explain`], for a client.
-pub(crate) fn explained(error: Error) -> io::Error {
+pub fn explained(error: Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, explain(&error))
 }
 
 /// Returns the cause of a TLS error and its remedy.
-pub(crate) fn explain(error: &Error) -> String {
+pub fn explain(error: &Error) -> String {
     use AlertDescription as Alert;
     use CertificateError as Certificate;
     let (cause, remedy) = match error {

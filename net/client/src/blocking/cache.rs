@@ -30,8 +30,8 @@ use quorate_engine::machine::command::{Change, Command};
 use quorate_engine::slots::slot_of;
 use quorate_engine::time::Instant;
 
-use super::{Completion, Outcome, Submission, Ticket, Token, polling};
-use crate::protocol::wire::RefusalCode;
+use crate::wire::RefusalCode;
+use crate::{Completion, Outcome, Submission, Ticket, Token, polling};
 
 /// Size and staleness limits of the client-side cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use super::endpoint::{Door, Doors};
 use super::lanes::{Lane, Lanes, Link};
 use super::window::Next;
 use super::{ClientOptions, Cluster, Outcome};
-use crate::protocol::wire::{About, Frame, RequestHead};
+use crate::wire::{About, Frame, RequestHead};
 
 /// The request number of a query for the map. No ticket is this small.
 pub(super) const QUERY_NUMBER: u64 = 1;

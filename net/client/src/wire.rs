@@ -47,16 +47,19 @@ use quorate_engine::ids::{Epoch, GroupId, ReplicaId};
 use quorate_engine::message::{Envelope, Message};
 
 pub use control::Control;
-pub(crate) use decode::NUMBER_MAX;
+#[doc(hidden)]
+pub use decode::NUMBER_MAX;
 pub use decode::decode;
 pub use error::DecodeError;
 pub use frames::{FrameReader, Frames, REMAINDER_KEPT_BYTES};
 pub use header::{HEADER_BYTES, MAGIC, WIRE_VERSION};
+pub(crate) use hello::join_login;
+#[doc(hidden)]
+pub use hello::split_login;
 pub use hello::{
     ADDRESS_BYTES_MAX, AddressList, CLUSTER_BYTES_MAX, Hello, NODES_MAX, PASSWORD_BYTES_MAX, Reject, RejectCode, Role,
     Welcome, push_address,
 };
-pub(crate) use hello::{join_login, split_login};
 pub use peer::{encode_append_with, encode_message};
 pub use publish::{Audience, Publish};
 pub use request::{

@@ -2,6 +2,12 @@
 //!
 //! Replies usually arrive within tens of microseconds, so it polls and yields briefly before it sleeps in the kernel.
 
+pub(crate) mod cache;
+mod events;
+mod once;
+mod quorums;
+mod versions;
+
 use std::time::Duration;
 
 use quorate_engine::machine::answer::{Answer, AnswerSink};
@@ -9,13 +15,13 @@ use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::time::nanos;
 use thiserror::Error;
 
-use super::copies::Keeper;
-use super::once::Sessions;
 use super::{
     ClientOptions, Completion, ConnectError, CopyCounts, CopyOptions, Outcome, Security, Submission, SubmitError,
     Ticket, Token, UnknownCause, now, polling,
 };
-use crate::protocol::wire::{Level, RefusalCode};
+use crate::wire::{Level, RefusalCode};
+use cache::Keeper;
+use once::Sessions;
 
 /// How long to poll and yield before waiting in the kernel.
 const YIELD_TIME: Duration = Duration::from_micros(200);
@@ -25,7 +31,7 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 /// A client whose calls block until the command completes.
 ///
 /// ```no_run
-/// use quorate::client::{blocking::Client, ClientOptions};
+/// use quorate_client::{blocking::Client, ClientOptions};
 ///
 /// let mut client = Client::connect(ClientOptions::default())?;
 /// let token = client.set(b"px:ACME", b"100.25")?;
@@ -36,7 +42,7 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Client {
     inner: polling::Client,
-    pub(super) sessions: Sessions,
+    sessions: Sessions,
     keeper: Option<Box<Keeper>>,
 }
 
@@ -54,7 +60,8 @@ pub struct Response {
 
 impl Response {
     /// Returns the string that was answered, or `None` for nil.
-    pub(crate) fn into_optional(self) -> Result<Option<Vec<u8>>, RequestError> {
+    #[doc(hidden)]
+    pub fn into_optional(self) -> Result<Option<Vec<u8>>, RequestError> {
         match self.value {
             Some(Value::Bulk(bytes)) => Ok(Some(bytes)),
             Some(Value::Nil) => Ok(None),
@@ -152,8 +159,8 @@ impl Client {
     /// cache if `read_after` is set or the level is not `Commit`.
     ///
     /// ```no_run
-    /// # let mut client = quorate::client::blocking::Client::connect(quorate::client::ClientOptions::default())?;
-    /// client.keep_copies(quorate::client::CopyOptions::default());
+    /// # let mut client = quorate_client::blocking::Client::connect(quorate_client::ClientOptions::default())?;
+    /// client.keep_copies(quorate_client::CopyOptions::default());
     /// for _ in 0..1_000_000 {
     ///     client.get(b"match:1")?; // asks when it has changed
     /// }
@@ -410,13 +417,13 @@ impl Value {
     }
 
     /// Encodes the value in the engine's reply format.
-    pub(super) fn to_answer(&self) -> Vec<u8> {
+    fn to_answer(&self) -> Vec<u8> {
         let mut answer = Vec::new();
         self.write(&mut AnswerSink::into(&mut answer));
         answer
     }
 
-    pub(super) fn write(&self, answer: &mut AnswerSink<'_>) {
+    fn write(&self, answer: &mut AnswerSink<'_>) {
         match self {
             Self::Ok => answer.ok(),
             Self::Nil => answer.nil(),
@@ -442,11 +449,12 @@ impl Value {
     }
 }
 
-pub(crate) fn response_of(outcome: Outcome<'_>) -> Result<Response, RequestError> {
+#[doc(hidden)]
+pub fn response_of(outcome: Outcome<'_>) -> Result<Response, RequestError> {
     match outcome {
-        Outcome::Done { token: _, answer: Answer::Error(text) } => Err(RequestError::Answer {
-            text: String::from_utf8_lossy(&crate::protocol::resp::wording::reword(text)).into_owned(),
-        }),
+        Outcome::Done { token: _, answer: Answer::Error(text) } => {
+            Err(RequestError::Answer { text: String::from_utf8_lossy(&crate::wording::reword(text)).into_owned() })
+        }
         Outcome::Done { token, answer } => match Value::copy(answer, &[]) {
             Some((value, _)) => Ok(Response { token, value: Some(value) }),
             None => Err(RequestError::Unexpected),
@@ -458,7 +466,8 @@ pub(crate) fn response_of(outcome: Outcome<'_>) -> Result<Response, RequestError
     }
 }
 
-pub(crate) fn refused(by: super::RefusedBy<'_>) -> RequestError {
+#[doc(hidden)]
+pub fn refused(by: super::RefusedBy<'_>) -> RequestError {
     RequestError::Refused { code: by.code, details: by.details, text: by.text.to_owned() }
 }
 

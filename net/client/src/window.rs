@@ -20,7 +20,7 @@ use quorate_engine::time::{Instant, nanos};
 
 use super::lanes::{Lane, Lanes, Link};
 use super::{Completion, Outcome, RefusedBy, Submission, SubmitError, Ticket, Token, UnknownCause, request_head};
-use crate::protocol::wire::{Level, RequestHead, StatusRequest, encode_request_bytes};
+use crate::wire::{Level, RequestHead, StatusRequest, encode_request_bytes};
 
 /// Buffer capacity that an entry retains for reuse, in bytes. Larger commands allocate.
 const COMMAND_KEPT_BYTES: usize = 16 << 10;
