@@ -17,6 +17,7 @@ mod generate;
 pub mod local_cluster;
 mod login;
 mod nodes;
+pub mod resp_client;
 mod secrets;
 pub mod start;
 pub mod start_flags;

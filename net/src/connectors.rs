@@ -3,3 +3,4 @@
 pub mod feed;
 pub mod ingest;
 pub(crate) mod kafka;
+mod login;

@@ -17,7 +17,7 @@ use signal_hook::iterator::Signals;
 use super::cluster::event_summary::{Happenings, Line};
 use super::cluster::events;
 use super::cluster::status::TIMEOUT;
-use super::cluster::status::ask::Asker;
+use super::resp_client::Asker;
 use super::terminal::{Paint, Stream, Tone, write_output};
 use super::{Exit, Failure};
 use crate::cli::local_cluster::{CPUS_MAX, LocalCluster, LocalError, LocalNode, LocalOptions, NODES_MAX, PortBase};

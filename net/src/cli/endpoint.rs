@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::cluster::status::TIMEOUT;
-use super::cluster::status::ask::{AskError, Asker};
 use super::login::Login;
+use super::resp_client::{AskError, Asker};
 
 /// Which node to ask.
 #[derive(Debug, Args)]
@@ -52,3 +51,6 @@ impl Door {
         Asker::connect_with(address, self.password(), timeout, &self.login.security())
     }
 }
+
+/// How long to wait for one node; all but the first are asked at the same time.
+pub const TIMEOUT: Duration = Duration::from_secs(1);

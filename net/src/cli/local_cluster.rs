@@ -26,8 +26,8 @@ use nix::sys::signal::Signal;
 use quorate_engine::time::Instant;
 use thiserror::Error;
 
-use crate::cli::cluster::status::ask::{AskError, Asker};
 use crate::cli::cluster::status::ask_node;
+use crate::cli::resp_client::{AskError, Asker};
 use crate::io::clock;
 use crate::protocol::report::Report;
 use crate::server::node::Birth;

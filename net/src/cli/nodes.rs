@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::cluster::status::ask::{AskError, Asker};
-use super::cluster::status::ask_node;
 use super::endpoint::Door;
+use super::resp_client::{AskError, Asker};
 use crate::protocol::report::Report;
 
 /// How long a node is not asked after it has let a request time out.
@@ -113,4 +112,16 @@ pub(super) fn ask_json<T: serde::de::DeserializeOwned>(asker: &mut Asker, questi
     let address = asker.address().to_owned();
     serde_json::from_str(&text)
         .map_err(|error| AskError::Refused { address, text: format!("unreadable reply: {error}") })
+}
+
+/// Asks one node for its state.
+///
+/// # Errors
+/// See [`AskError`]; [`AskError::NotResp`] for a state that is none.
+pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
+    let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
+    Report::parse(&text).map_err(|error| AskError::NotResp {
+        address: asker.address().to_owned(),
+        found: format!("a status that this release cannot read: {error}"),
+    })
 }

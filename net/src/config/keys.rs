@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
-use super::value::Raw;
-use super::value::{Value, ValueProblem};
+pub use super::value::Kind;
+use super::value::{Raw, Value, ValueProblem};
 
 /// Identifies a configuration key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,79 +101,6 @@ pub enum Fallback {
     Absent(&'static str),
     /// The key is required; the text says what to set.
     Required(&'static str),
-}
-
-/// The type and range of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// Letters, digits, `.`, `_` and `-`; at most this many.
-    Name {
-        /// Maximum length in characters.
-        len_max: usize,
-    },
-    /// A password; never shown.
-    Secret {
-        /// Maximum length in bytes.
-        bytes_max: usize,
-    },
-    /// A whole number.
-    Count {
-        /// The minimum.
-        min: u64,
-        /// The maximum.
-        max: u64,
-    },
-    /// A number of bytes with its unit.
-    Size {
-        /// The minimum in bytes.
-        min: u64,
-        /// The maximum in bytes.
-        max: u64,
-    },
-    /// A duration with its unit.
-    Span {
-        /// The shortest.
-        min: Duration,
-        /// The longest.
-        max: Duration,
-    },
-    /// `true` or `false`.
-    Flag,
-    /// One of a few words.
-    Choice {
-        /// The words that are accepted.
-        words: &'static [&'static str],
-        /// Reserved choices, each with the one to use instead.
-        later: &'static [(&'static str, &'static str)],
-    },
-    /// `IP:PORT` to listen on.
-    Address,
-    /// An IP address that can be connected to.
-    Ip,
-    /// `HOST:PORT` to connect to.
-    Endpoint,
-    /// A path of the file system, at most this many bytes.
-    Path {
-        /// Maximum length in bytes.
-        bytes_max: usize,
-    },
-    /// A database's location and credentials.
-    Database,
-    /// Patterns of keys, as in `KEYS`.
-    Patterns {
-        /// Maximum number of patterns.
-        len_max: usize,
-    },
-    /// Keys that become rows of tables: see [`TableMap`](super::table_map::TableMap).
-    Tables {
-        /// Maximum number of mappings.
-        len_max: usize,
-    },
-    /// How many CPUs, or a list of CPU numbers.
-    Cpus {
-        /// Maximum number of CPUs.
-        count_max: usize,
-    },
 }
 
 impl Key {

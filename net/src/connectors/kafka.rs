@@ -17,7 +17,7 @@ use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::client::trust::{client_config, read_roots};
-use crate::connectors::ingest::address::{Login, variable};
+use crate::connectors::login::{Login, variable};
 use crate::io::security::certificates::read_identity;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);

@@ -46,10 +46,10 @@ mod uring;
 mod waker;
 
 pub use self::mio::MioTransport;
-pub use address::{Address, ListenOptions, ListenerId, PeerAddr, PortSharing, Remote};
+pub use address::{Address, ConnId, ListenOptions, ListenerId, PeerAddr, PortSharing, Remote};
 pub use buffer::SendBuffer;
 pub(crate) use layer::{Layer, Progress};
-pub use outbox::{Close, ConnId, Outbox, Refused};
+pub use outbox::{Close, Outbox, Refused};
 pub use settings::{ACCEPT_RETRY, CLOSE_GRACE, NODE_SILENCE, SettingsError, TransportSettings};
 pub use socket::ListenError;
 pub(crate) use socket::explain as explain_listen;

@@ -23,8 +23,8 @@ use quorate_engine::ids::{GroupId, LogIndex};
 
 use super::decode::{Announced, announce};
 use super::error::DecodeError;
-use super::header::{HEADER_BYTES, Header, access};
-use super::peer::{APPEND_HEAD_BYTES, ArchivedAckHead, ArchivedAppendHead};
+use super::header::{APPEND_HEAD_BYTES, HEADER_BYTES, Header, access};
+use super::peer::{ArchivedAckHead, ArchivedAppendHead};
 use super::{BodyLimits, Frame, Kind, Stage};
 
 /// Capacity that a reader keeps between frames, in bytes: enough that values up to this size cost no allocation.

@@ -9,7 +9,6 @@ use rkyv::rancor::{Failure, Strategy};
 use rkyv::validation::archive::ArchiveValidator;
 use rkyv::{Archive, Portable, Serialize};
 
-use super::peer::APPEND_HEAD_BYTES;
 use super::{About, Kind};
 
 /// The first four bytes of each frame. The first of them is not ASCII, so no text protocol begins like this.
@@ -20,6 +19,9 @@ pub const WIRE_VERSION: u16 = 1;
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 32;
+
+/// Bytes of an `Append` body before its entries.
+pub(super) const APPEND_HEAD_BYTES: usize = 40;
 
 const CRC_AT: usize = 4;
 /// Where the bytes begin that the checksum covers.

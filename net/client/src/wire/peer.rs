@@ -10,7 +10,7 @@ use quorate_engine::time::nanos;
 use rkyv::bytecheck::CheckBytes;
 use rkyv::{Archive, Portable, Serialize};
 
-use super::header::{push_archived, push_frame};
+use super::header::{APPEND_HEAD_BYTES, push_archived, push_frame};
 use super::{About, Kind};
 
 /// Appends a replication message to `out` as one frame.
@@ -93,8 +93,7 @@ pub(super) struct AppendHead {
     pub(super) sent: u64,
 }
 
-/// Bytes in front of the entries.
-pub(super) const APPEND_HEAD_BYTES: usize = size_of::<ArchivedAppendHead>();
+const _: () = assert!(size_of::<ArchivedAppendHead>() == APPEND_HEAD_BYTES, "the head is part of the wire format");
 
 impl From<&Append<'_>> for AppendHead {
     fn from(append: &Append<'_>) -> Self {

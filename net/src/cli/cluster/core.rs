@@ -6,9 +6,9 @@ use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
 
-use super::status::ask::{AskError, Reply};
 use super::status::failure;
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::{AskError, Reply};
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
 

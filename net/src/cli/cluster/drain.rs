@@ -6,8 +6,8 @@ use clap::Args;
 use indicatif::ProgressBar;
 
 use super::core::{ask, field};
-use super::status::ask::Reply;
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::Reply;
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use super::status::ask::{Asker, Reply};
 use super::status::failure;
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::{Asker, Reply};
 use crate::cli::terminal::escaped;
 use crate::cli::{Exit, Failure};
 
@@ -59,8 +59,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 /// Returns the events from an index on, the first so many.
 ///
 /// # Errors
-/// See [`AskError`](super::status::ask::AskError).
-pub fn page(asker: &mut Asker, from: u64) -> Result<Vec<Value>, super::status::ask::AskError> {
+/// See [`AskError`](crate::cli::resp_client::AskError).
+pub fn page(asker: &mut Asker, from: u64) -> Result<Vec<Value>, crate::cli::resp_client::AskError> {
     let reply = asker.ask(&[b"CORE", b"EVENTS", b"FROM", from.to_string().as_bytes(), b"COUNT", b"512", b"JSON"])?;
     let Reply::Array(items) = reply else { return Ok(Vec::new()) };
     let read = |item: &Reply| match item {
@@ -73,8 +73,8 @@ pub fn page(asker: &mut Asker, from: u64) -> Result<Vec<Value>, super::status::a
 /// Returns the index behind the last event that there is, looking from an index on.
 ///
 /// # Errors
-/// See [`AskError`](super::status::ask::AskError).
-pub fn skip(asker: &mut Asker, mut from: u64) -> Result<u64, super::status::ask::AskError> {
+/// See [`AskError`](crate::cli::resp_client::AskError).
+pub fn skip(asker: &mut Asker, mut from: u64) -> Result<u64, crate::cli::resp_client::AskError> {
     while let Some(last) = page(asker, from)?.last().and_then(|event| event["index"].as_u64()) {
         from = last + 1;
     }

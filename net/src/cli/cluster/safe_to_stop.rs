@@ -8,10 +8,10 @@ use anyhow::anyhow;
 use clap::Args;
 use serde_json::Value;
 
-use super::status::ask::Asker;
 use super::status::{TIMEOUT, ask_cluster, failure};
 use crate::cli::endpoint::Door;
 use crate::cli::nodes::ask_json;
+use crate::cli::resp_client::Asker;
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 use crate::protocol::report::{GroupEntry, Report, UNREACHABLE};

@@ -1,23 +1,23 @@
 //! `quorate status`: the state of a cluster, asked of all its nodes.
 
-pub mod ask;
-
 mod modes;
-mod stream;
 mod table;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use clap::Args;
 
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::{AskError, Asker};
 use crate::cli::terminal::{Paint, Stream, write_output};
 use crate::cli::{Exit, Failure};
 use crate::protocol::report::{Answer, Report};
-use ask::{AskError, Asker};
 use modes::Modes;
+
+pub use crate::cli::endpoint::TIMEOUT;
+pub use crate::cli::nodes::ask_node;
+pub use crate::cli::resp_client as ask;
 
 /// Arguments of `quorate status`.
 #[derive(Debug, Args)]
@@ -62,18 +62,6 @@ pub fn failure(error: AskError) -> Failure {
         _ => Exit::Unreachable,
     };
     Failure::new(exit, error)
-}
-
-/// Asks one node for its state.
-///
-/// # Errors
-/// See [`AskError`]; [`AskError::NotResp`] for a state that is none.
-pub fn ask_node(asker: &mut Asker) -> Result<Report, AskError> {
-    let text = asker.ask_text(&[b"NODE", b"STATUS"])?;
-    Report::parse(&text).map_err(|error| AskError::NotResp {
-        address: asker.address().to_owned(),
-        found: format!("a status that this release cannot read: {error}"),
-    })
 }
 
 /// As [`ask_node`], but fails unless the node has the `expected` cluster and id.
@@ -127,6 +115,3 @@ fn is_reachable(address: &str) -> bool {
     let ip = address.parse::<SocketAddr>().map(|address| address.ip());
     ip.is_ok_and(|ip| !IpAddr::is_unspecified(&ip))
 }
-
-/// How long to wait for one node; all but the first are asked at the same time.
-pub const TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use clap::Args;
 
-use super::status::ask::{AskError, Asker, Reply};
 use super::status::{TIMEOUT, ask_expected_node, ask_node, failure};
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 

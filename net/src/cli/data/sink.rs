@@ -11,9 +11,9 @@ use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use quorate_engine::slots::SLOT_COUNT;
 
-use crate::cli::cluster::status::ask::AskError;
 use crate::cli::cluster::status::{ask_expected_node, failure};
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::AskError;
 use crate::cli::terminal::write_output;
 use crate::cli::{Exit, Failure};
 use crate::io::clock;

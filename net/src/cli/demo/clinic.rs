@@ -12,10 +12,10 @@ use quorate_engine::slots::slot_of;
 
 use super::desk::{are_equal, field, text};
 use super::on_nodes;
-use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
 use crate::cli::cluster::status::{ask_node, failure};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
 use crate::cli::local_cluster::{LocalCluster, LocalOptions, random_number};
+use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::connectors::feed::Random;

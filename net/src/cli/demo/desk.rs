@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
 use crate::cli::cluster::status::{TIMEOUT, ask_node, failure};
 use crate::cli::local_cluster::LocalCluster;
+use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::{Exit, Failure};
 
 /// A client that retries each request until its outcome is known.

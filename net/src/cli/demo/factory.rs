@@ -10,10 +10,10 @@ use clap::Args;
 
 use super::desk::{Desk, are_equal, field, text};
 use super::on_nodes;
-use crate::cli::cluster::status::ask::Reply;
 use crate::cli::data::replay_options::{TextOptions, warn};
 use crate::cli::dev::{self, LocalArguments, stop_flag};
 use crate::cli::local_cluster::{LocalCluster, LocalOptions, random_number};
+use crate::cli::resp_client::Reply;
 use crate::cli::terminal::{Paint, Stream, Tone, write_output};
 use crate::cli::{Exit, Failure};
 use crate::connectors::feed::error::shown;

@@ -20,10 +20,10 @@ use super::bank::query;
 use super::desk::text;
 use super::{conclude, on_started};
 use crate::cli::cluster::partition::{Placement, map_table};
-use crate::cli::cluster::status::ask::Asker;
 use crate::cli::data::replay_options::TextOptions;
 use crate::cli::dev::{self, LocalArguments, stop_flag};
 use crate::cli::local_cluster::{Growth, LocalCluster, LocalOptions, random_number};
+use crate::cli::resp_client::Asker;
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
 

@@ -1,11 +1,10 @@
-//! Broker URLs and credentials.
+//! Broker URLs.
 //!
 //! No message quotes any part of a URL: an unescaped `/` or `@` moves pieces of a password into the host or the path.
 
-use percent_encoding::percent_decode_str;
-
 use super::{Origin, Source};
 use crate::connectors::kafka;
+use crate::connectors::login::Login;
 
 /// Parses the origin argument of `quorate ingest`.
 pub(crate) fn parse_source(text: &str) -> Result<Source, &'static str> {
@@ -47,33 +46,6 @@ fn has_options(path: &str) -> bool {
     ["tls", "ssl", "cert", "cafile", "ca=", "secure", "verify", "user", "pass", "token"]
         .iter()
         .any(|word| query.contains(word))
-}
-
-/// A user name, or a token if there is no password. It has no `Debug`, so that it cannot be logged.
-pub(crate) struct Login {
-    pub(crate) user: String,
-    pub(crate) password: Option<String>,
-}
-
-impl Login {
-    /// Splits `[USER[:PASSWORD]@]SERVER`.
-    pub(crate) fn split(authority: &str) -> (Option<Self>, &str) {
-        let Some((login, server)) = authority.rsplit_once('@') else { return (None, authority) };
-        let plain = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let (user, password) = login.split_once(':').map_or((login, None), |(user, password)| (user, Some(password)));
-        (Some(Self { user: plain(user), password: password.map(plain) }), server)
-    }
-
-    /// Completes the login of a URL from the variables `PREFIX_USER` and `PREFIX_PASSWORD`.
-    pub(crate) fn or_environment(login: Option<Self>, prefix: &str) -> Option<Self> {
-        let (user, password) = login.map_or((None, None), |login| (Some(login.user), login.password));
-        let user = user.or_else(|| variable(&format!("{prefix}_USER")))?;
-        Some(Self { user, password: password.or_else(|| variable(&format!("{prefix}_PASSWORD"))) })
-    }
-}
-
-pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 const MQTT_PORT: u16 = 1883;

@@ -19,11 +19,11 @@ use rumqttc::{
     Client, ConnectReturnCode, Connection, ConnectionError, MqttOptions, Packet, Publish, QoS, SubscribeReasonCode,
 };
 
-use super::address::Login;
 use super::marks::Mark;
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Retained, Setup, spawn_reader};
 use crate::connectors::feed::error::shown;
+use crate::connectors::login::Login;
 use drops::{COUNTER_TOPIC, Drops};
 
 /// Connects and starts the threads. `host` may start with `USER:PASSWORD@`.

@@ -1,4 +1,4 @@
-//! Socket addresses and listener options.
+//! Socket addresses, connection ids and listener options.
 //!
 //! To the handler, TCP and Unix stream sockets differ only in their address.
 
@@ -86,4 +86,31 @@ pub enum PortSharing {
     Exclusive,
     /// `SO_REUSEPORT`: the kernel spreads new connections over all sockets of the port.
     Shared,
+}
+
+/// Identifies a connection within a transport. Ids are not reused, so a stale one is harmless.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnId {
+    pub(super) index: u32,
+    pub(super) generation: u32,
+}
+
+impl ConnId {
+    /// Returns the connection's table index, below `connections_max`. Indexes are reused, so compare whole ids.
+    #[must_use]
+    pub const fn index(self) -> usize {
+        self.index as usize
+    }
+
+    /// Packs the generation and index into one number, for logs and `CLIENT ID`. Never 0.
+    #[must_use]
+    pub const fn to_u64(self) -> u64 {
+        ((self.generation as u64) << 32) | self.index as u64
+    }
+}
+
+impl fmt::Debug for ConnId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "conn{}.{}", self.index, self.generation)
+    }
 }

@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use quorate_engine::ids::NodeId;
 
 use super::Handler;
-use super::outbox::ConnId;
+use super::address::ConnId;
 
 /// Transforms the bytes of one connection. `wire` takes what is to be sent to the socket.
 pub(crate) trait Layer: Debug + Send + Sync {

@@ -35,8 +35,8 @@ use ::mio::unix::SourceFd;
 use ::mio::{Events, Interest, Poll, Token};
 use quorate_engine::time::Instant;
 
-use super::address::{Address, ListenOptions, ListenerId};
-use super::outbox::{ConnId, Outbox};
+use super::address::{Address, ConnId, ListenOptions, ListenerId};
+use super::outbox::Outbox;
 use super::pending::{Grace, Pending};
 use super::settings::TransportSettings;
 use super::socket::{Blocking, ListenError, ListenSocket};

@@ -25,41 +25,12 @@
 
 mod layered;
 
-use std::fmt;
-
 use thiserror::Error;
 
-use super::address::Address;
+use super::address::{Address, ConnId};
 use super::buffer::{BufferPool, SendBuffer};
 use super::settings::TransportSettings;
 use layered::Layered;
-
-/// Identifies a connection within a transport. Ids are not reused, so a stale one is harmless.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnId {
-    index: u32,
-    generation: u32,
-}
-
-impl ConnId {
-    /// Returns the connection's table index, below `connections_max`. Indexes are reused, so compare whole ids.
-    #[must_use]
-    pub const fn index(self) -> usize {
-        self.index as usize
-    }
-
-    /// Packs the generation and index into one number, for logs and `CLIENT ID`. Never 0.
-    #[must_use]
-    pub const fn to_u64(self) -> u64 {
-        ((self.generation as u64) << 32) | self.index as u64
-    }
-}
-
-impl fmt::Debug for ConnId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "conn{}.{}", self.index, self.generation)
-    }
-}
 
 /// How to end a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 
 use quorate_engine::time::Instant;
 
-use super::outbox::{ConnId, Outbox, Phase};
+use super::address::ConnId;
+use super::outbox::{Outbox, Phase};
 use super::settings::CLOSE_GRACE;
 use super::{CloseReason, Handler};
 

@@ -30,8 +30,8 @@ use std::time::Duration;
 
 use quorate_engine::time::Instant;
 
-use super::address::{Address, ListenOptions, ListenerId};
-use super::outbox::{ConnId, Outbox};
+use super::address::{Address, ConnId, ListenOptions, ListenerId};
+use super::outbox::Outbox;
 use super::pending::{Grace, Pending};
 use super::settings::{TURN_BYTES, TransportSettings};
 use super::socket::{Blocking, ListenError, ListenSocket};

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::cli::cluster::status::ask::Reply;
+use crate::cli::resp_client::Reply;
 
 /// Returns what a node says, as the JSON it is or as a page for people.
 pub(super) fn page(reply: &Reply, is_json: bool) -> String {

@@ -8,9 +8,9 @@ use quorate_engine::control::balance::Progress;
 use crate::cli::cluster::event_summary::{Happenings, Line};
 use crate::cli::cluster::events;
 use crate::cli::cluster::status::TIMEOUT;
-use crate::cli::cluster::status::ask::{AskError, Asker};
 use crate::cli::endpoint::Door;
 use crate::cli::nodes::{Node, Nodes, ask_json};
+use crate::cli::resp_client::{AskError, Asker};
 use crate::protocol::report::stats::{Latencies, Stats};
 
 const HISTORY_LEN: usize = 512;

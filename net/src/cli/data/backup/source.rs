@@ -12,9 +12,9 @@ use serde::Deserialize;
 
 use super::failed;
 use crate::cli::Failure;
-use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
 use crate::cli::cluster::status::{ask_node, failure};
 use crate::cli::endpoint::Door;
+use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::protocol::report::Report;
 use crate::server::wal::disk::FileDisk;
 

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use super::positions::Positions;
 use crate::cli::cluster::partition::Placement;
-use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
 use crate::cli::endpoint::Door;
 use crate::cli::nodes::{Nodes, ask_json};
+use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::connectors::kafka::Trouble;
 
 const GROUPS_PER_BATCH: usize = 64;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::recording::Recording;
-use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
+use crate::cli::resp_client::{AskError, Asker, Reply};
 
 /// What all spectators share.
 pub(super) struct Stands<'a> {

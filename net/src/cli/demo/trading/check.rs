@@ -13,10 +13,10 @@ use std::time::Duration;
 use quorate_engine::slots::{SlotMap, slot_of};
 use serde_json::{Value, json};
 
-use crate::cli::cluster::status::ask::{AskError, Asker, Reply};
 use crate::cli::cluster::status::ask_node;
 use crate::cli::data::replay::sender::shown;
 use crate::cli::data::replay::tally::{Tally, grouped};
+use crate::cli::resp_client::{AskError, Asker, Reply};
 use crate::cli::terminal::{Paint, Tone};
 use crate::io::clock;
 

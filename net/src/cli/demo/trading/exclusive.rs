@@ -10,9 +10,9 @@ use quorate_engine::ids::LogIndex;
 use serde_json::{Value, json};
 
 use super::model::Model;
-use crate::cli::cluster::status::ask::Reply;
 use crate::cli::demo::desk::{Desk, field, text};
 use crate::cli::local_cluster::LocalCluster;
+use crate::cli::resp_client::Reply;
 use crate::cli::terminal::{Paint, Tone};
 use crate::cli::{Exit, Failure};
 use crate::io::clock;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cli::cluster::status::ask::{AskError, Asker};
 use crate::cli::cluster::status::ask_node;
 use crate::cli::data::replay::tally::grouped;
+use crate::cli::resp_client::{AskError, Asker};
 use crate::protocol::report::Report;
 
 use super::check::Witness;

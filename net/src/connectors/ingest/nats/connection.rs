@@ -4,7 +4,7 @@ use async_nats::{Client, ClientError, ConnectErrorKind, ConnectOptions, Event, S
 use tokio::sync::mpsc::{Receiver, channel};
 
 use super::Trouble;
-use crate::connectors::ingest::address::{Login, variable};
+use crate::connectors::login::{Login, variable};
 
 /// Connects to `[SCHEME://][LOGIN@]HOST[:PORT]`. The client reconnects by itself; its troubles arrive on the channel.
 pub(super) async fn connect(url: &str) -> Result<(Client, Receiver<Trouble>), String> {

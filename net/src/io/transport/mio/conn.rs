@@ -7,7 +7,7 @@ use ::mio::unix::SourceFd;
 use ::mio::{Interest, Token};
 use socket2::Socket;
 
-use super::super::outbox::ConnId;
+use super::super::address::ConnId;
 use super::{MioTransport, index_of};
 
 #[derive(Debug)]

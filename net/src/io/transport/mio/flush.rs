@@ -5,8 +5,8 @@ use std::io;
 use ::mio::Interest;
 
 use super::super::CloseReason;
-use super::super::address::Address;
-use super::super::outbox::{Close, ConnId, Delivery, Outbox, Phase};
+use super::super::address::{Address, ConnId};
+use super::super::outbox::{Close, Delivery, Outbox, Phase};
 use super::super::socket::{self, Blocking};
 use super::conn::Stage;
 use super::{MioTransport, errno, index_of};

@@ -12,8 +12,8 @@ use io_uring::types::{CancelBuilder, Fd};
 use io_uring::{opcode, squeue};
 
 use super::super::CloseReason;
-use super::super::address::Address;
-use super::super::outbox::{Close, ConnId, Delivery, Outbox, Phase};
+use super::super::address::{Address, ConnId};
+use super::super::outbox::{Close, Delivery, Outbox, Phase};
 use super::super::socket::{self, Blocking};
 use super::receive::GROUP;
 use super::ring::QueueFull;

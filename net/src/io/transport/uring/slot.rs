@@ -8,8 +8,8 @@ use std::fmt;
 
 use socket2::{SockAddr, Socket};
 
+use super::super::address::ConnId;
 use super::super::buffer::KernelSend;
-use super::super::outbox::ConnId;
 
 /// A connection's socket, with its pending and in-flight operations.
 #[derive(Debug)]

@@ -7,16 +7,18 @@
 //! A reply may be `BULK_BYTES_MAX` long, hold `ITEMS_MAX` items in one array and be nested `DEPTH_MAX` deep. Each
 //! read and write waits no longer than the timeout given to [`Asker::connect`].
 
+mod stream;
+
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use thiserror::Error;
 
-use super::stream::Stream;
 use crate::cli::secrets::{NOT_AN_ADDRESS, may_hold_password};
 use crate::cli::terminal::escaped;
 use crate::client::Security;
+use stream::Stream;
 
 /// A connection to the RESP door of one node.
 #[derive(Debug)]
