@@ -1,10 +1,8 @@
-//! The command line: one binary, one file per verb.
+//! The command line: one binary, one file per subcommand.
 //!
-//! A verb takes its parsed arguments, writes what it was asked for to standard output and everything else to standard
+//! A subcommand takes its parsed arguments, writes what it was asked for to standard output and everything else to standard
 //! error, and returns `Ok(Exit)` or a [`Failure`]. Nothing here ends the process: [`run`] returns the exit code and
 //! `main` passes it on.
-//!
-//! A verb that is not built is not here, and so not in `--help`.
 
 mod cert;
 pub(crate) mod cluster;
@@ -53,11 +51,11 @@ use terminal::{Paint, Stream, Tone};
 #[command(name = "quorate", version, propagate_version = false, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Run a node until SIGTERM or SIGINT; without a configuration, a single one
     Start(start::Arguments),
     /// Stop a node or the whole cluster, and keep the data for the next start
@@ -109,7 +107,7 @@ enum Verb {
     Version(version::Arguments),
 }
 
-/// Why a verb did not do what it was asked.
+/// Why a subcommand did not do what it was asked.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum Failure {
@@ -119,7 +117,7 @@ pub enum Failure {
     /// Standard output cannot be written.
     #[error("cannot write to standard output: {0}")]
     Output(#[from] io::Error),
-    /// An error of a verb, with the exit code that it means.
+    /// An error of a subcommand, with the exit code that it means.
     #[error("{}", with_causes(.error))]
     Verb {
         /// How the process ends.
@@ -130,7 +128,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Wraps an error of a verb.
+    /// Wraps an error of a subcommand.
     pub fn new(exit: Exit, error: impl Into<anyhow::Error>) -> Self {
         Self::Verb { exit, error: error.into() }
     }
@@ -140,7 +138,7 @@ impl Failure {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Config(errors) if errors.is_usage() => Exit::Usage,
-            // Whoever read our output has seen enough, as in `quorate config print | head -1`.
+            // The reader has closed the pipe, as in `quorate config print | head -1`.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Done,
             Self::Config(_) | Self::Output(_) => Exit::Failed,
             Self::Verb { exit, .. } => *exit,
@@ -191,33 +189,33 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
             };
         }
     };
-    let ended = match cli.verb {
-        Verb::Start(arguments) => {
+    let ended = match cli.command {
+        Command::Start(arguments) => {
             crate::cli::local_cluster::follow_parent();
             start::run(&arguments)
         }
-        Verb::Stop(arguments) => stop::run(&arguments),
-        Verb::Backup(arguments) => backup::run(&arguments),
-        Verb::Restore(arguments) => restore::run(&arguments),
-        Verb::Dev(arguments) => dev::run(&arguments),
-        Verb::Demo(arguments) => demo::run(&arguments),
-        Verb::Status(arguments) => status::run(&arguments),
-        Verb::Events(arguments) => events::run(&arguments),
-        Verb::Drain(arguments) => drain::run(&arguments),
-        Verb::Partition(arguments) => partition::run(&arguments),
-        Verb::SafeToStop(arguments) => safe_to_stop::run(&arguments),
-        Verb::Core(arguments) => core::run(&arguments),
-        Verb::Replay(arguments) => replay::run(&arguments),
-        Verb::Ingest(arguments) => ingest::run(&arguments),
-        Verb::Sink(command) => sink::run(&command),
-        Verb::Cert(command) => cert::run(&command),
-        Verb::Config(arguments) => config::run(&arguments),
-        Verb::Upgrade(command) => upgrade::run(&command),
-        Verb::Top(arguments) => top::run(&arguments),
-        Verb::Export(arguments) => export::run(&arguments),
-        Verb::Completions(arguments) => generate::completions(&arguments),
-        Verb::Man(arguments) => generate::man(&arguments),
-        Verb::Version(arguments) => version::run(&arguments),
+        Command::Stop(arguments) => stop::run(&arguments),
+        Command::Backup(arguments) => backup::run(&arguments),
+        Command::Restore(arguments) => restore::run(&arguments),
+        Command::Dev(arguments) => dev::run(&arguments),
+        Command::Demo(arguments) => demo::run(&arguments),
+        Command::Status(arguments) => status::run(&arguments),
+        Command::Events(arguments) => events::run(&arguments),
+        Command::Drain(arguments) => drain::run(&arguments),
+        Command::Partition(arguments) => partition::run(&arguments),
+        Command::SafeToStop(arguments) => safe_to_stop::run(&arguments),
+        Command::Core(arguments) => core::run(&arguments),
+        Command::Replay(arguments) => replay::run(&arguments),
+        Command::Ingest(arguments) => ingest::run(&arguments),
+        Command::Sink(command) => sink::run(&command),
+        Command::Cert(command) => cert::run(&command),
+        Command::Config(arguments) => config::run(&arguments),
+        Command::Upgrade(command) => upgrade::run(&command),
+        Command::Top(arguments) => top::run(&arguments),
+        Command::Export(arguments) => export::run(&arguments),
+        Command::Completions(arguments) => generate::completions(&arguments),
+        Command::Man(arguments) => generate::man(&arguments),
+        Command::Version(arguments) => version::run(&arguments),
     };
     ended.unwrap_or_else(|failure| {
         failure.report(&secrets);

@@ -20,7 +20,7 @@ use super::{
     Ticket, Token, UnknownCause, now, polling,
 };
 use crate::wire::{Level, RefusalCode};
-use cache::Keeper;
+use cache::Cache;
 use once::Sessions;
 
 /// How long to poll and yield before waiting in the kernel.
@@ -43,7 +43,7 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 pub struct Client {
     inner: polling::Client,
     sessions: Sessions,
-    keeper: Option<Box<Keeper>>,
+    cache: Option<Box<Cache>>,
 }
 
 /// Fields of a hash with their values, in no particular order.
@@ -150,7 +150,7 @@ impl Client {
     /// # Errors
     /// As [`polling::Client::connect`].
     pub fn connect_with(options: ClientOptions, security: &Security) -> Result<Self, ConnectError> {
-        Ok(Self { inner: polling::Client::connect_with(options, security)?, sessions: Sessions::new(), keeper: None })
+        Ok(Self { inner: polling::Client::connect_with(options, security)?, sessions: Sessions::new(), cache: None })
     }
 
     /// Enables client-side caching. Reads are served locally until the cluster invalidates them.
@@ -168,7 +168,7 @@ impl Client {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn keep_copies(&mut self, options: CopyOptions) {
-        self.keeper = Some(Box::new(Keeper::new(options)));
+        self.cache = Some(Box::new(Cache::new(options)));
     }
 
     /// See [`polling::Client::set_direct_routing`].
@@ -179,7 +179,7 @@ impl Client {
     /// Returns cache statistics since the call to [`Client::keep_copies`].
     #[must_use]
     pub fn copy_counts(&self) -> CopyCounts {
-        self.keeper.as_ref().map_or(CopyCounts::default(), |keeper| keeper.counts)
+        self.cache.as_ref().map_or(CopyCounts::default(), |cache| cache.counts)
     }
 
     /// Executes one command with the default timeout.
@@ -202,32 +202,32 @@ impl Client {
             return Ok(copy);
         }
         let executed = self.execute_there(submission);
-        let Some(keeper) = &mut self.keeper else { return executed };
+        let Some(cache) = &mut self.cache else { return executed };
         match &executed {
             Ok(Response { token, value: Some(value) }) if is_kept => {
                 let answer = value.to_answer();
-                keeper.locate(self.inner.group_of(command.routing_key()).unwrap_or(token.group), command, token.group);
-                keeper.keep(*token, command, &answer);
+                cache.locate(self.inner.group_of(command.routing_key()).unwrap_or(token.group), command, token.group);
+                cache.keep(*token, command, &answer);
             }
             _ if command.op.is_write() => {
                 // Invalidate regardless of the outcome.
                 let group = submission.group.or_else(|| self.inner.group_of(command.routing_key()));
                 let group = group.unwrap_or_default();
-                keeper.forget_written(group, command);
+                cache.forget_written(group, command);
             }
             _ => {}
         }
-        keeper.ask(now(), &mut self.inner);
+        cache.start_polls(now(), &mut self.inner);
         executed
     }
 
     /// Applies pending invalidations, then returns the cached reply to a read if it is still fresh.
     fn find_copy(&mut self, command: &Command<'_>) -> Option<Response> {
-        let (keeper, group) = (self.keeper.as_mut()?, self.inner.group_of(command.routing_key())?);
-        self.inner.poll(|completion| keeper.hear(&completion));
+        let (cache, group) = (self.cache.as_mut()?, self.inner.group_of(command.routing_key())?);
+        self.inner.poll(|completion| cache.handle_completion(&completion));
         let now = now();
-        keeper.ask(now, &mut self.inner);
-        let (token, answer) = keeper.find(now, group, command)?;
+        cache.start_polls(now, &mut self.inner);
+        let (token, answer) = cache.find(now, group, command)?;
         let (answer, behind) = Answer::read(answer)?;
         let (value, _) = Value::copy(answer, behind)?;
         Some(Response { token, value: Some(value) })
@@ -269,8 +269,8 @@ impl Client {
             self.inner.poll(|completion: Completion<'_>| {
                 if completion.ticket == ticket {
                     result = Some(convert(completion.outcome));
-                } else if let Some(keeper) = &mut self.keeper {
-                    keeper.hear(&completion);
+                } else if let Some(cache) = &mut self.cache {
+                    cache.handle_completion(&completion);
                 }
             });
             if let Some(result) = result.take() {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_engine::time::Instant;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::endpoint::Door;
+use super::endpoint::Endpoint;
 use super::security::Tunnel;
 use super::{ClientOptions, Cluster, ConnectError};
 use crate::wire::{Body, Frame, FrameReader, Hello, RefusalCode, RejectCode, Stage, Welcome};
@@ -38,7 +38,7 @@ pub(super) struct Connection {
     /// Send time of a command that timed out, if nothing has been received since.
     unanswered: Option<Instant>,
     /// When bytes were last received.
-    heard: Instant,
+    received_at: Instant,
     reader: FrameReader,
     input: Box<[u8]>,
     tunnel: Option<Box<Tunnel>>,
@@ -66,38 +66,38 @@ enum Phase {
 impl Connection {
     /// Begins to connect, for `timeout` at most.
     pub(super) fn open(
-        door: &Door,
+        endpoint: &Endpoint,
         options: &ClientOptions,
         timeout: Duration,
         now: Instant,
     ) -> Result<Self, ConnectError> {
-        let unreachable = |source| ConnectError::Unreachable { address: door.name.clone(), source };
-        let domain = door.address.domain();
+        let unreachable = |source| ConnectError::Unreachable { address: endpoint.name.clone(), source };
+        let domain = endpoint.address.domain();
         let protocol = (domain != Domain::UNIX).then_some(Protocol::TCP);
         let socket = Socket::new(domain, Type::STREAM, protocol).map_err(unreachable)?;
         socket.set_nonblocking(true).map_err(unreachable)?;
         if domain != Domain::UNIX {
             socket.set_tcp_nodelay(true).map_err(unreachable)?;
         }
-        match socket.connect(&door.address) {
+        match socket.connect(&endpoint.address) {
             Ok(()) => (),
             Err(error) if error.raw_os_error() == Some(nix::libc::EINPROGRESS) => (),
             Err(error) => return Err(unreachable(error)),
         }
-        let tunnel = if domain == Domain::UNIX { Ok(None) } else { door.security.begin(&door.name) };
+        let tunnel = if domain == Domain::UNIX { Ok(None) } else { endpoint.security.begin(&endpoint.name) };
         let mut tunnel =
-            tunnel.map_err(|source| ConnectError::Tls { address: door.name.clone(), source })?.map(Box::new);
+            tunnel.map_err(|source| ConnectError::Tls { address: endpoint.name.clone(), source })?.map(Box::new);
         let mut output = Vec::new();
         let hello = Hello::client(&options.cluster, options.password.as_bytes());
         hello.encode(tunnel.as_mut().map_or(&mut output, |tunnel| &mut tunnel.plain));
         Ok(Self {
-            name: door.name.clone(),
+            name: endpoint.name.clone(),
             socket,
             phase: Phase::Opening,
             deadline: now.saturating_add(timeout),
             timeout,
             unanswered: None,
-            heard: now,
+            received_at: now,
             reader: FrameReader::new(Stage::Answering, options.limits),
             input: vec![0; INPUT_BYTES].into_boxed_slice(),
             tunnel,
@@ -210,7 +210,7 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(self.unreachable(error)),
             };
-            (self.unanswered, self.heard) = (None, now);
+            (self.unanswered, self.received_at) = (None, now);
             let bytes = &self.input[..count];
             let bytes = self.tunnel.as_mut().map_or(Ok(bytes), |tunnel| tunnel.decrypt(bytes, &mut self.output));
             let bytes = bytes.map_err(|source| ConnectError::Tls { address: self.name.clone(), source })?;
@@ -249,13 +249,13 @@ impl Connection {
     }
 
     /// Returns when bytes were last received.
-    pub(super) fn heard(&self) -> Instant {
-        self.heard
+    pub(super) fn received_at(&self) -> Instant {
+        self.received_at
     }
 
     /// Whether a command has timed out and nothing has been received for `timeout`.
     pub(super) fn is_silent(&self, now: Instant, timeout: Duration) -> bool {
-        self.unanswered.is_some_and(|sent| now.since(sent.max(self.heard)) >= timeout)
+        self.unanswered.is_some_and(|sent| now.since(sent.max(self.received_at)) >= timeout)
     }
 
     /// Returns the error for an unresponsive node.

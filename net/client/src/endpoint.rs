@@ -14,7 +14,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(500);
 
 /// One address, resolved.
 #[derive(Clone, Debug)]
-pub(super) struct Door {
+pub(super) struct Endpoint {
     /// As it was given, for messages.
     pub(super) name: String,
     pub(super) address: SockAddr,
@@ -23,8 +23,8 @@ pub(super) struct Door {
 
 /// Round-robin choice of the next address, with backoff.
 #[derive(Debug)]
-pub(super) struct Doors {
-    doors: Vec<Door>,
+pub(super) struct Endpoints {
+    endpoints: Vec<Endpoint>,
     next: usize,
     /// Failures since the last successful handshake.
     failures: u32,
@@ -33,49 +33,49 @@ pub(super) struct Doors {
     last_error: Option<ConnectError>,
 }
 
-impl Doors {
+impl Endpoints {
     /// Resolves all addresses: a name may stand for several.
     pub(super) fn resolve(addresses: &[String], security: &Security) -> Result<Self, ConnectError> {
-        let mut doors = Vec::new();
+        let mut endpoints = Vec::new();
         for name in addresses {
             let resolved = resolve(name).map_err(|source| ConnectError::Resolve { address: name.clone(), source })?;
-            doors.extend(resolved.into_iter().map(|address| Door {
+            endpoints.extend(resolved.into_iter().map(|address| Endpoint {
                 name: name.clone(),
                 address,
                 security: security.clone(),
             }));
         }
-        if doors.is_empty() {
+        if endpoints.is_empty() {
             return Err(ConnectError::NoAddress);
         }
-        Ok(Self { doors, next: 0, failures: 0, not_before: Instant(0), last_error: None })
+        Ok(Self { endpoints, next: 0, failures: 0, not_before: Instant(0), last_error: None })
     }
 
     /// Returns the TCP address that `name` is or was resolved to. Never asks the name service.
     pub(super) fn socket_address(&self, name: &str) -> Option<SocketAddr> {
-        name.parse().ok().or_else(|| self.doors.iter().find(|door| door.name == name)?.address.as_socket())
+        name.parse().ok().or_else(|| self.endpoints.iter().find(|endpoint| endpoint.name == name)?.address.as_socket())
     }
 
     /// Returns `address`, a port of the node that advertises itself as `name`.
-    pub(super) fn direct(&self, name: &str, address: SocketAddr) -> Door {
-        Door { name: name.to_owned(), address: address.into(), security: self.doors[0].security.clone() }
+    pub(super) fn direct(&self, name: &str, address: SocketAddr) -> Endpoint {
+        Endpoint { name: name.to_owned(), address: address.into(), security: self.endpoints[0].security.clone() }
     }
 
     /// Whether the address in use is `name`.
     pub(super) fn is_current(&self, name: &str) -> bool {
-        let door = &self.doors[self.next];
-        door.name == name || name.parse().is_ok_and(|address| door.address.as_socket() == Some(address))
+        let endpoint = &self.endpoints[self.next];
+        endpoint.name == name || name.parse().is_ok_and(|address| endpoint.address.as_socket() == Some(address))
     }
 
     /// Returns the address to try, unless still backing off.
-    pub(super) fn due(&self, now: Instant) -> Option<&Door> {
-        (now >= self.not_before).then(|| &self.doors[self.next])
+    pub(super) fn due(&self, now: Instant) -> Option<&Endpoint> {
+        (now >= self.not_before).then(|| &self.endpoints[self.next])
     }
 
     /// Returns the timeout of one attempt. `timeout` is divided among the addresses so that an unresponsive one cannot
     /// use it all. The share doubles in each round, to allow for slow networks.
     pub(super) fn share_of(&self, timeout: Duration) -> Duration {
-        let endpoint_count = u32::try_from(self.doors.len()).unwrap_or(u32::MAX);
+        let endpoint_count = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX);
         let share = (timeout / endpoint_count).max(ATTEMPT_MIN.min(timeout / 2));
         share.saturating_mul(1 << (self.failures / endpoint_count).min(16)).min(timeout)
     }
@@ -103,9 +103,9 @@ impl Doors {
     /// Records a failed attempt or a closed connection, and moves to the next address. Backoff starts once every
     /// address has been tried.
     pub(super) fn record_end(&mut self, now: Instant, error: ConnectError, backoff: &Backoff) {
-        self.next = (self.next + 1) % self.doors.len();
+        self.next = (self.next + 1) % self.endpoints.len();
         self.failures = self.failures.saturating_add(1);
-        let endpoint_count = u32::try_from(self.doors.len()).unwrap_or(u32::MAX);
+        let endpoint_count = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX);
         let rounds = self.failures / endpoint_count;
         let pause = match rounds.checked_sub(1) {
             None => Duration::ZERO,
@@ -132,22 +132,23 @@ mod tests {
     }
 
     #[test]
-    fn every_door_is_tried_once_before_the_first_pause() {
-        let mut doors = Doors::resolve(&["127.0.0.1:1".into(), "unix:/tmp/x".into()], &Security::default()).unwrap();
+    fn every_endpoint_is_tried_once_before_the_first_backoff() {
+        let mut endpoints =
+            Endpoints::resolve(&["127.0.0.1:1".into(), "unix:/tmp/x".into()], &Security::default()).unwrap();
         let (now, backoff) = (Instant(5), Backoff::default());
-        assert_eq!(doors.due(now).unwrap().name, "127.0.0.1:1");
-        doors.record_end(now, lost(), &backoff);
-        assert_eq!(doors.due(now).unwrap().name, "unix:/tmp/x");
-        doors.record_end(now, lost(), &backoff);
-        assert!(doors.due(now).is_none());
-        let later = doors.due_at();
+        assert_eq!(endpoints.due(now).unwrap().name, "127.0.0.1:1");
+        endpoints.record_end(now, lost(), &backoff);
+        assert_eq!(endpoints.due(now).unwrap().name, "unix:/tmp/x");
+        endpoints.record_end(now, lost(), &backoff);
+        assert!(endpoints.due(now).is_none());
+        let later = endpoints.due_at();
         assert!(later <= now.saturating_add(Duration::from_millis(1)));
-        assert_eq!(doors.due(later).unwrap().name, "127.0.0.1:1");
+        assert_eq!(endpoints.due(later).unwrap().name, "127.0.0.1:1");
     }
 
     #[test]
     fn an_address_without_a_port_is_refused_by_name() {
-        let error = Doors::resolve(&["localhost".into()], &Security::default()).unwrap_err();
+        let error = Endpoints::resolve(&["localhost".into()], &Security::default()).unwrap_err();
         assert!(error.to_string().starts_with("localhost: cannot resolve"), "{error}");
     }
 }

@@ -11,7 +11,7 @@ use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
 use super::connection::Connection;
-use super::endpoint::Doors;
+use super::endpoint::Endpoints;
 use super::lanes::Link;
 use super::routes::{CHECK_IDLE_EVERY, QUERY_NUMBER, Routes};
 use super::verdict::Verdict;
@@ -47,7 +47,7 @@ use super::{
 #[derive(Debug)]
 pub struct Client {
     options: ClientOptions,
-    doors: Doors,
+    endpoints: Endpoints,
     connection: Option<Connection>,
     seed_read_at: Instant,
     /// Set by [`Client::wait`], since the seed connection may be what woke it.
@@ -83,7 +83,7 @@ impl Client {
         }
         options.check()?;
         Ok(Self {
-            doors: Doors::resolve(&options.addresses, security)?,
+            endpoints: Endpoints::resolve(&options.addresses, security)?,
             connection: None,
             seed_read_at: Instant(0),
             has_waited: AtomicBool::new(false),
@@ -117,9 +117,9 @@ impl Client {
         while !client.is_connected() {
             client.poll(|_| ());
             let is_over = now() >= deadline;
-            let error = client.doors.last_error().filter(|error| is_over || error.is_permanent());
+            let error = client.endpoints.last_error().filter(|error| is_over || error.is_permanent());
             if error.is_some() {
-                return Err(client.doors.take_error().expect("it was looked at in the line above"));
+                return Err(client.endpoints.take_error().expect("it was looked at in the line above"));
             }
             if is_over {
                 let (address, timeout) = (client.options.addresses[0].clone(), client.options.connect_timeout);
@@ -175,7 +175,7 @@ impl Client {
         self.exchange_direct(now, false, &mut completions);
         if let Err(error) = self.exchange(now, &mut completions) {
             self.connection = None;
-            self.doors.record_end(now, error, &self.options.backoff);
+            self.endpoints.record_end(now, error, &self.options.backoff);
             self.window.lose_connection(Link::SEED, &mut completions);
         }
         self.exchange_direct(now, true, &mut completions);
@@ -262,13 +262,13 @@ impl Client {
     /// Returns why the last connection or attempt ended.
     #[must_use]
     pub fn last_error(&self) -> Option<&ConnectError> {
-        self.doors.last_error()
+        self.endpoints.last_error()
     }
 
     /// Drops an unresponsive seed connection, so that the next attempt uses the next address.
     pub(super) fn leave(&mut self) {
         if let Some(connection) = self.connection.take() {
-            self.doors.record_end(now(), connection.silence(self.options.request_timeout), &self.options.backoff);
+            self.endpoints.record_end(now(), connection.silence(self.options.request_timeout), &self.options.backoff);
             self.window.lose_connection(Link::SEED, &mut |_| ());
         }
     }
@@ -294,7 +294,7 @@ impl Client {
     }
 
     fn wake_at(&self) -> Option<Instant> {
-        let attempt = self.connection.as_ref().map_or_else(|| Some(self.doors.due_at()), Connection::ends_at);
+        let attempt = self.connection.as_ref().map_or_else(|| Some(self.endpoints.due_at()), Connection::ends_at);
         self.window
             .wake_at()
             .into_iter()
@@ -306,9 +306,9 @@ impl Client {
     /// Drives the seed connection: connects, sends and receives. On error, the caller closes it.
     fn exchange(&mut self, now: Instant, completions: Completions<'_>) -> Result<(), ConnectError> {
         if self.connection.is_none() {
-            let Some(door) = self.doors.due(now) else { return Ok(()) };
-            let timeout = self.doors.share_of(self.options.connect_timeout);
-            self.connection = Some(Connection::open(door, &self.options, timeout, now)?);
+            let Some(endpoint) = self.endpoints.due(now) else { return Ok(()) };
+            let timeout = self.endpoints.share_of(self.options.connect_timeout);
+            self.connection = Some(Connection::open(endpoint, &self.options, timeout, now)?);
         }
         let Some(connection) = &mut self.connection else { return Ok(()) };
         connection.advance(now)?;
@@ -325,7 +325,7 @@ impl Client {
         let greeted = connection.receive(now, &self.options, |frame| {
             match (Verdict::of(&frame, self.reports_sink_refusals), &self.cluster) {
                 (Some((QUERY_NUMBER, Verdict::Ended(outcome))), Some(cluster)) => {
-                    self.routes.record_map(outcome, cluster, &self.doors);
+                    self.routes.record_map(outcome, cluster, &self.endpoints);
                 }
                 (Some((QUERY_NUMBER, _)) | None, _) => (),
                 (Some(verdict), _) => {
@@ -336,9 +336,9 @@ impl Client {
         if let Some(cluster) = greeted {
             // Checked where it was decoded: 1 to 16384 partitions.
             self.map = SlotMap::new(cluster.partitions);
-            self.routes.reset(&cluster, &self.doors);
+            self.routes.reset(&cluster, &self.endpoints);
             self.cluster = Some(cluster);
-            self.doors.record_success();
+            self.endpoints.record_success();
         }
         // Checked after the read, because any reply shows that the node is alive.
         if connection.is_silent(now, self.options.connect_timeout) {

@@ -14,7 +14,7 @@ use quorate_engine::slots::{SLOT_COUNT, SlotMap, SlotRange};
 use quorate_engine::time::Instant;
 
 use super::connection::Connection;
-use super::endpoint::{Door, Doors};
+use super::endpoint::{Endpoint, Endpoints};
 use super::lanes::{Lane, Lanes, Link};
 use super::window::Next;
 use super::{ClientOptions, Cluster, Outcome};
@@ -60,7 +60,7 @@ pub(super) struct Routes {
 #[derive(Debug)]
 pub(super) struct Target {
     node: NodeId,
-    door: Door,
+    endpoint: Endpoint,
     /// Whether the map names it.
     is_leader: bool,
     /// When it was last seen to be named.
@@ -83,8 +83,9 @@ impl Routes {
 
     /// Starts over with a new seed connection. A client that reaches its node by another address than the advertised one is
     /// behind a proxy or tunnel, where the other advertised addresses may mean other machines.
-    pub(super) fn reset(&mut self, cluster: &Cluster, doors: &Doors) {
-        self.is_offered = cluster.addresses.iter().any(|(node, name)| *node == cluster.node && doors.is_current(name));
+    pub(super) fn reset(&mut self, cluster: &Cluster, endpoints: &Endpoints) {
+        self.is_offered =
+            cluster.addresses.iter().any(|(node, name)| *node == cluster.node && endpoints.is_current(name));
         self.forget_map();
     }
 
@@ -111,7 +112,7 @@ impl Routes {
     }
 
     /// Takes the reply to a query. A node of feature version 1 answers with an error.
-    pub(super) fn record_map(&mut self, outcome: Outcome<'_>, cluster: &Cluster, doors: &Doors) {
+    pub(super) fn record_map(&mut self, outcome: Outcome<'_>, cluster: &Cluster, endpoints: &Endpoints) {
         let Outcome::Done { answer, .. } = outcome else { return };
         if answer == Answer::Ok || self.is_disabled {
             return;
@@ -124,7 +125,7 @@ impl Routes {
         let (mut known, mut leaders) = (Vec::new(), leaders.peekable());
         while let Some((first, leader)) = leaders.next_if(|(first, _)| first.0 < SLOT_COUNT) {
             let link = known.iter().find(|(other, _)| *other == leader).map(|(_, link)| *link).unwrap_or_else(|| {
-                let link = self.add_leader(leader, cluster, doors).unwrap_or(Link::SEED);
+                let link = self.add_leader(leader, cluster, endpoints).unwrap_or(Link::SEED);
                 known.push((leader, link));
                 link
             });
@@ -136,20 +137,20 @@ impl Routes {
         }
     }
 
-    fn add_leader(&mut self, leader: Leader, cluster: &Cluster, doors: &Doors) -> Option<Link> {
+    fn add_leader(&mut self, leader: Leader, cluster: &Cluster, endpoints: &Endpoints) -> Option<Link> {
         let Leader::At(node, cpu) = leader else { return None };
         let (_, name) = cluster.addresses.iter().find(|(other, _)| *other == node)?;
-        let mut address = doors.socket_address(name)?;
+        let mut address = endpoints.socket_address(name)?;
         address.set_port(address.port().checked_add(1)?.checked_add(cpu.0)?);
         let position = self
             .targets
             .iter()
-            .position(|target| (target.node, target.door.address.as_socket()) == (node, Some(address)));
+            .position(|target| (target.node, target.endpoint.address.as_socket()) == (node, Some(address)));
         if position.is_none() && self.targets.len() < LINKS_MAX {
             let (connection, never) = (None, Instant(0));
             self.targets.push(Target {
                 node,
-                door: doors.direct(name, address),
+                endpoint: endpoints.direct(name, address),
                 is_leader: true,
                 led_at: never,
                 connection,
@@ -201,7 +202,7 @@ impl Routes {
         }
         let target = self.target(link)?;
         if target.connection.is_none() && now >= target.connect_at {
-            target.connection = Connection::open(&target.door, options, options.connect_timeout, now).ok();
+            target.connection = Connection::open(&target.endpoint, options, options.connect_timeout, now).ok();
             target.connect_at = now.saturating_add(RECONNECT_AFTER);
         }
         if !lanes.is_busy(link) {
@@ -242,7 +243,9 @@ impl Target {
     }
 
     fn silence(&self, now: Instant) -> Duration {
-        self.connection.as_ref().map_or(Duration::ZERO, |connection| now.since(connection.heard().max(self.busy_since)))
+        self.connection
+            .as_ref()
+            .map_or(Duration::ZERO, |connection| now.since(connection.received_at().max(self.busy_since)))
     }
 
     pub(super) fn is_check_due(&self, now: Instant) -> bool {
@@ -266,7 +269,7 @@ impl Target {
     /// Whether the connection is of no further use. `unanswered`: when a command was sent on it that has just timed out.
     pub(super) fn is_spent(&mut self, now: Instant, is_busy: bool, unanswered: Option<Instant>) -> bool {
         let Some(connection) = &self.connection else { return false };
-        self.unanswered = self.unanswered.or(unanswered).filter(|sent| connection.heard() <= *sent);
+        self.unanswered = self.unanswered.or(unanswered).filter(|sent| connection.received_at() <= *sent);
         if self.is_leader {
             self.led_at = now;
         }

@@ -20,11 +20,11 @@ use crate::server::node::StartError;
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Validate a configuration file, the environment and the TLS files, as `start` would
     Check {
         /// Configuration file
@@ -52,23 +52,23 @@ enum Verb {
     },
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// [`Failure::Config`] if the configuration is wrong, [`Failure::Output`] if nobody reads the answer.
+/// [`Failure::Config`] if the configuration is wrong, [`Failure::Output`] if standard output is closed.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    match &arguments.verb {
-        Verb::Check { file, json: false } => check(file.clone()),
-        Verb::Check { file, json: true } => check_json(file.clone()),
-        Verb::Print { start, origin, json } => {
+    match &arguments.command {
+        Command::Check { file, json: false } => check(file.clone()),
+        Command::Check { file, json: true } => check_json(file.clone()),
+        Command::Print { start, origin, json } => {
             let origins = if *origin { Origins::Shown } else { Origins::Hidden };
             print(start, origins, *json)
         }
-        Verb::Schema { json: false } => {
+        Command::Schema { json: false } => {
             write_output(&reference())?;
             Ok(Exit::Done)
         }
-        Verb::Schema { json: true } => {
+        Command::Schema { json: true } => {
             write_output(&format!("{:#}", json_schema()))?;
             Ok(Exit::Done)
         }

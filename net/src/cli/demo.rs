@@ -1,4 +1,4 @@
-//! `quorate demo`: stories that run by themselves on this machine, and check themselves at the end.
+//! `quorate demo`: self-checking scenarios on a temporary local cluster.
 
 mod bank;
 mod clinic;
@@ -23,11 +23,11 @@ use crate::cli::local_cluster::{LocalCluster, LocalError, LocalOptions};
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(subcommand)]
-    story: Story,
+    demo: Demo,
 }
 
 #[derive(Debug, Subcommand)]
-enum Story {
+enum Demo {
     /// Grow a bank from three nodes to five under load, and compare what moves with hashing modulo the node count
     Bank(bank::Arguments),
     /// Share patient records by quorum: five nodes work with two down and refuse with three
@@ -52,7 +52,7 @@ enum Story {
     Warehouse(warehouse::Arguments),
 }
 
-/// Starts nodes, has a story play on them, and stops them however it ends.
+/// Starts nodes, runs a demo on them, and stops them however it ends.
 fn on_nodes(
     options: &LocalOptions,
     play: impl FnOnce(&mut LocalCluster) -> Result<Exit, Failure>,
@@ -74,7 +74,7 @@ fn on_started(
     played
 }
 
-/// Prints the verdict of a story; `passed` says what it has checked.
+/// Prints the verdict of a demo; `passed` says what it has checked.
 fn conclude(played: anyhow::Result<()>, passed: &str) -> Result<Exit, Failure> {
     let (tone, verdict, exit) = match played {
         Ok(()) => (Tone::Good, format!("PASSED: {passed}"), Exit::Done),
@@ -84,22 +84,22 @@ fn conclude(played: anyhow::Result<()>, passed: &str) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// As the story.
+/// As the demo.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    match &arguments.story {
-        Story::Bank(arguments) => bank::run(arguments),
-        Story::Clinic(arguments) => clinic::run(arguments),
-        Story::Factory(arguments) => factory::run(arguments),
-        Story::Failover(arguments) => failover::run(arguments),
-        Story::Insurer(arguments) => insurer::run(arguments),
-        Story::Scores(arguments) => scores::run(arguments),
-        Story::Settlement(arguments) => settlement::run(arguments),
-        Story::Shop(arguments) => shop::run(arguments),
-        Story::Telecom(arguments) => telecom::run(arguments),
-        Story::Trading(arguments) => trading::run(arguments),
-        Story::Warehouse(arguments) => warehouse::run(arguments),
+    match &arguments.demo {
+        Demo::Bank(arguments) => bank::run(arguments),
+        Demo::Clinic(arguments) => clinic::run(arguments),
+        Demo::Factory(arguments) => factory::run(arguments),
+        Demo::Failover(arguments) => failover::run(arguments),
+        Demo::Insurer(arguments) => insurer::run(arguments),
+        Demo::Scores(arguments) => scores::run(arguments),
+        Demo::Settlement(arguments) => settlement::run(arguments),
+        Demo::Shop(arguments) => shop::run(arguments),
+        Demo::Telecom(arguments) => telecom::run(arguments),
+        Demo::Trading(arguments) => trading::run(arguments),
+        Demo::Warehouse(arguments) => warehouse::run(arguments),
     }
 }

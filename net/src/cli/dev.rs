@@ -25,8 +25,8 @@ use crate::config::DatabaseAddress;
 use crate::io::clock;
 use crate::server::sink;
 
-/// Signals that come together are one wish: `timeout` tells a process and then its group, so it hears twice.
-const SAME_WISH: Duration = Duration::from_millis(200);
+/// Signals this close together count as one: `timeout` signals a process and then its group.
+const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// Arguments of `quorate dev`.
 #[derive(Debug, Args)]
@@ -41,7 +41,7 @@ pub struct Arguments {
     local: LocalArguments,
 }
 
-/// What every verb that starts nodes on this machine takes.
+/// What every subcommand that starts nodes on this machine takes.
 #[derive(Debug, Args)]
 pub struct LocalArguments {
     /// Number of nodes
@@ -114,7 +114,7 @@ impl LocalArguments {
     }
 }
 
-/// Runs the verb. Returns when it was stopped by a signal: nodes that have ended may be started again by hand, all of them too.
+/// Runs the subcommand. Returns when it was stopped by a signal: nodes that have ended may be started again by hand, all of them too.
 ///
 /// # Errors
 /// See [`LocalError`].
@@ -139,12 +139,12 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     };
     write_output(&introduction(&cluster, Paint::of(Stream::Output)))?;
     let mut happenings = Happenings::default();
-    let mut teller = Teller::default();
+    let mut event_reader = EventReader::default();
     // How it began is known.
-    teller.take(&cluster);
+    event_reader.take(&cluster);
     while !is_interrupted.load(Ordering::Relaxed) {
-        for line in teller.take(&cluster).iter().filter_map(|event| happenings.take(event)) {
-            write_output(&told(&line, Paint::of(Stream::Output)))?;
+        for line in event_reader.take(&cluster).iter().filter_map(|event| happenings.take(event)) {
+            write_output(&render_line(&line, Paint::of(Stream::Output)))?;
         }
         if let Some((id, ended)) = cluster.try_ended() {
             let node = cluster.nodes().iter().find(|node| node.id() == id).expect("it is one of ours");
@@ -187,7 +187,7 @@ pub fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
         for signal in signals.forever() {
             is_asked.store(true, Ordering::Relaxed);
             let now = clock::now();
-            if now > first.get_or_insert(now).saturating_add(SAME_WISH) {
+            if now > first.get_or_insert(now).saturating_add(SIGNAL_DEBOUNCE) {
                 std::process::exit(128 + signal);
             }
         }
@@ -257,15 +257,15 @@ fn introduction(cluster: &LocalCluster, paint: Paint) -> String {
 
 /// Reads the events of a cluster from whichever of its nodes answers.
 #[derive(Debug, Default)]
-struct Teller {
+struct EventReader {
     asker: Option<Asker>,
     /// Which node is asked first: not the one that did not answer last.
     first: usize,
     next: u64,
 }
 
-impl Teller {
-    /// Returns the events since the last time; none if nobody answers.
+impl EventReader {
+    /// Returns the events since the last time; none if no node answers.
     fn take(&mut self, cluster: &LocalCluster) -> Vec<Value> {
         let mut all = Vec::new();
         loop {
@@ -287,7 +287,7 @@ impl Teller {
     }
 }
 
-fn told(line: &Line, paint: Paint) -> String {
+fn render_line(line: &Line, paint: Paint) -> String {
     match line {
         Line::Trouble(text) => format!("{} {text}\n", paint.text(Tone::Note, "note:")),
         Line::TakenOver { text, .. } | Line::Whole(text) => format!("{} {text}\n", paint.text(Tone::Good, "good:")),

@@ -14,7 +14,7 @@ pub(super) struct Nodes<'a> {
     by_id: BTreeMap<u16, Node<'a>>,
     /// The node that [`Nodes::ask_any`] has tried last.
     turn: u16,
-    door: &'a Door,
+    endpoint: &'a Door,
     timeout: Duration,
 }
 
@@ -22,16 +22,16 @@ pub(super) struct Node<'a> {
     address: String,
     asker: Option<Asker>,
     timed_out_at: Option<Instant>,
-    door: &'a Door,
+    endpoint: &'a Door,
     timeout: Duration,
 }
 
 impl<'a> Nodes<'a> {
-    /// Learns the nodes from the one that `door` names.
-    pub(super) fn open(door: &'a Door, timeout: Duration) -> Result<Self, AskError> {
-        let mut first = Node::new(door.address(), door, timeout);
+    /// Learns the nodes from the one that `endpoint` names.
+    pub(super) fn open(endpoint: &'a Door, timeout: Duration) -> Result<Self, AskError> {
+        let mut first = Node::new(endpoint.address(), endpoint, timeout);
         let report = first.ask(ask_node)?;
-        let mut nodes = Self { by_id: [(report.node, first)].into(), turn: 0, door, timeout };
+        let mut nodes = Self { by_id: [(report.node, first)].into(), turn: 0, endpoint, timeout };
         nodes.follow(&report);
         Ok(nodes)
     }
@@ -42,10 +42,10 @@ impl<'a> Nodes<'a> {
     }
 
     fn follow(&mut self, report: &Report) {
-        let (door, timeout) = (self.door, self.timeout);
+        let (endpoint, timeout) = (self.endpoint, self.timeout);
         self.by_id.retain(|id, _| report.nodes.iter().any(|node| node.id == *id));
         for node in &report.nodes {
-            self.by_id.entry(node.id).or_insert_with(|| Node::new(&node.address, door, timeout));
+            self.by_id.entry(node.id).or_insert_with(|| Node::new(&node.address, endpoint, timeout));
         }
     }
 
@@ -81,8 +81,8 @@ impl<'a> Nodes<'a> {
 }
 
 impl<'a> Node<'a> {
-    fn new(address: &str, door: &'a Door, timeout: Duration) -> Self {
-        Self { address: address.to_owned(), asker: None, timed_out_at: None, door, timeout }
+    fn new(address: &str, endpoint: &'a Door, timeout: Duration) -> Self {
+        Self { address: address.to_owned(), asker: None, timed_out_at: None, endpoint, timeout }
     }
 
     pub(super) fn address(&self) -> &str {
@@ -95,7 +95,7 @@ impl<'a> Node<'a> {
             return Err(AskError::Silent { address: self.address.clone(), timeout: self.timeout });
         }
         let started = Instant::now();
-        let connected = self.asker.take().map_or_else(|| self.door.open_at(&self.address, self.timeout), Ok);
+        let connected = self.asker.take().map_or_else(|| self.endpoint.open_at(&self.address, self.timeout), Ok);
         let result = connected.and_then(|mut asker| {
             let result = ask(&mut asker);
             self.asker = matches!(result, Ok(_) | Err(AskError::Refused { .. })).then_some(asker);

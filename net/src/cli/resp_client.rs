@@ -20,7 +20,7 @@ use crate::cli::terminal::escaped;
 use crate::client::Security;
 use stream::Stream;
 
-/// A connection to the RESP door of one node.
+/// A connection to the RESP listener of one node.
 #[derive(Debug)]
 pub struct Asker {
     address: String,
@@ -59,7 +59,7 @@ pub enum AskError {
         /// What the system says.
         error: io::Error,
     },
-    /// Nobody is there.
+    /// The connection failed.
     #[error(
         "{address}: cannot connect: {error}; is the node running, and is this its listen.resp? Any other node of the cluster can be asked too"
     )]

@@ -1,6 +1,6 @@
 //! The flags that configure a node: the last layer of its configuration.
 //!
-//! Verbs that start a node, or show how it would be configured, flatten [`StartFlags`] into their arguments. Names are
+//! Subcommands that start a node, or show how it would be configured, flatten [`StartFlags`] into their arguments. Names are
 //! in one table here; what a flag does comes from the table of keys, and its value is checked there as well, so that a
 //! flag, a variable and a line of the file are refused with the same words. Keys without a flag of their own are
 //! reached with `--set SECTION.KEY=VALUE`.

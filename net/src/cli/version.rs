@@ -15,10 +15,10 @@ pub struct Arguments {
     json: bool,
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// [`Failure::Output`] if nobody reads the answer.
+/// [`Failure::Output`] if standard output is closed.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
     let build = if cfg!(debug_assertions) { "debug" } else { "release" };

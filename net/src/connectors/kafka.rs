@@ -36,7 +36,7 @@ pub(crate) struct Address {
     login: Option<(String, String)>,
 }
 
-pub(crate) enum Trouble {
+pub(crate) enum BrokerError {
     Transient(String),
     Fatal(String),
     OffsetOutOfRange,
@@ -72,10 +72,10 @@ impl Address {
     }
 
     /// Connects to the leaders of all partitions. Certificate files are read anew each time.
-    pub(crate) async fn connect(&self) -> Result<Topic, Trouble> {
+    pub(crate) async fn connect(&self) -> Result<Topic, BrokerError> {
         let backoff = BackoffConfig { deadline: Some(RETRY_FOR), ..BackoffConfig::default() };
         let mut builder = ClientBuilder::new(self.brokers.clone()).client_id("quorate").backoff_config(backoff);
-        if let Some(config) = self.tls().map_err(Trouble::Fatal)? {
+        if let Some(config) = self.tls().map_err(BrokerError::Fatal)? {
             builder = builder.tls_config(config);
         }
         if let Some((user, password)) = self.login.clone() {
@@ -122,12 +122,14 @@ fn with_port(server: &str) -> Option<String> {
     Some(format!("{host}:{}", port?)).filter(|_| !host.is_empty())
 }
 
-fn sasl(credentials: Credentials) -> Result<SaslConfig, Trouble> {
+fn sasl(credentials: Credentials) -> Result<SaslConfig, BrokerError> {
     match variable("KAFKA_SASL_MECHANISM").map(|name| name.to_ascii_uppercase()).as_deref() {
         None | Some("PLAIN") => Ok(SaslConfig::Plain(credentials)),
         Some("SCRAM-SHA-256") => Ok(SaslConfig::ScramSha256(credentials)),
         Some("SCRAM-SHA-512") => Ok(SaslConfig::ScramSha512(credentials)),
-        Some(_) => Err(Trouble::Fatal("KAFKA_SASL_MECHANISM must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512".to_owned())),
+        Some(_) => {
+            Err(BrokerError::Fatal("KAFKA_SASL_MECHANISM must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512".to_owned()))
+        }
     }
 }
 
@@ -144,7 +146,7 @@ impl Topic {
     }
 
     /// Checks that the topic still exists, and connects to new partitions. Asking for it by name could create it.
-    pub(crate) async fn refresh(&mut self) -> Result<(), Trouble> {
+    pub(crate) async fn refresh(&mut self) -> Result<(), BrokerError> {
         let topics = call(self.client.list_topics()).await?;
         let numbers = topics.into_iter().find(|topic| topic.name == self.name).map(|topic| topic.partitions);
         let numbers: BTreeSet<i32> = numbers.filter(|numbers| !numbers.is_empty()).ok_or_else(missing)?;
@@ -156,36 +158,36 @@ impl Topic {
     }
 }
 
-fn missing() -> Trouble {
-    Trouble::Fatal(
+fn missing() -> BrokerError {
+    BrokerError::Fatal(
         "the Kafka topic does not exist, was deleted, or is hidden from this user; check its name, or create it"
             .to_owned(),
     )
 }
 
 /// Bounds a call of the library, and classifies its error.
-pub(crate) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Trouble> {
-    let silent = |_| Trouble::Transient(format!("Kafka did not answer within {CALL_TIMEOUT:?}"));
+pub(crate) async fn call<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, BrokerError> {
+    let silent = |_| BrokerError::Transient(format!("Kafka did not answer within {CALL_TIMEOUT:?}"));
     tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(silent)?.map_err(|error| match error {
         Error::ServerError { protocol_error, .. } => match protocol_error {
-            ProtocolError::OffsetOutOfRange => Trouble::OffsetOutOfRange,
+            ProtocolError::OffsetOutOfRange => BrokerError::OffsetOutOfRange,
             ProtocolError::TopicAuthorizationFailed | ProtocolError::ClusterAuthorizationFailed => {
-                Trouble::Fatal("Kafka denies access to the topic; grant it to this user".to_owned())
+                BrokerError::Fatal("Kafka denies access to the topic; grant it to this user".to_owned())
             }
             ProtocolError::MessageTooLarge | ProtocolError::RecordListTooLarge => {
-                Trouble::Fatal("a record is too large for the Kafka topic; raise its max.message.bytes".to_owned())
+                BrokerError::Fatal("a record is too large for the Kafka topic; raise its max.message.bytes".to_owned())
             }
             ProtocolError::InvalidRecord => {
-                Trouble::Fatal("Kafka refuses a record; a compacted topic takes none without a key".to_owned())
+                BrokerError::Fatal("Kafka refuses a record; a compacted topic takes none without a key".to_owned())
             }
             // Also what a broker says after a partition has moved. The next connection finds out whether the topic is gone.
-            other => Trouble::Transient(format!("Kafka answered {other}")),
+            other => BrokerError::Transient(format!("Kafka answered {other}")),
         },
         // The library does not export the type of this error.
-        other if other.to_string().contains("SaslAuthenticationFailed") => Trouble::Fatal(
+        other if other.to_string().contains("SaslAuthenticationFailed") => BrokerError::Fatal(
             "Kafka authentication failed; check KAFKA_USER, KAFKA_PASSWORD and KAFKA_SASL_MECHANISM".to_owned(),
         ),
-        other => Trouble::Transient(format!("cannot reach Kafka: {}", innermost(&other.to_string()))),
+        other => BrokerError::Transient(format!("cannot reach Kafka: {}", innermost(&other.to_string()))),
     })
 }
 
@@ -194,11 +196,11 @@ fn innermost(text: &str) -> &str {
     text.rsplit_once("Source: ").map_or(text, |(_, cause)| cause).trim()
 }
 
-impl From<Trouble> for String {
-    fn from(trouble: Trouble) -> Self {
-        match trouble {
-            Trouble::Transient(why) | Trouble::Fatal(why) => why,
-            Trouble::OffsetOutOfRange => "Kafka answered that an offset is out of range".to_owned(),
+impl From<BrokerError> for String {
+    fn from(failure: BrokerError) -> Self {
+        match failure {
+            BrokerError::Transient(why) | BrokerError::Fatal(why) => why,
+            BrokerError::OffsetOutOfRange => "Kafka answered that an offset is out of range".to_owned(),
         }
     }
 }

@@ -61,11 +61,11 @@ pub struct CopyCounts {
 
 /// The cached replies and the polls that invalidate them.
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct Cache {
     options: CopyOptions,
     copies: Copies,
-    groups: BTreeMap<GroupId, Following>,
-    questions: BTreeMap<Ticket, GroupId>,
+    groups: BTreeMap<GroupId, Tracking>,
+    polls: BTreeMap<Ticket, GroupId>,
     /// The group that last answered a read in each slot of a split partition.
     successors: BTreeMap<Slot, GroupId>,
     pub(super) counts: CopyCounts,
@@ -73,25 +73,25 @@ pub(super) struct Keeper {
 
 /// Invalidation state of one group.
 #[derive(Clone, Copy, Debug)]
-struct Following {
+struct Tracking {
     /// All changes through this entry are known.
     through: Token,
     /// When the last answered poll was sent.
     confirmed: Option<Instant>,
     /// When the poll in flight was sent, if there is one.
-    asked: Option<Instant>,
+    sent_at: Option<Instant>,
     /// Whether the group has been read since the last poll was sent.
     is_used: bool,
 }
 
-impl Keeper {
+impl Cache {
     pub(super) fn new(options: CopyOptions) -> Self {
-        let (groups, questions) = (BTreeMap::new(), BTreeMap::new());
+        let (groups, polls) = (BTreeMap::new(), BTreeMap::new());
         Self {
             options,
             copies: Copies::new(options.bytes_max),
             groups,
-            questions,
+            polls,
             successors: BTreeMap::new(),
             counts: CopyCounts::default(),
         }
@@ -111,27 +111,27 @@ impl Keeper {
     /// Returns the cached reply to a read and its token, if the cache is fresh.
     pub(super) fn find(&mut self, now: Instant, partition: GroupId, command: &Command<'_>) -> Option<(Token, &[u8])> {
         let group = self.successor_for(command).unwrap_or(partition);
-        let following = self.groups.get_mut(&group)?;
-        following.is_used = true;
-        let is_fresh = following.is_fresh(now, self.options.age_max);
+        let tracking = self.groups.get_mut(&group)?;
+        tracking.is_used = true;
+        let is_fresh = tracking.is_fresh(now, self.options.age_max);
         let (id, answer) = self.copies.get(group, command).filter(|_| is_fresh)?;
         self.counts.hits += 1;
-        Some((Token { epoch: id.epoch, index: id.index, ..following.through }, answer))
+        Some((Token { epoch: id.epoch, index: id.index, ..tracking.through }, answer))
     }
 
     /// Caches the reply to a read.
     pub(super) fn keep(&mut self, token: Token, command: &Command<'_>, answer: &[u8]) {
         self.counts.misses += 1;
-        let begun = Following { through: token, confirmed: None, asked: None, is_used: true };
-        let following = self.groups.entry(token.group).or_insert(begun);
-        following.is_used = true;
-        if following.through.loss_gen != token.loss_gen {
+        let begun = Tracking { through: token, confirmed: None, sent_at: None, is_used: true };
+        let tracking = self.groups.entry(token.group).or_insert(begun);
+        tracking.is_used = true;
+        if tracking.through.loss_gen != token.loss_gen {
             // Log indexes from before a data loss are not comparable with later ones.
-            *following = begun;
+            *tracking = begun;
             self.copies.forget(token.group);
         }
         // An older reply may have missed its invalidation.
-        if token.index >= following.through.index {
+        if token.index >= tracking.through.index {
             self.copies.put(token.group, command, EntryId { epoch: token.epoch, index: token.index }, answer);
         }
     }
@@ -142,7 +142,7 @@ impl Keeper {
             self.successors.values().collect::<BTreeSet<_>>().into_iter().for_each(|group| self.copies.forget(*group));
         }
         let group = self.successor_for(command).filter(|_| !command.op.is_keyless()).unwrap_or(partition);
-        let Some(through) = self.groups.get(&group).map(|following| following.through.index) else { return };
+        let Some(through) = self.groups.get(&group).map(|tracking| tracking.through.index) else { return };
         command.changes(|change| match change {
             Change::Key(key) => self.copies.touch(group, through, touched::Scope::Key(touched::digest_of(key))),
             Change::Slot | Change::Group => self.copies.forget(group),
@@ -150,48 +150,48 @@ impl Keeper {
     }
 
     /// Starts a poll for each recently read group that has none in flight.
-    pub(super) fn ask(&mut self, now: Instant, client: &mut polling::Client) {
-        let patience = (self.options.age_max / 3).min(client.request_timeout() / 2);
-        for (group, following) in &mut self.groups {
+    pub(super) fn start_polls(&mut self, now: Instant, client: &mut polling::Client) {
+        let block_for = (self.options.age_max / 3).min(client.request_timeout() / 2);
+        for (group, tracking) in &mut self.groups {
             // Reserve half of the window for commands.
-            if 2 * (self.questions.len() + 1) > client.window() {
+            if 2 * (self.polls.len() + 1) > client.window() {
                 return;
             }
-            if following.asked.is_some() || !following.is_used {
+            if tracking.sent_at.is_some() || !tracking.is_used {
                 continue;
             }
             // A stale cache needs confirmation at once, so this poll must not block.
-            let is_fresh = following.is_fresh(now, self.options.age_max);
-            let patience = if is_fresh { patience } else { Duration::ZERO };
-            let command = Command::touched_behind(following.through.index, patience);
-            let question = Submission { group: Some(*group), ..Submission::new(command) };
+            let is_fresh = tracking.is_fresh(now, self.options.age_max);
+            let block_for = if is_fresh { block_for } else { Duration::ZERO };
+            let command = Command::touched_behind(tracking.through.index, block_for);
+            let poll = Submission { group: Some(*group), ..Submission::new(command) };
             // If the window is full, the next call retries.
-            let Ok(ticket) = client.submit_with(&question) else { return };
-            (following.asked, following.is_used) = (Some(now), false);
-            self.questions.insert(ticket, *group);
+            let Ok(ticket) = client.submit_with(&poll) else { return };
+            (tracking.sent_at, tracking.is_used) = (Some(now), false);
+            self.polls.insert(ticket, *group);
         }
     }
 
     /// Applies the invalidations in `completion`, if it belongs to a poll.
-    pub(super) fn hear(&mut self, completion: &Completion<'_>) {
-        let Some(group) = self.questions.remove(&completion.ticket) else { return };
-        let Some(following) = self.groups.get_mut(&group) else { return };
-        let asked = following.asked.take();
+    pub(super) fn handle_completion(&mut self, completion: &Completion<'_>) {
+        let Some(group) = self.polls.remove(&completion.ticket) else { return };
+        let Some(tracking) = self.groups.get_mut(&group) else { return };
+        let sent_at = tracking.sent_at.take();
         // The group has been split or merged.
         if matches!(completion.outcome, Outcome::Refused(refusal) if refusal.code == RefusalCode::NotBuilt) {
             return self.give_up(group);
         }
         // A failed poll is retried from the same index.
-        let Outcome::Done { token, answer: Answer::Bulk(told) } = completion.outcome else { return };
-        let (after, through) = (following.through.index, token.index);
-        if token.loss_gen != following.through.loss_gen || !touched::is_valid(after, through, told) {
+        let Outcome::Done { token, answer: Answer::Bulk(invalidations) } = completion.outcome else { return };
+        let (after, through) = (tracking.through.index, token.index);
+        if token.loss_gen != tracking.through.loss_gen || !touched::is_valid(after, through, invalidations) {
             return self.give_up(group);
         }
-        for (index, scope) in touched::items(through, told) {
+        for (index, scope) in touched::items(through, invalidations) {
             self.counts.gaps += u64::from(scope == touched::Scope::Group);
             self.copies.touch(group, index, scope);
         }
-        (following.through, following.confirmed) = (token, asked);
+        (tracking.through, tracking.confirmed) = (token, sent_at);
     }
 
     fn give_up(&mut self, group: GroupId) {
@@ -201,7 +201,7 @@ impl Keeper {
     }
 }
 
-impl Following {
+impl Tracking {
     /// Whether the cache was confirmed within `age_max`.
     fn is_fresh(&self, now: Instant, age_max: Duration) -> bool {
         self.confirmed.is_some_and(|confirmed| now < confirmed.saturating_add(age_max))
@@ -222,12 +222,15 @@ mod tests {
         Token { group: G, epoch: Epoch(1), index: LogIndex(index), loss_gen }
     }
 
-    /// Has a question that was asked at `asked` answered.
-    fn hear(keeper: &mut Keeper, asked: Instant, token: Token, told: &[u8]) {
-        let ticket = Ticket(keeper.questions.len() as u64);
-        keeper.questions.insert(ticket, G);
-        keeper.groups.get_mut(&G).expect("it is followed").asked = Some(asked);
-        keeper.hear(&Completion { ticket, outcome: Outcome::Done { token, answer: Answer::Bulk(told) } });
+    /// Has a question that was asked at `sent_at` answered.
+    fn handle_completion(cache: &mut Cache, sent_at: Instant, token: Token, invalidations: &[u8]) {
+        let ticket = Ticket(cache.polls.len() as u64);
+        cache.polls.insert(ticket, G);
+        cache.groups.get_mut(&G).expect("it is followed").sent_at = Some(sent_at);
+        cache.handle_completion(&Completion {
+            ticket,
+            outcome: Outcome::Done { token, answer: Answer::Bulk(invalidations) },
+        });
     }
 
     fn touched_key(key: &[u8]) -> Vec<u8> {
@@ -235,37 +238,35 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_used_while_news_come_and_forgotten_when_they_say_so() {
-        let (mut keeper, now, read) =
-            (Keeper::new(CopyOptions::default()), Instant(1_000), Command::new(Op::Get, b"a"));
-        keeper.keep(at(5, 0), &read, b"1");
-        assert_eq!(keeper.find(now, G, &read), None, "nobody has said that it is so still");
-        hear(&mut keeper, now, at(5, 0), &[]);
-        assert_eq!(keeper.find(now, G, &read), Some((at(5, 0), &b"1"[..])));
+    fn a_cached_reply_is_used_until_it_is_invalidated() {
+        let (mut cache, now, read) = (Cache::new(CopyOptions::default()), Instant(1_000), Command::new(Op::Get, b"a"));
+        cache.keep(at(5, 0), &read, b"1");
+        assert_eq!(cache.find(now, G, &read), None, "nobody has said that it is so still");
+        handle_completion(&mut cache, now, at(5, 0), &[]);
+        assert_eq!(cache.find(now, G, &read), Some((at(5, 0), &b"1"[..])));
         let late = now.saturating_add(AGE);
-        assert_eq!(keeper.find(late, G, &read), None, "the link is silent");
-        hear(&mut keeper, late, at(6, 0), &touched_key(b"b"));
-        assert!(keeper.find(late, G, &read).is_some());
-        hear(&mut keeper, late, at(7, 0), &touched_key(b"a"));
-        assert_eq!(keeper.find(late, G, &read), None);
-        keeper.keep(at(6, 0), &read, b"1");
-        assert_eq!(keeper.find(late, G, &read), None, "bug 41: that answer was overtaken");
-        keeper.keep(at(7, 0), &read, b"2");
-        assert_eq!(keeper.find(late, G, &read), Some((at(7, 0), &b"2"[..])));
-        assert_eq!(keeper.counts, CopyCounts { hits: 3, misses: 3, gaps: 0 });
+        assert_eq!(cache.find(late, G, &read), None, "the link is silent");
+        handle_completion(&mut cache, late, at(6, 0), &touched_key(b"b"));
+        assert!(cache.find(late, G, &read).is_some());
+        handle_completion(&mut cache, late, at(7, 0), &touched_key(b"a"));
+        assert_eq!(cache.find(late, G, &read), None);
+        cache.keep(at(6, 0), &read, b"1");
+        assert_eq!(cache.find(late, G, &read), None, "bug 41: that answer was overtaken");
+        cache.keep(at(7, 0), &read, b"2");
+        assert_eq!(cache.find(late, G, &read), Some((at(7, 0), &b"2"[..])));
+        assert_eq!(cache.counts, CopyCounts { hits: 3, misses: 3, gaps: 0 });
     }
 
     #[test]
     fn a_loss_and_answers_that_make_no_sense_forget_the_group() {
-        let (mut keeper, now, read) =
-            (Keeper::new(CopyOptions::default()), Instant(1_000), Command::new(Op::Get, b"a"));
+        let (mut cache, now, read) = (Cache::new(CopyOptions::default()), Instant(1_000), Command::new(Op::Get, b"a"));
         for wrong in [(at(9, 1), vec![]), (at(4, 0), vec![]), (at(9, 0), vec![7])] {
-            keeper.keep(at(5, 0), &read, b"1");
-            hear(&mut keeper, now, at(5, 0), &[]);
-            assert!(keeper.find(now, G, &read).is_some());
-            hear(&mut keeper, now, wrong.0, &wrong.1);
-            assert_eq!(keeper.find(now, G, &read), None);
+            cache.keep(at(5, 0), &read, b"1");
+            handle_completion(&mut cache, now, at(5, 0), &[]);
+            assert!(cache.find(now, G, &read).is_some());
+            handle_completion(&mut cache, now, wrong.0, &wrong.1);
+            assert_eq!(cache.find(now, G, &read), None);
         }
-        assert_eq!(keeper.counts.gaps, 3);
+        assert_eq!(cache.counts.gaps, 3);
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Sessions {
 #[derive(Debug)]
 struct Session {
     name: Vec<u8>,
-    asked_at: Instant,
+    requested_at: Instant,
 }
 
 impl Sessions {
@@ -60,7 +60,7 @@ impl Client {
         let deadline = now().saturating_add(self.polling().request_timeout());
         loop {
             let (group, id) = self.next_id(command, deadline)?;
-            match self.insist(&id, &bytes, deadline) {
+            match self.retry(&id, &bytes, deadline) {
                 // This was the only attempt with this id, so it is safe to retry in a new session.
                 Err(RequestError::Answer { text }) if has_no_session(&text) && now() < deadline => {
                     self.sessions.open.remove(&group);
@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Retries a command until its outcome is known or the deadline passes.
-    fn insist(&mut self, id: &[u8], command: &[u8], deadline: Instant) -> Result<Response, RequestError> {
+    fn retry(&mut self, id: &[u8], command: &[u8], deadline: Instant) -> Result<Response, RequestError> {
         let command = Carried { fence: None, request: Some(id) }.around(command);
         let mut is_first = true;
         loop {
@@ -106,9 +106,9 @@ impl Client {
     fn next_id(&mut self, command: &Command<'_>, deadline: Instant) -> Result<(GroupId, Vec<u8>), RequestError> {
         let key = command.routing_key();
         let group = self.polling().group_of(key).unwrap_or_default();
-        let is_young = |session: &Session| now().since(session.asked_at) < Duration::from_nanos(SESSION_NS / 2);
+        let is_young = |session: &Session| now().since(session.requested_at) < Duration::from_nanos(SESSION_NS / 2);
         if !self.sessions.open.get(&group).is_some_and(is_young) {
-            let asked_at = now();
+            let requested_at = now();
             // Safe to retry: each attempt opens a separate session.
             let name = loop {
                 match self.attempt(Command::new(Op::SessionTime, key), deadline) {
@@ -124,7 +124,7 @@ impl Client {
                     Err(error) => return Err(error),
                 }
             };
-            self.sessions.open.insert(group, Session { name, asked_at });
+            self.sessions.open.insert(group, Session { name, requested_at });
         }
         self.sessions.count += 1;
         let mut id = self.sessions.open[&group].name.clone();

@@ -16,11 +16,11 @@ use crate::cli::{Exit, Failure};
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Recover a group from its surviving replicas (may lose acknowledged writes)
     ///
     /// A group is lost when its leader and so many other replicas are gone that the survivors may lack acknowledged
@@ -56,7 +56,7 @@ struct AcceptLoss {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ struct Replace {
     #[arg(value_name = "NODE")]
     node: u16,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 #[derive(Debug, Args)]
@@ -74,7 +74,7 @@ struct Remove {
     #[arg(value_name = "NODE")]
     node: u16,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 #[derive(Debug, Args)]
@@ -83,7 +83,7 @@ struct Status {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 #[derive(Debug, Args)]
@@ -91,7 +91,7 @@ struct Get {
     /// Metadata key
     key: String,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 #[derive(Debug, Args)]
@@ -104,31 +104,33 @@ struct Set {
     #[arg(long = "if", value_name = "VERSION")]
     version: Option<u64>,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
-/// [`Exit::Unreachable`] if the node does not answer, [`Exit::NoQuorum`] if too few of the core do, [`Exit::Conflict`] if somebody
-/// else was first, [`Exit::Failed`] if it is refused for another reason.
+/// [`Exit::Unreachable`] if the node does not answer, [`Exit::NoQuorum`] if too few of the core do, [`Exit::Conflict`] if another
+/// client was first, [`Exit::Failed`] if it is refused for another reason.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let text = match &arguments.verb {
-        Verb::AcceptLoss(AcceptLoss { group, door, .. }) => {
+    let text = match &arguments.command {
+        Command::AcceptLoss(AcceptLoss { group, endpoint, .. }) => {
             let scope = group.map_or("ALL".to_owned(), |group| group.to_string());
-            let reply = ask(door, &[b"CORE", b"ACCEPTLOSS", scope.as_bytes()])?;
+            let reply = ask(endpoint, &[b"CORE", b"ACCEPTLOSS", scope.as_bytes()])?;
             losses(&reply)
         }
-        Verb::Replace(Replace { node, door }) => {
-            ask(door, &[b"CORE", b"REPLACE", node.to_string().as_bytes()])?;
+        Command::Replace(Replace { node, endpoint }) => {
+            ask(endpoint, &[b"CORE", b"REPLACE", node.to_string().as_bytes()])?;
             format!("node {node} votes again, with its new store")
         }
-        Verb::Remove(Remove { node, door }) => {
-            ask(door, &[b"CORE", b"REMOVE", node.to_string().as_bytes()])?;
+        Command::Remove(Remove { node, endpoint }) => {
+            ask(endpoint, &[b"CORE", b"REMOVE", node.to_string().as_bytes()])?;
             format!("node {node} was removed from the cluster")
         }
-        Verb::Status(Status { json, door }) => status::page(&ask(door, &[b"CORE", b"STATUS", b"JSON"])?, *json),
-        Verb::Get(Get { key, door }) => match ask(door, &[b"CORE.GET", key.as_bytes()])? {
+        Command::Status(Status { json, endpoint }) => {
+            status::page(&ask(endpoint, &[b"CORE", b"STATUS", b"JSON"])?, *json)
+        }
+        Command::Get(Get { key, endpoint }) => match ask(endpoint, &[b"CORE.GET", key.as_bytes()])? {
             Reply::Nil => {
                 return Err(Failure::new(Exit::Failed, anyhow::anyhow!("the consistent core has no key {key:?}")));
             }
@@ -139,13 +141,13 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
                 format!("{value}\nversion {version}")
             }
         },
-        Verb::Set(Set { key, value, version, door }) => {
+        Command::Set(Set { key, value, version, endpoint }) => {
             let version = version.map(|version| version.to_string());
-            let mut question: Vec<&[u8]> = vec![b"CORE.SET", key.as_bytes(), value.as_bytes()];
+            let mut request: Vec<&[u8]> = vec![b"CORE.SET", key.as_bytes(), value.as_bytes()];
             if let Some(version) = &version {
-                question.extend([&b"IF"[..], version.as_bytes()]);
+                request.extend([&b"IF"[..], version.as_bytes()]);
             }
-            format!("version {}", text_of(&ask(door, &question)?))
+            format!("version {}", text_of(&ask(endpoint, &request)?))
         }
     };
     write_output(&text)?;
@@ -156,8 +158,8 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 ///
 /// # Errors
 /// As [`run`].
-pub(in crate::cli) fn ask(door: &Door, question: &[&[u8]]) -> Result<Reply, Failure> {
-    let asked = door.open_for(TIMEOUT).and_then(|mut asker| asker.ask(question));
+pub(in crate::cli) fn ask(endpoint: &Door, request: &[&[u8]]) -> Result<Reply, Failure> {
+    let asked = endpoint.open_for(TIMEOUT).and_then(|mut asker| asker.ask(request));
     asked.map_err(|error| {
         let exit = match &error {
             AskError::Refused { text, .. } if text.starts_with("CONFLICT") => Exit::Conflict,
@@ -177,7 +179,7 @@ fn losses(reply: &Reply) -> String {
     let Reply::Array(losses) = reply else { return text_of(reply) };
     let line = |loss: &Reply| {
         let missing = match field(loss, "missing") {
-            Reply::Array(runs) => runs.iter().map(text_of).collect::<Vec<_>>().join(" "),
+            Reply::Array(incarnations) => incarnations.iter().map(text_of).collect::<Vec<_>>().join(" "),
             other => text_of(&other),
         };
         let (group, loss_gen) = (text_of(&field(loss, "group")), text_of(&field(loss, "loss_gen")));

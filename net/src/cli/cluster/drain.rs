@@ -28,35 +28,35 @@ pub struct Arguments {
     #[arg(long, conflicts_with = "wait")]
     cancel: bool,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 /// How often is asked how far it is.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// [`Exit::Unreachable`] if the node that is asked does not answer, [`Exit::NoQuorum`] if too few of the core do or too few nodes would
 /// be left, [`Exit::Failed`] if there is no such node.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let Arguments { node, wait, cancel, door } = arguments;
+    let Arguments { node, wait, cancel, endpoint } = arguments;
     let number = node.to_string();
     let mut question: Vec<&[u8]> = vec![b"CORE", b"DRAIN", number.as_bytes()];
     if *cancel {
         question.push(b"OFF");
-        ask(door, &question)?;
+        ask(endpoint, &question)?;
         write_output(&format!("node {node} is no longer draining"))?;
         return Ok(Exit::Done);
     }
-    let mut left = left(&ask(door, &question)?);
+    let mut left = left(&ask(endpoint, &question)?);
     // Shown on a terminal only.
     let progress = ProgressBar::new_spinner();
     while *wait && left != [0, 0] {
         progress.set_message(format!("node {node} leads {} groups and is a member of {}", left[0], left[1]));
         progress.tick();
         std::thread::sleep(ASK_EVERY);
-        left = self::left(&ask(door, &question)?);
+        left = self::left(&ask(endpoint, &question)?);
     }
     progress.finish_and_clear();
     write_output(&match left {

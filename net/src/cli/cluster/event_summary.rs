@@ -116,11 +116,11 @@ impl Happenings {
             "unavailable" => Some(Line::Trouble(format!(
                 "group {group} is unavailable: incarnations {} are missing; wait for them, or run `quorate core \
                  accept-loss {group}` (may lose acknowledged writes)",
-                runs(&event["missing"])
+                incarnations(&event["missing"])
             ))),
             "loss_accepted" => Some(Line::Trouble(format!(
                 "loss accepted: group {group} continues without incarnations {}; loss generation {}",
-                runs(&event["missing"]),
+                incarnations(&event["missing"]),
                 number("loss_gen")
             ))),
             _ => None,
@@ -214,9 +214,9 @@ fn node_of(run: &str) -> &str {
     run.split('.').next().unwrap_or(run)
 }
 
-fn runs(list: &Value) -> String {
-    let runs: Vec<&str> = list.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    runs.join(" ")
+fn incarnations(list: &Value) -> String {
+    let incarnations: Vec<&str> = list.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    incarnations.join(" ")
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::cli::{Exit, Failure};
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
     /// Start at this event index; the latest 4096 are kept
     #[arg(long, value_name = "INDEX", default_value_t = 1)]
     from: u64,
@@ -28,12 +28,12 @@ pub struct Arguments {
     json: bool,
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let mut asker = arguments.door.open().map_err(failure)?;
+    let mut asker = arguments.endpoint.open().map_err(failure)?;
     let mut out = io::stdout().lock();
     let mut next = arguments.from.max(1);
     loop {

@@ -27,14 +27,14 @@ pub(in crate::cli) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     wait: u64,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 /// Returns [`Exit::Done`] if the node can be stopped, and [`Exit::NoQuorum`] if not.
-pub(in crate::cli) fn run(Arguments { node, wait, door }: &Arguments) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(Arguments { node, wait, endpoint }: &Arguments) -> Result<Exit, Failure> {
     let started = Instant::now();
     loop {
-        let risks = risks(*node, door)?;
+        let risks = risks(*node, endpoint)?;
         if risks.is_empty() {
             write_output(&format!("node {node} is safe to stop"))?;
             return Ok(Exit::Done);
@@ -48,20 +48,20 @@ pub(in crate::cli) fn run(Arguments { node, wait, door }: &Arguments) -> Result<
     }
 }
 
-fn risks(node: u16, door: &Door) -> Result<Vec<String>, Failure> {
-    let report = ask_cluster(door).map_err(failure)?;
+fn risks(node: u16, endpoint: &Door) -> Result<Vec<String>, Failure> {
+    let report = ask_cluster(endpoint).map_err(failure)?;
     if report.nodes.iter().all(|known| known.id != node) {
         return Err(Failure::new(Exit::Failed, anyhow!("there is no node {node}; `quorate status` lists the nodes")));
     }
-    let mut asker = door.open().map_err(failure)?;
+    let mut asker = endpoint.open().map_err(failure)?;
     let info = asker.ask_text(&[b"INFO", b"quorum"]).map_err(failure)?;
     let write_quorum = info.lines().find_map(|line| line.strip_prefix("quorum_write_quorum:")?.parse().ok());
     let core = core_status(&mut asker)
         .and_then(|status| serde_json::from_value::<Vec<u16>>(status["core_nodes"].clone()).ok());
     let (Some(write_quorum), Some(core)) = (write_quorum, core) else {
-        return Err(Failure::new(Exit::Failed, anyhow!("{} did not report its quorum settings", door.address())));
+        return Err(Failure::new(Exit::Failed, anyhow!("{} did not report its quorum settings", endpoint.address())));
     };
-    Ok(group_risk(&report, node, write_quorum).into_iter().chain(core_risk(&report, node, &core, door)).collect())
+    Ok(group_risk(&report, node, write_quorum).into_iter().chain(core_risk(&report, node, &core, endpoint)).collect())
 }
 
 fn group_risk(report: &Report, node: u16, write_quorum: usize) -> Option<String> {
@@ -79,13 +79,13 @@ fn group_risk(report: &Report, node: u16, write_quorum: usize) -> Option<String>
     })
 }
 
-fn core_risk(report: &Report, node: u16, core: &[u16], door: &Door) -> Option<String> {
+fn core_risk(report: &Report, node: u16, core: &[u16], endpoint: &Door) -> Option<String> {
     // A core of one node has no redundancy to wait for, and groups keep serving while it restarts.
     if !core.contains(&node) || core.len() == 1 {
         return None;
     }
     let others = report.nodes.iter().filter(|other| other.id != node && core.contains(&other.id));
-    let statuses = others.filter_map(|other| core_status(&mut door.open_at(&other.address, TIMEOUT).ok()?));
+    let statuses = others.filter_map(|other| core_status(&mut endpoint.open_at(&other.address, TIMEOUT).ok()?));
     let voters = statuses.filter(|status| status["hears_majority"] == true && !status["leader"].is_null()).count();
     (2 * voters <= core.len())
         .then(|| format!("the consistent core would lose its majority: {voters} of {} nodes would vote", core.len()))

@@ -23,18 +23,18 @@ pub use crate::cli::resp_client as ask;
 #[derive(Debug, Args)]
 pub struct Arguments {
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// [`Exit::Unreachable`] if the node does not answer, [`Exit::Failed`] if it refuses.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
-    let (asked, answers) = ask_nodes(&arguments.door).map_err(failure)?;
+    let (asked, answers) = ask_nodes(&arguments.endpoint).map_err(failure)?;
     let modes = Modes::of(&asked, &answers);
     let mut report = asked.join(&answers);
     if let Some(weakest) = modes.weakest(&report.groups) {
@@ -75,24 +75,24 @@ pub(in crate::cli) fn ask_expected_node(asker: &mut Asker, expected: Option<(&st
 }
 
 /// Asks one node, then at the same time all the nodes it knows, and puts the answers together.
-pub(in crate::cli) fn ask_cluster(door: &Door) -> Result<Report, AskError> {
-    ask_nodes(door).map(|(report, answers)| report.join(&answers))
+pub(in crate::cli) fn ask_cluster(endpoint: &Door) -> Result<Report, AskError> {
+    ask_nodes(endpoint).map(|(report, answers)| report.join(&answers))
 }
 
 /// Returns the report of the given node, and the answers of the others.
-fn ask_nodes(door: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskError> {
-    let mut report = ask_node(&mut door.open()?)?;
+fn ask_nodes(endpoint: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskError> {
+    let mut report = ask_node(&mut endpoint.open()?)?;
     let own = report.node;
     for node in &mut report.nodes {
         if node.id == own && !is_reachable(&node.address) {
-            door.address().clone_into(&mut node.address);
+            endpoint.address().clone_into(&mut node.address);
         }
     }
     let others: Vec<(u16, String)> =
         report.nodes.iter().filter(|node| node.id != own).map(|node| (node.id, node.address.clone())).collect();
     let answers: BTreeMap<u16, Answer> = std::thread::scope(|scope| {
         let asked: Vec<_> =
-            others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, door)))).collect();
+            others.iter().map(|(id, address)| (*id, scope.spawn(move || ask_other(*id, address, endpoint)))).collect();
         let joined = asked
             .into_iter()
             .map(|(id, thread)| (id, thread.join().unwrap_or_else(|_| Err("the status query panicked".to_owned()))));
@@ -101,8 +101,8 @@ fn ask_nodes(door: &Door) -> Result<(Report, BTreeMap<u16, Answer>), AskError> {
     Ok((report, answers))
 }
 
-fn ask_other(id: u16, address: &str, door: &Door) -> Answer {
-    let asked = door.open_at(address, TIMEOUT).and_then(|mut asker| ask_node(&mut asker));
+fn ask_other(id: u16, address: &str, endpoint: &Door) -> Answer {
+    let asked = endpoint.open_at(address, TIMEOUT).and_then(|mut asker| ask_node(&mut asker));
     match asked {
         Ok(report) if report.node == id => Ok(report),
         Ok(report) => Err(format!("{address}: node {} of cluster {} answers there", report.node, report.cluster)),

@@ -25,7 +25,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     timeout: u64,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 /// A node that has said that it can save its data.
@@ -36,14 +36,14 @@ struct Ready {
     admin: Option<SocketAddr>,
 }
 
-pub(in crate::cli) fn run(Arguments { cluster, timeout, door }: &Arguments) -> Result<Exit, Failure> {
-    let report = door.open_for(ANSWER_WITHIN).and_then(|mut asker| ask_node(&mut asker)).map_err(failure)?;
+pub(in crate::cli) fn run(Arguments { cluster, timeout, endpoint }: &Arguments) -> Result<Exit, Failure> {
+    let report = endpoint.open_for(ANSWER_WITHIN).and_then(|mut asker| ask_node(&mut asker)).map_err(failure)?;
     let others = report.nodes.iter().filter(|node| *cluster && node.id != report.node);
     let (mut ready, mut unknown) = (Vec::new(), Vec::new());
     for (node, address) in
-        [(report.node, door.address())].into_iter().chain(others.map(|node| (node.id, &*node.address)))
+        [(report.node, endpoint.address())].into_iter().chain(others.map(|node| (node.id, &*node.address)))
     {
-        match check(address, door, (&report.cluster, node)) {
+        match check(address, endpoint, (&report.cluster, node)) {
             Ok(checked) => ready.push(checked),
             Err(error @ AskError::Refused { .. }) => {
                 return Err(Failure::new(Exit::Failed, anyhow!("node {node}: {error}\nno node was stopped")));
@@ -70,8 +70,8 @@ pub(in crate::cli) fn run(Arguments { cluster, timeout, door }: &Arguments) -> R
     if unknown.is_empty() { Ok(Exit::Done) } else { Err(Failure::new(Exit::Unreachable, anyhow!(unknown.join("\n")))) }
 }
 
-fn check(address: &str, door: &Door, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
-    let mut asker = door.open_at(address, ANSWER_WITHIN)?;
+fn check(address: &str, endpoint: &Door, (cluster, node): (&str, u16)) -> Result<Ready, AskError> {
+    let mut asker = endpoint.open_at(address, ANSWER_WITHIN)?;
     ask_expected_node(&mut asker, Some((cluster, node)))?;
     let port =
         if let Reply::Int(port) = asker.ask(&[b"NODE.STOP", b"CHECK"])? { u16::try_from(port).ok() } else { None };

@@ -32,14 +32,14 @@ pub(in crate::cli) struct Arguments {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
-pub(in crate::cli) fn run(Arguments { interval, once, door }: &Arguments) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(Arguments { interval, once, endpoint }: &Arguments) -> Result<Exit, Failure> {
     if !once && !io::stdout().is_terminal() {
         return Err(Failure::new(Exit::Usage, anyhow!("standard output is not a terminal; use --once")));
     }
-    let (mut sampler, interval) = (Sampler::open(door).map_err(failure)?, Duration::from_secs(*interval));
+    let (mut sampler, interval) = (Sampler::open(endpoint).map_err(failure)?, Duration::from_secs(*interval));
     if *once {
         std::thread::sleep(interval);
         sampler.update();

@@ -30,7 +30,7 @@ pub(in crate::cli) struct Arguments {
     #[arg(required = true)]
     dir: Option<PathBuf>,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 #[derive(Debug, Subcommand)]
@@ -44,11 +44,11 @@ enum Command {
     Salvage(salvage::Arguments),
 }
 
-pub(in crate::cli) fn run(Arguments { command, dir, door }: &Arguments) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(Arguments { command, dir, endpoint }: &Arguments) -> Result<Exit, Failure> {
     let (catalog, done) = match (command, dir) {
         (Some(Command::Verify { dir }), _) => (verify(dir).map_err(failed)?, "verified"),
         (Some(Command::Salvage(arguments)), _) => (salvage::run(arguments).map_err(failed)?, "salvaged"),
-        (None, dir) => (create(dir.as_ref().expect("it is required"), door)?, "backed up"),
+        (None, dir) => (create(dir.as_ref().expect("it is required"), endpoint)?, "backed up"),
     };
     let (keys, cluster) = (grouped(catalog.key_count()), escaped(&catalog.cluster));
     write_output(&format!("{done} {keys} keys of cluster {cluster} as of {}", catalog.began()))?;
@@ -68,8 +68,8 @@ pub(in crate::cli) fn progress(what: &'static str) -> ProgressBar {
         .with_finish(indicatif::ProgressFinish::AndClear)
 }
 
-fn create(dir: &Path, door: &Door) -> Result<Catalog, Failure> {
-    let (mut source, report) = Source::connect(door)?;
+fn create(dir: &Path, endpoint: &Door) -> Result<Catalog, Failure> {
+    let (mut source, report) = Source::connect(endpoint)?;
     create_empty(dir).map_err(failed)?;
     let id = draw().context("cannot read /dev/urandom").map_err(failed)?;
     let (mut catalog, bar) = (Catalog::new(dir, id, report.cluster, source.partitions()?), progress("backing up"));

@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use clap::Args;
 
-use super::ingest::{patience, source};
+use super::ingest::{retry_timeout, source};
 use super::replay_options::warn;
 use crate::cli::cluster::status::failure;
 use crate::cli::dev::stop_flag;
 use crate::cli::endpoint::Door;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
-use crate::connectors::kafka::{Address, Trouble};
+use crate::connectors::kafka::{Address, BrokerError};
 use records::Publisher;
 use streams::Streams;
 
@@ -45,19 +45,19 @@ pub(in crate::cli) struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     retry_for: u64,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
-pub(in crate::cli) fn run(Arguments { url, prefix, name, retry_for, door }: &Arguments) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(Arguments { url, prefix, name, retry_for, endpoint }: &Arguments) -> Result<Exit, Failure> {
     let address = Address::parse(url).map_err(|why| Failure::new(Exit::Usage, anyhow!(why)))?;
     let failed = |why: String| Failure::new(Exit::Failed, anyhow!(escaped(&why)));
     let name = name.clone().unwrap_or_else(|| format!("{}:{prefix}", address.topic()));
-    let mut streams = Streams::open(door, format!("{KEY_PREFIX}{name}")).map_err(failure)?;
+    let mut streams = Streams::open(endpoint, format!("{KEY_PREFIX}{name}")).map_err(failure)?;
     let mut publisher =
         Publisher::connect(address, prefix, |available| streams.kafka_partitions(available)).map_err(failed)?;
-    streams.save().map_err(|trouble| failed(trouble.into()))?;
+    streams.save().map_err(|failure| failed(failure.into()))?;
     let is_interrupted = stop_flag()?;
-    let retry = Retry { patience: patience(*retry_for), is_over: &|| is_interrupted.load(Ordering::Relaxed) };
+    let retry = Retry { retry_timeout: retry_timeout(*retry_for), is_over: &|| is_interrupted.load(Ordering::Relaxed) };
     let result = export(&mut streams, &mut publisher, &retry);
     let saved = streams.save().map_err(String::from);
     let (published, losses) = (publisher.published(), streams.losses());
@@ -69,7 +69,7 @@ pub(in crate::cli) fn run(Arguments { url, prefix, name, retry_for, door }: &Arg
 fn export(streams: &mut Streams<'_>, publisher: &mut Publisher, retry: &Retry<'_>) -> Result<(), String> {
     let mut saved_at = Instant::now();
     while !(retry.is_over)() {
-        let batch = retry.run(|| streams.read(retry.patience))?;
+        let batch = retry.run(|| streams.read(retry.retry_timeout))?;
         publisher.queue(&batch);
         retry.run(|| publisher.flush())?;
         for loss in streams.advance(batch) {
@@ -84,24 +84,24 @@ fn export(streams: &mut Streams<'_>, publisher: &mut Publisher, retry: &Retry<'_
 }
 
 struct Retry<'a> {
-    patience: Duration,
+    retry_timeout: Duration,
     is_over: &'a dyn Fn() -> bool,
 }
 
 impl Retry<'_> {
     /// Repeats `attempt` through an outage.
-    fn run<T>(&self, mut attempt: impl FnMut() -> Result<T, Trouble>) -> Result<T, String> {
+    fn run<T>(&self, mut attempt: impl FnMut() -> Result<T, BrokerError>) -> Result<T, String> {
         let (started, mut is_reported) = (Instant::now(), false);
         loop {
             let why = match attempt() {
                 Ok(done) => return Ok(done),
-                Err(Trouble::Transient(why)) => why,
+                Err(BrokerError::Transient(why)) => why,
                 Err(fatal) => return Err(fatal.into()),
             };
             if (self.is_over)() {
                 return Err(format!("stopped during an outage: {why}"));
-            } else if started.elapsed() >= self.patience {
-                return Err(format!("{why}; gave up after {} s (--retry-for)", self.patience.as_secs()));
+            } else if started.elapsed() >= self.retry_timeout {
+                return Err(format!("{why}; gave up after {} s (--retry-for)", self.retry_timeout.as_secs()));
             } else if !std::mem::replace(&mut is_reported, true) {
                 warn([format!("{}; retrying", escaped(&why))]);
             }

@@ -99,7 +99,7 @@ pub(in crate::cli) fn source(text: &str) -> Result<String, String> {
         .ok_or_else(|| format!("expected a letter and up to {} letters, digits, '.', '_' or '-'", SOURCE_LEN_MAX - 1))
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// Messages cannot be received, or what they are to write does not fit them; [`Exit::Unreachable`] if there is no cluster.
@@ -122,7 +122,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     };
     let is_interrupted = stop_flag()?;
     let is_over = || is_interrupted.load(Ordering::Relaxed);
-    let retry_for = patience(arguments.retry_for);
+    let retry_for = retry_timeout(arguments.retry_for);
     let tuning = Tuning { format: arguments.format.format(), dialect: arguments.text.dialect(), retry_for };
     let mut console = Console::new();
     let result = run_with(&origin, (&plan, tuning), client, &is_over, &mut |notice| console.show(notice));
@@ -135,7 +135,7 @@ pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
 }
 
 /// Reads `--retry-for`.
-pub(in crate::cli) fn patience(seconds: u64) -> Duration {
+pub(in crate::cli) fn retry_timeout(seconds: u64) -> Duration {
     if seconds == 0 { Duration::MAX } else { Duration::from_secs(seconds) }
 }
 

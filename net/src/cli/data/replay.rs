@@ -65,7 +65,7 @@ pub fn window(text: &str) -> Result<usize, String> {
     window.ok_or_else(|| format!("expected a number from 1 to {WINDOW_MAX}"))
 }
 
-/// Runs the verb.
+/// Runs the subcommand.
 ///
 /// # Errors
 /// What is wrong with the file or its mapping; [`Exit::Unreachable`] if there is no cluster.

@@ -43,7 +43,7 @@ pub(in crate::cli) struct Load {
     #[arg(long)]
     allow_absent: bool,
     #[command(flatten)]
-    door: Door,
+    endpoint: Door,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,20 +61,20 @@ struct Survey {
     nodes: BTreeMap<u16, Result<RestoreProgress, String>>,
 }
 
-pub(in crate::cli) fn run(Command::Load(Load { timeout, allow_absent, door }): &Command) -> Result<Exit, Failure> {
+pub(in crate::cli) fn run(Command::Load(Load { timeout, allow_absent, endpoint }): &Command) -> Result<Exit, Failure> {
     let timeout = Duration::from_secs((*timeout).into());
-    let first = Survey::take(door, Action::Observe)?;
+    let first = Survey::take(endpoint, Action::Observe)?;
     if let Some(node) = first.absent().next().filter(|_| first.is_per_node() && !allow_absent) {
         let why = "an unreachable node may have the newest file; start it, or pass --allow-absent";
         return Err(Failure::new(Exit::Unreachable, anyhow!("{why}\n  {node}")));
     }
     // Errors in this answer belong to an earlier attempt.
-    Survey::take(door, Action::Load)?;
+    Survey::take(endpoint, Action::Load)?;
     let bar = ProgressBar::new_spinner();
     let (mut best, mut advanced_at) = ([0; 3], clock::now());
     loop {
         std::thread::sleep(POLL_EVERY);
-        let survey = Survey::take(door, Action::Continue)?;
+        let survey = Survey::take(endpoint, Action::Continue)?;
         let (groups, keys) = (&survey.report.groups, survey.report.sum(|group| group.keys));
         let restored: Vec<_> = groups.iter().filter(|group| survey.is_restored(group)).collect();
         let summary = format!("restored {} of {} groups; the cluster holds {keys} keys", restored.len(), groups.len());
@@ -116,13 +116,13 @@ pub(in crate::cli) fn run(Command::Load(Load { timeout, allow_absent, door }): &
 }
 
 impl Survey {
-    fn take(door: &Door, action: Action) -> Result<Self, Failure> {
-        let (report, progress) = poll(door.address(), door, action, None).map_err(failure)?;
+    fn take(endpoint: &Door, action: Action) -> Result<Self, Failure> {
+        let (report, progress) = poll(endpoint.address(), endpoint, action, None).map_err(failure)?;
         let mut nodes = BTreeMap::from([(report.node, Ok(progress))]);
         let mut reports = BTreeMap::new();
         for node in report.nodes.iter().filter(|node| node.id != report.node) {
-            let polled =
-                poll(&node.address, door, action, Some((&report.cluster, node.id))).map_err(|error| error.to_string());
+            let polled = poll(&node.address, endpoint, action, Some((&report.cluster, node.id)))
+                .map_err(|error| error.to_string());
             reports.insert(node.id, polled.clone().map(|(report, _)| report));
             nodes.insert(node.id, polled.map(|(_, progress)| progress));
         }
@@ -164,12 +164,12 @@ impl Survey {
 /// Reads a node's progress. `expected`: its cluster and id.
 fn poll(
     address: &str,
-    door: &Door,
+    endpoint: &Door,
     action: Action,
     expected: Option<(&str, u16)>,
 ) -> Result<(Report, RestoreProgress), AskError> {
     let refused = |text: String| AskError::Refused { address: address.to_owned(), text };
-    let mut asker = door.open_at(address, ANSWER_WITHIN)?;
+    let mut asker = endpoint.open_at(address, ANSWER_WITHIN)?;
     let progress = asker.ask_text(&[b"SINK", b"PROGRESS"]).map_err(|error| match error {
         AskError::Refused { text, .. } if text.contains("unknown subcommand") => {
             refused(String::from("this node's release cannot report a restore; upgrade it, or use SINK LOAD"))

@@ -29,10 +29,10 @@ impl Desk {
         Self { addresses, at: 0, asker: None, session: None, count: 0, is_interrupted }
     }
 
-    /// Has what follows, about keys of the slot of `key`, done once each.
+    /// Makes later requests in the slot of `key` idempotent.
     ///
     /// # Errors
-    /// Nobody answers.
+    /// No node answers.
     pub(super) fn open_session(&mut self, key: &str) -> Result<(), Failure> {
         let Reply::Bulk(session) = self.ask(&["REQUEST.SESSION", key])? else {
             return Err(Failure::new(Exit::Failed, anyhow::anyhow!("no session for {key}")));
@@ -41,14 +41,14 @@ impl Desk {
         Ok(())
     }
 
-    /// Asks, of one node after the other, until one knows; an error that is an answer comes back as it is.
+    /// Tries the nodes in turn until the outcome is known. An error reply is returned as a reply.
     ///
     /// # Errors
-    /// Nobody knows for a minute, or the story is to end.
+    /// The outcome is still unknown after a minute, or the demo is interrupted.
     pub(super) fn ask(&mut self, request: &[&str]) -> Result<Reply, Failure> {
         self.count += 1;
         let id = self.session.as_ref().map(|session| format!("{session}-{}", self.count));
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         loop {
             if self.is_interrupted.load(Ordering::Relaxed) {
                 return Err(Failure::new(Exit::Failed, anyhow::anyhow!("interrupted")));
@@ -78,7 +78,7 @@ impl Desk {
     }
 }
 
-/// Whether an error says that it will be otherwise soon, or that nobody knows.
+/// Whether an error is transient, or leaves the outcome unknown.
 fn is_passing(text: &str) -> bool {
     ["UN", "NO", "OVERLOAD"].iter().any(|code| text.starts_with(code))
 }
@@ -104,7 +104,7 @@ pub(super) fn text(reply: &Reply) -> String {
 /// # Errors
 /// They do not come to the same entry within a minute.
 pub(super) fn are_equal(cluster: &LocalCluster) -> Result<bool, Failure> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_MAX;
     while Instant::now() < deadline {
         let report = |address: String| ask_node(&mut Asker::connect(&address, None, TIMEOUT)?);
         let holders = cluster.nodes().iter().filter(|node| !node.is_cache());
@@ -123,8 +123,8 @@ pub(super) fn are_equal(cluster: &LocalCluster) -> Result<bool, Failure> {
         }
         std::thread::sleep(RETRY_AFTER);
     }
-    Err(Failure::new(Exit::Failed, anyhow::anyhow!("the replicas did not converge within {PATIENCE:?}")))
+    Err(Failure::new(Exit::Failed, anyhow::anyhow!("the replicas did not converge within {WAIT_MAX:?}")))
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(10);

@@ -49,7 +49,7 @@ struct Reading {
     value: f64,
 }
 
-/// Runs the story.
+/// Runs the demo.
 ///
 /// # Errors
 /// What is wrong with the file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.

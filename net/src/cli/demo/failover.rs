@@ -38,7 +38,7 @@ pub struct Arguments {
     json: bool,
 }
 
-/// Runs the story.
+/// Runs the demo.
 ///
 /// # Errors
 /// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
@@ -97,7 +97,7 @@ impl Written {
 }
 
 /// Writes, one at a time, until it is over; tells when each write was acknowledged.
-fn write(options: ClientOptions, is_over: &AtomicBool, told: &Sender<Instant>) -> Written {
+fn write(options: ClientOptions, is_over: &AtomicBool, ack_times: &Sender<Instant>) -> Written {
     let mut client = match Client::connect(options) {
         Ok(client) => client,
         Err(error) => return Written::failed(&format!("cannot connect: {error}")),
@@ -113,7 +113,7 @@ fn write(options: ClientOptions, is_over: &AtomicBool, told: &Sender<Instant>) -
             Ok(_) => {
                 written.values.entry(key).or_default().0 = number;
                 written.acknowledged += 1;
-                if told.send(Instant::now()).is_err() {
+                if ack_times.send(Instant::now()).is_err() {
                     return written;
                 }
             }
@@ -212,7 +212,7 @@ impl Stage {
         cluster: &mut LocalCluster,
         is_interrupted: &AtomicBool,
     ) -> Result<Vec<Instant>, Failure> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         let mut times: Vec<Instant> = self.acknowledged.try_iter().collect();
         for _ in 0..WRITES_BETWEEN {
             times.push(loop {
@@ -235,7 +235,7 @@ impl Stage {
         is_it: impl Fn(&Line) -> Option<T>,
     ) -> Result<T, Failure> {
         let mut asker = ask_another(cluster, victim)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         loop {
             for event in events::page(&mut asker, *next).map_err(crate::cli::cluster::status::failure)? {
                 *next = event["index"].as_u64().unwrap_or(*next) + 1;
@@ -327,7 +327,7 @@ fn check(
         return Err(Failure::new(Exit::Failed, anyhow::anyhow!("interrupted while waiting for {what}")));
     }
     if Instant::now() > deadline {
-        return Err(Failure::new(Exit::Failed, anyhow::anyhow!("timed out after {PATIENCE:?} waiting for {what}")));
+        return Err(Failure::new(Exit::Failed, anyhow::anyhow!("timed out after {WAIT_MAX:?} waiting for {what}")));
     }
     Ok(())
 }
@@ -342,4 +342,4 @@ const KEYS: u64 = 64;
 const WRITES_BETWEEN: u32 = 2_000;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 const REFUSED_PAUSE: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);

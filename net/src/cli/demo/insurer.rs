@@ -41,7 +41,7 @@ struct Policy {
     new: String,
 }
 
-/// Runs the story.
+/// Runs the demo.
 ///
 /// # Errors
 /// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
@@ -139,7 +139,7 @@ fn failed(reply: &Reply) -> Failure {
     Failure::new(Exit::Failed, anyhow::anyhow!("{}", text(reply)))
 }
 
-/// Somebody who reads some of the policies at a time, again and again.
+/// A client that repeatedly reads several policies at once.
 struct Reader {
     thread: JoinHandle<Result<Seen, Failure>>,
     is_over: Arc<AtomicBool>,

@@ -45,7 +45,7 @@ pub struct Arguments {
     local: LocalArguments,
 }
 
-/// Runs the story.
+/// Runs the demo.
 ///
 /// # Errors
 /// What is wrong with a file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
@@ -101,10 +101,10 @@ fn publish(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions
     let (holders, caches): (Vec<&LocalNode>, Vec<&LocalNode>) =
         cluster.nodes().iter().partition(|node| !node.is_cache());
     // What happens to whom, and at which tenth of what is published; two tenths later it is over.
-    let late = holders.last().filter(|_| holders.len() >= 3).map(|node| (*node, 7, Trouble::StandsStill));
-    let of_caches = [(1, Trouble::StandsStill), (4, Trouble::HearsNobody)].into_iter();
-    let of_caches = of_caches.flat_map(|(at, trouble)| caches.iter().map(move |node| (*node, at, trouble)));
-    let troubles: Vec<(&LocalNode, usize, Trouble)> = of_caches.chain(late).collect();
+    let late = holders.last().filter(|_| holders.len() >= 3).map(|node| (*node, 7, Fault::Paused));
+    let of_caches = [(1, Fault::Paused), (4, Fault::Isolated)].into_iter();
+    let of_caches = of_caches.flat_map(|(at, fault)| caches.iter().map(move |node| (*node, at, fault)));
+    let faults: Vec<(&LocalNode, usize, Fault)> = of_caches.chain(late).collect();
     let tenth = |number: usize| recording.events.len() * number / 10;
     let mut longest = Duration::ZERO;
     for (number, event) in recording.events.iter().enumerate() {
@@ -112,15 +112,15 @@ fn publish(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions
             cluster.nodes().iter().for_each(|node| cluster.resume(node.id()));
             return Ok(None);
         }
-        for (node, from, trouble) in &troubles {
+        for (node, from, fault) in &faults {
             let id = node.id();
             if number == tenth(*from) {
-                let text = match trouble {
-                    Trouble::StandsStill => {
+                let text = match fault {
+                    Fault::Paused => {
                         cluster.pause(id);
                         "is paused"
                     }
-                    Trouble::HearsNobody => {
+                    Fault::Isolated => {
                         set_deaf(node, options, true)?;
                         "is cut off from the other nodes"
                     }
@@ -128,9 +128,9 @@ fn publish(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions
                 say(Tone::Bad, &format!("node {id} {text}; the feed continues"))?;
             }
             if number == tenth(*from + 2) {
-                match trouble {
-                    Trouble::StandsStill => cluster.resume(id),
-                    Trouble::HearsNobody => set_deaf(node, options, false)?,
+                match fault {
+                    Fault::Paused => cluster.resume(id),
+                    Fault::Isolated => set_deaf(node, options, false)?,
                 }
                 say(Tone::Note, &format!("node {id} is back, with outdated data in memory"))?;
             }
@@ -155,12 +155,12 @@ fn publish(recording: &Recording, cluster: &LocalCluster, options: &LocalOptions
 
 /// What happens to a node.
 #[derive(Clone, Copy)]
-enum Trouble {
-    StandsStill,
-    HearsNobody,
+enum Fault {
+    Paused,
+    Isolated,
 }
 
-/// Has a node hear nothing of the others, or hear them again.
+/// Makes a node drop the messages of its peers, or receive them again.
 fn set_deaf(node: &LocalNode, options: &LocalOptions, is_deaf: bool) -> Result<(), Failure> {
     let word: &[u8] = if is_deaf { b"yes" } else { b"no" };
     for cpu in 0..options.cpus {
@@ -196,8 +196,8 @@ fn judge(
     }
     if let Some(database) = &options.database {
         let is_there = has_finals(recording, database)?;
-        let told = if is_there { "final scores correct" } else { "final scores missing" };
-        text.push_str(&format!("  database: {told}\n"));
+        let summary = if is_there { "final scores correct" } else { "final scores missing" };
+        text.push_str(&format!("  database: {summary}\n"));
         is_passed &= is_there;
     }
     let verdict = if is_passed {

@@ -31,20 +31,20 @@ pub struct Arguments {
 
 /// What a party says of a trade.
 #[derive(Clone, Copy)]
-struct Word {
+struct Confirmation {
     trade: u32,
     by: &'static str,
-    says: Says,
+    response: Response,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Says {
+enum Response {
     Yes,
     No,
     AnotherPrice,
 }
 
-/// Runs the story.
+/// Runs the demo.
 ///
 /// # Errors
 /// See [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
@@ -80,7 +80,7 @@ fn play(trades: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptio
             "MATCH",
             "price,volume",
             "PX",
-            PATIENCE_MS,
+            TIMEOUT_MS,
             "KEEP",
             "600000",
         ])?;
@@ -90,7 +90,7 @@ fn play(trades: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptio
     }
     say(Tone::Faint, &format!("{trades} trades pending"))?;
     let mut killed = None;
-    for (number, Word { trade, by, says }) in words.iter().copied().enumerate() {
+    for (number, Confirmation { trade, by, response }) in words.iter().copied().enumerate() {
         if number == words.len() / 2 {
             show_why(&mut desk, trade, &say)?;
             if cluster.nodes().len() >= 3 {
@@ -102,10 +102,10 @@ fn play(trades: u32, seed: u64, cluster: &mut LocalCluster, options: &LocalOptio
         }
         let key = key(trade);
         let mut request = vec!["WAITLIST.CONFIRM", &key, "trade", by];
-        match says {
-            Says::Yes => request.extend(["FIELD", "price", "100", "FIELD", "volume", "100"]),
-            Says::No => request.extend(["REJECT", "unknown account"]),
-            Says::AnotherPrice => request.extend(["FIELD", "price", "101", "FIELD", "volume", "100"]),
+        match response {
+            Response::Yes => request.extend(["FIELD", "price", "100", "FIELD", "volume", "100"]),
+            Response::No => request.extend(["REJECT", "unknown account"]),
+            Response::AnotherPrice => request.extend(["FIELD", "price", "101", "FIELD", "volume", "100"]),
         }
         desk.ask(&request)?;
     }
@@ -127,7 +127,13 @@ fn show_why(desk: &mut Desk, trade: u32, say: &impl Fn(Tone, &str) -> std::io::R
 }
 
 /// Compares what the trades ended as with what was said of them.
-fn judge(trades: u32, words: &[Word], desk: &mut Desk, cluster: &LocalCluster, paint: Paint) -> Result<Exit, Failure> {
+fn judge(
+    trades: u32,
+    words: &[Confirmation],
+    desk: &mut Desk,
+    cluster: &LocalCluster,
+    paint: Paint,
+) -> Result<Exit, Failure> {
     let (mut wrong, mut tally) = (Vec::new(), BTreeMap::new());
     for trade in 0..trades {
         let state = loop {
@@ -157,15 +163,15 @@ fn judge(trades: u32, words: &[Word], desk: &mut Desk, cluster: &LocalCluster, p
 }
 
 /// Returns what a trade has to end as, by what was said of it in this order.
-fn expected<'a>(words: impl Iterator<Item = &'a Word>) -> &'static str {
+fn expected<'a>(words: impl Iterator<Item = &'a Confirmation>) -> &'static str {
     let (mut price, mut yes, mut no, mut is_cleared) = (None, 0, 0, false);
     for word in words {
-        match word.says {
-            Says::No if word.by == "clearing" || no == 1 => return "REJECTED",
-            Says::No => no += 1,
-            says if price.is_some_and(|price| price != says) => return "DISCREPANCY",
-            says => {
-                (price, yes) = (Some(says), yes + 1);
+        match word.response {
+            Response::No if word.by == "clearing" || no == 1 => return "REJECTED",
+            Response::No => no += 1,
+            response if price.is_some_and(|price| price != response) => return "DISCREPANCY",
+            response => {
+                (price, yes) = (Some(response), yes + 1);
                 is_cleared |= word.by == "clearing";
             }
         }
@@ -177,19 +183,19 @@ fn expected<'a>(words: impl Iterator<Item = &'a Word>) -> &'static str {
 }
 
 /// Returns what is said of all trades, in the order in which it comes.
-fn words(trades: u32, seed: u64) -> Vec<Word> {
+fn words(trades: u32, seed: u64) -> Vec<Confirmation> {
     let mut random = Random::new(seed);
     let mut words = Vec::new();
     for trade in 0..trades {
         for by in ["engine", "clearing", "settlement"] {
-            let says = match random.below(20) {
-                0 => Says::AnotherPrice,
-                1 => Says::No,
+            let response = match random.below(20) {
+                0 => Response::AnotherPrice,
+                1 => Response::No,
                 // Never says anything.
                 2 => continue,
-                _ => Says::Yes,
+                _ => Response::Yes,
             };
-            words.push(Word { trade, by, says });
+            words.push(Confirmation { trade, by, response });
         }
     }
     for last in (1..words.len()).rev() {
@@ -204,4 +210,4 @@ fn key(trade: u32) -> String {
 }
 
 /// Longer than all confirmations take, a node that is lost included.
-const PATIENCE_MS: &str = "10000";
+const TIMEOUT_MS: &str = "10000";

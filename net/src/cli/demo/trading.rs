@@ -64,27 +64,27 @@ pub struct Arguments {
     json: bool,
 }
 
-/// Runs the story.
+/// Runs the demo.
 ///
 /// # Errors
 /// What is wrong with the file; see [`LocalError`](crate::cli::local_cluster::LocalError) for what may be in the way of the nodes.
 pub fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let is_interrupted = stop_flag()?;
-    let story = Story::open(arguments)?;
+    let input = Input::open(arguments)?;
     let options = LocalOptions {
         has_debug_commands: arguments.corrupt,
         is_interrupted: Arc::clone(&is_interrupted),
         ..arguments.local.options()
     };
     on_nodes(&options, |cluster| {
-        let text = if arguments.json { start_json(cluster, &story).to_string() } else { introduction(cluster, &story) };
+        let text = if arguments.json { start_json(cluster, &input).to_string() } else { introduction(cluster, &input) };
         write_output(&text)?;
-        play(arguments, story, cluster, is_interrupted)
+        play(arguments, input, cluster, is_interrupted)
     })
 }
 
 /// What is sent.
-struct Story {
+struct Input {
     feed: Box<dyn Feed>,
     speed: Speed,
     /// For people.
@@ -97,7 +97,7 @@ struct Story {
     time_max: Option<Duration>,
 }
 
-impl Story {
+impl Input {
     fn open(arguments: &Arguments) -> Result<Self, Failure> {
         let Some(path) = &arguments.file else {
             if arguments.options.is_about_a_file() {
@@ -141,7 +141,7 @@ impl Story {
 /// Sends the rows, then checks.
 fn play(
     arguments: &Arguments,
-    mut story: Story,
+    mut input: Input,
     cluster: &LocalCluster,
     is_interrupted: Arc<AtomicBool>,
 ) -> Result<Exit, Failure> {
@@ -155,17 +155,17 @@ fn play(
     let slots = client.cluster().and_then(|cluster| SlotMap::new(cluster.partitions)).expect("it is connected");
     let witnesses: Vec<Witness> =
         cluster.nodes().iter().map(|node| Witness { node: node.id(), address: node.resp_address() }).collect();
-    let mut sender = Sender::new(client, story.speed);
+    let mut sender = Sender::new(client, input.speed);
     let mut watcher = TradingWatcher {
         model: Model::default(),
         monitor: Monitor::start(witnesses.clone()),
-        progress: Progress::with_rows(arguments.json, story.rows),
+        progress: Progress::with_rows(arguments.json, input.rows),
         rhythm: Rhythm::new(clock::now()),
         rate: "   0 s".to_owned(),
-        stop_at: story.time_max.map(|time| clock::now().saturating_add(time)),
+        stop_at: input.time_max.map(|time| clock::now().saturating_add(time)),
         is_interrupted,
     };
-    let finished = sender.run(story.feed.as_mut(), &mut watcher);
+    let finished = sender.run(input.feed.as_mut(), &mut watcher);
     watcher.progress.finish();
     let TradingWatcher { mut model, monitor, is_interrupted, .. } = watcher;
     drop(monitor);
@@ -176,7 +176,7 @@ fn play(
         act.iter().try_for_each(|act| write_output(&act.json().to_string()))?;
         write_output(&tally.summary_json().to_string())?;
     } else {
-        write_output(&format!("{}{}\n", tally.summary(), endings(&finished, &model)))?;
+        write_output(&format!("{}{}\n", tally.summary(), stop_reason(&finished, &model)))?;
         eprint!("{}", problem_lines(tally, Paint::of(Stream::Error)));
         act.iter().try_for_each(|act| write_output(&format!("{}\n", act.render(Paint::of(Stream::Output)))))?;
     }
@@ -272,7 +272,7 @@ impl Watcher for TradingWatcher {
     }
 }
 
-fn introduction(cluster: &LocalCluster, story: &Story) -> String {
+fn introduction(cluster: &LocalCluster, input: &Input) -> String {
     let nodes = cluster.nodes().len();
     format!(
         "Quorate demo: trading\n\n{}\
@@ -284,24 +284,24 @@ fn introduction(cluster: &LocalCluster, story: &Story) -> String {
         cluster.io(),
         nodes / 2 + 1,
         cluster.ready_after().as_millis(),
-        story.title,
+        input.title,
     )
 }
 
-fn start_json(cluster: &LocalCluster, story: &Story) -> Value {
+fn start_json(cluster: &LocalCluster, input: &Input) -> Value {
     json!({
         "kind": "start",
         "cluster": cluster.name(),
         "nodes": cluster.nodes().len(),
         "transport": cluster.io(),
         "ready_ms": cluster.ready_after().as_secs_f64() * 1e3,
-        "seed": story.seed,
-        "speed": story.speed.to_string(),
+        "seed": input.seed,
+        "speed": input.speed.to_string(),
     })
 }
 
 /// Says why no more rows were read, if there is something to say.
-fn endings(finished: &Finished, model: &Model) -> &'static str {
+fn stop_reason(finished: &Finished, model: &Model) -> &'static str {
     match finished {
         Finished::Stopped if model.is_full() => {
             "stopped early: the record of expected values reached its 1 GiB limit\n"

@@ -20,16 +20,16 @@ use super::checkpoint::{Checkpoint, Checkpoints};
 use super::marks::short_name;
 use super::rows::{Delivery, Mapper};
 use super::{Event, Link, Position, Setup, spawn_reader};
-use crate::connectors::kafka::{self, Address, Topic, Trouble, call};
+use crate::connectors::kafka::{self, Address, BrokerError, Topic, call};
 use crate::io::clock;
 
 const UNACKNOWLEDGED_MAX: usize = 1 << 16;
 const CONCURRENT_FETCHES: usize = 16;
 const FETCH_BYTES: i32 = 1 << 20;
-/// An offset holds no record if this many fetches in a row find none there, the later ones after [`PATIENT_WAIT_MS`]. The library
+/// An offset holds no record if this many fetches in a row find none there, the later ones after [`LONG_WAIT_MS`]. The library
 /// does not show transaction markers, and a fetch ends with its segment.
 const EMPTY_FETCHES_MAX: u8 = 3;
-const PATIENT_WAIT_MS: i32 = 500;
+const LONG_WAIT_MS: i32 = 500;
 /// A broker serves one request of a connection at a time, so a long poll would hold up the other partitions.
 const FETCH_WAIT_MS: i32 = 1;
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
@@ -85,7 +85,7 @@ impl Cursor {
 
     /// The first fetch of a connection goes back until it finds a record that was seen before. Then it has the whole batch around
     /// the position, which Tansu would skip if asked for an offset inside it.
-    async fn fetch(&self, partition: &PartitionClient) -> Result<Fetched, Trouble> {
+    async fn fetch(&self, partition: &PartitionClient) -> Result<Fetched, BrokerError> {
         let next = self.seen.sequence;
         if self.is_verified {
             return self.fetch_from(partition, next, 0).await;
@@ -101,10 +101,10 @@ impl Cursor {
         }
     }
 
-    async fn fetch_from(&self, partition: &PartitionClient, from: u64, earliest: u64) -> Result<Fetched, Trouble> {
+    async fn fetch_from(&self, partition: &PartitionClient, from: u64, earliest: u64) -> Result<Fetched, BrokerError> {
         // The end of a fetch includes open transactions, and steps back for a moment under a new leader. The latest offset does neither.
         let latest = if self.empty_fetches > 0 { Some(offset(partition, OffsetAt::Latest).await?) } else { None };
-        let wait_ms = if latest > Some(self.seen.sequence) { PATIENT_WAIT_MS } else { FETCH_WAIT_MS };
+        let wait_ms = if latest > Some(self.seen.sequence) { LONG_WAIT_MS } else { FETCH_WAIT_MS };
         match call(partition.fetch_records(from.cast_signed(), 1..FETCH_BYTES, wait_ms)).await {
             Ok((records, end)) => {
                 let end = match end.max(0).cast_unsigned() {
@@ -113,17 +113,17 @@ impl Cursor {
                 };
                 Ok(Fetched { earliest, records, end })
             }
-            Err(Trouble::OffsetOutOfRange) => {
+            Err(BrokerError::OffsetOutOfRange) => {
                 let (earliest, end) =
                     (offset(partition, OffsetAt::Earliest).await?, offset(partition, OffsetAt::Latest).await?);
                 Ok(Fetched { earliest, records: Vec::new(), end })
             }
-            Err(trouble) => Err(trouble),
+            Err(failure) => Err(failure),
         }
     }
 
-    fn rewound(&self, symptom: &str) -> Trouble {
-        Trouble::Fatal(format!(
+    fn rewound(&self, symptom: &str) -> BrokerError {
+        BrokerError::Fatal(format!(
             "offset {} is out of range: Kafka partition {} {symptom}; the topic was deleted, recreated or truncated, and new \
              records would be dropped as duplicates; read it from the start with a new --source",
             self.seen.sequence,
@@ -156,12 +156,12 @@ impl Reader {
         while self.unacknowledged.strong_count() > 0 {
             let result = match connected {
                 Ok(topic) => self.read(topic).await,
-                Err(trouble) => Err(trouble),
+                Err(failure) => Err(failure),
             };
             match result {
                 Ok(()) => break,
-                Err(Trouble::Fatal(why)) => return Err(why),
-                Err(trouble) => _ = self.events.send(Event::Outage(trouble.into())),
+                Err(BrokerError::Fatal(why)) => return Err(why),
+                Err(failure) => _ = self.events.send(Event::Outage(failure.into())),
             }
             tokio::time::sleep(RETRY_AFTER).await;
             self.cursors.iter_mut().for_each(|cursor| cursor.is_verified = false);
@@ -170,7 +170,7 @@ impl Reader {
         Ok(())
     }
 
-    async fn read(&mut self, mut topic: Topic) -> Result<(), Trouble> {
+    async fn read(&mut self, mut topic: Topic) -> Result<(), BrokerError> {
         let (mut checked_at, mut is_announced) = (clock::now(), false);
         while let Some(count) = self.unacknowledged.upgrade().map(|count| count.load(Ordering::Relaxed)) {
             if clock::now().since(checked_at) >= CHECK_INTERVAL {
@@ -188,7 +188,7 @@ impl Reader {
     }
 
     /// Fetches each partition once, also after one has failed. Returns whether there were records.
-    async fn read_round(&mut self, partitions: &[PartitionClient]) -> Result<bool, Trouble> {
+    async fn read_round(&mut self, partitions: &[PartitionClient]) -> Result<bool, BrokerError> {
         let added = partitions.iter().skip(self.cursors.len()).map(|partition| Cursor::start(partition, 0));
         self.cursors.extend(added);
         let (mut has_records, mut failure) = (false, None);
@@ -198,15 +198,15 @@ impl Reader {
             for (index, fetched) in (first..).zip(fetched) {
                 match fetched.and_then(|fetched| self.pass_on(index, fetched)) {
                     Ok(has_any) => has_records |= has_any,
-                    Err(fatal @ Trouble::Fatal(_)) => return Err(fatal),
-                    Err(trouble) => failure = Some(trouble),
+                    Err(fatal @ BrokerError::Fatal(_)) => return Err(fatal),
+                    Err(error) => failure = Some(error),
                 }
             }
         }
         failure.map_or(Ok(has_records), Err)
     }
 
-    fn pass_on(&mut self, index: usize, Fetched { earliest, records, end }: Fetched) -> Result<bool, Trouble> {
+    fn pass_on(&mut self, index: usize, Fetched { earliest, records, end }: Fetched) -> Result<bool, BrokerError> {
         let Self { cursors, mapper, events, unacknowledged, .. } = self;
         let send = |event| {
             unacknowledged.upgrade().inspect(|count| _ = count.fetch_add(1, Ordering::Relaxed));
@@ -256,6 +256,6 @@ impl Reader {
     }
 }
 
-async fn offset(partition: &PartitionClient, at: OffsetAt) -> Result<u64, Trouble> {
+async fn offset(partition: &PartitionClient, at: OffsetAt) -> Result<u64, BrokerError> {
     Ok(call(partition.get_offset(at)).await?.max(0).cast_unsigned())
 }

@@ -29,7 +29,7 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
     let (name, mapper) = (setup.reader_name(stream), Mapper::new(setup.plan)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| error.to_string())?;
-    let (client, troubles) = runtime.block_on(connection::connect(server))?;
+    let (client, failures) = runtime.block_on(connection::connect(server))?;
     let context = runtime.block_on(async { jetstream::new(client.clone()) });
     let stream = runtime.block_on(look_up(&context, stream))?;
     let consumer = runtime.block_on(Consumer::find(&stream, &name))?;
@@ -67,7 +67,7 @@ pub(super) fn open(mut setup: Setup<'_>, server: &str, stream: &str) -> Result<L
         mapper,
         events,
         receipts,
-        troubles,
+        failures,
         unacknowledged,
         passed: 0,
         seen,
@@ -106,7 +106,7 @@ struct Reader {
     mapper: Mapper,
     events: SyncSender<Event>,
     receipts: UnboundedReceiver<u64>,
-    troubles: Receiver<Trouble>,
+    failures: Receiver<BrokerError>,
     /// The latest delivery of each message that the writer has.
     unacknowledged: BTreeMap<u64, Message>,
     /// The last sequence passed to the writer.
@@ -124,24 +124,24 @@ impl Reader {
         loop {
             let result = match subscribed {
                 Ok(messages) => self.read(messages).await,
-                Err(trouble) => Err(trouble),
+                Err(failure) => Err(failure),
             };
-            result.or_else(|trouble| self.report(trouble))?;
+            result.or_else(|failure| self.report(failure))?;
             if self.receipts.is_closed() {
                 return Ok(());
             }
             tokio::time::sleep(RETRY_AFTER).await;
-            while let Ok(trouble) = self.troubles.try_recv() {
-                self.report(trouble)?;
+            while let Ok(failure) = self.failures.try_recv() {
+                self.report(failure)?;
             }
             subscribed = match self.context.client().connection_state() {
                 async_nats::connection::State::Connected => self.subscribe().await,
-                _ => Err(Trouble::transient("the server is unreachable")),
+                _ => Err(BrokerError::transient("the server is unreachable")),
             };
         }
     }
 
-    async fn subscribe(&mut self) -> Result<pull::Stream, Trouble> {
+    async fn subscribe(&mut self) -> Result<pull::Stream, BrokerError> {
         self.check_stream().await?;
         self.account_for(self.stream.cached_info().state.first_sequence);
         let consumer = Consumer::find(&self.stream, &self.name).await?;
@@ -154,7 +154,7 @@ impl Reader {
     }
 
     /// Reads until deliveries are out of order or the writer is gone.
-    async fn read(&mut self, mut messages: pull::Stream) -> Result<(), Trouble> {
+    async fn read(&mut self, mut messages: pull::Stream) -> Result<(), BrokerError> {
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         let mut expected = 1;
         loop {
@@ -162,12 +162,12 @@ impl Reader {
                 receipt = self.receipts.recv() => {
                     let Some(sequence) = receipt else { return Ok(()) };
                     if let Some(message) = self.unacknowledged.remove(&sequence) {
-                        message.ack().await.map_err(Trouble::transient)?;
+                        message.ack().await.map_err(BrokerError::transient)?;
                     }
                 }
                 message = messages.next() => {
-                    let Some(message) = message.transpose().map_err(Trouble::transient)? else { return Ok(()) };
-                    let info = message.info().map_err(Trouble::transient)?;
+                    let Some(message) = message.transpose().map_err(BrokerError::transient)? else { return Ok(()) };
+                    let info = message.info().map_err(BrokerError::transient)?;
                     if info.consumer_sequence != expected || info.delivered > 1 {
                         return Ok(());
                     }
@@ -175,7 +175,7 @@ impl Reader {
                     let position = Position { sequence: info.stream_sequence, time_ns: nanos(info.published), partition: None };
                     self.handle_message(message, position).await?;
                 }
-                Some(trouble) = self.troubles.recv() => return Err(trouble),
+                Some(failure) = self.failures.recv() => return Err(failure),
                 _ = checks.tick() => {
                     self.check_stream().await?;
                     checks.reset();
@@ -184,7 +184,7 @@ impl Reader {
         }
     }
 
-    async fn handle_message(&mut self, message: Message, position: Position) -> Result<(), Trouble> {
+    async fn handle_message(&mut self, message: Message, position: Position) -> Result<(), BrokerError> {
         let Position { sequence, time_ns, .. } = position;
         if sequence <= self.seen.sequence && time_ns > self.seen.time_ns {
             return Err(self.rewound(&format!("has a new message with sequence {sequence}")));
@@ -202,7 +202,7 @@ impl Reader {
             let event = self.mapper.map(&message.payload, delivery);
             self.send(event);
         } else if !self.unacknowledged.contains_key(&sequence) {
-            return message.ack().await.map_err(Trouble::transient);
+            return message.ack().await.map_err(BrokerError::transient);
         }
         self.unacknowledged.insert(sequence, message);
         Ok(())
@@ -221,12 +221,14 @@ impl Reader {
         }
     }
 
-    async fn check_stream(&mut self) -> Result<(), Trouble> {
+    async fn check_stream(&mut self) -> Result<(), BrokerError> {
         let known = self.stream.cached_info();
         let stream = look_up(&self.context, &known.config.name).await?;
         let info = stream.cached_info();
         if info.created != known.created {
-            return Err(Trouble::Fatal("the NATS stream was recreated; restart ingest to read the new one".to_owned()));
+            return Err(BrokerError::Fatal(
+                "the NATS stream was recreated; restart ingest to read the new one".to_owned(),
+            ));
         }
         if info.state.last_sequence < self.seen.sequence {
             return Err(self.rewound(&format!("ends at sequence {}", info.state.last_sequence)));
@@ -235,16 +237,16 @@ impl Reader {
         Ok(())
     }
 
-    fn rewound(&self, symptom: &str) -> Trouble {
-        Trouble::Fatal(format!(
+    fn rewound(&self, symptom: &str) -> BrokerError {
+        BrokerError::Fatal(format!(
             "the NATS stream {symptom}, but was already read through {}: it was restored or truncated, and new messages \
              would be dropped as duplicates; read it from the start with a new --source (with --sequence, just restart)",
             self.seen.sequence
         ))
     }
 
-    fn report(&self, trouble: Trouble) -> Result<(), String> {
-        let Trouble::Transient(why) = trouble else { return Err(trouble.into()) };
+    fn report(&self, failure: BrokerError) -> Result<(), String> {
+        let BrokerError::Transient(why) = failure else { return Err(failure.into()) };
         self.send(Event::Outage(why));
         Ok(())
     }
@@ -255,29 +257,29 @@ impl Reader {
     }
 }
 
-enum Trouble {
+enum BrokerError {
     Transient(String),
     Fatal(String),
 }
 
-impl Trouble {
+impl BrokerError {
     fn transient(error: impl std::fmt::Display) -> Self {
         Self::Transient(format!("cannot read the NATS stream: {error}"))
     }
 }
 
-impl From<Trouble> for String {
-    fn from((Trouble::Transient(why) | Trouble::Fatal(why)): Trouble) -> Self {
+impl From<BrokerError> for String {
+    fn from((BrokerError::Transient(why) | BrokerError::Fatal(why)): BrokerError) -> Self {
         why
     }
 }
 
-async fn look_up(context: &Context, name: &str) -> Result<Stream, Trouble> {
+async fn look_up(context: &Context, name: &str) -> Result<Stream, BrokerError> {
     context.get_stream(name).await.map_err(|error| match error.kind() {
         GetStreamErrorKind::JetStream(error) if error.error_code() == ErrorCode::STREAM_NOT_FOUND => {
-            Trouble::Fatal("the NATS stream does not exist; check its name, or create it".to_owned())
+            BrokerError::Fatal("the NATS stream does not exist; check its name, or create it".to_owned())
         }
-        _ => Trouble::transient(error),
+        _ => BrokerError::transient(error),
     })
 }
 

@@ -68,7 +68,7 @@ const DROP_WAIT: Duration = Duration::from_millis(25);
 pub struct UringTransport {
     ring: Ring,
     receive: ReceiveBuffers,
-    doors: Doors,
+    sources: Sources,
     slots: Vec<Slot>,
     lists: Lists,
     completions: Vec<Completion>,
@@ -85,7 +85,7 @@ impl UringTransport {
         Ok(Self {
             ring,
             receive,
-            doors: Doors { waker: Waker::new()?, is_waker_armed: false, listeners: Vec::new(), needs_arming: true },
+            sources: Sources { waker: Waker::new()?, is_waker_armed: false, listeners: Vec::new(), needs_arming: true },
             slots: Vec::new(),
             lists: Lists::default(),
             completions: Vec::with_capacity(settings.completion_entries as usize),
@@ -98,31 +98,32 @@ impl UringTransport {
     }
 
     pub(super) fn waker(&self) -> Waker {
-        self.doors.waker.clone()
+        self.sources.waker.clone()
     }
 
     pub(super) fn listen(&mut self, address: &Address, options: ListenOptions) -> Result<ListenerId, ListenError> {
         let opened = ListenSocket::open(address, options, &self.settings, Blocking::Yes)?;
-        let id =
-            ListenerId(u32::try_from(self.doors.listeners.len()).expect("there are fewer listeners than descriptors"));
-        self.doors.listeners.push(Listener { opened: Some(opened), accept: Accept::Idle, retry_at: None });
-        self.doors.needs_arming = true;
+        let id = ListenerId(
+            u32::try_from(self.sources.listeners.len()).expect("there are fewer listeners than descriptors"),
+        );
+        self.sources.listeners.push(Listener { opened: Some(opened), accept: Accept::Idle, retry_at: None });
+        self.sources.needs_arming = true;
         Ok(id)
     }
 
     pub(super) fn local_address(&self, listener: ListenerId) -> Option<&Address> {
-        let listener = self.doors.listeners.get(listener.0 as usize)?;
+        let listener = self.sources.listeners.get(listener.0 as usize)?;
         let is_listening = listener.accept.is_wanted();
         listener.opened.as_ref().filter(|_| is_listening).map(|opened| &opened.address)
     }
 
     pub(super) fn stop_listening(&mut self, listener: ListenerId) {
-        let Some(listener) = self.doors.listeners.get_mut(listener.0 as usize) else { return };
+        let Some(listener) = self.sources.listeners.get_mut(listener.0 as usize) else { return };
         listener.retry_at = None;
         if listener.accept == Accept::Armed {
             // The kernel listens until its accept has ended, so the socket is kept until then.
             listener.accept = Accept::Stopping;
-            self.doors.needs_arming = true;
+            self.sources.needs_arming = true;
         } else if listener.accept == Accept::Idle {
             listener.opened = None;
         }
@@ -197,7 +198,7 @@ impl UringTransport {
     }
 
     fn park_time(&mut self, until: Option<Instant>, outbox: &Outbox) -> Option<Duration> {
-        let retries = self.doors.listeners.iter().filter_map(|listener| listener.retry_at);
+        let retries = self.sources.listeners.iter().filter_map(|listener| listener.retry_at);
         let end = retries.chain(until).chain(self.grace.next_end(outbox)).min()?;
         Some(end.since(clock::now()))
     }
@@ -267,7 +268,7 @@ impl UringTransport {
 
 /// Event sources other than connections.
 #[derive(Debug)]
-struct Doors {
+struct Sources {
     waker: Waker,
     is_waker_armed: bool,
     listeners: Vec<Listener>,

@@ -69,31 +69,31 @@ impl Signal {
 #[cfg(not(target_os = "linux"))]
 #[derive(Debug)]
 struct Signal {
-    raised: socket2::Socket,
-    heard: socket2::Socket,
+    writer: socket2::Socket,
+    reader: socket2::Socket,
 }
 
 #[cfg(not(target_os = "linux"))]
 impl Signal {
     fn new() -> io::Result<Self> {
-        let (raised, heard) = socket2::Socket::pair(socket2::Domain::UNIX, socket2::Type::STREAM, None)?;
-        raised.set_nonblocking(true)?;
-        heard.set_nonblocking(true)?;
-        Ok(Self { raised, heard })
+        let (writer, reader) = socket2::Socket::pair(socket2::Domain::UNIX, socket2::Type::STREAM, None)?;
+        writer.set_nonblocking(true)?;
+        reader.set_nonblocking(true)?;
+        Ok(Self { writer, reader })
     }
 
     fn raise(&self) {
         // It can only fail because the buffer is full, and then the transport is awake already.
-        let _ = self.raised.send(&[1]);
+        let _ = self.writer.send(&[1]);
     }
 
     fn drain(&self) {
         use std::io::Read as _;
         let mut bytes = [0; 256];
-        while matches!((&self.heard).read(&mut bytes), Ok(count) if count == bytes.len()) {}
+        while matches!((&self.reader).read(&mut bytes), Ok(count) if count == bytes.len()) {}
     }
 
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.heard.as_fd()
+        self.reader.as_fd()
     }
 }

@@ -118,21 +118,21 @@ fn list(nodes: &[u16]) -> String {
 
 /// Writes ascending numbers as ranges; a long list of them as its beginning and how many there are.
 fn ranges(numbers: &[u32]) -> String {
-    let mut runs: Vec<(u32, u32)> = Vec::new();
+    let mut spans: Vec<(u32, u32)> = Vec::new();
     for &number in numbers {
-        match runs.last_mut() {
+        match spans.last_mut() {
             Some((_, last)) if *last + 1 == number => *last = number,
-            _ => runs.push((number, number)),
+            _ => spans.push((number, number)),
         }
     }
-    let run = |(first, last): &(u32, u32)| if first == last { first.to_string() } else { format!("{first}-{last}") };
-    let shown: Vec<String> = runs.iter().take(RUNS_MAX).map(run).collect();
-    let rest = if runs.len() > RUNS_MAX { format!(".. ({} groups)", numbers.len()) } else { String::new() };
+    let span = |(first, last): &(u32, u32)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let shown: Vec<String> = spans.iter().take(SPANS_MAX).map(span).collect();
+    let rest = if spans.len() > SPANS_MAX { format!(".. ({} groups)", numbers.len()) } else { String::new() };
     format!("{}{rest}", shown.join(","))
 }
 
 /// How many ranges of groups one line shows.
-const RUNS_MAX: usize = 4;
+const SPANS_MAX: usize = 4;
 
 /// Writes a table with columns as wide as their widest cell.
 fn push_table(out: &mut String, header: &[&str], lines: impl Iterator<Item = Line>, paint: Paint) {

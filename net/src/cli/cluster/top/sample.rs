@@ -102,8 +102,8 @@ fn ask_stats(asker: &mut Asker) -> Result<Counters, AskError> {
 
 impl<'a> Sampler<'a> {
     /// Takes the first sample, which has no rates yet.
-    pub(super) fn open(door: &'a Door) -> Result<Self, AskError> {
-        let mut nodes = Nodes::open(door, TIMEOUT)?;
+    pub(super) fn open(endpoint: &'a Door) -> Result<Self, AskError> {
+        let mut nodes = Nodes::open(endpoint, TIMEOUT)?;
         nodes.ask_any(ask_stats)?;
         let (previous, happenings, overview) = Default::default();
         let mut sampler = Self { nodes, previous, happenings, next_event: 1, overview };

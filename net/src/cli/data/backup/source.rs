@@ -26,7 +26,7 @@ const RETRY_AFTER: [Duration; 2] = [Duration::from_millis(1), Duration::from_mil
 const BATCH_BYTES: usize = 8 << 20;
 
 pub(super) struct Source<'a> {
-    door: &'a Door,
+    endpoint: &'a Door,
     /// The last slot of each range with the address of its leader's thread, as last heard.
     leaders: Vec<(Slot, String)>,
     /// Every address heard of, never none. The first one is asked for the topology and the core's keys.
@@ -47,13 +47,13 @@ impl From<AskError> for Stop {
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn connect(door: &'a Door) -> Result<(Self, Report), Failure> {
-        let mut asker = door.open_for(ANSWER_WITHIN).map_err(failure)?;
+    pub(super) fn connect(endpoint: &'a Door) -> Result<(Self, Report), Failure> {
+        let mut asker = endpoint.open_for(ANSWER_WITHIN).map_err(failure)?;
         let report = ask_node(&mut asker).map_err(failure)?;
         // Whatever is wrong with this node, such as its feature version, is said at once.
         asker.ask(&[b"BACKUP.KEYS", b""]).map_err(failure)?;
         let mut source =
-            Self { door, leaders: Vec::new(), addresses: vec![door.address().to_owned()], open: vec![asker] };
+            Self { endpoint, leaders: Vec::new(), addresses: vec![endpoint.address().to_owned()], open: vec![asker] };
         source.retry(|source| Ok(source.read_topology()?))?;
         Ok((source, report))
     }
@@ -172,7 +172,7 @@ impl<'a> Source<'a> {
     fn connection_to(&mut self, address: &str) -> Result<&mut Asker, AskError> {
         let known = self.open.iter().position(|asker| asker.address() == address);
         if known.is_none() {
-            self.open.push(self.door.open_at(address, ANSWER_WITHIN)?);
+            self.open.push(self.endpoint.open_at(address, ANSWER_WITHIN)?);
         }
         let at = known.unwrap_or(self.open.len() - 1);
         Ok(&mut self.open[at])

@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 
 use super::KEY_PREFIX;
 use super::streams::Change;
-use crate::connectors::kafka::{self, Address, Topic, Trouble, call};
+use crate::connectors::kafka::{self, Address, BrokerError, Topic, call};
 use crate::io::clock;
 
 /// Half of what brokers take by default.
@@ -90,14 +90,14 @@ impl Publisher {
     }
 
     /// Publishes all that is queued. After an error the rest stays queued.
-    pub(super) fn flush(&mut self) -> Result<(), Trouble> {
+    pub(super) fn flush(&mut self) -> Result<(), BrokerError> {
         let mut topic = self.topic.take().map_or_else(|| self.runtime.block_on(self.address.connect()), Ok)?;
         if self.checked_at.elapsed() >= CHECK_INTERVAL {
             self.runtime.block_on(topic.refresh())?;
             self.checked_at = Instant::now();
         }
         if topic.partitions().len() < self.queues.len() {
-            return Err(Trouble::Fatal(RECREATED.to_owned()));
+            return Err(BrokerError::Fatal(RECREATED.to_owned()));
         }
         let sending = self.queues.iter_mut().zip(topic.partitions()).map(|(queue, partition)| send(queue, partition));
         self.runtime.block_on(join_all(sending)).into_iter().collect::<Result<(), _>>()?;
@@ -106,7 +106,7 @@ impl Publisher {
     }
 }
 
-async fn send(Queue { records: queue, offset }: &mut Queue, partition: &PartitionClient) -> Result<(), Trouble> {
+async fn send(Queue { records: queue, offset }: &mut Queue, partition: &PartitionClient) -> Result<(), BrokerError> {
     while !queue.is_empty() {
         let mut bytes = 0;
         let fitting = queue.iter().take_while(|record| {
@@ -117,7 +117,7 @@ async fn send(Queue { records: queue, offset }: &mut Queue, partition: &Partitio
         let offsets =
             call(partition.produce(queue.range(..len).cloned().collect(), Compression::NoCompression)).await?;
         if offsets.first().copied() <= std::mem::replace(offset, offsets.last().copied()) {
-            return Err(Trouble::Fatal(RECREATED.to_owned()));
+            return Err(BrokerError::Fatal(RECREATED.to_owned()));
         }
         queue.drain(..len);
     }

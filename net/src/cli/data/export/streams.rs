@@ -14,7 +14,7 @@ use crate::cli::cluster::partition::Placement;
 use crate::cli::endpoint::Door;
 use crate::cli::nodes::{Nodes, ask_json};
 use crate::cli::resp_client::{AskError, Asker, Reply};
-use crate::connectors::kafka::Trouble;
+use crate::connectors::kafka::BrokerError;
 
 const GROUPS_PER_BATCH: usize = 64;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,8 +70,8 @@ pub(super) struct Streams<'a> {
 }
 
 impl<'a> Streams<'a> {
-    pub(super) fn open(door: &'a Door, key: String) -> Result<Self, AskError> {
-        let mut nodes = Nodes::open(door, REPLY_TIMEOUT)?;
+    pub(super) fn open(endpoint: &'a Door, key: String) -> Result<Self, AskError> {
+        let mut nodes = Nodes::open(endpoint, REPLY_TIMEOUT)?;
         let load = |asker: &mut Asker| match asker.ask(&[b"GET", key.as_bytes()])? {
             Reply::Bulk(json) => serde_json::from_slice(&json).map_err(|_| AskError::Refused {
                 address: asker.address().to_owned(),
@@ -112,9 +112,9 @@ impl<'a> Streams<'a> {
     }
 
     /// Returns the next changes, and waits a moment if there are none. A group that fails does not hold up the others.
-    pub(super) fn read(&mut self, patience: Duration) -> Result<Vec<Change>, Trouble> {
+    pub(super) fn read(&mut self, retry_timeout: Duration) -> Result<Vec<Change>, BrokerError> {
         if self.refreshed_at.is_none_or(|at| at.elapsed() >= REFRESH_EVERY) {
-            self.refresh().map_err(trouble)?;
+            self.refresh().map_err(failure)?;
         }
         let due = self.positions.readable().filter(|(group, _)| *group >= self.next_group).take(GROUPS_PER_BATCH + 1);
         let mut due: Vec<(u32, String)> = due.map(|(group, id)| (group, id.to_owned())).collect();
@@ -143,7 +143,7 @@ impl<'a> Streams<'a> {
                         }
                         changes.extend(page);
                     }
-                    Err(why) => changes.extend(self.record_failure((group, node), &why, patience)?),
+                    Err(why) => changes.extend(self.record_failure((group, node), &why, retry_timeout)?),
                 }
             }
         }
@@ -173,12 +173,12 @@ impl<'a> Streams<'a> {
         &mut self,
         (group, node): (u32, u16),
         why: &str,
-        patience: Duration,
-    ) -> Result<Option<Change>, Trouble> {
+        retry_timeout: Duration,
+    ) -> Result<Option<Change>, BrokerError> {
         self.sources.insert(group, self.nodes.after(node));
         let (since, lacking) = self.failures.entry(group).or_insert_with(|| (Instant::now(), BTreeSet::new()));
         lacking.extend(why.starts_with("ERR").then_some(node));
-        let is_gone = lacking.len() >= if since.elapsed() < patience { self.nodes.len() } else { 1 };
+        let is_gone = lacking.len() >= if since.elapsed() < retry_timeout { self.nodes.len() } else { 1 };
         // A map that is out of date shows no successors.
         let successors = self.live.range(group + 1..).filter(|live| *live % self.partitions == group % self.partitions);
         let successors = successors.map(|live| format!("log:{live}")).collect::<Vec<_>>().join(" ");
@@ -186,8 +186,8 @@ impl<'a> Streams<'a> {
             let fields = vec![("event".to_owned(), b"reset".to_vec()), (SUCCESSORS.to_owned(), successors.into())];
             return Ok(Some(Change { group, id: "0".to_owned(), fields }));
         }
-        if why.starts_with("NOPERM") || since.elapsed() >= patience {
-            return Err(Trouble::Fatal(format!("cannot read the changes of group {group}: {why}")));
+        if why.starts_with("NOPERM") || since.elapsed() >= retry_timeout {
+            return Err(BrokerError::Fatal(format!("cannot read the changes of group {group}: {why}")));
         }
         Ok(None)
     }
@@ -216,10 +216,10 @@ impl<'a> Streams<'a> {
         gaps
     }
 
-    pub(super) fn save(&mut self) -> Result<(), Trouble> {
+    pub(super) fn save(&mut self) -> Result<(), BrokerError> {
         if self.has_unsaved {
             let json = serde_json::to_vec(&self.positions).expect("plain data");
-            self.nodes.ask_any(|asker| asker.ask(&[b"SET", self.key.as_bytes(), &json])).map_err(trouble)?;
+            self.nodes.ask_any(|asker| asker.ask(&[b"SET", self.key.as_bytes(), &json])).map_err(failure)?;
             self.has_unsaved = false;
         }
         Ok(())
@@ -256,11 +256,11 @@ fn page(group: u32, reply: Reply) -> Result<Vec<Change>, String> {
         .collect()
 }
 
-fn trouble(error: AskError) -> Trouble {
+fn failure(error: AskError) -> BrokerError {
     match &error {
         AskError::Refused { text, .. } if ["NOPERM", "WRONGPASS", "ERR"].iter().any(|code| text.starts_with(code)) => {
-            Trouble::Fatal(error.to_string())
+            BrokerError::Fatal(error.to_string())
         }
-        _ => Trouble::Transient(error.to_string()),
+        _ => BrokerError::Transient(error.to_string()),
     }
 }

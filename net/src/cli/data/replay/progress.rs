@@ -62,7 +62,7 @@ impl Progress {
     /// Shows a line for good.
     ///
     /// # Errors
-    /// Nobody reads it.
+    /// Standard output is closed.
     pub fn line(&self, text: &str) -> Result<(), Failure> {
         match self {
             Self::Live(bar) => {

@@ -1,7 +1,7 @@
 //! Sends the rows of a feed through the native client, when they are due, and follows each write to its end.
 //!
 //! ```text
-//! feed ── row ──▶ due? ── writes ──▶ client ── outcomes ──▶ tally, order of keys, whoever watches
+//! feed ── row ──▶ due? ── writes ──▶ client ── outcomes ──▶ tally, order of keys, the watcher
 //! ```
 //!
 //! # Bounds
@@ -37,7 +37,7 @@ pub trait Watcher {
     /// Called many times a second. Returns whether more rows are to be read.
     ///
     /// # Errors
-    /// Nobody reads what it writes; the replay ends.
+    /// Its output is closed; the replay ends.
     fn tick(&mut self, now: Instant, tally: &mut Tally, outstanding: usize) -> Result<Flow, Failure>;
 }
 
@@ -84,7 +84,7 @@ struct Ledger {
     /// Flights that ended, for their memory.
     spare: Vec<Flight>,
     order: KeyOrder,
-    rows: RowsUnderWay,
+    rows: RowsInFlight,
     /// Values to be written again.
     repairs: VecDeque<(Vec<u8>, Vec<u8>)>,
     /// Number of the last write.
@@ -116,7 +116,7 @@ impl Sender {
             flights: HashMap::new(),
             spare: Vec::new(),
             order: KeyOrder::default(),
-            rows: RowsUnderWay::default(),
+            rows: RowsInFlight::default(),
             repairs: VecDeque::new(),
             number: 0,
             tally: Tally::new(now),
@@ -341,7 +341,7 @@ impl Ledger {
                 self.tally.record_unknown(|| format!("{}: outcome unknown: {cause}", place()));
                 None
             }
-            // Nobody asked for it.
+            // It was not requested.
             Outcome::Status { .. } => None,
         }
     }
@@ -349,14 +349,14 @@ impl Ledger {
 
 /// Rows with writes under way, oldest first.
 #[derive(Debug, Default)]
-struct RowsUnderWay {
+struct RowsInFlight {
     /// Which row the first one is, counted from 0.
     first: u64,
     /// Writes that have not ended, and whether all that have were acknowledged.
     rows: VecDeque<(usize, bool)>,
 }
 
-impl RowsUnderWay {
+impl RowsInFlight {
     /// Adds a row with so many writes, at least one.
     fn begin(&mut self, writes: usize) {
         self.rows.push_back((writes, true));
@@ -392,11 +392,11 @@ pub fn shown(key: &[u8]) -> String {
 const SPIN_TIME: Duration = Duration::from_micros(200);
 /// Below this the kernel cannot be asked to wait: it would wake too late.
 const KERNEL_WAIT_MIN: Duration = Duration::from_millis(2);
-/// Longest single wait, so that whoever watches is called.
+/// Longest single wait, so that the watcher is called.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// Longest single wait for input, during which no outcome is received.
 const INPUT_WAIT_MAX: Duration = Duration::from_millis(1);
-/// Without a connection for so long nobody will come back.
+/// The replay gives up after this long without a connection.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn a_row_is_acknowledged_when_all_its_writes_are() {
-        let mut rows = RowsUnderWay::default();
+        let mut rows = RowsInFlight::default();
         for writes in [2, 1, 2] {
             rows.begin(writes);
         }

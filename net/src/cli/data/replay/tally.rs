@@ -28,7 +28,7 @@ pub struct Tally {
     pub acknowledged: u64,
     /// Rows that cannot be used, and writes that never happened.
     pub errors: u64,
-    /// Writes of which nobody knows whether they happened.
+    /// Writes whose outcome is unknown.
     pub unknown: u64,
     /// Values written again, because a retry had put an older one behind them.
     pub repaired: u64,
@@ -104,7 +104,7 @@ impl Tally {
         self.keep_problem(problem);
     }
 
-    /// Counts a write whose outcome nobody knows.
+    /// Counts a write whose outcome is unknown.
     pub fn record_unknown(&mut self, problem: impl FnOnce() -> String) {
         self.unknown += 1;
         self.keep_problem(problem);

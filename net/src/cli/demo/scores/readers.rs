@@ -19,9 +19,9 @@ pub(super) struct Stands<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) reads: u64,
-    /// Texts that were older than what somebody had read before it was asked for.
+    /// Texts that were older than one returned by an earlier read.
     pub(super) stale: u64,
-    /// Texts that nobody had published.
+    /// Texts that were never published.
     pub(super) wrong: u64,
     /// Whether the last text of each match was what it read at the end.
     pub(super) has_finals: bool,
@@ -47,7 +47,7 @@ impl<'a> Stands<'a> {
                 self.read(address, &mut asker, of, &mut seen);
             }
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_MAX;
         seen.has_finals = (0..matches).all(|of| {
             let last = self.recording.matches[of].texts.len();
             while Instant::now() < deadline {
@@ -94,7 +94,7 @@ fn ask(address: &str, asker: &mut Option<Asker>, key: &str) -> Result<Reply, Ask
     let asker = match asker {
         Some(asker) => asker,
         None => {
-            let mut connected = Asker::connect(address, None, PATIENCE)?;
+            let mut connected = Asker::connect(address, None, WAIT_MAX)?;
             connected.ask(&[b"READONLY"])?;
             asker.insert(connected)
         }
@@ -102,5 +102,5 @@ fn ask(address: &str, asker: &mut Option<Asker>, key: &str) -> Result<Reply, Ask
     asker.ask(&[b"GET", key.as_bytes()])
 }
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_AFTER: Duration = Duration::from_millis(5);

@@ -129,7 +129,7 @@ impl Recording {
             let played = &mut matches[of];
             let side = match played.sides.iter().position(|side| side.is_empty() || *side == row.side) {
                 Some(side) => side,
-                // Nobody else plays.
+                // There is no other team.
                 None => continue,
             };
             played.sides[side].clone_from(&row.side);

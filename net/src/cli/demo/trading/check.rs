@@ -26,7 +26,7 @@ use super::model::Model;
 #[derive(Clone, Debug)]
 pub(super) struct Witness {
     pub(super) node: u16,
-    /// Its RESP door.
+    /// Its RESP listener.
     pub(super) address: String,
 }
 

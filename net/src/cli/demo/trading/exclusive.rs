@@ -30,7 +30,7 @@ pub(super) struct Act {
 /// Plays it, and has the model expect the quote that has to be there afterwards.
 ///
 /// # Errors
-/// No node answers, or one refuses a lease for another reason than that somebody has it.
+/// No node answers, or one refuses a lease that is not held.
 pub(super) fn play(cluster: &LocalCluster, model: &mut Model) -> Result<Act, Failure> {
     let (mut paused, mut other) = (Desk::of(cluster), Desk::of(cluster));
     let early = grant(&mut paused, "engine-a")?;

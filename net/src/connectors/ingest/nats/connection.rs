@@ -3,11 +3,11 @@
 use async_nats::{Client, ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr, ServerError};
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::Trouble;
+use super::BrokerError;
 use crate::connectors::login::{Login, variable};
 
 /// Connects to `[SCHEME://][LOGIN@]HOST[:PORT]`. The client reconnects by itself; its troubles arrive on the channel.
-pub(super) async fn connect(url: &str) -> Result<(Client, Receiver<Trouble>), String> {
+pub(super) async fn connect(url: &str) -> Result<(Client, Receiver<BrokerError>), String> {
     let (scheme, authority) = url.split_once("://").unwrap_or(("nats", url));
     let (login, server) = Login::split(authority);
     // The library never sees the credentials as part of an address, which its errors may quote.
@@ -22,14 +22,14 @@ pub(super) async fn connect(url: &str) -> Result<(Client, Receiver<Trouble>), St
         None => vec![variable("NATS_TOKEN").map_or_else(base, ConnectOptions::with_token)],
     };
     for options in attempts {
-        let (sender, troubles) = channel(TROUBLES_MAX);
+        let (sender, failures) = channel(FAILURES_MAX);
         let options = with_tls(options)?.event_callback(move |event| {
             // A full channel already reports an outage, and a refusal repeats.
-            trouble(&event).into_iter().for_each(|trouble| _ = sender.try_send(trouble));
+            failure(&event).into_iter().for_each(|failure| _ = sender.try_send(failure));
             async {}
         });
         match options.connect(address.clone()).await {
-            Ok(client) => return Ok((client, troubles)),
+            Ok(client) => return Ok((client, failures)),
             Err(error) if error.kind() == ConnectErrorKind::AuthorizationViolation => {}
             Err(error) => return Err(format!("cannot connect to the NATS server: {error}")),
         }
@@ -49,8 +49,8 @@ fn with_tls(mut options: ConnectOptions) -> Result<ConnectOptions, &'static str>
     }
 }
 
-fn trouble(event: &Event) -> Option<Trouble> {
-    let refused = || Some(Trouble::Fatal(LOGIN_REFUSED.to_owned()));
+fn failure(event: &Event) -> Option<BrokerError> {
+    let refused = || Some(BrokerError::Fatal(LOGIN_REFUSED.to_owned()));
     match event {
         Event::ServerError(ServerError::AuthorizationViolation) => refused(),
         // A failed reconnect is only reported as text.
@@ -59,11 +59,11 @@ fn trouble(event: &Event) -> Option<Trouble> {
         {
             refused()
         }
-        Event::Disconnected | Event::ClientError(_) | Event::ServerError(_) => Some(Trouble::transient(event)),
+        Event::Disconnected | Event::ClientError(_) | Event::ServerError(_) => Some(BrokerError::transient(event)),
         _ => None,
     }
 }
 
-const TROUBLES_MAX: usize = 16;
+const FAILURES_MAX: usize = 16;
 const LOGIN_REFUSED: &str = "the NATS server refused the login (authorization violation); check the URL, or NATS_USER and \
                              NATS_PASSWORD, or NATS_TOKEN";

@@ -10,7 +10,7 @@ use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, Info, pull};
 use async_nats::jetstream::context::ConsumerInfoErrorKind;
 use async_nats::jetstream::stream::{ConsumerError, ConsumerErrorKind, RetentionPolicy, Stream};
 
-use super::Trouble;
+use super::BrokerError;
 use crate::connectors::ingest::AHEAD_MAX;
 
 pub(super) struct Consumer {
@@ -21,10 +21,10 @@ pub(super) struct Consumer {
 
 impl Consumer {
     /// Looks up the consumer of the reader `name`.
-    pub(super) async fn find(stream: &Stream, name: &str) -> Result<Self, Trouble> {
+    pub(super) async fn find(stream: &Stream, name: &str) -> Result<Self, BrokerError> {
         let name = name.replace('.', "-");
         let look_up = async |names: [String; 2]| match stream.consumer_info(&names[0]).await {
-            Err(error) if error.kind() != ConsumerInfoErrorKind::NotFound => Err(Trouble::transient(error)),
+            Err(error) if error.kind() != ConsumerInfoErrorKind::NotFound => Err(BrokerError::transient(error)),
             info => Ok(Self { names, info: info.ok() }),
         };
         let first = look_up([name.clone(), format!("{name}-2")]).await?;
@@ -49,7 +49,7 @@ impl Consumer {
     }
 
     /// Replaces the consumer with one that starts at `start_sequence`.
-    pub(super) async fn replace(self, stream: &Stream, start_sequence: u64) -> Result<pull::Stream, Trouble> {
+    pub(super) async fn replace(self, stream: &Stream, start_sequence: u64) -> Result<pull::Stream, BrokerError> {
         let [current, spare] = self.names;
         let retention = stream.cached_info().config.retention;
         // A work queue holds only unacknowledged messages, and allows one consumer, which starts at the first.
@@ -77,13 +77,13 @@ impl Consumer {
             created = stream.create_consumer(config).await;
         }
         if created.as_ref().is_err_and(is_at_limit) {
-            return Err(Trouble::Fatal(
+            return Err(BrokerError::Fatal(
                 "the NATS stream allows no further consumer; raise its max_consumers by one".into(),
             ));
         }
-        let consumer = created.map_err(Trouble::transient)?;
+        let consumer = created.map_err(BrokerError::transient)?;
         let _ = stream.delete_consumer(&current).await;
-        consumer.messages().await.map_err(Trouble::transient)
+        consumer.messages().await.map_err(BrokerError::transient)
     }
 }
 

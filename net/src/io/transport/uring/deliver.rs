@@ -217,11 +217,11 @@ impl UringTransport {
     }
 
     fn on_accept<H: Handler>(&mut self, number: u32, completion: Completion, handler: &mut H) {
-        let listener = &mut self.doors.listeners[number as usize];
+        let listener = &mut self.sources.listeners[number as usize];
         if !completion.has_more() {
             if listener.accept == Accept::Armed {
                 listener.accept = Accept::Idle;
-                self.doors.needs_arming = true;
+                self.sources.needs_arming = true;
             } else {
                 listener.accept = Accept::Idle;
                 listener.opened = None;
@@ -238,7 +238,7 @@ impl UringTransport {
     }
 
     fn admit<H: Handler>(&mut self, number: u32, socket: Socket, handler: &mut H) {
-        let listener = &self.doors.listeners[number as usize];
+        let listener = &self.sources.listeners[number as usize];
         let Some(opened) = listener.opened.as_ref().filter(|_| listener.accept.is_wanted()) else { return };
         let Ok(peer) = socket::welcome(&socket, &opened.address, &self.settings) else { return };
         // At the connection limit, drop the socket.
@@ -254,12 +254,12 @@ impl UringTransport {
     }
 
     fn on_wake(&mut self, completion: Completion) {
-        self.doors.waker.drain();
+        self.sources.waker.drain();
         self.stats.events += 1;
         self.stats.syscalls += 1;
         if !completion.has_more() {
-            self.doors.is_waker_armed = false;
-            self.doors.needs_arming = true;
+            self.sources.is_waker_armed = false;
+            self.sources.needs_arming = true;
         }
     }
 

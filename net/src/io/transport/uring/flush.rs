@@ -36,7 +36,7 @@ impl UringTransport {
             list.clear();
             self.lists.scratch = list;
         }
-        if self.doors.needs_arming {
+        if self.sources.needs_arming {
             self.arm_listeners();
         }
         while let Some(&index) = self.lists.work.front() {
@@ -231,18 +231,18 @@ impl UringTransport {
 
     /// Arms or stops what has to be; leaves the rest for the next turn if the queue is full.
     fn arm_listeners(&mut self) {
-        if !self.doors.is_waker_armed {
+        if !self.sources.is_waker_armed {
             let readable = u32::from(libc::POLLIN.unsigned_abs());
-            let entry = opcode::PollAdd::new(Fd(self.doors.waker.as_raw_fd()), readable).multi(true).build();
+            let entry = opcode::PollAdd::new(Fd(self.sources.waker.as_raw_fd()), readable).multi(true).build();
             if self.submit(Tag { kind: Kind::Wake, index: 0 }, entry).is_err() {
                 return;
             }
-            self.doors.is_waker_armed = true;
+            self.sources.is_waker_armed = true;
         }
         let mut has_retry = false;
-        for number in 0..self.doors.listeners.len() {
+        for number in 0..self.sources.listeners.len() {
             let tag = Tag { kind: Kind::Accept, index: u32::try_from(number).expect("listen() checked it") };
-            let listener = &mut self.doors.listeners[number];
+            let listener = &mut self.sources.listeners[number];
             if listener.retry_at.is_some_and(|at| clock::now() < at) {
                 has_retry = true;
                 continue;
@@ -261,11 +261,11 @@ impl UringTransport {
             if self.submit(tag, entry).is_err() {
                 return;
             }
-            let listener = &mut self.doors.listeners[number];
+            let listener = &mut self.sources.listeners[number];
             listener.accept = next;
             listener.retry_at = None;
         }
-        self.doors.needs_arming = has_retry;
+        self.sources.needs_arming = has_retry;
     }
 
     pub(super) fn push_cancel_any(&mut self) {
