@@ -1,7 +1,17 @@
-//! The client for the native protocol.
+//! The native client of Quorate, a replicated in-memory store.
 //!
 //! [`polling`] never blocks: the caller submits commands and polls for completions, which arrive in any order.
-//! [`blocking`] wraps it and executes one command at a time.
+//! [`blocking`] wraps it and executes one command at a time. [`wire`] is the protocol that both speak.
+//!
+//! With `quorate dev` running:
+//!
+//! ```no_run
+//! use quorate_client::{ClientOptions, blocking::Client};
+//!
+//! let mut client = Client::connect(ClientOptions::default())?;
+//! client.set(b"px:ACME", b"100.25")?; // returns once a quorum holds it
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! Every submitted command ends in exactly one [`Outcome`]. *Done* and *accepted* carry the [`Token`] of the log entry.
 //! *Refused* means that the command had no effect and never will. *Unknown* means that it may have had one, for example
