@@ -72,7 +72,7 @@ pub struct Config {
     /// distant members can respond in time.
     pub quorum_silence: Duration,
     /// How long after it rose the commit index is sent by itself, if nothing else carried it. A CPU that is busy with many
-    /// groups waits up to 220 times as long, and sends their notices together; one with more than 128 up to 40 ms in any case.
+    /// groups waits up to 220 times as long, and sends their notices together.
     pub commit_notice: Duration,
     /// How long a peer may owe an acknowledgement before the leader probes it.
     pub probe_after: Duration,

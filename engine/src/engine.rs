@@ -20,7 +20,7 @@
 //! refused. When the log is full, the oldest applied segment of any group is freed.
 
 mod alarms;
-mod bundles;
+mod compat;
 mod content;
 mod cutover;
 mod deferred;
@@ -36,7 +36,6 @@ mod read_index;
 pub(crate) mod recorder;
 mod saving;
 mod versions;
-mod write_buffers;
 
 use std::collections::BTreeMap;
 
@@ -47,13 +46,9 @@ use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
 use crate::group::cache::Cache;
 use crate::group::output::{Bottleneck, Ended, OutputQueue, Outputs, Refusal};
-use crate::group::replication::batching::{BUSY_WAITERS, Batching};
-use crate::group::replication::bundle::Bundles;
 use crate::group::replication::links::Links;
 use crate::group::replication::notices::Notices;
 use crate::group::replication::pace::Pace;
-use crate::group::replication::witness::Witness;
-use crate::group::replication::write_buffer::WriteBuffers;
 use crate::group::{Group, GroupStatus, Offers, Request, Shared, SharedQuorums, Submitted, Timer};
 use crate::machine::command::Command;
 use crate::machine::copying::scrub::Scrubbed;
@@ -117,13 +112,9 @@ pub struct Engine {
     alarms: Alarms,
     /// By position: the last entry whose key was prefetched.
     prefetched: Vec<LogIndex>,
-    /// When the last turn ended, for prefetching.
-    turn_ended: Instant,
     /// By position: `false` only if the replica is not stuck. Forwarding a request then need not touch its group.
     may_be_stuck: Vec<bool>,
     deferred: Option<Deferred>,
-    witness: Witness,
-    buffers: WriteBuffers,
     meter: Meter,
     scrub: Scrub,
     /// Copies of keys whose groups this node does not hold, if it is to keep any.
@@ -168,14 +159,7 @@ impl Engine {
         let size = settings.pool_size(groups.len());
         let timers = Wheel::new(settings.timer_tick, settings.timer_lists.trailing_zeros(), Instant(0));
         let successors_from = GroupId(groups.iter().map(|group| group.group.0 + 1).max().unwrap_or(0));
-        let mut batching = Batching::default();
-        // A batch keeps a segment of the log in use.
-        if groups.len() > prefetch::CACHED_GROUPS_MAX && size.segments as usize >= 4 * groups.len() {
-            batching.enable(BUSY_WAITERS);
-        }
         let shared = Shared {
-            batching,
-            bundles: Bundles::default(),
             garbage: Garbage::default(),
             backups: Default::default(),
             successors_from,
@@ -219,12 +203,9 @@ impl Engine {
             prefetched: vec![LogIndex(0); groups.len()],
             may_be_stuck: vec![true; groups.len()],
             deferred: None,
-            witness: Witness::default(),
-            buffers: WriteBuffers::default(),
             meter: Meter::new(groups.len()),
             groups,
             scrub: Scrub::default(),
-            turn_ended: Instant(0),
             followed: None,
             turned: None,
             offers: Vec::new(),
@@ -297,12 +278,10 @@ impl Engine {
     /// inlining it all made writes up to 10% slower.
     pub fn end_turn(&mut self, now: Instant) -> Outputs<'_> {
         self.shared.outputs.recycle();
-        self.shared.batching.record_waiters(now, self.shared.waiter_count);
         self.shared.notices.begin_turn(self.dirty.len());
         self.reschedule_applying(now);
         self.prefetch_committed();
-        self.turn_ended = now;
-        if self.next_alarm().is_some_and(|at| at <= now) {
+        if self.alarms.next_at().is_some_and(|at| at <= now) {
             self.ring_due(now);
         }
         while let Some(timer) = self.shared.timers.take_due(now) {
@@ -317,18 +296,13 @@ impl Engine {
             self.shared.garbage.free_slice();
         }
         while let Some(position) = self.dirty.pop() {
-            self.drain_buffer(position);
-            if !self.groups[position].try_end_steady_turn(&mut self.shared, now) {
-                self.groups[position].end_turn(&mut self.shared, now);
-                self.groups[position].take_garbage(&mut self.shared.garbage);
-                self.set_alarm(position);
-            }
+            self.groups[position].end_turn(&mut self.shared, now);
+            self.groups[position].take_garbage(&mut self.shared.garbage);
+            self.set_alarm(position);
             self.may_be_stuck[position] = self.groups[position].refuse_if_stuck().is_err();
             self.review_offers_of(now, position);
-            self.open_buffer(now, position);
             self.followed.iter_mut().chain(&mut self.turned).for_each(|list| list.push(position));
         }
-        self.shared.bundles.send_all(&mut self.shared.outputs);
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }
 
@@ -345,7 +319,7 @@ impl Engine {
     /// need not do so for the scrub.
     #[must_use]
     pub fn wakes_at(&self) -> (Option<Instant>, Option<Instant>) {
-        let of_groups = self.next_alarm();
+        let of_groups = self.alarms.next_at();
         let of_links = self.shared.links.next_due();
         let alarm_at = earlier(earlier(of_groups, of_links), self.shared.timers.next_at());
         (alarm_at, earlier(alarm_at, self.scrub.at))
@@ -357,7 +331,6 @@ impl Engine {
         !self.dirty.is_empty()
             || !self.shared.garbage.is_empty()
             || !self.shared.outputs.is_empty()
-            || self.shared.bundles.has_records()
             || self.deferred.as_ref().is_some_and(|due| !due.is_empty())
     }
 
@@ -382,7 +355,7 @@ impl Engine {
     /// Whether a group led here has yet to send a peer its commit index. It will within the commit notice delay.
     #[must_use]
     pub fn owes_notices(&self) -> bool {
-        self.shared.batching.holds_back() || self.groups.iter().any(Group::owes_notice)
+        self.groups.iter().any(Group::owes_notice)
     }
 
     /// Returns the groups that this node cannot lead. Either the core believes that it leads them, but it was deposed
@@ -395,7 +368,7 @@ impl Engine {
     /// Whether a request to `group` would be taken here: this replica leads it, or is about to.
     #[must_use]
     pub fn leads(&self, group: GroupId) -> bool {
-        self.position(group).is_some_and(|position| self.buffers.is_open(position) || self.groups[position].leads())
+        self.position(group).is_some_and(|position| self.groups[position].leads())
     }
 
     /// Whether a node that has this replica of a group may serve the group.
@@ -438,10 +411,8 @@ impl Engine {
     pub fn check(&self) {
         self.groups.iter().for_each(Group::check);
         let waiting: usize = self.groups.iter().map(|group| group.status(&self.shared).waiter_count).sum();
-        let waiting = waiting + self.buffers.waiter_count();
         assert_eq!(waiting, self.shared.waiter_count + self.shared.parked_count, "I8: every waiter is counted once");
         let reserved: usize = self.groups.iter().map(Group::reserved_bytes).sum();
-        let reserved = reserved + self.buffers.reserved_bytes();
         assert_eq!(reserved, self.shared.reserved_bytes, "what is reserved is given back once");
     }
 
@@ -482,20 +453,14 @@ impl Engine {
             return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
         };
         self.meter.record(position, || Command::key_in(request.command).unwrap_or_default());
-        if self.try_buffer(now, position, request).is_some() {
-            return;
-        }
-        self.drain_buffer(position);
         loop {
             match self.groups[position].submit(&mut self.shared, now, request) {
-                Ok(Submitted::Plain | Submitted::Taken) => return self.queue_turn(position),
+                Ok(Submitted::Taken) => return self.mark_dirty(position),
                 Ok(Submitted::LogFull) if self.release_oldest() => {}
                 Ok(Submitted::LogFull) => {
                     let refusal = Refusal::Overload { what: Bottleneck::Log, retry_after: LOG_RETRY_AFTER };
                     return self.shared.outputs.reply(request.token, Ended::Refused(refusal));
                 }
-                // What buffers have reserved is mostly given back when they are applied.
-                Err(Refusal::OutOfMemory { .. }) if self.drain_all_buffers() => {}
                 Err(refusal) => return self.shared.outputs.reply(request.token, Ended::Refused(refusal)),
             }
         }
@@ -505,17 +470,15 @@ impl Engine {
     fn handle_message(&mut self, now: Instant, envelope: &Envelope<'_>) {
         let Some(position) = self.position(envelope.group) else { return };
         if envelope.message.is_bundle() {
-            return self.handle_bundle(now, position, envelope);
+            return self.refuse_bundle(envelope.from, position, &envelope.message);
         }
         if self.is_for_cache(now, position, envelope) {
             return;
         }
-        self.queue_turn(position);
+        self.mark_dirty(position);
         self.prefetch_applied_by(position, &envelope.message);
-        self.drain_for(position, envelope);
         // What does not fit is not acknowledged; the leader sends it again.
         while self.groups[position].handle_message(&mut self.shared, now, envelope).is_err() && self.release_oldest() {}
-        self.review_tail(position);
     }
 
     /// Passes a message to the cache if it is meant for it. Returns whether it was.
@@ -542,7 +505,6 @@ impl Engine {
         self.shared.busy.retain(|node| *node != peer.node);
         self.shared.connected.retain(|known| known.node != peer.node);
         self.shared.connected.push(peer);
-        self.shared.bundles.forget(peer.node);
         self.shared.links.connected(peer.node, now);
         for position in 0..self.groups.len() {
             self.mark_dirty(position);
@@ -554,7 +516,6 @@ impl Engine {
     fn on_peer_lost(&mut self, peer: ReplicaId) {
         self.shared.busy.retain(|node| *node != peer.node);
         self.shared.connected.retain(|known| *known != peer);
-        self.shared.bundles.forget(peer.node);
         if self.shared.connected(peer.node).is_none() {
             self.shared.links.lost(peer.node);
         }
@@ -605,35 +566,12 @@ impl Engine {
         self.release_applied()
     }
 
-    fn next_alarm(&self) -> Option<Instant> {
-        earlier(self.alarms.next_at(), self.shared.batching.next_at())
-    }
-
-    /// Runs the alarms and batches that are due.
+    /// Runs the alarms that are due.
     #[inline(never)]
     fn ring_due(&mut self, now: Instant) {
-        self.visit_due(
-            |engine| engine.alarms.take_due(now),
-            |engine, at| {
-                while engine.groups[at].on_alarm(&mut engine.shared, now).is_err() && engine.release_oldest() {}
-            },
-        );
-        self.visit_due(|engine| engine.shared.batching.take_due(now), |engine, at| engine.groups[at].on_batch_due());
-    }
-
-    /// Visits the groups that `take` yields, and gives each a whole turn.
-    fn visit_due(&mut self, take: impl Fn(&mut Self) -> Option<usize>, visit: impl Fn(&mut Self, usize)) {
-        loop {
-            let mut due = [0; Self::PREFETCH_LEN];
-            let len = due.iter_mut().map_while(|slot| take(self).map(|position| *slot = position)).count();
-            if len == 0 {
-                return;
-            }
-            self.prefetch_groups(due[..len].iter().copied());
-            for &position in &due[..len] {
-                self.mark_dirty(position);
-                visit(self, position);
-            }
+        while let Some(position) = self.alarms.take_due(now) {
+            self.mark_dirty(position);
+            while self.groups[position].on_alarm(&mut self.shared, now).is_err() && self.release_oldest() {}
         }
     }
 
@@ -675,7 +613,6 @@ impl Engine {
         let rest = self.scrub.budget - at_once;
         while at_once > 0 {
             let position = self.scrub.position;
-            self.drain_buffer(position);
             match self.groups[position].scrub(&mut self.shared, &mut at_once) {
                 Scrubbed::Partly => break,
                 Scrubbed::Whole => {}
@@ -705,28 +642,16 @@ impl Engine {
         if let Some(owner) = owner_of(Group::can_release) {
             self.groups[owner].release_oldest(&mut self.shared.pool);
         } else if let Some(owner) = owner_of(Group::is_all_applied) {
-            // What a witness or a buffer holds needs the last page. If that keeps the log, the caller tries again and finds another one.
-            self.close_tail(owner);
-            if self.groups[owner].is_all_applied() {
-                self.groups[owner].release_all(&mut self.shared.pool);
-            }
+            self.groups[owner].release_all(&mut self.shared.pool);
         } else {
             return false;
         }
         true
     }
 
-    /// Gives a group a whole turn.
-    fn mark_dirty(&mut self, position: usize) {
-        self.close_tail(position);
-        self.groups[position].end_steady();
-        self.queue_turn(position);
-    }
-
-    /// Gives a group a turn, after an input that has decided itself whether the group stays steady.
+    /// Schedules a group for the end of the turn.
     #[inline]
-    fn queue_turn(&mut self, position: usize) {
-        self.drain_buffer(position);
+    fn mark_dirty(&mut self, position: usize) {
         if self.groups[position].mark_dirty() {
             self.dirty.push(position);
             self.may_be_stuck[position] = true;

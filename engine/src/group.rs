@@ -4,7 +4,6 @@
 //! `requests` and `admission`, replicates in `sending`, and talks to the core in `change`. `divergence` repairs corrupt
 //! replicas.
 
-mod batching;
 pub mod cache;
 pub mod changes;
 mod content;
@@ -30,8 +29,6 @@ use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Settings};
 use crate::control::record::News;
 use crate::group::output::{Event, OutputQueue, Refusal, SmallMessage, Token};
-use crate::group::replication::batching::Batching;
-use crate::group::replication::bundle::Bundles;
 use crate::group::replication::links::Links;
 use crate::group::replication::pace::Pace;
 use crate::group::waiting::AckPlace;
@@ -52,7 +49,6 @@ use takeover::deposed_writes::OrphanedWrites;
 use takeover::release::Tenure;
 
 pub(crate) use durability::saving::{Description, Marks, SavedGroup};
-pub(crate) use leader::admission::broken_limit;
 pub(crate) use leader::downtime::WallClock;
 pub(crate) use leader::quorums::SharedQuorums;
 pub(crate) use reads::follower::Reading;
@@ -96,8 +92,6 @@ pub(crate) struct Shared {
     pub(crate) timers: Wheel<Timer>,
     pub(crate) quorums: SharedQuorums,
     pub(crate) notices: crate::group::replication::notices::Notices,
-    pub(crate) batching: Batching,
-    pub(crate) bundles: Bundles,
     pub(crate) garbage: Garbage,
     pub(crate) backups: backup_senders::BackupSenders,
     /// Every group that the engine was created with has a lower id, and no successor has.
@@ -179,13 +173,11 @@ pub struct Request<'a> {
 pub(crate) enum Submitted {
     /// The request is on its way, or was answered.
     Taken,
-    /// As `Taken`: a plain `SET` was appended, and nothing else.
-    Plain,
     /// Nothing happened: the log needs room first.
     LogFull,
 }
 
-/// One group. The order of the fields is that in which they are [loaded](prefetch).
+/// One group. The fields that every write touches come first.
 #[derive(Debug, Hash)]
 #[repr(C, align(64))]
 pub(crate) struct Group {
@@ -203,10 +195,6 @@ pub(crate) struct Group {
     loss_gen: u64,
     /// Whether the state of the replica is wrong.
     diverged: Option<Box<Diverged>>,
-    /// See [`batching::steady`].
-    steady_until: Instant,
-    /// Whether the last request was a plain `SET`. Kept only where batching is enabled.
-    was_request_plain: bool,
     /// Whether it is on the list of groups with something to do at the end of the turn.
     is_dirty: bool,
     /// Whether the leader drains for its pending change, which is a cutover or a handover.
@@ -280,8 +268,6 @@ impl Group {
             scrubbed: [LogIndex(0); 2],
             left: OrphanedWrites::default(),
             is_dirty: false,
-            steady_until: Instant(0),
-            was_request_plain: false,
             tells_agreed: settings.tells_agreed,
         }
     }
@@ -300,12 +286,8 @@ impl Group {
         request: &Request<'_>,
     ) -> Result<Submitted, Refusal> {
         self.refuse_if_stuck()?;
-        let is_steady = self.is_steady(now);
         if let Some(mut leading) = self.leading() {
-            let submitted = leading.submit(shared, now, request, is_steady);
-            // Even a refused request may have ended overdue keys first.
-            self.record_request(shared, matches!(submitted, Ok(Submitted::Plain)));
-            return submitted;
+            return leading.submit(shared, now, request);
         }
         match &self.role {
             Role::Leader(_) | Role::Candidate(_) => {
@@ -329,9 +311,7 @@ impl Group {
         set: &crate::machine::command::Command<'_>,
     ) -> Option<()> {
         self.refuse_if_stuck().ok()?;
-        self.leading()?.try_append_set(shared, now, request, set)?;
-        self.record_request(shared, true);
-        Some(())
+        self.leading()?.try_append_set(shared, now, request, set).map(drop)
     }
 
     pub(crate) fn on_peer_connected(&mut self, shared: &mut Shared, now: Instant, peer: ReplicaId) {
@@ -371,9 +351,6 @@ impl Group {
         envelope: &Envelope<'_>,
     ) -> Result<(), LogFull> {
         let Envelope { from, epoch, .. } = *envelope;
-        if !self.is_plain(envelope) {
-            self.end_steady();
-        }
         match &envelope.message {
             Message::Append(_) | Message::Chunk(_) if self.tenure == Tenure::Released => Ok(()),
             Message::Append(_) | Message::Chunk(_) => self.handle_from_leader(shared, now, envelope),
@@ -467,7 +444,6 @@ impl Group {
 
     /// Follows from now on, whatever it was before.
     fn step_down(&mut self, shared: &mut Shared, leader: Option<ReplicaId>) {
-        self.end_steady();
         match &mut self.role {
             Role::Leader(deposed) => {
                 shared.outputs.notify(Event::Deposed { group: self.config.group, epoch: self.config.epoch });
@@ -576,7 +552,6 @@ impl Group {
             self.flush_acks(shared, true);
         }
         self.sample_key_clock(shared, now);
-        self.review_steady(shared, now);
     }
 
     /// Applies committed entries, unless this replica leads or has diverged. A follower can put this off until it has

@@ -1,6 +1,5 @@
 //! Data structures that know nothing of replication: queues, the timer wheel and lock-free primitives.
 
-pub(crate) mod delay_queue;
 pub(crate) mod inline_queue;
 pub(crate) mod lazy_box;
 pub(crate) mod slab;

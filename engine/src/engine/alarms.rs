@@ -8,7 +8,6 @@ use core::hash::{Hash, Hasher};
 use std::collections::BinaryHeap;
 
 use crate::base::time::Instant;
-use crate::util::sync::hardware::touch;
 
 #[derive(Debug)]
 pub(super) struct Alarms {
@@ -53,11 +52,6 @@ impl Alarms {
     #[inline]
     pub(super) fn queued(&self, position: usize) -> Option<Instant> {
         self.by_position[position].queued
-    }
-
-    #[inline]
-    pub(super) fn prefetch(&self, position: usize) {
-        touch(&self.by_position[position]);
     }
 
     /// Replaces the alarm of a group.

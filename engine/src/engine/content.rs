@@ -85,7 +85,6 @@ impl Engine {
     ///
     /// Cost: as [`Engine::read`], then one hash per key written in the group until it has had no reads for a second.
     pub fn offer(&mut self, now: Instant, group: GroupId, key: &[u8]) {
-        self.apply_acknowledged(group);
         if let Some(position) = self.position(group)
             && let Some(offers) = self.offers.get_mut(position)
         {
@@ -103,7 +102,6 @@ impl Engine {
 
     /// Enables or disables tracking of the groups that may have committed entries. Enabling it again keeps the list.
     pub fn follow(&mut self, is_wanted: bool) {
-        self.drain_all_buffers();
         self.followed = is_wanted.then(|| self.followed.take().unwrap_or_default());
     }
 
@@ -203,7 +201,6 @@ impl Engine {
     ///
     /// If the replica's state is replaced, readers are told to ask the owner instead.
     pub fn share(&mut self, group: GroupId, lines_max: usize) -> Option<LineReader> {
-        self.apply_acknowledged(group);
         self.position(group).map(|position| self.groups[position].share(lines_max))
     }
 
@@ -262,7 +259,6 @@ impl Engine {
     /// Changes the state of one replica behind the log's back, to show that this is noticed. Returns whether there was
     /// something to change.
     pub fn corrupt(&mut self, group: GroupId, key: &[u8], damage: Damage) -> bool {
-        self.apply_acknowledged(group);
         self.position(group).is_some_and(|position| self.groups[position].corrupt(key, damage))
     }
 

@@ -125,7 +125,6 @@ impl Engine {
     /// Without a map, the group has no log and no known successors.
     pub(super) fn retire(&mut self, now: Instant, group: GroupId, map: Option<&PartitionMap>) -> Source {
         let position = self.position(group).expect("it is live");
-        self.close_tail(position);
         let final_epoch =
             map.into_iter().flat_map(sources_of).find(|(source, _)| *source == group).map(|(_, epoch)| epoch);
         let source = self.groups[position].retire(&mut self.shared, final_epoch);

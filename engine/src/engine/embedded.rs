@@ -19,11 +19,11 @@ impl Engine {
         command: &Command<'_>,
     ) -> Option<()> {
         let position = self.position(group).filter(|_| command.is_plain_set())?;
-        if self.buffers.is_open(position) || !self.offers.is_empty() {
+        if !self.offers.is_empty() {
             return None;
         }
         self.groups[position].try_append_set(&mut self.shared, now, (token, slot), command)?;
-        self.queue_turn(position);
+        self.mark_dirty(position);
         Some(())
     }
 

@@ -9,30 +9,9 @@ use crate::protocol::entry::Entry;
 use super::Engine;
 
 impl Engine {
-    /// Has leaders batch for spare followers whenever a request waits, however few the groups.
-    #[doc(hidden)]
-    pub fn batch_always(&mut self) {
-        self.shared.batching.enable(1);
-    }
-
-    /// Whether a leader holds entries back from spare followers.
-    pub(crate) fn has_batch(&self) -> bool {
-        self.groups.iter().any(|group| group.batch().is_some())
-    }
-
-    /// Whether a follower holds entries that are not in its log.
-    pub(crate) fn is_witness(&self) -> bool {
-        (0..self.groups.len()).any(|position| self.witness.held(position).is_some())
-    }
-
     /// Whether a snapshot is in the middle of a large value.
     pub(crate) fn is_receiving_value(&self) -> bool {
         self.groups.iter().filter_map(Group::installing).any(|replica| replica.state.keys().incoming_key().is_some())
-    }
-
-    /// Whether a leader has writes that are not in its log.
-    pub(crate) fn has_buffered(&self) -> bool {
-        self.buffers.reserved_bytes() > 0
     }
 
     /// Calls `visit` for each group with its commit index, the last entry applied and the digest of the state there.
@@ -59,12 +38,9 @@ impl Engine {
             dirty,
             alarms,
             scrub: _,
-            turn_ended: _,
             prefetched: _,
             meter: _,
             deferred: _,
-            witness: _,
-            buffers: _,
             may_be_stuck: _,
             cache: _,
             followed: _,
@@ -75,8 +51,6 @@ impl Engine {
         let Shared {
             feature_version: _,
             notices: _,
-            batching: _,
-            bundles: _,
             garbage: _,
             backups: _,
             successors_from: _,

@@ -10,12 +10,12 @@ use crate::base::ids::{GroupId, LogIndex, Slot};
 use crate::group::Group;
 use crate::machine::keys::kv::KeyPrefetcher;
 use crate::protocol::message::Message;
-use crate::util::sync::hardware::touch;
+use crate::util::sync::hardware::touch_all;
 
 /// A smaller store stays cached.
 const CACHED_BYTES_MAX: usize = 1 << 20;
 /// So do this many groups.
-pub(super) const CACHED_GROUPS_MAX: usize = 128;
+const CACHED_GROUPS_MAX: usize = 128;
 
 /// What an input is likely to touch. It need not be true.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,26 +24,19 @@ pub struct Upcoming {
     appends: bool,
     /// The entries through this one may be applied.
     commit: LogIndex,
-    /// Whether it acknowledges an append, not a bundle.
-    is_ack: bool,
 }
 
 impl Upcoming {
     /// A write, or an append with this commit index.
     #[must_use]
     pub fn append(group: GroupId, commit: LogIndex) -> Self {
-        Self { group, appends: true, commit, is_ack: false }
+        Self { group, appends: true, commit }
     }
 
     /// An acknowledgement.
     #[must_use]
     pub fn ack(group: GroupId, matched: LogIndex) -> Self {
-        Self { group, appends: false, commit: matched, is_ack: true }
-    }
-
-    /// A witness's reply.
-    pub(super) fn witnessed(group: GroupId, last: LogIndex) -> Self {
-        Self { group, appends: false, commit: last, is_ack: false }
+        Self { group, appends: false, commit: matched }
     }
 }
 
@@ -61,10 +54,7 @@ impl Engine {
     #[inline]
     pub fn prefetch_log(&self, input: Upcoming) {
         let position = input.appends.then(|| self.position(input.group)).flatten();
-        position.inspect(|position| match self.buffers.get(*position) {
-            Some(buffer) => buffer.prefetch_end(),
-            None => self.groups[*position].prefetch_for_append(&self.shared.pool),
-        });
+        position.inspect(|position| self.groups[*position].prefetch_for_append(&self.shared.pool));
     }
 
     /// Loads what the next inputs touch.
@@ -76,14 +66,6 @@ impl Engine {
         }
     }
 
-    /// Whether the host should end the turn before it handles more inputs, because their groups would evict each other.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub fn is_batch_full(&self) -> bool {
-        self.dirty.len() >= 2 * Self::PREFETCH_LEN && self.has_many_groups()
-    }
-
     /// Loads what the read indexes of up to [`Engine::PREFETCH_LEN`] groups depend on.
     pub(crate) fn prefetch_leaders(&self, groups: impl Iterator<Item = GroupId> + Clone) {
         self.prefetch_groups(groups.filter_map(|group| self.position(group)));
@@ -91,47 +73,13 @@ impl Engine {
 
     /// Loads up to [`Engine::PREFETCH_LEN`] groups, by position, unless all stay cached.
     #[inline(always)]
-    pub(super) fn prefetch_groups(&self, positions: impl Iterator<Item = usize> + Clone) {
+    fn prefetch_groups(&self, positions: impl Iterator<Item = usize> + Clone) {
         if self.has_many_groups() {
-            let whole_turn = Upcoming::append(GroupId::default(), LogIndex(u64::MAX));
-            self.load_groups(positions.map(|position| (position, whole_turn)));
-        }
-    }
-
-    /// Loads as much of each group as its input needs.
-    #[inline(always)]
-    fn load_groups(&self, batch: impl Iterator<Item = (usize, Upcoming)> + Clone) {
-        let groups = || batch.clone().map(|(position, input)| (&self.groups[position], position, input));
-        for (group, position, input) in groups() {
-            group.prefetch_head();
-            self.buffers.get(position).inspect(|buffer| buffer.prefetch());
-            if !input.appends {
-                group.prefetch_state();
-                touch(&self.prefetched[position]);
-            }
-            // Every message looks at the tail, and no request does.
-            if input.is_ack | (input.appends & (input.commit > LogIndex(0))) {
-                self.witness.prefetch(position);
-            }
-        }
-        let mut is_whole = [false; Self::PREFETCH_LEN];
-        for ((group, position, input), is_whole) in groups().zip(&mut is_whole) {
-            group.prefetch_role();
-            let commit = if input.appends { input.commit } else { LogIndex(0) };
-            *is_whole = group.expects_whole_turn(self.turn_ended, commit);
-            if *is_whole {
-                group.prefetch_rest();
-                self.alarms.prefetch(position);
-                touch(&self.prefetched[position]);
-            }
-        }
-        let has_bundles = self.shared.bundles.is_used();
-        for ((group, position, input), is_whole) in groups().zip(is_whole) {
-            group.prefetch_peers(self.turn_ended, has_bundles & !is_whole & !input.is_ack);
-            if !input.appends {
-                group.prefetch_for_ack();
-            }
-            self.buffers.get(position).inspect(|buffer| buffer.prefetch_entries());
+            // Each pass follows the pointers that the previous one has loaded.
+            let groups = positions.map(|position| &self.groups[position]);
+            groups.clone().for_each(touch_all);
+            groups.clone().for_each(Group::prefetch_role);
+            groups.for_each(Group::prefetch_peers);
         }
     }
 
@@ -139,14 +87,9 @@ impl Engine {
     fn load(&mut self, upcoming: &[Upcoming]) {
         let mut batch = [(0, Upcoming::default()); Self::PREFETCH_LEN];
         let known = upcoming.iter().filter_map(|input| Some((self.position(input.group)?, *input)));
-        let unbuffered = known.filter(|(position, input)| {
-            input.is_ack || self.buffers.get(*position).inspect(|buffer| buffer.prefetch()).is_none()
-        });
-        let len = batch.iter_mut().zip(unbuffered).map(|(slot, input)| *slot = input).count();
+        let len = batch.iter_mut().zip(known).map(|(slot, input)| *slot = input).count();
         let batch = &batch[..len];
-        if self.has_many_groups() {
-            self.load_groups(batch.iter().copied());
-        }
+        self.prefetch_groups(batch.iter().map(|(position, _)| *position));
         for (position, input) in batch {
             if !(input.appends && self.deferred.is_some()) {
                 self.groups[*position].prefetch_unapplied(&self.shared.pool, input.commit);
@@ -181,7 +124,7 @@ impl Engine {
 
     /// `commits`: positions, each with the index that it applies; `None` for its own commit index.
     #[inline(never)]
-    pub(super) fn load_keys(&mut self, commits: impl Iterator<Item = (usize, Option<LogIndex>)>) {
+    fn load_keys(&mut self, commits: impl Iterator<Item = (usize, Option<LogIndex>)>) {
         if self.has_large_store() {
             let mut prefetcher = KeyPrefetcher::new();
             for (position, commit) in commits {

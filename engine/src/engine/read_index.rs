@@ -12,17 +12,11 @@ impl Engine {
     #[inline]
     pub(crate) fn read_index(&mut self, now: Instant, group: GroupId) -> Option<ReadIndex> {
         let position = self.position(group)?;
-        self.drain_buffer(position);
         let index = self.groups[position].read_index(&self.shared, now);
         if self.groups[position].wants_lease() {
             self.mark_dirty(position);
         }
         index
-    }
-
-    /// Records that a follower has asked for read indexes.
-    pub(crate) fn record_follower_read(&mut self, now: Instant) {
-        self.shared.batching.record_follower_read(now);
     }
 
     /// Appends to `answer` the answer to a read of keys that began before `index` was given. `None`: the leader has to.

@@ -102,7 +102,6 @@ impl Recorder {
         (mode, limits): (Mode, Limits),
         Log { end, has_groups, is_checkpointing }: Log,
     ) -> Self {
-        engine.end_bundles();
         engine.groups.iter_mut().for_each(|group| group.set_recorded(has_groups && !group.is_retired()));
         let is_sync = mode == Mode::Sync && !planted::is(durability::ACK_BEFORE_SYNC);
         engine.shared.outputs.set_withholding(is_sync);

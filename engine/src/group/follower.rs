@@ -114,13 +114,6 @@ impl Follower {
         self.matched
     }
 
-    /// Records that the log equals that of `leader` through `last`.
-    pub(super) fn record_matched(&mut self, leader: ReplicaId, last: LogIndex) {
-        if self.leader == Some(leader) {
-            self.matched = self.matched.max(last);
-        }
-    }
-
     pub(super) fn renewals(&self) -> u64 {
         self.renewals
     }

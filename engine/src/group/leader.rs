@@ -32,7 +32,6 @@ use crate::base::planted::{self, rule};
 use crate::base::time::{Instant, LogTime, earlier, nanos};
 use crate::config::{GroupConfig, Settings};
 use crate::group::output::{Ended, Event, Refusal, Stuck};
-use crate::group::replication::batching::BatchTimers;
 use crate::group::replication::founding::{Founding, Verdict, view_quorum};
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::{Peer, Progress, SnapshotSend, Tally};
@@ -44,7 +43,6 @@ use crate::storage::log::LogFull;
 use crate::storage::replica::Replica;
 use crate::util::lazy_box::LazyBox;
 
-use super::batching::batch::Batch;
 use super::divergence::{Dispute, OwnFault};
 use super::reads::readers::Coherence;
 use super::takeover::change::LiveChange;
@@ -60,7 +58,7 @@ use wait_queues::Lines;
 pub(super) use append::NewEntry;
 use append::Uncommitted;
 
-/// The state of a leader beside its replica. The fields before `notice_due` are all that a [steady](super::batching::steady) one touches.
+/// The state of a leader beside its replica. The fields that every write touches come first.
 #[derive(Debug, Hash)]
 #[repr(C, align(64))]
 pub(super) struct Leader {
@@ -84,8 +82,6 @@ pub(super) struct Leader {
     /// The last stamp given.
     pub(super) stamped: LogTime,
     pub(super) expiry: LazyBox<Expiry>,
-    pub(super) batch: Option<Batch>,
-    pub(super) batch_timers: BatchTimers,
     /// What it has found out about its own state, until it steps down for it.
     pub(super) own_fault: Option<Box<OwnFault>>,
     /// What its own copy counts for. Until its epoch is on disk that is `None`, and it sends nothing.
@@ -100,7 +96,7 @@ pub(super) struct Leader {
     pub(super) dispute: Dispute,
     /// Whether reads that could be answered were left for the next turn, which is to come at once.
     pub(super) has_ready_reads: bool,
-    /// When peers that do not know the commit index yet must be told, unless that waits for a batch.
+    /// When peers that do not know the commit index yet must be told.
     pub(super) notice_due: Option<Instant>,
     /// How far renewals of leases have spread.
     pub(super) spread: Spread,
@@ -180,8 +176,6 @@ impl Leader {
             expiry: LazyBox::default(),
             expire_from: Instant(0),
             notice_due: None,
-            batch: None,
-            batch_timers: BatchTimers::default(),
             wants_lease: false,
             dispute: Dispute::None,
             own_fault: None,
@@ -282,12 +276,6 @@ impl Leader {
     /// Returns since when there has been something to wait for without a break.
     pub(super) fn waits_since(&self) -> Option<Instant> {
         self.waits_since
-    }
-
-    /// Records whether there is something to wait for at the end of a turn.
-    #[inline]
-    pub(super) fn record_waiting(&mut self, now: Instant, is_waiting: bool) {
-        self.waits_since = self.waits_since.or(Some(now)).filter(|_| is_waiting);
     }
 
     /// Whether it has been waiting without a lease for a whole lease length. False while a probe is outstanding,
@@ -719,7 +707,6 @@ impl Leading<'_> {
             return;
         }
         self.replica.advance_commit(held);
-        self.mark_spare_followers(shared);
         if let Status::Proposing { .. } = self.leader.status {
             self.leader.status = Status::Serving { view };
         }
@@ -731,12 +718,6 @@ impl Leading<'_> {
     }
 
     // ---- the end of a turn ----
-
-    /// Whether the coherent index is needed, for readers or for change feeds.
-    #[inline]
-    pub(super) fn has_readers(&self, shared: &Shared) -> bool {
-        !self.readers.is_empty() || self.leader.coherence.has_lease_requests() || shared.settings.tells_agreed
-    }
 
     pub(super) fn end_turn(&mut self, shared: &mut Shared, now: Instant, position: usize) {
         if let Status::Founding(_) = self.leader.status {
@@ -753,25 +734,25 @@ impl Leading<'_> {
         if self.config.write_quorum == 1 {
             self.advance_commit(shared, now);
         }
-        let has_readers = self.has_readers(shared);
+        // Change feeds need the coherent index too.
+        let has_readers =
+            !self.readers.is_empty() || self.leader.coherence.has_lease_requests() || shared.settings.tells_agreed;
         if has_readers {
             self.advance_coherent(shared, now);
         }
         self.serve_reads(shared, now);
         let awaits_confirmation = self.advance_quorums(shared, now);
         let wants_lease = core::mem::take(&mut self.leader.wants_lease);
-        let is_behind = self.send_appends(shared, now, position, (wants_lease, has_readers));
+        let is_behind = self.send_appends(shared, now, position, wants_lease);
         if has_readers {
             self.notify_readers(shared, now);
         }
         if self.replica.state.renewals().last() > 0 {
             self.spread_renewals(shared, now);
         }
-        let is_deferred =
-            shared.batching.is_enabled() && self.review_batch_timers(shared, now, position, (is_behind, has_readers));
         if !is_behind {
             self.leader.notice_due = None;
-        } else if self.leader.notice_due.is_none() && !is_deferred {
+        } else if self.leader.notice_due.is_none() {
             self.leader.notice_due = Some(shared.notices.schedule(now));
         }
         // A leader without a quorum has no waiters, as it refuses requests, but must still count as waiting.
@@ -779,6 +760,6 @@ impl Leading<'_> {
             || self.leader.waiting.has_reads()
             || awaits_confirmation
             || self.check_quorum(shared).is_err();
-        self.leader.record_waiting(now, is_waiting);
+        self.leader.waits_since = self.leader.waits_since.or(Some(now)).filter(|_| is_waiting);
     }
 }

@@ -3,15 +3,11 @@
 //! [`quorum`] computes commit indexes and lease ends, `progress` tracks what to send each peer, `pace` limits the
 //! snapshot rate, `founding` bootstraps a static configuration, and [`comparison`] detects diverged replicas.
 
-pub(crate) mod batching;
-pub(crate) mod bundle;
 pub(crate) mod founding;
 pub(crate) mod links;
 pub(crate) mod notices;
 pub(crate) mod pace;
 pub(crate) mod progress;
-pub(crate) mod witness;
-pub(crate) mod write_buffer;
 
 pub use crate::protocol::comparison;
 pub use crate::protocol::quorum;

@@ -6,13 +6,13 @@ use crate::util::sync::pool::Pool;
 impl Group {
     /// Whether its oldest segment can go.
     pub(crate) fn can_release(&self) -> bool {
-        self.replica.log.can_release_oldest(self.releasable())
+        self.replica.log.can_release_oldest(self.replica.releasable())
             || self.installing().is_some_and(|copy| copy.log.can_release_oldest(copy.applied.index))
     }
 
     /// Gives up its oldest segment.
     pub(crate) fn release_oldest(&mut self, pool: &mut Pool) {
-        if self.replica.log.release_oldest(pool, self.releasable()) > 0 {
+        if self.replica.log.release_oldest(pool, self.replica.releasable()) > 0 {
             return;
         }
         if let Role::Follower(follower) = &mut self.role {
@@ -22,7 +22,7 @@ impl Group {
 
     /// Whether its log is there, and could go as a whole.
     pub(crate) fn is_all_applied(&self) -> bool {
-        self.replica.log.len_bytes() > 0 && self.replica.log.last() == self.releasable()
+        self.replica.log.len_bytes() > 0 && self.replica.log.last() == self.replica.releasable()
     }
 
     /// Gives up its log, all of which is applied.

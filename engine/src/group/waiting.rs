@@ -172,12 +172,6 @@ impl WaitingList {
         self.writes.pop_front().map(|waiter| waiter.token)
     }
 
-    /// Loads what completing the first write touches.
-    #[inline]
-    pub(crate) fn prefetch(&self) {
-        self.writes.prefetch();
-    }
-
     /// Takes the first write whose deadline has come.
     pub fn take_late_write(&mut self, now: Instant) -> Option<(LogIndex, Token)> {
         let waiter = self.writes.pop_front_if(|waiter| waiter.deadline <= now)?;

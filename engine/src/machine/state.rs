@@ -337,11 +337,6 @@ impl State {
         }
     }
 
-    /// Whether a plain `SET` answers `OK` here, and no other thread reads what it writes.
-    pub(crate) fn allows_buffered_sets(&self) -> bool {
-        self.leases.is_empty() && self.lines.is_none()
-    }
-
     /// Has other threads read the keys from now on: up to `lines_max` of them, and short strings only.
     pub(crate) fn share(&mut self, id: EntryId, lines_max: usize) -> LineReader {
         let lines = self.lines.insert(Box::new(LineWriter::new(lines_max)));

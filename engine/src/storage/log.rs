@@ -468,24 +468,6 @@ impl Log {
         (through, page.offset(pool, through.next()) - page.offset(pool, first))
     }
 
-    /// Returns how much can be appended without another page, in the unit of [`Log::room_for`].
-    #[inline]
-    pub(crate) fn room(&self, pool: &Pool) -> usize {
-        self.pages.last().map_or(0, |page| page.room(pool))
-    }
-
-    /// Returns the room that `count` entries of so many `bytes` in all take, with their offsets.
-    #[inline]
-    pub(crate) const fn room_for(count: usize, bytes: usize) -> usize {
-        bytes + count * size_of::<u32>()
-    }
-
-    /// Whether the entry at `index` is in the last page.
-    #[inline]
-    pub(crate) fn is_in_last_page(&self, index: LogIndex) -> bool {
-        self.pages.last().is_some_and(|page| (page.first()..=self.last.index).contains(&index))
-    }
-
     /// Returns the bytes of the entries `first ..= last` if they are in the log and in one page.
     ///
     /// Cost: O(1) in the last page.

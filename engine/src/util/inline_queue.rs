@@ -5,8 +5,6 @@
 
 use std::collections::VecDeque;
 
-use crate::util::sync::hardware::touch;
-
 #[derive(Debug, Hash)]
 pub(crate) struct InlineQueue<T> {
     /// `None` only if the queue is empty.
@@ -70,12 +68,6 @@ impl<T> InlineQueue<T> {
     pub(crate) fn clear(&mut self) {
         self.front = None;
         self.rest.clear();
-    }
-
-    /// Loads the element that the next pop moves to the front.
-    #[inline(always)]
-    pub(crate) fn prefetch(&self) {
-        self.rest.front().inspect(|second| touch(*second));
     }
 }
 

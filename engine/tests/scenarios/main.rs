@@ -1,7 +1,7 @@
 //! Tests of the engine through its public API, one subject a module. They share a binary to keep the build short.
 
 mod automata;
-mod batching;
+mod bundles;
 mod caches;
 mod changes;
 mod coherent_reads;
@@ -34,5 +34,3 @@ mod timer_wheel;
 mod transactions;
 mod versions;
 mod waiting_list;
-mod witnesses;
-mod write_buffers;

@@ -112,15 +112,6 @@ fn seeds_with_pipelines_through_the_router_pass() {
 }
 
 #[test]
-fn seeds_with_batches_for_spare_followers_pass() {
-    let seeds = [500_000, ROUTER_SEEDS.start + 500_000, MOVE_SEEDS.start + 500_000].into_iter();
-    let reports = seeds.flat_map(|first| first..first + 15).map(|seed| run(seed, Mode::Core));
-    let batching =
-        reports.filter(|report| report.sometimes.contains("a leader held entries back from a spare follower"));
-    assert!(batching.count() >= 15);
-}
-
-#[test]
 fn seeds_with_rebalancing_pass() {
     let reached: Vec<_> = (MOVE_SEEDS.start..).take(40).flat_map(|seed| run(seed, Mode::Core).sometimes).collect();
     for what in [

@@ -58,7 +58,6 @@ fn smr_3_a_leader_that_is_killed_under_load_is_succeeded_and_comes_back_as_a_mem
     cluster.assert_equal(&[1, 2, 3]);
 }
 
-/// With so many groups, the last writes are held by witnesses when their leader dies.
 #[test]
 fn no_pipelined_write_to_hundreds_of_groups_is_lost_with_its_leader() {
     let mut cluster = Cluster::start(&Shape::three().suspicion("2 s").partitions(300).cpus(&[1, 2, 1]));

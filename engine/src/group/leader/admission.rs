@@ -26,7 +26,7 @@ pub(in crate::group) const RETRY_AFTER: Duration = Duration::from_micros(500);
 
 /// Returns the first limit that a command breaks.
 #[inline(always)]
-pub(crate) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
+pub(super) fn broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refusal> {
     let fits = command.key.len() <= settings.key_bytes_max && command.value.len() <= settings.value_bytes_max;
     if command.is_plain_set() && fits { None } else { find_broken_limit(settings, command) }
 }

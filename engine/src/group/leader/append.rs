@@ -28,11 +28,6 @@ impl Uncommitted {
         self.reserved.iter().sum()
     }
 
-    /// Loads what [`Uncommitted::take`] touches.
-    pub(in crate::group) fn prefetch(&self) {
-        self.reserved.prefetch();
-    }
-
     /// Forgets the oldest entry, as it is applied; returns what was reserved for it.
     pub(in crate::group) fn take(&mut self, bytes: usize) -> usize {
         self.bytes -= bytes;
@@ -73,9 +68,6 @@ impl Leading<'_> {
         self.leader.stamped = time;
         let bytes = crate::protocol::entry::padded_len(body.iter().map(|part| part.len()).sum());
         self.leader.uncommitted.add(bytes, growth);
-        if let Some(batch) = &mut self.leader.batch {
-            batch.add(bytes);
-        }
         shared.reserved_bytes += growth;
         Ok(id)
     }

@@ -88,7 +88,7 @@ impl Leading<'_> {
             });
         });
         *used_bytes = (*used_bytes + self.replica.state.used_bytes()).saturating_sub(used_before);
-        // A short turn does not look for it.
+        // Lets the engine start freeing it in this turn.
         shared.garbage.append(self.replica.state.garbage_mut());
         if let Some(expiry) = self.leader.expiry.existing_mut() {
             expiry.advance(self.replica.applied.index);

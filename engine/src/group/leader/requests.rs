@@ -37,19 +37,17 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         request: &Request<'_>,
-        is_steady: bool,
     ) -> Result<Submitted, Refusal> {
         let command = Command::decode(request.command).expect("the host checks commands where they enter");
         self.check_acceptable(shared, request.slot, &command)?;
-        debug_assert!(!is_steady || !self.may_have_overdue(now), "no key of a steady group is overdue");
-        if !command.is_plain_set() || request.level == Level::Decided || (!is_steady && self.may_have_overdue(now)) {
+        if !command.is_plain_set() || request.level == Level::Decided || self.may_have_overdue(now) {
             return self.submit_other(shared, now, request, command);
         }
         let growth = self.check_room(shared, &command)?;
         let body = &[request.command];
         let entry = NewEntry::command(request.slot, body, growth);
         let appended = self.append_write(shared, now, (request.token, request.level), &entry);
-        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Plain))
+        Ok(appended.map_or(Submitted::LogFull, |_| Submitted::Taken))
     }
 
     /// Appends a plain `SET` from its parts, as [`Leading::submit`] would from its encoding. `None` has no effect.
@@ -225,7 +223,7 @@ impl Leading<'_> {
         }
         let mut proposal = Vec::new();
         proposed::proposing(command, &write).encode_into(&mut proposal);
-        self.submit(shared, now, &Request { command: &proposal, ..*request }, false)
+        self.submit(shared, now, &Request { command: &proposal, ..*request })
     }
 
     #[inline(always)]

@@ -27,34 +27,23 @@ impl crate::group::Group {
 }
 
 impl Leading<'_> {
-    /// Sends each peer what it can take, unless that waits for a batch. Returns whether one does not know the commit index then.
+    /// Sends each peer what it can take. Returns whether one does not know the commit index then.
     #[inline(always)]
     pub(in crate::group) fn send_appends(
         &mut self,
         shared: &mut Shared,
         now: Instant,
         position: usize,
-        (wants_lease, has_readers): (bool, bool),
+        wants_lease: bool,
     ) -> bool {
-        if self.review_batch(shared, now, wants_lease || has_readers) {
-            self.send_within_batch(shared, now, position);
-        } else {
-            (0..self.leader.peers.len()).for_each(|peer| self.send_to(shared, now, position, peer, wants_lease));
-        }
+        (0..self.leader.peers.len()).for_each(|peer| self.send_to(shared, now, position, peer, wants_lease));
         let is_behind =
             |peer: &Peer| matches!(peer.progress, Progress::Replicate { .. }) && peer.sent_commit < self.replica.commit;
         self.leader.peers.iter().any(is_behind)
     }
 
     /// Sends one peer what it can take.
-    pub(in crate::group) fn send_to(
-        &mut self,
-        shared: &mut Shared,
-        now: Instant,
-        position: usize,
-        peer: usize,
-        wants_lease: bool,
-    ) {
+    fn send_to(&mut self, shared: &mut Shared, now: Instant, position: usize, peer: usize, wants_lease: bool) {
         let Some(to) = self.leader.peers[peer].replica() else { return };
         if shared.busy.contains(&to.node) || self.leader.synced.is_none() {
             return;
@@ -125,7 +114,7 @@ impl Leading<'_> {
             Progress::Snapshot(send) => send.stream,
             Progress::Lost | Progress::Probe { .. } | Progress::Replicate { .. } => StreamId::LIVE,
         };
-        let (message_epoch, commit) = (self.epoch(), self.commit_to_send());
+        let (message_epoch, commit) = (self.epoch(), self.replica.commit);
         let (mut next, mut sent_bytes) = (next, 0);
         let last = self.replica.log.last();
         while next <= last {

@@ -119,11 +119,6 @@ impl Empty for Lines {
 }
 
 impl Lines {
-    /// Whether no request waits, or has been called.
-    pub(in crate::group) fn is_idle(&self) -> bool {
-        self.waiters.is_empty() && self.called.is_empty() && self.freed.is_empty()
-    }
-
     /// Returns how many wait, those who were called not included: they wait for their entries as all writes do.
     pub(in crate::group) fn len(&self) -> usize {
         self.waiters.len()

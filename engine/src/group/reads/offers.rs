@@ -57,10 +57,6 @@ impl Offers {
         self.lines.reader()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.lines.is_empty()
-    }
-
     /// See [`Engine::offer`](crate::engine::Engine::offer).
     pub(crate) fn offer(&mut self, shared: &Shared, now: Instant, group: &Group, key: &[u8]) {
         let Some(Warrant { through, until }) = group.warrant(shared, now) else { return };

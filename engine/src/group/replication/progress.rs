@@ -14,7 +14,6 @@
 //! # Time and units
 //! Times are on the leader's clock.
 
-use core::mem::offset_of;
 use core::time::Duration;
 
 use crate::base::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
@@ -24,20 +23,17 @@ use crate::machine::copying::snapshot::SnapshotSender;
 use crate::protocol::comparison::Compared;
 use crate::protocol::message::{Ack, StreamId};
 use crate::util::inline_queue::InlineQueue;
-use crate::util::sync::hardware::{lines_of, touch_lines};
 
 /// How much longer than for other answers a leader waits for that to a chunk: with the defaults, as long as for a connection.
 const SNAPSHOT_TIMEOUT_FACTOR: u32 = 15;
 
-/// One other member of a group, as its leader sees it. The order of the fields is that of [`Peer::prefetch_rest`].
+/// One other member of a group, as its leader sees it. The fields that every write touches come first.
 #[derive(Debug, Hash)]
 #[repr(C, align(64))]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     /// Whether the node is a member in the current epoch, rather than a learner or only a proposed member.
     pub(crate) is_member: bool,
-    /// Whether the latest commit came without it. Kept only where [`batching`](super::batching) is enabled.
-    pub(crate) is_spare: bool,
     /// The incarnation that counts in quorums, once it is fixed. Another one of the same node is a learner.
     pub(crate) voter: Option<Incarnation>,
     /// The incarnation at the other end of the connection.
@@ -147,7 +143,6 @@ impl Peer {
         Self {
             node,
             is_member: true,
-            is_spare: false,
             voter: None,
             present: None,
             voted: LogIndex(0),
@@ -332,13 +327,6 @@ impl Peer {
     pub(crate) fn clear_window(&mut self) {
         self.window.clear();
         self.window_bytes = 0;
-    }
-
-    /// Loads what appends and acknowledgements touch behind the first cache line. Bundles need none of it.
-    #[inline(always)]
-    pub(crate) fn prefetch_rest(&self, is_needed: bool) {
-        // This differs from group to group, so a branch on it would be mispredicted.
-        touch_lines(self, (1..lines_of(offset_of!(Self, next_voter))).map(|line| line * usize::from(is_needed)));
     }
 
     /// Returns how many more bytes may be sent before an acknowledgement.

@@ -182,7 +182,6 @@ impl<O: Copy> Router<O> {
     pub fn receive(&mut self, engine: &mut Engine, now: Instant, message: &Command<'_>) -> Option<Command<'_>> {
         let (kind, arguments) = Kind::of(message)?;
         if kind == Kind::ReadIndexQuery {
-            engine.record_follower_read(now);
             return Some(self.read_indexes.answer(engine, now, message.time, arguments));
         }
         self.read_indexes.record_reply(message.time, arguments);

@@ -75,12 +75,6 @@ impl Page {
         self.used_bytes() + len + offsets_bytes(self.count as usize + 1) <= pool.run_bytes(self.run)
     }
 
-    /// Returns the bytes that are left for entries and their offsets, however those are padded.
-    #[inline]
-    pub(super) fn room(&self, pool: &Pool) -> usize {
-        pool.run_bytes(self.run).saturating_sub(self.used_bytes() + offsets_bytes(self.count as usize + 1))
-    }
-
     /// Counts an entry of `len` bytes in and returns at which offset its bytes go. There must be room.
     #[inline(always)]
     pub(super) fn add(&mut self, pool: &mut Pool, len: usize) -> usize {

@@ -1,7 +1,7 @@
 //! Coverage points: situations that a sufficient share of seeds must reach.
 
 use super::workloads::{cutovers, events, moves, pipelines, quorums, stops, transactions, wal};
-use super::{Mode, Sim, node};
+use super::{Mode, Sim};
 
 /// What a good number of seeds of each mode must have reached together.
 pub fn sometimes(mode: Mode) -> Vec<&'static str> {
@@ -72,7 +72,6 @@ impl Sim {
             &cutovers::SOMETIMES,
             &stops::SOMETIMES,
             &wal::SOMETIMES,
-            &[node::BATCHED, node::WITNESSED, node::BUFFERED],
         ];
         debug_assert!(lists.iter().any(|list| list.contains(&what)), "{what} is not listed");
         self.report.sometimes.insert(what);

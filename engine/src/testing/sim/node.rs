@@ -274,9 +274,6 @@ impl Sim {
             // As the daemon does.
             engine.defer_applying();
         }
-        if self.plan.is_batching {
-            engine.batch_always();
-        }
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
         let loaded = self.resume(me, &mut engine, number);
         let nonce = FeatureVersion::LATEST.nonce(number);
@@ -336,10 +333,6 @@ pub(super) enum Sent {
     },
 }
 
-pub(super) const BATCHED: &str = "a leader held entries back from a spare follower";
-pub(super) const BUFFERED: &str = "a leader held writes in a buffer";
-pub(super) const WITNESSED: &str = "a follower held entries as a witness";
-
 /// Hands inputs to an engine and performs its outputs.
 pub(super) struct Performer<'a> {
     pub(super) links: &'a mut Links,
@@ -378,17 +371,8 @@ impl Performer<'_> {
             self.perform(engine.flush(), notices);
         }
         self.perform(engine.end_turn(now), notices);
-        if engine.has_batch() {
-            self.sent.push(Sent::Note(BATCHED));
-        }
-        if engine.has_buffered() {
-            self.sent.push(Sent::Note(BUFFERED));
-        }
         if engine.is_receiving_value() {
             self.sent.push(Sent::Note(super::workloads::transactions::PRECOPIED));
-        }
-        if engine.is_witness() {
-            self.sent.push(Sent::Note(WITNESSED));
         }
         if let Some(host) = host {
             Turn { host, engine, now, performer: self, notices }.collect_replies();
@@ -406,10 +390,7 @@ impl Performer<'_> {
         let input = match inbound {
             Inbound::Message(parcel) => Input::Message(parcel.envelope()),
             Inbound::Operations(_) | Inbound::Frame(..) => return,
-            Inbound::Connected(peer) => {
-                self.perform(engine.handle(clock, Input::PeerConnected(*peer)), notices);
-                return engine.allow_bundles(peer.node, 2);
-            }
+            Inbound::Connected(peer) => Input::PeerConnected(*peer),
             Inbound::Lost(peer) => Input::PeerLost(*peer),
             Inbound::Busy(peer) => {
                 self.links.unclog(self.from.node, peer.node);

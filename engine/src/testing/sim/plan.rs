@@ -49,8 +49,6 @@ pub(super) struct Plan {
     pub(super) has_database: bool,
     /// Whether what clients write takes effect only when that has agreed.
     pub(super) is_decided: bool,
-    /// Whether leaders batch for spare followers, as they do on a busy CPU with many groups.
-    pub(super) is_batching: bool,
     pub(super) config: Config,
     pub(super) network: Network,
     pub(super) faults: Faults,
@@ -139,7 +137,6 @@ impl Plan {
             lines_len: None,
             has_database: Rng::with_seed(seed ^ 0x51_4e).u8(..3) == 0,
             is_decided: false,
-            is_batching: seed % 1_000_000 >= 500_000,
             config: config(&mut rng),
             network: Network::of(&mut rng),
             faults: Faults::of(&mut rng, chaos_ns),

@@ -57,18 +57,6 @@ pub(crate) fn touch_all<T: ?Sized>(value: &T) {
     for_each_line(value, |offset| touch_at(value, offset));
 }
 
-/// Loads these cache lines of a value that starts a line.
-#[inline(always)]
-pub(crate) fn touch_lines<T>(value: &T, lines: impl Iterator<Item = usize>) {
-    const { assert!(align_of::<T>() >= CACHE_LINE_BYTES) };
-    lines.for_each(|line| touch_at(value, line * CACHE_LINE_BYTES));
-}
-
-/// Returns how many cache lines the first `bytes` of such a value take.
-pub(crate) const fn lines_of(bytes: usize) -> usize {
-    bytes.div_ceil(CACHE_LINE_BYTES)
-}
-
 /// Calls `visit` with an offset in each cache line of `value`.
 #[inline(always)]
 fn for_each_line<T: ?Sized>(value: &T, mut visit: impl FnMut(usize)) {

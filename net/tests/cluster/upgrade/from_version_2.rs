@@ -96,3 +96,21 @@ fn a_sync_cluster_is_upgraded_under_load() {
     daemon.start();
     assert!(!daemon.end().success() && daemon.log().contains("format"), "{}", daemon.log());
 }
+
+/// With over 128 groups on a busy CPU, the released leader sends bundles, which both followers refuse.
+#[test]
+#[ignore = "needs the released binary"]
+fn a_released_leader_of_hundreds_of_groups_commits_with_upgraded_followers() {
+    let mut cluster = Cluster::launch(&Shape::three().suspicion("5 s").partitions(200).cpus(&[1, 1, 1]), &[false; 3]);
+    cluster.node_mut(1).binary = released();
+    start(&mut cluster, &ALL);
+    assert_eq!(ask(&cluster, 1, "DBSIZE"), Reply::Int(0));
+    wait_for_status(&cluster, 1, 2, &json!({"1": 2, "2": 3, "3": 3}));
+    let keys: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
+    for keys in keys.chunks(1_000) {
+        let replies = cluster.connect(1).pipeline(keys.iter().map(|key| vec!["SET", key, key]));
+        replies.into_iter().for_each(|reply| assert_eq!(reply, Reply::ok()));
+    }
+    assert_eq!(ask(&cluster, 2, "DBSIZE"), Reply::Int(20_000));
+    cluster.assert_equal(&ALL);
+}
