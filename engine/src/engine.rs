@@ -34,6 +34,7 @@ mod prefetch;
 mod quorums;
 mod read_index;
 pub(crate) mod recorder;
+mod recording;
 mod saving;
 mod versions;
 
@@ -651,7 +652,7 @@ impl Engine {
 
     /// Schedules a group for the end of the turn.
     #[inline]
-    fn mark_dirty(&mut self, position: usize) {
+    pub(crate) fn mark_dirty(&mut self, position: usize) {
         if self.groups[position].mark_dirty() {
             self.dirty.push(position);
             self.may_be_stuck[position] = true;

@@ -102,22 +102,23 @@ impl Recorder {
         (mode, limits): (Mode, Limits),
         Log { end, has_groups, is_checkpointing }: Log,
     ) -> Self {
-        engine.groups.iter_mut().for_each(|group| group.set_recorded(has_groups && !group.is_retired()));
+        for position in 0..engine.groups().len() {
+            let (group, _) = engine.group_mut(position);
+            group.set_recorded(has_groups && !group.is_retired());
+        }
         let is_sync = mode == Mode::Sync && !planted::is(durability::ACK_BEFORE_SYNC);
-        engine.shared.outputs.set_withholding(is_sync);
-        engine.shared.is_sync = mode == Mode::Sync;
-        // No acknowledgement is in a hurry now.
-        engine.resume_applying(Instant(u64::MAX));
-        (engine.deferred, engine.turned) = (None, Some((0..engine.groups.len()).collect()));
+        engine.shared_mut().outputs.set_withholding(is_sync);
+        engine.shared_mut().is_sync = mode == Mode::Sync;
+        engine.begin_recording();
         versions.begin_recording(is_sync);
         let mut next = Batch::default();
         next.push(&Head::Start, |_| ());
         versions.record_all(engine, &mut next);
-        let due = (0..engine.groups.len()).filter(|_| is_checkpointing).collect();
+        let due = (0..engine.groups().len()).filter(|_| is_checkpointing).collect();
         Self {
             mode,
             limits,
-            tracks: engine.groups.iter().map(Track::new).collect(),
+            tracks: engine.groups().iter().map(Track::new).collect(),
             changed: BTreeSet::new(),
             is_urgent: false,
             is_listing_stale: true,
@@ -151,7 +152,8 @@ impl Recorder {
                 is_due.then(|| self.seal(engine, versions, now))
             }
             Flight::Writing { since, .. } => {
-                engine.shared.is_disk_stalled = now.since(since) > engine.shared.settings.request_timeout;
+                let shared = engine.shared_mut();
+                shared.is_disk_stalled = now.since(since) > shared.settings.request_timeout;
                 None
             }
         }
@@ -166,14 +168,14 @@ impl Recorder {
             panic!("D1: no batch is in flight")
         };
         for position in groups.drain(..) {
-            let (track, group) = (&mut self.tracks[position], &mut engine.groups[position]);
+            let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
             if self.mode == Mode::Sync && track.id() == group.id() {
-                track.on_synced(group, &mut engine.shared, now);
+                track.on_synced(group, shared, now);
                 engine.mark_dirty(position);
             }
         }
         versions.on_synced(engine);
-        engine.shared.is_disk_stalled = false;
+        engine.shared_mut().is_disk_stalled = false;
         batch.clear(SPARE_BYTES_MAX);
         self.flight = Flight::Idle { since: *since, spare: batch, had_records: *had_records };
     }
@@ -213,16 +215,9 @@ impl Recorder {
     }
 
     fn review(&mut self, engine: &mut Engine) {
-        let Engine { groups, shared, turned: Some(turned), dirty, positions, .. } = engine else { return };
-        for position in turned.drain(..).chain(dirty.iter().copied()).chain(self.tracks.len()..groups.len()) {
-            self.review_group(groups, position);
-        }
-        while let Some(message) = shared.outputs.take_withheld() {
-            let position = positions.get(message.group());
-            if let Some(message) = position.and_then(|position| self.tracks[position].withhold(message)) {
-                shared.outputs.release(message);
-            }
-        }
+        let (groups, changed) = engine.take_changed();
+        changed.chain(self.tracks.len()..groups.len()).for_each(|position| self.review_group(groups, position));
+        engine.review_withheld(|position, message| self.tracks[position].withhold(message));
     }
 
     fn review_group(&mut self, groups: &[Group], position: usize) {
@@ -259,14 +254,14 @@ impl Recorder {
         let (checkpoints, slice_bytes) = (&mut self.checkpoints, self.limits.slice_bytes);
         let mut budget = checkpoints.debt.clamp(slice_bytes, SLICES_MAX * slice_bytes);
         while budget > 0 {
-            let may_go_on = |at: &usize| !self.tracks[*at].must_keep_checkpoint(&engine.groups[*at]);
+            let may_go_on = |at: &usize| !self.tracks[*at].must_keep_checkpoint(&engine.groups()[*at]);
             let Some(rank) = checkpoints.due.iter().position(may_go_on) else {
                 checkpoints.are_blocked = !checkpoints.due.is_empty();
                 return;
             };
             let (position, before) = (checkpoints.due[rank], self.next.records().len());
-            let (track, group) = (&mut self.tracks[position], &mut engine.groups[position]);
-            if track.continue_checkpoint((group, &mut engine.shared), (now, budget), &mut self.next) {
+            let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
+            if track.continue_checkpoint((group, shared), (now, budget), &mut self.next) {
                 checkpoints.due.remove(rank);
             } else if group.is_corrupt() {
                 engine.mark_dirty(position);
@@ -293,8 +288,8 @@ impl Recorder {
         }
         let mut waiting = Vec::new();
         self.changed.retain(|&position| {
-            let (track, group) = (&mut self.tracks[position], &mut engine.groups[position]);
-            track.record(group, &engine.shared, now, &mut self.next);
+            let (track, (group, shared)) = (&mut self.tracks[position], engine.group_mut(position));
+            track.record(group, shared, now, &mut self.next);
             waiting.extend((track.is_complete() && track.seal(group)).then_some(position));
             !track.is_complete()
         });
@@ -311,7 +306,7 @@ impl Recorder {
         };
         let batch = core::mem::replace(&mut self.next, spare);
         self.file_bytes += batch.padded_len();
-        let allowance = 2 * engine.shared.used_bytes as u64;
+        let allowance = 2 * engine.shared_mut().used_bytes as u64;
         if batch.ends_checkpoint {
             // With small slices, the padding of a checkpoint could fill the file and so start the next one, for ever.
             self.file_bytes = self.file_bytes.min(allowance);
@@ -324,9 +319,9 @@ impl Recorder {
 
     /// Names the groups once each has a checkpoint, so that the successors of a cutover replace its sources all at once.
     fn try_list(&mut self, engine: &Engine) {
-        let live = || (0..self.tracks.len()).filter(|position| !engine.groups[*position].is_retired());
+        let live = || (0..self.tracks.len()).filter(|position| !engine.groups()[*position].is_retired());
         if live().all(|position| self.tracks[position].has_checkpoint()) {
-            self.next.push(&Head::Groups(engine.live_groups().map(Group::id).collect()), |_| ());
+            self.next.push(&Head::Groups(engine.group_slots().map(|(group, _)| group).collect()), |_| ());
             self.tracks.iter_mut().filter(|track| track.has_checkpoint()).for_each(Track::set_listed);
             self.is_listing_stale = false;
         }
@@ -336,7 +331,7 @@ impl Recorder {
         (self.next.begins_file, self.file_bytes) = (true, 0);
         self.try_list(engine);
         versions.record_all(engine, &mut self.next);
-        self.checkpoints.due.extend((0..self.tracks.len()).filter(|position| !engine.groups[*position].is_retired()));
+        self.checkpoints.due.extend((0..self.tracks.len()).filter(|position| !engine.groups()[*position].is_retired()));
         self.checkpoints.replace_file = true;
     }
 }

@@ -1,0 +1,42 @@
+//! The access to groups that a write-ahead log's recorder needs. Groups are identified by position.
+
+use super::Engine;
+use crate::base::time::Instant;
+use crate::group::output::Withheld;
+use crate::group::{Group, Shared};
+
+impl Engine {
+    /// Starts tracking the groups that change. Followers stop deferring, as no acknowledgement is urgent any more.
+    pub(crate) fn begin_recording(&mut self) {
+        self.resume_applying(Instant(u64::MAX));
+        (self.deferred, self.turned) = (None, Some((0..self.groups.len()).collect()));
+    }
+
+    /// Returns all groups, including retired ones.
+    pub(crate) fn groups(&self) -> &[Group] {
+        &self.groups
+    }
+
+    pub(crate) fn group_mut(&mut self, position: usize) -> (&mut Group, &mut Shared) {
+        (&mut self.groups[position], &mut self.shared)
+    }
+
+    pub(crate) fn shared_mut(&mut self) -> &mut Shared {
+        &mut self.shared
+    }
+
+    /// Returns all groups, and the positions of those that may have changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> (&[Group], impl Iterator<Item = usize>) {
+        let turned = self.turned.iter_mut().flat_map(|turned| turned.drain(..));
+        (&self.groups, turned.chain(self.dirty.iter().copied()))
+    }
+
+    /// Offers each withheld message to `withhold`, and sends those that it returns.
+    pub(crate) fn review_withheld(&mut self, mut withhold: impl FnMut(usize, Withheld) -> Option<Withheld>) {
+        while let Some(message) = self.shared.outputs.take_withheld() {
+            if let Some(message) = self.position(message.group()).and_then(|position| withhold(position, message)) {
+                self.shared.outputs.release(message);
+            }
+        }
+    }
+}
