@@ -33,7 +33,6 @@ mod positions;
 mod prefetch;
 mod quorums;
 mod read_index;
-pub(crate) mod recorder;
 mod recording;
 mod saving;
 mod versions;

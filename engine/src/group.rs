@@ -58,6 +58,7 @@ pub(crate) use takeover::cutover::Source;
 
 pub use content::LogReadError;
 use durability::backup_senders;
+pub use durability::saving::GroupBackup;
 pub use status::{GroupState, GroupStatus, MemberStatus, Standing};
 use takeover::handover;
 pub(crate) use versions::Site;

@@ -80,10 +80,10 @@ pub use protocol::partition;
 pub use protocol::{entry, message};
 #[doc(hidden)]
 pub use shard::router;
+#[doc(hidden)]
+pub use shard::wal;
 pub use shard::{sink, versions};
 pub use storage::log;
-#[doc(hidden)]
-pub use storage::wal;
 pub use util::{sync, wheel};
 
 /// The example in `docs/embedding.md` is compiled and run with the others.

@@ -4,3 +4,5 @@
 pub mod router;
 pub mod sink;
 pub mod versions;
+#[doc(hidden)]
+pub mod wal;

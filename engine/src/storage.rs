@@ -2,5 +2,4 @@
 
 pub mod log;
 pub(crate) mod replica;
-#[doc(hidden)]
-pub mod wal;
+pub(crate) mod wal;

@@ -1,11 +1,11 @@
-//! Resumes the groups of a CPU from a [write-ahead log](crate::storage::wal), and gives out and restores [backups](crate::storage::wal::backup).
+//! Resumes the groups of a CPU from a [write-ahead log](crate::shard::wal), and gives out and restores [backups](crate::shard::wal::backup).
 
 use super::Engine;
 use crate::base::ids::{GroupId, ReplicaId};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
-use crate::group::{Group, SavedGroup, WallClock};
-use crate::storage::wal::backup::{GroupBackup, PageError};
+use crate::group::{Group, GroupBackup, SavedGroup, WallClock};
+use crate::storage::wal::backup::PageError;
 use crate::storage::wal::{Batch, Heir, WalError};
 use crate::util::sync::pool::Pool;
 
@@ -50,7 +50,7 @@ impl Engine {
         self.live_groups().map(|group| (group.id(), group.slots()))
     }
 
-    /// See [`Recovery::fit`](crate::storage::wal::Recovery::fit).
+    /// See [`Recovery::fit`](crate::shard::wal::Recovery::fit).
     pub(crate) fn fit_saved(&self, saved: &mut [SavedGroup]) -> Result<(), WalError> {
         saved.sort_by_key(|group| group.replica.slots().first);
         let mut own: Vec<&Group> = self.groups.iter().collect();
@@ -79,7 +79,7 @@ impl Engine {
         Ok(())
     }
 
-    /// See [`Recovery::resume`](crate::storage::wal::Recovery::resume).
+    /// See [`Recovery::resume`](crate::shard::wal::Recovery::resume).
     pub(crate) fn resume_groups(&mut self, now: Instant, saved: Vec<SavedGroup>, heir: Heir) {
         if saved.is_empty() {
             return;

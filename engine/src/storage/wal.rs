@@ -1,31 +1,16 @@
-//! The write-ahead log of one CPU. This module is not a stable API.
-//!
-//! ```text
-//!  engine ──▶ Recorder ── batch ──▶ Writer ──▶ Disk ──▶ Recovery ──▶ engine
-//!                ▲──────── synced ────┘
-//! ```
-//!
-//! A batch holds all that has changed since the last one, so the disk always has a state that the process once had. Checkpoints are
-//! records of the same log. A clean stop in memory mode writes a log that has only a checkpoint.
-//!
-//! # Source
-//! `docs/replication.md`, "The write-ahead log".
+//! The files, batches and records of a [write-ahead log](crate::shard::wal).
 
-pub mod backup;
+pub(crate) mod backup;
 mod batch;
 pub(crate) mod files;
 pub(crate) mod record;
-mod recovery;
 pub(crate) mod replay;
-pub mod salvage;
 pub(crate) mod tail;
 
 use std::io;
 
-pub use crate::engine::recorder::{Limits, Recorder};
 pub use batch::{BLOCK_BYTES, Batch};
 pub use files::{Disk, End, Writer};
-pub use recovery::{Heir, Log, Recovery};
 pub use tail::Tail;
 
 /// The format that this release writes.
@@ -56,4 +41,13 @@ pub enum WalError {
     /// The entries that are not applied yet do not fit the log.
     #[error("the saved log entries do not fit node.log_memory")]
     LogTooSmall,
+}
+
+/// The process that a recovery is for.
+#[derive(Clone, Copy, Debug)]
+pub struct Heir {
+    /// Whether it keeps the incarnation that wrote the log. If not, the replicas serve only as a learner's copies.
+    pub is_same_incarnation: bool,
+    /// Greater than that of any earlier process with this log. It prefixes the numbers that must not repeat.
+    pub start: u32,
 }

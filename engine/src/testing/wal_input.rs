@@ -1,4 +1,4 @@
-//! Any bytes as a [write-ahead log](crate::storage::wal), for the fuzzer: reading one ends in an error or in an engine whose invariants hold.
+//! Any bytes as a [write-ahead log](crate::shard::wal), for the fuzzer: reading one ends in an error or in an engine whose invariants hold.
 
 use super::disk::MemoryDisk;
 use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 use crate::config::{Config, GroupConfig};
 use crate::engine::Engine;
 use crate::shard::versions::Versions;
-use crate::storage::wal::{Batch, Disk as _, Heir, Recovery, Writer};
+use crate::shard::wal::{Batch, Disk as _, Heir, Recovery, Writer};
 
 /// Reads `data` as a file, and as the records of a batch whose checksum is right. The log is that of a cluster with one partition.
 /// Returns how many keys it has, if it is accepted.

@@ -1,4 +1,4 @@
-//! A process that has loaded a [write-ahead log](crate::storage::wal) asks whether it may use it.
+//! A process that has loaded a [write-ahead log](crate::shard::wal) asks whether it may use it.
 //!
 //! That is a compare-and-set of the incarnation's nonce, so a log is continued by at most one process: a copy or an older one finds
 //! another nonce. Its process is then registered as a new incarnation, and must drop the log.

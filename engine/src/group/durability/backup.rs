@@ -1,4 +1,4 @@
-//! How a leader gives out a [backup](crate::storage::wal::backup) of its group, and how a new group is seeded from one.
+//! How a leader gives out a [backup](crate::shard::wal::backup) of its group, and how a new group is seeded from one.
 //!
 //! # Bounds
 //! A page has about [`PAGE_BYTES`] of entries, or else the remaining entries and that much of the state.

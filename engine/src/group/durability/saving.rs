@@ -1,4 +1,4 @@
-//! What a group writes to the [write-ahead log](crate::storage::wal), and how it resumes from there.
+//! What a group writes to the [write-ahead log](crate::shard::wal), and how it resumes from there.
 //!
 //! The role is not saved. A leader or candidate resumes as a follower without a leader, and never begins its epoch
 //! again.
@@ -65,6 +65,10 @@ pub(crate) struct SavedGroup {
     pub(crate) replica: Replayed,
     pub(crate) is_sound: bool,
 }
+
+/// The backup of one group, read and verified.
+#[derive(Debug)]
+pub struct GroupBackup(pub(crate) SavedGroup);
 
 impl Description {
     pub(crate) fn parse(json: &[u8], (group, slots): (GroupId, SlotRange)) -> Result<Self, WalError> {

@@ -1,4 +1,4 @@
-//! The part of the [write-ahead log](crate::storage::wal) that is in no group's log: pending writes, and the counters that keep dots unique.
+//! The part of the [write-ahead log](crate::shard::wal) that is in no group's log: pending writes, and the counters that keep dots unique.
 //!
 //! Each change takes an arrival number. If the node waits for its disk, no output leaves and no write is appended before all earlier
 //! changes are synced: a dot that others have seen must not be given again after a crash.

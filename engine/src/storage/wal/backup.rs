@@ -1,14 +1,6 @@
-//! Backups. That of a group is a log with one checkpoint, which its leader gives out page by page.
-//!
-//! # Source
-//! `docs/replication.md`, "Backups".
+//! The types of a [backup](crate::shard::wal::backup) that groups and the core use.
 
 use serde::{Deserialize, Serialize};
-
-use super::{Disk, Recovery, WalError};
-use crate::base::slots::SlotRange;
-use crate::config::Config;
-use crate::group::SavedGroup;
 
 /// Why a node gives no page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,42 +50,5 @@ impl Floors {
             incarnation: combine(self.incarnation, other.incarnation),
             key_version: combine(self.key_version, other.key_version),
         }
-    }
-}
-
-/// The backup of one group, read and verified.
-#[derive(Debug)]
-pub struct GroupBackup(pub(crate) SavedGroup);
-
-impl GroupBackup {
-    /// Reads it, and compares its state with the digest that the leader had.
-    ///
-    /// # Errors
-    /// See [`WalError`].
-    pub fn read(disk: &mut impl Disk) -> Result<Self, WalError> {
-        let mut recovery = Recovery::default();
-        recovery.read(disk, &Config::default().build().expect("the default settings"), |_| true)?;
-        match <[SavedGroup; 1]>::try_from(recovery.into_groups()) {
-            Ok([group]) if group.is_sound => Ok(Self(group)),
-            Ok(_) | Err(_) => Err(WalError::Damaged("it does not hold one whole group")),
-        }
-    }
-
-    /// Returns its slots.
-    #[must_use]
-    pub fn slots(&self) -> SlotRange {
-        self.0.replica.slots()
-    }
-
-    /// Returns how many keys it has.
-    #[must_use]
-    pub fn key_count(&self) -> usize {
-        self.0.replica.key_count()
-    }
-
-    /// Returns the numbers that its leader knew.
-    #[must_use]
-    pub fn floors(&self) -> Floors {
-        self.0.description.floors()
     }
 }

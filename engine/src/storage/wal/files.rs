@@ -20,7 +20,7 @@ use super::tail::{SECTOR_BYTES, Tail, is_blank};
 use crate::base::planted::{self, durability};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-pub(super) const WRONG_CHECKSUM: WalError = WalError::Damaged("a checksum is wrong");
+pub(crate) const WRONG_CHECKSUM: WalError = WalError::Damaged("a checksum is wrong");
 
 /// The numbered files of one log. All changes but [`Disk::write`] are durable when they return.
 pub trait Disk {

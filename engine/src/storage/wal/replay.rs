@@ -148,11 +148,11 @@ impl Replayed {
         Ok(Replica { log, commit: self.commit, ..Replica::seeded(owner, self.state, self.applied, self.time) })
     }
 
-    pub(super) fn last(&self) -> EntryId {
+    pub(crate) fn last(&self) -> EntryId {
         self.last
     }
 
-    pub(super) fn apply_through(&mut self, through: LogIndex) {
+    pub(crate) fn apply_through(&mut self, through: LogIndex) {
         let unapplied = StoredEntries::new(&self.entries[self.applied_bytes..]);
         for entry in unapplied.take_while(|entry| entry.id().index <= through) {
             apply(&mut self.state, &entry, &mut AnswerSink::discard());

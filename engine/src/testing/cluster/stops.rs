@@ -7,7 +7,7 @@ use crate::config::GroupConfig;
 use crate::control::state::{Resumption, Saved};
 use crate::engine::Engine;
 use crate::shard::versions::Versions;
-use crate::storage::wal::{Heir, Recorder, Recovery, WalError};
+use crate::shard::wal::{Heir, Recorder, Recovery, WalError};
 use crate::testing::disk::MemoryDisk;
 
 /// A process that has stopped cleanly.

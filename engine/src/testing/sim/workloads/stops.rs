@@ -10,7 +10,7 @@ use crate::base::time::Instant;
 use crate::control::state::{Resumption, Saved};
 use crate::engine::Engine;
 use crate::shard::versions::Versions;
-use crate::storage::wal::{Heir, Log, Recorder, Recovery};
+use crate::shard::wal::{Heir, Log, Recorder, Recovery};
 use crate::testing::disk::MemoryDisk;
 use crate::testing::sim::plan::MS;
 use crate::testing::sim::{Event, Sim};

@@ -5,10 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::files::{Disk, End, WRONG_CHECKSUM, read_batches};
-use super::record::{Head, visit_records};
-use super::replay::Replayed;
-use super::{Tail, WalError};
+use super::{Heir, Tail, WalError};
 use crate::base::ids::GroupId;
 use crate::base::time::Instant;
 use crate::config::Settings;
@@ -17,6 +14,9 @@ use crate::group::{Description, SavedGroup};
 use crate::machine::leases::renewals::{self, Renewals};
 use crate::machine::state::State;
 use crate::shard::versions::{SavedVersions, Versions};
+use crate::storage::wal::files::{Disk, End, WRONG_CHECKSUM, read_batches};
+use crate::storage::wal::record::{Head, visit_records};
+use crate::storage::wal::replay::Replayed;
 
 /// The groups of one CPU, read and verified.
 #[derive(Debug, Default)]
@@ -42,15 +42,6 @@ impl Default for Log {
     fn default() -> Self {
         Self { end: End::EMPTY, has_groups: false, is_checkpointing: false }
     }
-}
-
-/// The process that a [`Recovery`] is for.
-#[derive(Clone, Copy, Debug)]
-pub struct Heir {
-    /// Whether it keeps the incarnation that wrote the log. If not, the replicas serve only as a learner's copies.
-    pub is_same_incarnation: bool,
-    /// Greater than that of any earlier process with this log. It prefixes the numbers that must not repeat.
-    pub start: u32,
 }
 
 /// One log, as far as it has been read.

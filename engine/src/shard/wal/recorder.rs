@@ -1,4 +1,4 @@
-//! Turns the changes of an engine into the batches of a [write-ahead log](crate::storage::wal), and tells it what is synced.
+//! Turns the changes of an engine into the batches of a [write-ahead log](crate::shard::wal), and tells it what is synced.
 //!
 //! # Invariants
 //! D1. One batch is in flight at a time, and it has all changes of the groups that it is about.
@@ -17,13 +17,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 
 use self::track::{Change, Track};
-use super::Engine;
+use super::{Batch, Disk, End, Log, Mode, Writer};
 use crate::base::planted::{self, durability};
 use crate::base::time::Instant;
+use crate::engine::Engine;
 use crate::group::Group;
 use crate::shard::versions::Versions;
 use crate::storage::wal::record::Head;
-use crate::storage::wal::{Batch, Disk, End, Log, Mode, Writer};
 
 /// How long after the last batch an empty one follows, so that damage to acknowledged data does not look like a torn tail.
 const IDLE_AFTER: Duration = Duration::from_millis(100);

@@ -10,7 +10,6 @@ use core::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use super::record::{Beginning, Head};
 use super::{Batch, Disk, Recovery, Writer};
 use crate::base::ids::{GroupId, ReplicaId};
 use crate::base::slots::SlotRange;
@@ -19,6 +18,7 @@ use crate::control::record::News;
 use crate::group::SavedGroup;
 use crate::machine::copying::snapshot::SnapshotCursor;
 use crate::protocol::quorum::seal_quorum;
+use crate::storage::wal::record::{Beginning, Head};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
