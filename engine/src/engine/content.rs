@@ -5,7 +5,7 @@ use core::ops::ControlFlow;
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
 use crate::base::slots::SlotRange;
 use crate::base::time::Instant;
-use crate::group::changes::{self, Change, ChangeId, Progress, Untold, Wanted};
+use crate::group::changes::{Change, ChangeId, Progress, Untold, Wanted};
 use crate::group::{Offers, Shared};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
@@ -156,7 +156,7 @@ impl Engine {
         visit: impl FnMut(ChangeId, &Change<'_>),
     ) -> Result<Progress, Untold> {
         let position = self.log_position(group).ok_or(Untold::NotHere { group })?;
-        changes::tell(&self.groups[position], &self.shared.pool, wanted, visit)
+        crate::group::read_changes(&self.groups[position], &self.shared.pool, wanted, visit)
     }
 
     /// Calls `visit` for the committed entries of a group from `from` on, in order, as they lie in the log here, until it has

@@ -28,7 +28,7 @@ use crate::storage::log::LogFull;
 use crate::storage::replica::{Extended, Replica};
 use crate::util::sync::pool::Pool;
 
-use super::reads::follower::Reading;
+use super::replication::reading::Reading;
 use super::{Group, Role, Shared};
 
 /// The state of a follower beside its replica.

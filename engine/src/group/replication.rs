@@ -8,6 +8,7 @@ pub(crate) mod links;
 pub(crate) mod notices;
 pub(crate) mod pace;
 pub(crate) mod progress;
+pub(crate) mod reading;
 
 pub use crate::protocol::comparison;
 pub use crate::protocol::quorum;

@@ -41,7 +41,7 @@ impl ChangeId {
     pub const END: Self = Self { index: LogIndex(u64::MAX), rest: u64::MAX };
 
     /// Returns the id of change `number` of an entry, from 1 on.
-    pub(super) fn new(entry: &Entry<'_>, number: u64) -> Self {
+    pub(in crate::group) fn new(entry: &Entry<'_>, number: u64) -> Self {
         let rest = u64::from(entry.header().crc32c) * CHANGES_MAX + number.min(CHANGES_MAX - 1);
         Self { index: entry.id().index, rest }
     }
@@ -74,7 +74,7 @@ impl ChangeId {
     }
 
     /// Returns the last entry that a reader at this id has seen, at least in part.
-    pub(super) fn seen(self) -> LogIndex {
+    pub(in crate::group) fn seen(self) -> LogIndex {
         if self.rest == 0 { self.index.previous() } else { self.index }
     }
 

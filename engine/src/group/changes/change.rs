@@ -19,7 +19,7 @@ pub struct Change<'a> {
 
 impl Change<'_> {
     /// Returns about how many bytes it has.
-    pub(super) fn len_bytes(&self) -> usize {
+    pub(in crate::group) fn len_bytes(&self) -> usize {
         self.key.map_or(0, <[u8]>::len)
             + self.details.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
     }
@@ -56,34 +56,34 @@ pub fn event_of(command: &Command<'_>) -> &'static str {
 
 /// Calls `visit` for each change that a command has made.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others have no more to tell")]
-pub(super) fn tell<'a>(command: &Command<'a>, mut visit: impl FnMut(Change<'a>)) {
+pub(in crate::group) fn visit_changes<'a>(command: &Command<'a>, mut visit: impl FnMut(Change<'a>)) {
     let Command { op, key, value, number, time, flags } = *command;
     let event = event_of(command);
     let text = |number: i64| Cow::Owned(number.to_string().into_bytes());
-    let mut tell = |key, details| visit(Change { event, key, details });
+    let mut emit = |key, details| visit(Change { event, key, details });
     let ttl = (flags.has(Flags::TTL) && time > 0).then(|| ("px", text(time.div_euclid(1_000_000).max(1))));
     let pairs = || items(value).step_by(2).zip(items(value).skip(1).step_by(2));
     match op {
-        Op::Set if event == "del" => tell(Some(key), Vec::new()),
-        Op::Set => tell(Some(key), [("value", value.into())].into_iter().chain(ttl).collect()),
-        Op::SetMany => pairs().for_each(|(key, value)| tell(Some(key), vec![("value", value.into())])),
-        Op::SetRange => tell(Some(key), vec![("offset", text(number)), ("part", value.into())]),
-        Op::Append => tell(Some(key), vec![("part", value.into())]),
-        Op::Increment => tell(Some(key), vec![("by", text(number))]),
-        Op::IncrementFloat => tell(Some(key), vec![("by", value.into())]),
-        Op::Delete => items(value).for_each(|key| tell(Some(key), Vec::new())),
-        Op::Expire | Op::GetExpire => tell(Some(key), ttl.into_iter().collect()),
+        Op::Set if event == "del" => emit(Some(key), Vec::new()),
+        Op::Set => emit(Some(key), [("value", value.into())].into_iter().chain(ttl).collect()),
+        Op::SetMany => pairs().for_each(|(key, value)| emit(Some(key), vec![("value", value.into())])),
+        Op::SetRange => emit(Some(key), vec![("offset", text(number)), ("part", value.into())]),
+        Op::Append => emit(Some(key), vec![("part", value.into())]),
+        Op::Increment => emit(Some(key), vec![("by", text(number))]),
+        Op::IncrementFloat => emit(Some(key), vec![("by", value.into())]),
+        Op::Delete => items(value).for_each(|key| emit(Some(key), Vec::new())),
+        Op::Expire | Op::GetExpire => emit(Some(key), ttl.into_iter().collect()),
         Op::HashSet => {
-            pairs().for_each(|(field, value)| tell(Some(key), vec![("field", field.into()), ("value", value.into())]))
+            pairs().for_each(|(field, value)| emit(Some(key), vec![("field", field.into()), ("value", value.into())]))
         }
-        Op::HashDelete => items(value).for_each(|field| tell(Some(key), vec![("field", field.into())])),
-        Op::HashIncrement => tell(Some(key), vec![("field", value.into()), ("by", text(number))]),
+        Op::HashDelete => items(value).for_each(|field| emit(Some(key), vec![("field", field.into())])),
+        Op::HashIncrement => emit(Some(key), vec![("field", value.into()), ("by", text(number))]),
         Op::HashIncrementFloat => {
-            pairs().for_each(|(field, by)| tell(Some(key), vec![("field", field.into()), ("by", by.into())]));
+            pairs().for_each(|(field, by)| emit(Some(key), vec![("field", field.into()), ("by", by.into())]));
         }
-        Op::Lease => tell(None, vec![("tag", key.into())]),
-        Op::Flush => tell(None, Vec::new()),
-        _ => tell(Some(key), Vec::new()),
+        Op::Lease => emit(None, vec![("tag", key.into())]),
+        Op::Flush => emit(None, Vec::new()),
+        _ => emit(Some(key), Vec::new()),
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
 
     fn told(command: &Command<'_>) -> Vec<String> {
         let mut lines = Vec::new();
-        tell(command, |Change { event, key, details }| {
+        visit_changes(command, |Change { event, key, details }| {
             let key = key.map_or("*".into(), String::from_utf8_lossy);
             let details = details.iter().map(|(name, value)| format!(" {name}={}", String::from_utf8_lossy(value)));
             lines.push(format!("{event} {key}{}", details.collect::<String>()));

@@ -1,0 +1,109 @@
+//! Reads the [change feed](crate::group::changes) from a group's log.
+
+use core::ops::ControlFlow;
+
+use crate::base::planted;
+use crate::group::Group;
+use crate::group::changes::{COUNT_MAX, Change, ChangeId, Progress, State, Untold, Wanted, visit_changes};
+use crate::machine::command::Command;
+use crate::protocol::entry::Entry;
+use crate::util::sync::pool::Pool;
+
+const BYTES_MAX: u64 = 256 << 10;
+const ENTRIES_MAX: u64 = 4096;
+/// A request for up to this many groups gets the full limits for each.
+const SHARED_BY: u64 = 8;
+
+/// Calls `visit` for each matching change of a group, in order.
+pub(crate) fn read_changes(
+    group: &Group,
+    pool: &Pool,
+    wanted: &Wanted,
+    visit: impl FnMut(ChangeId, &Change<'_>),
+) -> Result<Progress, Untold> {
+    let copying = Untold::Copying { group: group.id() };
+    let is_whole = group.whole_state().is_some() || group.has_complete_log();
+    let last = group.last_change(pool).filter(|_| is_whole).ok_or(copying)?;
+    let (applied, after, known) = (group.told(), wanted.after, group.changes_known_from());
+    if after != ChangeId::END && after.seen() > applied {
+        return Err(Untold::Ahead { group: group.id(), after, applied });
+    }
+    if after == ChangeId::END {
+        return Ok(Progress { after: last, state: State::AtEnd });
+    }
+    // Planted bug 43: any id will do.
+    if !(wanted.takes_what_is_left || group.continues(pool, after) || planted::is(43)) {
+        return Ok(Progress { after: last, state: State::Lost });
+    }
+    let mut teller = Teller { wanted, after, state: State::AtEnd, looked_at: 0, count: 0, bytes: 0, visit };
+    // `known` is never before the start of the log.
+    let from = after.index.max(known);
+    let read = group.read_log(pool, from, |entry| {
+        if entry.id().index > applied {
+            return ControlFlow::Break(());
+        }
+        teller.look_at(entry, group)
+    });
+    read.expect("whatever is known stands in the log");
+    Ok(Progress { after: teller.after, state: teller.state })
+}
+
+struct Teller<'a, V> {
+    wanted: &'a Wanted,
+    after: ChangeId,
+    state: State,
+    looked_at: u64,
+    count: u64,
+    bytes: u64,
+    visit: V,
+}
+
+impl<V: FnMut(ChangeId, &Change<'_>)> Teller<'_, V> {
+    fn look_at(&mut self, entry: &Entry<'_>, group: &Group) -> ControlFlow<()> {
+        if entry.id().index > self.wanted.through.index {
+            return ControlFlow::Break(());
+        }
+        if self.looked_at >= self.share_of(ENTRIES_MAX) || self.is_full() {
+            self.state = State::BrokenOff;
+            return ControlFlow::Break(());
+        }
+        self.looked_at += 1;
+        let mut number = 0;
+        group.visit_writes(entry, |write| self.tell(entry, write, &mut number));
+        if self.state == State::BrokenOff {
+            return ControlFlow::Break(());
+        }
+        self.after = self.after.max(ChangeId::behind(entry));
+        ControlFlow::Continue(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.count >= self.wanted.count.min(self.share_of(COUNT_MAX)) || self.bytes > self.share_of(BYTES_MAX)
+    }
+
+    fn share_of(&self, all: u64) -> u64 {
+        (all * SHARED_BY / self.wanted.groups.max(SHARED_BY)).max(1)
+    }
+
+    /// `number` counts the changes of the entry.
+    fn tell(&mut self, entry: &Entry<'_>, write: &Command<'_>, number: &mut u64) {
+        visit_changes(write, |change| {
+            *number += 1;
+            let id = ChangeId::new(entry, *number);
+            let is_meant = change.key.is_none_or(|key| key.starts_with(&self.wanted.prefix));
+            if id <= self.wanted.after || id > self.wanted.through || !is_meant {
+                return;
+            }
+            if self.is_full() {
+                // Planted bug 44: a reader that resumes here misses the rest of the entry.
+                self.after = if planted::is(44) { ChangeId::behind(entry) } else { self.after };
+                self.state = State::BrokenOff;
+                return;
+            }
+            self.count += 1;
+            self.bytes += change.len_bytes() as u64;
+            self.after = id;
+            (self.visit)(id, &change);
+        });
+    }
+}
