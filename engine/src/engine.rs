@@ -411,7 +411,11 @@ impl Engine {
     pub fn check(&self) {
         self.groups.iter().for_each(Group::check);
         let waiting: usize = self.groups.iter().map(|group| group.status(&self.shared).waiter_count).sum();
-        assert_eq!(waiting, self.shared.waiter_count + self.shared.parked_count, "I8: every waiter is counted once");
+        assert_eq!(
+            waiting,
+            self.shared.waiter_count + self.shared.parked_count,
+            "Single reply: every waiter is counted once"
+        );
         let reserved: usize = self.groups.iter().map(Group::reserved_bytes).sum();
         assert_eq!(reserved, self.shared.reserved_bytes, "what is reserved is given back once");
     }

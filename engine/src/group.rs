@@ -730,7 +730,10 @@ impl Group {
         self.replica.check();
         if let Role::Leader(_) = self.role {
             let (applied, commit) = (self.replica.applied.index, self.replica.commit);
-            assert_eq!(applied, commit, "I8: a leader that has not applied what is committed has not answered it");
+            assert_eq!(
+                applied, commit,
+                "Single reply: a leader that has not applied what is committed has not answered it"
+            );
         }
         if let Some(copy) = self.installing() {
             copy.check();

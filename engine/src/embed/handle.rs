@@ -5,7 +5,7 @@
 //! `try_lock` so that it never blocks on a client.
 //!
 //! # Invariants
-//! I8. A cell is filled exactly once and freed exactly once: by its ticket, or on completion if the ticket was dropped.
+//! *Single reply*: a cell is filled exactly once and freed exactly once: by its ticket, or on completion if the ticket was dropped.
 //!
 //! # Threads
 //! A waiter *arms* the desk before sleeping, which asks the leader to drain it after the next completion. It stays
@@ -332,7 +332,7 @@ impl Desk {
                     *place = Place::Free;
                     free.push(completion.tag);
                 }
-                before @ (Place::Free | Place::Ended(_)) => panic!("I8: a second end for {before:?}"),
+                before @ (Place::Free | Place::Ended(_)) => panic!("Single reply: a second end for {before:?}"),
             }
         });
         self.has_news |= count > 0;
@@ -367,7 +367,7 @@ impl Desk {
                 self.places[place as usize] = Place::Free;
                 self.free.push(place);
             }
-            before @ (Place::Free | Place::Abandoned) => panic!("I8: a ticket without a place: {before:?}"),
+            before @ (Place::Free | Place::Abandoned) => panic!("Single reply: a ticket without a place: {before:?}"),
         }
     }
 

@@ -2,7 +2,7 @@
 //! the live log.
 //!
 //! # Invariants
-//! I3. A replica acknowledges only the leader that it is bound to.
+//! *One leader*: a replica acknowledges only the leader that it is bound to.
 //!
 //! # After a loss
 //! After an accepted loss, the leader may lack entries that are committed here. The replica then takes a snapshot from

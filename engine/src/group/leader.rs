@@ -1,10 +1,10 @@
 //! The leader role: appends entries, tracks each peer's acknowledgements, commits, and answers requests.
 //!
 //! # Invariants
-//! - I1. `applied <= commit <= last`.
-//! - I3. Only acknowledgements of voters count.
-//! - I5. A read is answered only under a read lease, by a leader whose own epoch is committed (`commit >= view`).
-//! - I8. A waiter completes exactly once.
+//! - *Index order*: `applied <= commit <= last`.
+//! - *Voters only*: only acknowledgements of voters count.
+//! - *Leased reads*: a read is answered only under a read lease, by a leader whose own epoch is committed (`commit >= view`).
+//! - *Single reply*: a waiter completes exactly once.
 //!
 //! # Time and units
 //! All times are the leader's monotonic clock. The read lease ends at the W-th newest echoed send time + L(1 − ρ), its

@@ -7,7 +7,7 @@
 //!   complete in index order.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: completing it also removes it.
+//! *Single reply*: a waiter completes exactly once: completing it also removes it.
 //!
 //! # Time and units
 //! Deadlines are on the leader's monotonic clock, from receipt of the request. Writes and reads have a fixed timeout,
@@ -144,7 +144,7 @@ impl WaitingList {
     #[inline(always)]
     pub fn add_write(&mut self, index: LogIndex, token: Token, deadline: Instant) {
         if let Some(last) = self.writes.back() {
-            assert!(last.index < index, "I8: {index:?} behind {:?}", last.index);
+            assert!(last.index < index, "Single reply: {index:?} behind {:?}", last.index);
         }
         self.writes.push_back(WriteWaiter { index, token, deadline });
     }
@@ -165,7 +165,7 @@ impl WaitingList {
     /// Takes the waiter of the entry at `index`, if someone waits for it. Entries must be asked for in order.
     pub fn take_write(&mut self, index: LogIndex) -> Option<Token> {
         let front = self.writes.front()?;
-        debug_assert!(front.index >= index, "I8: {:?} was never completed", front.index);
+        debug_assert!(front.index >= index, "Single reply: {:?} was never completed", front.index);
         if front.index != index {
             return None;
         }

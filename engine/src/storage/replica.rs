@@ -3,8 +3,8 @@
 //! Leaders and followers use the same type. A snapshot is installed into a second replica beside the live one.
 //!
 //! # Invariants
-//! I1. `applied <= commit <= last`.
-//! I2. `commit` never falls. An entry at or below it is never cut.
+//! - *Index order*: `applied <= commit <= last`.
+//! - *Stable commit*: `commit` never falls. An entry at or below it is never cut.
 //!
 //! # Source
 //! The rules for appends are in `docs/replication.md`, "Followers": entries are cut only where another stamp stands
@@ -153,7 +153,7 @@ impl Replica {
         {
             let id = entry.id();
             if id.index > base.index && self.log.epoch_at(pool, id.index) != Some(id.epoch) {
-                assert!(id.index > self.commit, "I2: {id} conflicts below commit {}", self.commit);
+                assert!(id.index > self.commit, "Stable commit: {id} conflicts below commit {}", self.commit);
                 self.log.cut(pool, id.index);
                 self.recorded = self.recorded.map(|recorded| recorded.min(id.index.previous()));
                 break;
@@ -234,7 +234,7 @@ impl Replica {
             let mut entries = StoredEntries::new(slice);
             while let Some(entry) = entries.next() {
                 entries.next_slot().inspect(|slot| self.state.keys().prefetch_table(*slot));
-                debug_assert_eq!(entry.id().index, self.applied.index.next(), "L2: entries follow each other");
+                debug_assert_eq!(entry.id().index, self.applied.index.next(), "entries follow each other");
                 let before = self.state.change_count();
                 apply(&mut self.state, &entry);
                 if self.state.change_count() == before {
@@ -358,8 +358,8 @@ impl Replica {
     /// # Panics
     /// If one does not hold.
     pub(crate) fn check(&self) {
-        assert!(self.applied.index <= self.commit, "I1: applied {} past commit {}", self.applied, self.commit);
-        assert!(self.commit <= self.log.last(), "I1: commit {} past last {}", self.commit, self.log.last());
+        assert!(self.applied.index <= self.commit, "Index order: applied {} past commit {}", self.applied, self.commit);
+        assert!(self.commit <= self.log.last(), "Index order: commit {} past last {}", self.commit, self.log.last());
         assert!(self.log.base().index <= self.applied.index, "unapplied entries were released");
         assert_eq!(self.slots, self.state.slots());
         self.state.check();

@@ -515,7 +515,7 @@ impl Cluster {
         self.engine(node).unled(self.now).collect()
     }
 
-    /// Checks the invariants of every node, and that committed prefixes are equal (I1).
+    /// Checks the invariants of every node, and that committed prefixes are equal (Agreement).
     ///
     /// # Panics
     /// If one does not hold.
@@ -527,7 +527,7 @@ impl Cluster {
                 let (other, digest) = *digests.entry((status.group, status.applied)).or_insert((*node, status.digest));
                 assert_eq!(
                     status.digest, digest,
-                    "I1: {node} and {other} differ at {} of {}",
+                    "Agreement: {node} and {other} differ at {} of {}",
                     status.applied, status.group
                 );
             }
@@ -651,7 +651,7 @@ impl Stage {
                         Outcome::Unknown { id } => End::Unknown(id),
                     };
                     let before = self.ends.insert(token, end);
-                    assert_eq!(before, None, "I8: {token:?} was answered twice");
+                    assert_eq!(before, None, "Single reply: {token:?} was answered twice");
                 }
                 Output::Ask { group, ask } => self.asks.push((me, group, ask)),
                 Output::Publish { channel, message } => {

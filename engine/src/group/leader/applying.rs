@@ -1,7 +1,7 @@
 //! The leader applies committed entries, answers their waiters, and appends expiries.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: applying its entry either answers it or returns it to its wait queue.
+//! *Single reply*: a waiter completes exactly once: applying its entry either answers it or returns it to its wait queue.
 //!
 //! # Time and units
 //! Keys, leases and pending requests expire by log time. The read lease uses the leader's monotonic clock.
@@ -77,7 +77,7 @@ impl Leading<'_> {
             if let Some(called) = called
                 && state.is_leased_to_requester(entry.slot(), &called.command()) == Some(false)
             {
-                debug_assert!(called.is(token), "I8: whoever was called waits for the entry");
+                debug_assert!(called.is(token), "Single reply: whoever was called waits for the entry");
                 apply(state, entry, &mut AnswerSink::discard());
                 *parked_count += 1;
                 return lines.put_back(called, |deadline, number| timers.arm(deadline, Timer::Line(group, number)));

@@ -1,7 +1,7 @@
 //! The leader's side of [per-request quorums](crate::quorum): requests that wait for a number of members of their own.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: whatever completes it also removes it.
+//! *Single reply*: a waiter completes exactly once: whatever completes it also removes it.
 //!
 //! # Bounds
 //! Every request counts as a waiter. A turn looks at the requests that it completes, and at one more per distinct quorum.

@@ -6,7 +6,7 @@
 //! refused without effect, and are retried at the new leader.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: it is queued, called or gone.
+//! *Single reply*: a waiter completes exactly once: it is queued, called or gone.
 //!
 //! # Time and units
 //! The leader's monotonic clock. Each waiter has its own timeout and timer.

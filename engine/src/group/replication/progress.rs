@@ -266,7 +266,7 @@ impl Peer {
             (self.echo, self.echoed_by) = (Instant(0), self.present);
         }
         self.echo = self.echo.max(sent);
-        // I3: nothing counts that a replica outside the configuration has said.
+        // Voters only: nothing counts that a replica outside the configuration has said.
         match tally {
             Tally::Current | Tally::Before
                 if self.is_voter_present() || planted::is(14) || planted::is(rule::MEMBERS_COUNT) =>

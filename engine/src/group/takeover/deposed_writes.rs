@@ -8,7 +8,7 @@
 //! Once the core announces a higher loss generation, no write is confirmed, since this replica's log may be obsolete.
 //!
 //! # Invariants
-//! I8. A waiter completes exactly once: completing it also removes it. A leader has no waiters here.
+//! *Single reply*: a waiter completes exactly once: completing it also removes it. A leader has no waiters here.
 //!
 //! # Time and units
 //! Requests keep their deadlines, on this replica's monotonic clock.

@@ -1,9 +1,9 @@
 //! The invariants that the simulator checks after every turn of a node and at the end.
 //!
-//! - I1. Replicas that have applied the same index of a group in the same loss generation have the same state. After an
+//! - *Agreement*: replicas that have applied the same index of a group in the same loss generation have the same state. After an
 //!   accepted loss they must also be at the same entry, because the surviving log may start with uncommitted entries
 //!   that had been replaced elsewhere.
-//! - I2. An incarnation's commit index never falls, unless it reports discarding lost data or the core has removed it.
+//! - *Stable commit*: an incarnation's commit index never falls, unless it reports discarding lost data or the core has removed it.
 //!   No two incarnations disagree on what was applied.
 //! - The loss generation of a group's replies never falls.
 //!
@@ -57,11 +57,11 @@ impl Judge {
             let before = self.commits.insert((replica, group), commit).unwrap_or_default();
             assert!(
                 before <= commit || may_release(group),
-                "I2: commit of {group} fell from {before} to {commit} at {replica:?}"
+                "Stable commit: commit of {group} fell from {before} to {commit} at {replica:?}"
             );
             let place = (group, history_of(group, applied.epoch), applied.index);
             let (other, known) = *self.states.entry(place).or_insert((replica, digest));
-            assert_eq!(digest, known, "I1: {replica:?} and {other:?} differ at {applied} of {group}");
+            assert_eq!(digest, known, "Agreement: {replica:?} and {other:?} differ at {applied} of {group}");
         });
         if self.turns.is_multiple_of(TURNS_PER_CHECK) && !is_damaged {
             engine.check();

@@ -9,7 +9,7 @@
 //! - an event is released after its dependencies, and in timestamp order unless it says why not;
 //! - a reader misses no position without `reset`, and every admitted event is accounted for.
 //!
-//! Both check that each event's `INCR` runs once. The judge compares the replicas' digests meanwhile (I9).
+//! Both check that each event's `INCR` runs once. The judge compares the replicas' digests meanwhile (Agreement).
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

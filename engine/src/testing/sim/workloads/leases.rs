@@ -2,7 +2,7 @@
 //!
 //! Their combined observations must satisfy these properties:
 //!
-//! - An accepted write carries the token of the latest lease granted before it (I6).
+//! - An accepted write carries the token of the latest lease granted before it (Fencing).
 //! - A lease is neither lost nor granted to another client while it is valid by its holder's clock, counted from the
 //!   request.
 //! - A retried increment takes effect once: no two increments return the same number, and none exceeds their count.
@@ -323,7 +323,7 @@ impl GuestBook {
         }
         let is_over = |(at, token): &&(EntryId, EntryId)| *token < id && id < *at;
         let wrong = self.fenced.get(&resource).into_iter().flatten().find(is_over);
-        assert_eq!(wrong, None, "I6: a write to {resource} was accepted though {id} had been granted");
+        assert_eq!(wrong, None, "Fencing: a write to {resource} was accepted though {id} had been granted");
         self.grants.entry(resource).or_default().push(id);
     }
 
@@ -332,7 +332,7 @@ impl GuestBook {
             return;
         }
         let later = self.grants.get(&resource).into_iter().flatten().find(|grant| token < **grant && **grant < id);
-        assert_eq!(later, None, "I6: write {id} to {resource} was accepted with {token}");
+        assert_eq!(later, None, "Fencing: write {id} to {resource} was accepted with {token}");
         self.fenced.entry(resource).or_default().push((id, token));
     }
 

@@ -166,13 +166,13 @@ impl Sim {
     /// Looks at an answer as it leaves for a client.
     ///
     /// # Panics
-    /// If writes wait for the database, and it shows a value which that has never had (I4).
+    /// If writes wait for the database, and it shows a value which that has never had (Database first).
     pub(in crate::testing::sim) fn check_agreed(&mut self, client: usize, answer: &[u8]) {
         let client = &self.clients[client];
         let Some(outlet) = self.outlet.as_ref().filter(|_| self.plan.is_decided && !client.is_guest()) else { return };
         let (Some((key, _)), Some((Shown::Bulk(text), _))) = (client.call(), Shown::read(answer)) else { return };
         let has_agreed = outlet.database.has_had(key.as_bytes(), text);
-        assert!(has_agreed, "I4: {key} shows {} before the database has it", text.escape_ascii());
+        assert!(has_agreed, "Database first: {key} shows {} before the database has it", text.escape_ascii());
         self.note("a value was read that had waited for the database");
     }
 
