@@ -222,11 +222,11 @@ impl Engine {
     /// only [`GroupConfig::undecided`] groups, and must receive no messages or configuration updates.
     ///
     /// # Panics
-    /// If the incarnation is already set, or `run` names another node.
-    pub fn register(&mut self, run: ReplicaId) {
+    /// If the incarnation is already set, or `replica` names another node.
+    pub fn register(&mut self, replica: ReplicaId) {
         let me = self.shared.me;
-        assert!(me.node == run.node && me.incarnation == Incarnation(0), "{me:?} cannot become {run:?}");
-        self.shared.me = run;
+        assert!(me.node == replica.node && me.incarnation == Incarnation(0), "{me:?} cannot become {replica:?}");
+        self.shared.me = replica;
     }
 
     /// Records that every node of the cluster supports `version`. A lower version than before is ignored.
@@ -255,7 +255,7 @@ impl Engine {
                 }
             }
             Input::PeerReady(peer) => self.on_peer_ready(peer),
-            Input::News { group, news } => self.handle_news(now, group, news, false),
+            Input::News { group, news } => self.handle_config_update(now, group, news, false),
         }
         if !self.offers.is_empty() {
             self.review_offers(now, &input);
@@ -336,7 +336,7 @@ impl Engine {
 
     /// Refuses all blocked lease requests and blocking reads, so that they do not delay shutdown.
     pub fn refuse_lines(&mut self) {
-        self.groups.iter_mut().for_each(|group| group.refuse_lines(&mut self.shared));
+        self.groups.iter_mut().for_each(|group| group.refuse_queued(&mut self.shared));
     }
 
     /// Whether any request is still unanswered.
@@ -499,8 +499,8 @@ impl Engine {
             cache.leave(group);
         }
         let is_held = self.groups[position].held_by_others(*me).is_none();
-        let Some(told) = envelope.message.coherent().filter(|_| !is_held) else { return false };
-        cache.handle_coherent_index((settings, now), group, from, told);
+        let Some(notice) = envelope.message.coherent().filter(|_| !is_held) else { return false };
+        cache.handle_coherent_index((settings, now), group, from, notice);
         true
     }
 
@@ -539,18 +539,18 @@ impl Engine {
     }
 
     #[cold]
-    fn handle_news(&mut self, now: Instant, group: GroupId, news: &News, is_closing: bool) {
+    fn handle_config_update(&mut self, now: Instant, group: GroupId, update: &News, is_closing: bool) {
         let Some(position) = self.position(group) else { return };
         self.mark_dirty(position);
         // If there is no room and none can be made, an alarm comes back to it.
-        while self.groups[position].handle_news(&mut self.shared, now, news, is_closing).is_err()
+        while self.groups[position].handle_config_update(&mut self.shared, now, update, is_closing).is_err()
             && self.release_oldest()
         {}
     }
 
     #[inline(never)]
     fn handle_timer(&mut self, now: Instant, timer: Timer) {
-        let (Timer::Acks(group, _) | Timer::Line(group, _) | Timer::Chunk(group)) = timer;
+        let (Timer::Acks(group, _) | Timer::WaitQueue(group, _) | Timer::Chunk(group)) = timer;
         if let Some(position) = self.position(group) {
             self.mark_dirty(position);
             self.groups[position].on_timer(&mut self.shared, now, timer);

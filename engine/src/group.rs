@@ -111,7 +111,7 @@ pub(crate) enum Timer {
     /// A request to a group has waited long enough for followers.
     Acks(GroupId, AckPlace),
     /// The queued request with this number has timed out.
-    Line(GroupId, u64),
+    WaitQueue(GroupId, u64),
     /// The next chunk of a snapshot may leave.
     Chunk(GroupId),
 }
@@ -191,7 +191,7 @@ pub(crate) struct Group {
     /// When the read leases that this replica has granted, to whichever leader, have run out on its own clock.
     granted_until: Instant,
     /// The core's latest configuration update.
-    news: LatestUpdate,
+    update: LatestUpdate,
     /// The loss generation of the last active leader whose log this one is known to hold as far as it is committed.
     loss_gen: u64,
     /// Whether the state of the replica is wrong.
@@ -201,7 +201,7 @@ pub(crate) struct Group {
     /// Whether the leader drains for its pending change, which is a cutover or a handover.
     is_closing: bool,
     /// Whether that update has yet to be acted on.
-    has_news: bool,
+    is_update_pending: bool,
     /// See [`Config::tells_agreed`](crate::config::Config::tells_agreed).
     tells_agreed: bool,
     tenure: Tenure,
@@ -252,11 +252,11 @@ impl Group {
             promise: Epoch(0),
             granted_until: Instant(0),
             readers: Readers::default(),
-            news: LatestUpdate::default(),
+            update: LatestUpdate::default(),
             is_closing: false,
             handover: handover::Handover::default(),
             seeded_at: None,
-            has_news: false,
+            is_update_pending: false,
             update_retry_at: None,
             begun: Epoch(0),
             loss_gen: 0,
@@ -380,11 +380,11 @@ impl Group {
                 self.handle_renewals(shared, from, epoch, heard);
                 Ok(())
             }
-            Message::Coherent(told) => {
-                self.handle_coherent(shared, now, (from, epoch), *told);
+            Message::Coherent(notice) => {
+                self.handle_coherent(shared, now, (from, epoch), *notice);
                 Ok(())
             }
-            // Without a core nobody takes over: only a peer with another configuration sends these.
+            // Without a core there is no takeover: only a peer with another configuration sends these.
             _ if !self.config.is_assigned() => Ok(()),
             Message::Seal => {
                 self.handle_seal(shared, now, from, epoch);
@@ -413,16 +413,16 @@ impl Group {
     ///
     /// # Errors
     /// The log has no room for the first entry of an epoch: the caller makes room and calls again, or leaves it for a moment.
-    pub(crate) fn handle_news(
+    pub(crate) fn handle_config_update(
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        news: &News,
+        update: &News,
         is_closing: bool,
     ) -> Result<(), LogFull> {
-        self.record_epoch_at_start(shared, news);
-        if self.news.get().is_none_or(|known| known.version < news.version) {
-            (self.news, self.is_closing, self.has_news) = (Some(news.clone()).into(), is_closing, true);
+        self.record_epoch_at_start(shared, update);
+        if self.update.get().is_none_or(|known| known.version < update.version) {
+            (self.update, self.is_closing, self.is_update_pending) = (Some(update.clone()).into(), is_closing, true);
         }
         self.apply_config_update(shared, now)
     }
@@ -461,15 +461,15 @@ impl Group {
                 follower.follow(leader);
             }
         }
-        if let Some(news) = self.news.get() {
-            self.config = news.active.clone();
+        if let Some(update) = self.update.get() {
+            self.config = update.active.clone();
         }
         self.end_orphaned_writes(shared);
     }
 
     /// Ends a deposed leader's writes as unknown if the loss generation has risen or this replica has diverged.
     fn end_orphaned_writes(&mut self, shared: &mut Shared) {
-        let is_lost = self.news.get().is_some_and(|News { active, pending, .. }| {
+        let is_lost = self.update.get().is_some_and(|News { active, pending, .. }| {
             let pending = pending.as_ref().map(|change| &change.config);
             [Some(active), pending].into_iter().flatten().any(|config| config.loss_gen > self.loss_gen)
         });
@@ -485,22 +485,22 @@ impl Group {
 
     /// Returns the active configuration if the core has sent one and assigns no replica to `me`.
     pub(crate) fn held_by_others(&self, me: ReplicaId) -> Option<&GroupConfig> {
-        self.news.get().map(|news| &news.active).filter(|_| !self.is_named(me))
+        self.update.get().map(|update| &update.active).filter(|_| !self.is_named(me))
     }
 
     /// Whether the core lists this incarnation as a member, proposed member or learner. Others get no promise; they
     /// retry until the update arrives here.
-    fn is_named(&self, run: ReplicaId) -> bool {
-        self.news.get().is_some_and(|news| {
-            let pending = news.pending.as_ref().is_some_and(|change| change.config.counts(run));
-            pending || news.active.counts(run) || news.learners.contains(&run)
+    fn is_named(&self, replica: ReplicaId) -> bool {
+        self.update.get().is_some_and(|update| {
+            let pending = update.pending.as_ref().is_some_and(|change| change.config.counts(replica));
+            pending || update.active.counts(replica) || update.learners.contains(&replica)
         })
     }
 
     /// Whether a consistent core decides who holds the group. Usually answered without reading the members.
     #[inline]
     fn has_core(&self) -> bool {
-        self.news.get().is_some() || self.config.is_assigned()
+        self.update.get().is_some() || self.config.is_assigned()
     }
 
     /// Whether this replica has promised `epoch` to `from`, and does not lead itself.
@@ -585,7 +585,7 @@ impl Group {
         let Some(mut leading) = self.leading() else { return };
         match timer {
             Timer::Acks(_, place) => leading.end_ack_wait(shared, place),
-            Timer::Line(_, number) => leading.time_out_waiter(shared, now, number),
+            Timer::WaitQueue(_, number) => leading.time_out_waiter(shared, now, number),
             // The end of the turn sends it.
             Timer::Chunk(_) => {}
         }
@@ -599,12 +599,12 @@ impl Group {
             Role::Leader(leader) => {
                 let alarm = leader.next_alarm(&self.config, &self.replica, settings, set);
                 // A change feed may be waiting for entries to become coherent.
-                let is_untold = self.tells_agreed && leader.coherence.through() < self.replica.commit;
+                let is_unannounced = self.tells_agreed && leader.coherence.through() < self.replica.commit;
                 earlier(
                     alarm,
                     self.readers
                         .next_end()
-                        .filter(|_| is_untold || leader.is_closing || leader.coherence.held_count() > 0),
+                        .filter(|_| is_unannounced || leader.is_closing || leader.coherence.held_count() > 0),
                 )
             }
             Role::Candidate(candidate) => Some(candidate.ask_at),
@@ -635,11 +635,11 @@ impl Group {
 
     /// See [`Engine::unled`](crate::engine::Engine::unled).
     pub(crate) fn is_unled(&self, shared: &Shared, now: Instant) -> bool {
-        let Some(news) = self.news.get() else { return false };
+        let Some(update) = self.update.get() else { return false };
         if self.diverged.is_some() || shared.is_disk_stalled {
             return true;
         }
-        if news.active.leader_replica() != Some(shared.me) || planted::is(8) {
+        if update.active.leader_replica() != Some(shared.me) || planted::is(8) {
             return false;
         }
         match &self.role {
@@ -652,7 +652,7 @@ impl Group {
 
     /// Whether `me` is an active member whose state is not known to be wrong.
     pub(crate) fn is_sound_member(&self, me: ReplicaId) -> bool {
-        self.diverged.is_none() && self.news.get().is_none_or(|news| news.active.counts(me))
+        self.diverged.is_none() && self.update.get().is_none_or(|update| update.active.counts(me))
     }
 
     pub(crate) fn is_corrupt(&self) -> bool {
@@ -741,10 +741,10 @@ impl Group {
     }
 
     /// Refuses all requests in wait queues, for shutdown.
-    pub(crate) fn refuse_lines(&mut self, shared: &mut Shared) {
+    pub(crate) fn refuse_queued(&mut self, shared: &mut Shared) {
         let refusal = Refusal::NotLeader { group: self.config.group, leader: self.config.leader };
         if let Role::Leader(leader) = &mut self.role {
-            leader.refuse_lines(shared, refusal);
+            leader.refuse_queued(shared, refusal);
         }
     }
 

@@ -155,7 +155,7 @@ impl Tally {
         sometimes(self.mode).into_iter().filter(|what| !self.sum.sometimes.contains(what)).collect()
     }
 
-    /// Says what there is to say. Nobody may listen any more, as when the output goes to `head`.
+    /// Prints the summary. The output may be closed, as when it goes to `head`.
     fn print(&self, is_json: bool, failing: Option<u64>) {
         let _ = self.print_to(&mut std::io::stdout().lock(), is_json, failing);
     }

@@ -231,11 +231,17 @@ impl Balancer {
 
     fn holders(&self, state: &State, now: Instant) -> Vec<Holder> {
         let holder = |id: NodeId| {
-            let run = state.live_incarnation(id);
-            let leads = run.is_some_and(|run| !state.off().contains(&run) && self.stability.trusts(run, now));
+            let replica_id = state.live_incarnation(id);
+            let leads = replica_id
+                .is_some_and(|replica_id| !state.off().contains(&replica_id) && self.stability.trusts(replica_id, now));
             let host = state.roster().doors().get(&id).map(|addresses| addresses.peer.ip());
             let host = host.filter(|host| !host.is_loopback()).map(|host| host.to_string());
-            Holder { id, domains: [state.zone_of(id), host], takes_replicas: run.is_some(), takes_leaders: leads }
+            Holder {
+                id,
+                domains: [state.zone_of(id), host],
+                takes_replicas: replica_id.is_some(),
+                takes_leaders: leads,
+            }
         };
         state.holders().map(holder).collect()
     }
@@ -304,7 +310,10 @@ struct Pace {
 impl Pace {
     fn of(state: &State) -> Self {
         let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
-        state.groups().flat_map(|record| record.learners()).for_each(|run| *copies.entry(run.node).or_default() += 1);
+        state
+            .groups()
+            .flat_map(|record| record.learners())
+            .for_each(|replica_id| *copies.entry(replica_id.node).or_default() += 1);
         let transfers =
             group_ids(state).filter_map(|group| state.move_of(group)).filter(|it| it.replica.is_none()).count();
         Self { copies, transfers }
@@ -342,7 +351,8 @@ fn placed(state: &State) -> Vec<Placed> {
         let is_free = state.pin_cause(group).is_none() && state.is_led(group) && !state.is_source(group);
         let is_moving = state.move_of(group).is_some_and(|moving| moving.replica.is_some());
         let learners = state.group(group).filter(|_| is_moving).into_iter().flat_map(|record| record.learners());
-        let (uncopied, moves_replicas) = (learners.map(|run| run.node).collect(), is_free && nodes.iter().all(is_up));
+        let (uncopied, moves_replicas) =
+            (learners.map(|replica_id| replica_id.node).collect(), is_free && nodes.iter().all(is_up));
         Placed {
             group,
             nodes: nodes.to_vec(),

@@ -3,7 +3,7 @@
 //! ```text
 //! nodes ── register, ask, heartbeat ──▶ every core node ── proposes, if it leads ──▶ log ── decided ──▶ every core node
 //!   ▲                                                                                                       │
-//!   └────────────────────────────── registered, news ◀── apply ─────────────────────────────────────────────┘
+//!   └────────────────────────────── registered, updates ◀── apply ──────────────────────────────────────────┘
 //! ```
 //!
 //! Nodes send requests to all core nodes and retry until answered. The leader proposes them and the others drop them,
@@ -92,7 +92,7 @@ pub struct Core<S: EraStore> {
     store_version: FeatureVersion,
     era: Era,
     /// Stores that peers have announced but that are not in this era.
-    strangers: BTreeMap<NodeId, u64>,
+    unknown_stores: BTreeMap<NodeId, u64>,
     consensus: Consensus<S>,
     /// What the first `applied` entries of the log of this era have led to.
     state: Option<State>,
@@ -190,7 +190,7 @@ impl<S: EraStore> Core<S> {
             store,
             store_version: FeatureVersion::V1,
             era: settings.era.clone(),
-            strangers: BTreeMap::new(),
+            unknown_stores: BTreeMap::new(),
             detector: Detector::new(*suspicion, others),
             balancer: Balancer::default(),
             backlog: Backlog::default(),
@@ -231,9 +231,9 @@ impl<S: EraStore> Core<S> {
             CoreInput::Era { from, era } => self.handle_era(from, *era),
             CoreInput::Connected(node) if self.is_peer(node) => self.consensus.on_connected(node),
             CoreInput::Connected(_) => return,
-            CoreInput::Gone(run) => {
-                self.detector.gone(run, now);
-                if self.leader() == Some(run.node) {
+            CoreInput::Gone(replica) => {
+                self.detector.gone(replica, now);
+                if self.leader() == Some(replica.node) {
                     (self.next_round, self.short_rounds) = (now, ELECTION_ROUNDS);
                 }
             }

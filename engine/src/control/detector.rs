@@ -9,9 +9,9 @@
 //! group for which it reports no quorum, and any group if its clock drifts ([`rates`]).
 //!
 //! # Time and units
-//! The core node's monotonic clock, counted from when a heartbeat was received. A run that was never heard counts from when
-//! the detector first knew of it, so that a new leader of the core suspects nobody at once, and every run from when this core node
-//! went on after it had stood still. During the core's back-off, nodes that are not suspected yet have longer.
+//! The core node's monotonic clock, counted from when a heartbeat was received. An incarnation without one counts from when
+//! the detector first knew of it, so that a new leader of the core suspects no node at once. All timeouts restart when this core node
+//! resumes after a pause. During the core's back-off, nodes that are not suspected yet have longer.
 //!
 //! # Bounds
 //! One entry a node.
@@ -50,12 +50,12 @@ pub struct Detector {
     /// The factor by which timeouts are lengthened.
     backoff: u32,
     /// The other core nodes.
-    witnesses: Vec<NodeId>,
-    nodes: BTreeMap<NodeId, Heard>,
+    observers: Vec<NodeId>,
+    nodes: BTreeMap<NodeId, Liveness>,
 }
 
 #[derive(Debug)]
-struct Heard {
+struct Liveness {
     incarnation: Incarnation,
     at: Instant,
     /// How long it may be silent, or one of its CPUs stalled.
@@ -72,7 +72,7 @@ struct Heard {
     rate: Rate,
 }
 
-impl Heard {
+impl Liveness {
     /// Returns from when on it counts as silent if it is not heard any more.
     fn silent_at(&self) -> Instant {
         let late_at = self.at.saturating_add(self.timeout + Duration::from_nanos(1));
@@ -97,35 +97,37 @@ impl Heard {
 }
 
 impl Detector {
-    /// Creates an empty detector. `witnesses` are the other core nodes.
+    /// Creates an empty detector. `observers` are the other core nodes.
     #[must_use]
-    pub fn new(suspicion: Duration, witnesses: Vec<NodeId>) -> Self {
-        Self { suspicion, backoff: 1, witnesses, nodes: BTreeMap::new() }
+    pub fn new(suspicion: Duration, observers: Vec<NodeId>) -> Self {
+        Self { suspicion, backoff: 1, observers, nodes: BTreeMap::new() }
     }
 
     /// Starts tracking an incarnation, replacing any earlier one of its node.
-    pub fn expect(&mut self, run: ReplicaId, now: Instant) {
-        if self.nodes.get(&run.node).is_none_or(|heard| heard.incarnation < run.incarnation) {
-            let ReplicaId { node, incarnation } = run;
+    pub fn expect(&mut self, replica: ReplicaId, now: Instant) {
+        if self.nodes.get(&replica.node).is_none_or(|heard| heard.incarnation < replica.incarnation) {
+            let ReplicaId { node, incarnation } = replica;
             let (turns, without_quorum, silent) = (Vec::new(), Vec::new(), Vec::new());
             let rate = Rate::default();
             let (is_known, gone_at, timeout) = (false, None, self.suspicion.saturating_mul(self.backoff));
-            let heard = Heard { incarnation, at: now, timeout, is_known, gone_at, turns, without_quorum, silent, rate };
+            let heard =
+                Liveness { incarnation, at: now, timeout, is_known, gone_at, turns, without_quorum, silent, rate };
             self.nodes.insert(node, heard);
         }
     }
 
     /// As [`Detector::expect`], and forgets what was heard: another process has the incarnation now, maybe with another clock.
-    pub(crate) fn expect_anew(&mut self, run: ReplicaId, now: Instant) {
-        if self.nodes.get(&run.node).is_some_and(|heard| heard.incarnation == run.incarnation) {
-            self.nodes.remove(&run.node);
+    pub(crate) fn expect_anew(&mut self, replica: ReplicaId, now: Instant) {
+        if self.nodes.get(&replica.node).is_some_and(|heard| heard.incarnation == replica.incarnation) {
+            self.nodes.remove(&replica.node);
         }
-        self.expect(run, now);
+        self.expect(replica, now);
     }
 
     /// Records that a process has exited: its host closed the connection and refuses new ones.
-    pub fn gone(&mut self, run: ReplicaId, now: Instant) {
-        if let Some(heard) = self.nodes.get_mut(&run.node).filter(|heard| heard.incarnation == run.incarnation) {
+    pub fn gone(&mut self, replica: ReplicaId, now: Instant) {
+        if let Some(heard) = self.nodes.get_mut(&replica.node).filter(|heard| heard.incarnation == replica.incarnation)
+        {
             heard.gone_at.get_or_insert(now);
         }
     }
@@ -141,7 +143,7 @@ impl Detector {
         }
         let mut without_quorum = without_quorum.clone();
         without_quorum.sort_unstable();
-        let has_news = was_silent || heard.without_quorum != without_quorum || heard.silent != *silent;
+        let has_changed = was_silent || heard.without_quorum != without_quorum || heard.silent != *silent;
         let before = core::mem::take(&mut heard.turns);
         let seen = |(cpu, count): (usize, &u64)| match before.get(cpu) {
             Some((known, at)) if known == count => (*count, *at),
@@ -156,7 +158,7 @@ impl Detector {
         }
         heard.without_quorum = without_quorum;
         heard.silent.clone_from(silent);
-        has_news
+        has_changed
     }
 
     /// Records a reading of a node's clock. From then on its heartbeats no longer count as readings.
@@ -194,7 +196,7 @@ impl Detector {
     /// Returns when the next node is silent, of those that were not at `looked_at`.
     #[must_use]
     pub fn next_silence(&self, looked_at: Instant) -> Option<Instant> {
-        self.nodes.values().map(Heard::silent_at).filter(|at| *at > looked_at).min()
+        self.nodes.values().map(Liveness::silent_at).filter(|at| *at > looked_at).min()
     }
 
     /// Whether a node was heard within the suspicion time.
@@ -205,8 +207,8 @@ impl Detector {
 
     /// Whether an incarnation is considered dead or stalled.
     #[must_use]
-    pub fn is_suspected(&self, run: ReplicaId, now: Instant) -> bool {
-        let Some(heard) = self.nodes.get(&run.node).filter(|heard| heard.incarnation == run.incarnation) else {
+    pub fn is_suspected(&self, replica: ReplicaId, now: Instant) -> bool {
+        let Some(heard) = self.nodes.get(&replica.node).filter(|heard| heard.incarnation == replica.incarnation) else {
             // The incarnation is superseded or unknown.
             return true;
         };
@@ -216,27 +218,29 @@ impl Detector {
         if !heard.is_silent(now) {
             return false;
         }
-        let heard = self.witnesses.iter().filter(|node| **node != run.node).filter_map(|node| self.nodes.get(node));
-        let heard: Vec<&Heard> = heard.filter(|witness| !witness.is_silent(now)).collect();
-        let agreeing = heard.iter().filter(|witness| witness.silent.contains(&run.node)).count();
+        let heard = self.observers.iter().filter(|node| **node != replica.node).filter_map(|node| self.nodes.get(node));
+        let heard: Vec<&Liveness> = heard.filter(|observer| !observer.is_silent(now)).collect();
+        let agreeing = heard.iter().filter(|observer| observer.silent.contains(&replica.node)).count();
         // This core node counts as one of those that agree.
         2 * (agreeing + 1) > heard.len() + 1
     }
 
     /// Whether an incarnation was heard from recently enough that it may return, as after a restart or brief partition.
     #[must_use]
-    pub fn is_expected(&self, run: ReplicaId, now: Instant) -> bool {
-        let heard = self.nodes.get(&run.node).filter(|heard| heard.incarnation == run.incarnation);
+    pub fn is_expected(&self, replica: ReplicaId, now: Instant) -> bool {
+        let heard = self.nodes.get(&replica.node).filter(|heard| heard.incarnation == replica.incarnation);
         heard.is_some_and(|heard| now.since(heard.at) <= ABSENCE_MAX)
     }
 
     /// Whether each incarnation has either sent a heartbeat or is suspected. Until then it is only presumed healthy.
     #[must_use]
-    pub fn knows_all(&self, mut runs: impl Iterator<Item = ReplicaId>, now: Instant) -> bool {
-        let is_known = |run: ReplicaId| {
-            self.nodes.get(&run.node).is_some_and(|heard| heard.incarnation == run.incarnation && heard.is_known)
+    pub fn knows_all(&self, mut replicas: impl Iterator<Item = ReplicaId>, now: Instant) -> bool {
+        let is_known = |replica: ReplicaId| {
+            self.nodes
+                .get(&replica.node)
+                .is_some_and(|heard| heard.incarnation == replica.incarnation && heard.is_known)
         };
-        runs.all(|run| is_known(run) || self.is_suspected(run, now))
+        replicas.all(|replica| is_known(replica) || self.is_suspected(replica, now))
     }
 
     /// Whether an incarnation is unfit to lead a group: it reports no quorum, or its clock is in `off`.
@@ -251,8 +255,8 @@ impl Detector {
     pub fn clocks_off(&self, now: Instant) -> BTreeMap<ReplicaId, i64> {
         let heard = self.nodes.iter().filter(|(_, heard)| !heard.is_silent(now));
         let rates = heard.filter_map(|(node, heard)| {
-            let run = ReplicaId { node: *node, incarnation: heard.incarnation };
-            Some((run, heard.rate.ppm()?))
+            let replica = ReplicaId { node: *node, incarnation: heard.incarnation };
+            Some((replica, heard.rate.ppm()?))
         });
         let rates: Vec<_> = rates.collect();
         rates::off(&rates).collect()
@@ -265,7 +269,7 @@ mod tests {
 
     const SUSPICION: Duration = Duration::from_millis(150);
 
-    fn run(node: u16) -> ReplicaId {
+    fn replica(node: u16) -> ReplicaId {
         ReplicaId { node: NodeId(node), incarnation: Incarnation(1) }
     }
 
@@ -275,11 +279,11 @@ mod tests {
 
     fn beat(node: u16, turns: u64, silent: &[u16]) -> Heartbeat {
         let silent = silent.iter().map(|node| NodeId(*node)).collect();
-        Heartbeat { from: run(node), turns: vec![turns], without_quorum: Vec::new(), silent, clock_ns: 0 }
+        Heartbeat { from: replica(node), turns: vec![turns], without_quorum: Vec::new(), silent, clock_ns: 0 }
     }
 
     #[test]
-    fn a_silent_run_is_suspected_when_most_core_nodes_that_are_heard_say_so() {
+    fn a_silent_incarnation_is_suspected_when_most_core_nodes_that_are_heard_say_so() {
         let mut detector = Detector::new(SUSPICION, vec![NodeId(2), NodeId(3)]);
         for node in [2, 3, 4] {
             detector.hear(&beat(node, 0, &[]), ms(0));
@@ -288,19 +292,19 @@ mod tests {
             detector.hear(&beat(2, at, silent), ms(at));
             detector.hear(&beat(3, at, silent), ms(at));
         }
-        assert!(!detector.is_suspected(run(4), ms(150)), "not longer than the suspicion time");
-        assert!(!detector.is_suspected(run(4), ms(210)), "both others hear it: the link to it is bad");
+        assert!(!detector.is_suspected(replica(4), ms(150)), "not longer than the suspicion time");
+        assert!(!detector.is_suspected(replica(4), ms(210)), "both others hear it: the link to it is bad");
         detector.hear(&beat(2, 250, &[4]), ms(250));
-        assert!(detector.is_suspected(run(4), ms(260)), "two of three");
-        assert!(!detector.is_suspected(run(3), ms(260)));
-        assert!(detector.is_suspected(run(4), ms(390)), "node 3 is not heard either, so two of two");
+        assert!(detector.is_suspected(replica(4), ms(260)), "two of three");
+        assert!(!detector.is_suspected(replica(3), ms(260)));
+        assert!(detector.is_suspected(replica(4), ms(390)), "node 3 is not heard either, so two of two");
     }
 
     #[test]
-    fn whoever_was_not_heard_yet_is_neither_there_nor_gone() {
+    fn a_node_without_a_heartbeat_yet_is_neither_up_nor_down() {
         let mut detector = Detector::new(SUSPICION, Vec::new());
-        [1, 2].into_iter().for_each(|node| detector.expect(run(node), ms(0)));
-        let knows_all = |detector: &Detector, at| detector.knows_all([run(1), run(2)].into_iter(), ms(at));
+        [1, 2].into_iter().for_each(|node| detector.expect(replica(node), ms(0)));
+        let knows_all = |detector: &Detector, at| detector.knows_all([replica(1), replica(2)].into_iter(), ms(at));
         detector.hear(&beat(1, 0, &[]), ms(10));
         assert!(!knows_all(&detector, 10));
         assert!(knows_all(&detector, 151), "it is suspected by now");
@@ -309,55 +313,58 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_not_suspected_before_it_had_the_time_to_be_heard() {
+    fn an_incarnation_is_not_suspected_before_it_had_the_time_to_be_heard() {
         let mut detector = Detector::new(SUSPICION, Vec::new());
-        assert!(detector.is_suspected(run(1), ms(0)), "nobody has ever spoken of it");
-        detector.expect(run(1), ms(1_000));
-        assert!(!detector.is_suspected(run(1), ms(1_150)));
-        assert!(detector.is_suspected(run(1), ms(1_151)));
+        assert!(detector.is_suspected(replica(1), ms(0)), "it is unknown");
+        detector.expect(replica(1), ms(1_000));
+        assert!(!detector.is_suspected(replica(1), ms(1_150)));
+        assert!(detector.is_suspected(replica(1), ms(1_151)));
     }
 
     #[test]
-    fn a_run_that_is_heard_and_does_not_turn_is_suspected() {
+    fn an_incarnation_that_is_heard_and_does_not_turn_is_suspected() {
         let mut detector = Detector::new(SUSPICION, Vec::new());
         for at in [0, 100, 200] {
             detector.hear(&beat(1, 7, &[]), ms(at));
         }
-        assert!(detector.is_suspected(run(1), ms(201)));
+        assert!(detector.is_suspected(replica(1), ms(201)));
         detector.hear(&beat(1, 8, &[]), ms(210));
-        assert!(!detector.is_suspected(run(1), ms(211)));
+        assert!(!detector.is_suspected(replica(1), ms(211)));
     }
 
     #[test]
-    fn who_has_stood_still_suspects_nobody_for_it() {
+    fn a_pause_of_the_detector_raises_no_suspicion() {
         let mut detector = Detector::new(SUSPICION, vec![NodeId(2), NodeId(3)]);
         for node in [2, 3, 4] {
             detector.hear(&beat(node, 0, &[2, 3, 4]), ms(0));
         }
-        assert!(detector.is_suspected(run(4), ms(5_000)), "two others say so, as far as is known");
+        assert!(detector.is_suspected(replica(4), ms(5_000)), "two others say so, as far as is known");
         detector.stood_still(ms(5_000));
-        assert!(!detector.is_suspected(run(4), ms(5_150)) && detector.silent(ms(5_150)).count() == 0);
-        assert!(detector.is_suspected(run(4), ms(5_151)));
+        assert!(!detector.is_suspected(replica(4), ms(5_150)) && detector.silent(ms(5_150)).count() == 0);
+        assert!(detector.is_suspected(replica(4), ms(5_151)));
     }
 
     #[test]
-    fn a_run_that_is_over_is_silent_at_once_until_it_is_heard_again() {
+    fn an_incarnation_that_is_over_is_silent_at_once_until_it_is_heard_again() {
         let mut detector = Detector::new(SUSPICION, vec![NodeId(2), NodeId(3)]);
         for node in [2, 3, 4] {
             detector.hear(&beat(node, 0, &[]), ms(0));
         }
-        detector.gone(run(4), ms(10));
+        detector.gone(replica(4), ms(10));
         assert_eq!(detector.next_silence(ms(9)), Some(ms(10)));
-        assert!(detector.silent(ms(10)).eq([NodeId(4)]) && !detector.is_suspected(run(4), ms(10)), "nobody agrees yet");
-        detector.hear(&beat(2, 1, &[4]), ms(11));
-        assert!(detector.is_suspected(run(4), ms(11)), "two of three");
         assert!(
-            detector.hear(&beat(4, 1, &[]), ms(12)) && !detector.is_suspected(run(4), ms(12)),
+            detector.silent(ms(10)).eq([NodeId(4)]) && !detector.is_suspected(replica(4), ms(10)),
+            "no node agrees yet"
+        );
+        detector.hear(&beat(2, 1, &[4]), ms(11));
+        assert!(detector.is_suspected(replica(4), ms(11)), "two of three");
+        assert!(
+            detector.hear(&beat(4, 1, &[]), ms(12)) && !detector.is_suspected(replica(4), ms(12)),
             "it is not, after all"
         );
-        detector.expect(ReplicaId { incarnation: Incarnation(2), ..run(4) }, ms(13));
-        detector.gone(run(4), ms(14));
-        assert_eq!(detector.silent(ms(14)).count(), 0, "that was the run before");
+        detector.expect(ReplicaId { incarnation: Incarnation(2), ..replica(4) }, ms(13));
+        detector.gone(replica(4), ms(14));
+        assert_eq!(detector.silent(ms(14)).count(), 0, "that was the previous incarnation");
     }
 
     #[test]
@@ -368,28 +375,28 @@ mod tests {
             detector.hear(&beat(node, 0, &[]), ms(at));
         }
         detector.set_backoff(4, ms(200));
-        detector.gone(run(3), ms(201));
-        assert!([1, 2, 3].iter().all(|node| detector.is_suspected(run(*node), ms(201))));
-        assert!(!detector.is_suspected(run(4), ms(800)) && detector.is_suspected(run(4), ms(801)));
+        detector.gone(replica(3), ms(201));
+        assert!([1, 2, 3].iter().all(|node| detector.is_suspected(replica(*node), ms(201))));
+        assert!(!detector.is_suspected(replica(4), ms(800)) && detector.is_suspected(replica(4), ms(801)));
         detector.set_backoff(1, ms(300));
-        assert!(detector.is_suspected(run(4), ms(351)));
+        assert!(detector.is_suspected(replica(4), ms(351)));
     }
 
     #[test]
-    fn what_an_earlier_run_says_counts_for_nothing() {
+    fn what_an_earlier_incarnation_says_counts_for_nothing() {
         let mut detector = Detector::new(SUSPICION, Vec::new());
-        let later = ReplicaId { incarnation: Incarnation(2), ..run(1) };
+        let later = ReplicaId { incarnation: Incarnation(2), ..replica(1) };
         detector.expect(later, ms(0));
         detector.hear(&Heartbeat { without_quorum: vec![GroupId(0)], ..beat(1, 1, &[]) }, ms(100));
         assert!(detector.is_suspected(later, ms(160)), "it was not heard");
-        assert!(detector.is_suspected(run(1), ms(100)), "it is gone");
-        assert!(!detector.is_unable(run(1), GroupId(0), &BTreeMap::new()));
+        assert!(detector.is_suspected(replica(1), ms(100)), "it is gone");
+        assert!(!detector.is_unable(replica(1), GroupId(0), &BTreeMap::new()));
     }
 
     #[test]
     fn silence_and_what_changes_who_is_suspected_are_known_at_once() {
         let mut detector = Detector::new(SUSPICION, vec![NodeId(2)]);
-        assert_eq!(detector.next_silence(ms(0)), None, "nobody is known");
+        assert_eq!(detector.next_silence(ms(0)), None, "no node is known");
         assert!(!detector.hear(&beat(1, 0, &[]), ms(10)));
         assert!(!detector.hear(&beat(2, 0, &[]), ms(20)));
         let first = Instant(ms(160).0 + 1);
@@ -403,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_whose_clock_goes_too_fast_leads_nothing() {
+    fn an_incarnation_whose_clock_goes_too_fast_leads_nothing() {
         let mut detector = Detector::new(SUSPICION, Vec::new());
         let mut at = 0;
         for _ in 0..400 {
@@ -413,8 +420,8 @@ mod tests {
             }
         }
         let off = detector.clocks_off(ms(at));
-        assert!(off.keys().eq([&run(3)]), "{off:?}");
-        assert!(detector.is_unable(run(3), GroupId(0), &off) && !detector.is_unable(run(2), GroupId(0), &off));
-        assert_eq!(detector.clocks_off(ms(at + 200)), BTreeMap::new(), "nobody is heard any more");
+        assert!(off.keys().eq([&replica(3)]), "{off:?}");
+        assert!(detector.is_unable(replica(3), GroupId(0), &off) && !detector.is_unable(replica(2), GroupId(0), &off));
+        assert_eq!(detector.clocks_off(ms(at + 200)), BTreeMap::new(), "no node is heard any more");
     }
 }

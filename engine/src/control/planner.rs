@@ -20,10 +20,10 @@
 //! unchanged and writes wait for nodes to return.
 //!
 //! # Time and units
-//! The core node's monotonic clock. A change is late once `patience` has passed since this planner first saw it. That
+//! The core node's monotonic clock. A change is late once `timeout` has passed since this planner first saw it. That
 //! timeout doubles for each earlier late change from the same active configuration, and is suspended while the change's
 //! leader reports sending a snapshot. A change is never superseded by an identical one, which would only restart it.
-//! After a slow change, reports of no quorum are ignored for another `patience`.
+//! After a slow change, reports of no quorum are ignored for another `timeout`.
 //! The core's back-off lengthens the patience, and a new leader of the core inherits its doublings.
 //!
 //! # Bounds
@@ -52,7 +52,7 @@ use crate::protocol::quorum::seal_quorum;
 pub struct Planner {
     /// How long a change may take before it is superseded. Longer than two read leases: the leases of a leader that was never
     /// active are waited for by the next one.
-    patience: Duration,
+    timeout: Duration,
     /// The change of each group that is pending, or was the last time.
     seen: BTreeMap<GroupId, Seen>,
     /// What was asked last for each group, and by whom.
@@ -126,9 +126,9 @@ const DOUBLINGS_MAX: u32 = 12;
 impl Planner {
     /// Creates a planner that has seen nothing.
     #[must_use]
-    pub fn new(patience: Duration) -> Self {
+    pub fn new(timeout: Duration) -> Self {
         Self {
-            patience,
+            timeout,
             seen: BTreeMap::new(),
             asked: BTreeMap::new(),
             behind: BTreeMap::new(),
@@ -183,9 +183,9 @@ impl Planner {
         }
         let mut wanted = self.wanted(state, detector, now);
         let mut window = Window::new(state.groups().len());
-        let patience = self.patience(detector);
+        let timeout = self.timeout(detector);
         for Change { config, kind } in state.groups().filter_map(Record::pending) {
-            let is_recent = self.seen.get(&config.group).is_some_and(|seen| now.since(seen.first_at) <= patience);
+            let is_recent = self.seen.get(&config.group).is_some_and(|seen| now.since(seen.first_at) <= timeout);
             if is_recent && wanted.binary_search_by_key(&config.group, |it| it.planned.group).is_err() {
                 window.try_take(*kind);
             }
@@ -205,8 +205,8 @@ impl Planner {
 
     /// Returns the changes that groups need, by ascending group.
     fn wanted(&mut self, state: &State, detector: &Detector, now: Instant) -> Vec<Wanted> {
-        let well: Vec<ReplicaId> = state.runs().filter(|run| !detector.is_suspected(*run, now)).collect();
-        let is_well = |run: ReplicaId| well.contains(&run);
+        let well: Vec<ReplicaId> = state.runs().filter(|replica| !detector.is_suspected(*replica, now)).collect();
+        let is_well = |replica: ReplicaId| well.contains(&replica);
         let off = detector.clocks_off(now);
         let (mut load, mut plan) = (Load::of(state), Vec::new());
         for record in state.groups() {
@@ -225,10 +225,10 @@ impl Planner {
             let lingers = self.lingers_until.get(&group).is_some_and(|until| now < *until);
             self.record_quorum_report(record, detector);
             let is_settling = self.is_settling(record, detector, now);
-            let is_unable = |run: ReplicaId| {
-                if is_settling { off.contains_key(&run) } else { detector.is_unable(run, group, &off) }
+            let is_unable = |replica: ReplicaId| {
+                if is_settling { off.contains_key(&replica) } else { detector.is_unable(replica, group, &off) }
             };
-            let is_expected = |run: ReplicaId| state.is_current(run) && detector.is_expected(run, now);
+            let is_expected = |replica: ReplicaId| state.is_current(replica) && detector.is_expected(replica, now);
             let view = View { state, record, is_well: &is_well, is_unable: &is_unable, is_expected: &is_expected };
             if let Some(seen) = self.seen.get_mut(&group).filter(|_| view.is_copying(asked)) {
                 seen.at = now;
@@ -238,11 +238,11 @@ impl Planner {
             });
             let leader = record.active().leader_replica();
             let has_healthy_leader = leader.is_some_and(|leader| is_well(leader) && !is_unable(leader));
-            let has_quorum = |run: ReplicaId| !detector.is_unable(run, group, &BTreeMap::new());
+            let has_quorum = |replica: ReplicaId| !detector.is_unable(replica, group, &BTreeMap::new());
             let leads_by_bad_clock =
                 !has_healthy_leader && leader.is_some_and(|leader| is_well(leader) && has_quorum(leader));
             let deposed = record.active().leader;
-            let is_able = |node| state.current(node).is_some_and(|run| !is_unable(run));
+            let is_able = |node| state.current(node).is_some_and(|replica| !is_unable(replica));
             // If clocks disagree and none is known to be right, no other node would be better, so the leader stays.
             let successor = (leads_by_bad_clock && record.pending().is_none())
                 .then(|| view.take_over(|node| node != deposed && is_able(node), &load))
@@ -286,10 +286,10 @@ impl Planner {
     /// There is no such group, it is not lost, or too few nodes are well to hold a write.
     pub fn accept_loss(state: &State, detector: &Detector, group: GroupId, now: Instant) -> Result<Planned, NotLost> {
         let record = state.group(group).ok_or(NotLost::Unknown { group })?;
-        let is_well = |run: ReplicaId| state.is_current(run) && !detector.is_suspected(run, now);
+        let is_well = |replica: ReplicaId| state.is_current(replica) && !detector.is_suspected(replica, now);
         let off = detector.clocks_off(now);
-        let is_unable = |run: ReplicaId| detector.is_unable(run, group, &off);
-        let is_expected = |run: ReplicaId| state.is_current(run) && detector.is_expected(run, now);
+        let is_unable = |replica: ReplicaId| detector.is_unable(replica, group, &off);
+        let is_expected = |replica: ReplicaId| state.is_current(replica) && detector.is_expected(replica, now);
         let view = View { state, record, is_well: &is_well, is_unable: &is_unable, is_expected: &is_expected };
         if record.is_uncertain() {
             return view.salvage();
@@ -314,8 +314,8 @@ impl Planner {
         }
     }
 
-    fn patience(&self, detector: &Detector) -> Duration {
-        self.patience.saturating_mul(detector.backoff())
+    fn timeout(&self, detector: &Detector) -> Duration {
+        self.timeout.saturating_mul(detector.backoff())
     }
 
     fn note_behind(&mut self, group: GroupId, node: NodeId, now: Instant) {
@@ -340,14 +340,14 @@ impl Planner {
     /// Whether a change has just become active, and a report of no quorum may date from when it was pending. Or many groups
     /// have just been formed, and their nodes may still be connecting.
     fn is_settling(&self, record: &Record, detector: &Detector, now: Instant) -> bool {
-        if detector.backoff() > 1 && self.unformed_at.is_some_and(|at| now.since(at) <= self.patience(detector)) {
+        if detector.backoff() > 1 && self.unformed_at.is_some_and(|at| now.since(at) <= self.timeout(detector)) {
             return true;
         }
         self.seen.get(&record.active().group).is_some_and(|seen| {
-            let was_slow = seen.last_at.since(seen.first_at) > self.patience / 3;
+            let was_slow = seen.last_at.since(seen.first_at) > self.timeout / 3;
             seen.epoch == record.active().epoch
                 && (was_slow || seen.lacks_quorum)
-                && now.since(seen.last_at) <= self.patience(detector)
+                && now.since(seen.last_at) <= self.timeout(detector)
         })
     }
 
@@ -358,8 +358,8 @@ impl Planner {
         let late_count = before.map_or(0, |seen| seen.late_count + u32::from(seen.is_late));
         let first = Seen::new(record, epoch, now, late_count);
         let mut seen = before.filter(|seen| seen.epoch == epoch).unwrap_or(first);
-        let patience = self.patience(detector).saturating_mul(1 << seen.late_count.min(DOUBLINGS_MAX));
-        seen.is_late = now.since(seen.at) > patience;
+        let timeout = self.timeout(detector).saturating_mul(1 << seen.late_count.min(DOUBLINGS_MAX));
+        seen.is_late = now.since(seen.at) > timeout;
         seen.last_at = now;
         self.seen.insert(group, seen);
         seen.is_late
@@ -464,19 +464,19 @@ impl View<'_> {
 
     /// Returns the healthy incarnations that are assigned the group but are not members.
     fn others(&self) -> Vec<Member> {
-        self.coming().filter(|run| (self.is_well)(*run)).map(Member::from).collect()
+        self.coming().filter(|replica| (self.is_well)(*replica)).map(Member::from).collect()
     }
 
     /// Counts the incarnations that are expected to join, including briefly silent ones.
     fn awaited(&self) -> usize {
-        self.coming().filter(|run| (self.is_expected)(*run)).count()
+        self.coming().filter(|replica| (self.is_expected)(*replica)).count()
     }
 
     /// Returns the incarnations that are assigned the group but are not yet members.
     fn coming(&self) -> impl Iterator<Item = ReplicaId> {
         let active = self.record.active();
-        let runs = self.state.nodes_of(active.group).iter().filter_map(|node| self.state.current(*node));
-        runs.filter(|run| !active.counts(*run))
+        let replicas = self.state.nodes_of(active.group).iter().filter_map(|node| self.state.current(*node));
+        replicas.filter(|replica| !active.counts(*replica))
     }
 
     /// Returns the W of the next change. A lower W applies at once, so that it can revive a group that lacks its old quorum;
@@ -572,9 +572,10 @@ impl View<'_> {
     /// clients pause once and not twice.
     fn relocate(&self, load: &Load, is_behind: impl Fn(NodeId) -> bool) -> Option<Planned> {
         let active = self.record.active();
-        let is_fit = |run: &ReplicaId| (self.is_well)(*run) && !(self.is_unable)(*run) && !is_behind(run.node);
+        let is_fit =
+            |replica: &ReplicaId| (self.is_well)(*replica) && !(self.is_unable)(*replica) && !is_behind(replica.node);
         match self.state.preferred_leader(active.group).and_then(|node| self.state.current(node)).filter(is_fit) {
-            Some(run) if active.counts(run) => self.take_over(|node| node == run.node, load),
+            Some(replica) if active.counts(replica) => self.take_over(|node| node == replica.node, load),
             Some(_) if !self.is_placed(active.leader) => None,
             Some(_) | None => self.leave(load, is_behind),
         }
@@ -628,7 +629,7 @@ impl View<'_> {
         let active = self.record.active();
         let mut members = self.well();
         members.extend(self.others());
-        let rest = self.state.runs().filter(|run| (self.is_well)(*run)).map(Member::from);
+        let rest = self.state.runs().filter(|replica| (self.is_well)(*replica)).map(Member::from);
         let rest: Vec<Member> = rest.filter(|member| !members.contains(member)).collect();
         members.extend(rest);
         members.truncate(MEMBERS_MAX);

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_fewer_than_half_agree_with_is_off() {
+    fn a_clock_that_fewer_than_half_agree_with_is_off() {
         let off = |ppm: &[i64]| -> Vec<usize> {
             let rates: Vec<_> = ppm.iter().map(|ppm| (*ppm, 0)).enumerate().collect();
             super::off(&rates).map(|(index, _)| index).collect()

@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_active_when_its_leader_says_so_and_nobody_came_between() {
+    fn a_change_is_active_when_its_leader_says_so_and_none_superseded_it() {
         let mut record = record();
         let members = record.active().members.clone();
         let first = record.take_over(NodeId(2), members.clone(), 2).expect("valid");
@@ -423,7 +423,10 @@ mod tests {
         let error = record.change_live(Epoch(1), replica(2), members.clone(), 2).expect_err("it does not lead");
         assert_eq!(error, ChangeError::NotLeader { caller: replica(2) });
         let later_run = ReplicaId { incarnation: Incarnation(2), ..replica(1) };
-        assert!(record.change_live(Epoch(1), later_run, members.clone(), 2).is_err(), "another run of its node");
+        assert!(
+            record.change_live(Epoch(1), later_run, members.clone(), 2).is_err(),
+            "another incarnation of its node"
+        );
         let taken = record.take_over(NodeId(2), record.active().members.clone(), 2).expect("valid");
         assert!(record.activate(taken));
         let error = record.change_live(Epoch(1), replica(1), members, 2).expect_err("it was deposed");

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_holds_the_fewest_groups_comes_in_the_place_of_one_that_leaves() {
+    fn the_node_with_the_fewest_groups_replaces_one_that_leaves() {
         let held = [ids(&[1, 2, 3]), ids(&[1, 2, 3]), ids(&[1, 3, 4])];
         let held: Vec<&[NodeId]> = held.iter().map(Vec::as_slice).collect();
         let placed = place(&held, &set(&[3]), &set(&[1, 2, 3, 4, 5]), 3);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_nobody_can_join_has_fewer_replicas_until_somebody_comes() {
+    fn a_group_that_no_node_can_join_has_fewer_replicas_until_one_is_added() {
         let held = [ids(&[1, 2, 3])];
         let held: Vec<&[NodeId]> = held.iter().map(Vec::as_slice).collect();
         let placed = place(&held, &set(&[3]), &set(&[1, 2, 3]), 3);
@@ -260,7 +260,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nobody_moves_without_need_and_what_comes_is_spread_evenly(
+        fn no_replica_moves_without_need_and_what_comes_is_spread_evenly(
             groups in 1_u16..40, nodes in 3_u16..8, leaving in 1_u16..8, spare in 1_u16..4,
         ) {
             let held: Vec<Vec<NodeId>> = (0..groups)

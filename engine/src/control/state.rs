@@ -488,8 +488,8 @@ impl State {
 
     /// Whether this is its node's current incarnation.
     #[must_use]
-    pub fn is_current(&self, run: ReplicaId) -> bool {
-        self.current(run.node) == Some(run)
+    pub fn is_current(&self, replica: ReplicaId) -> bool {
+        self.current(replica.node) == Some(replica)
     }
 
     /// Returns the groups; none until they are formed.
@@ -512,8 +512,8 @@ impl State {
     /// Returns a group's configuration update. An uncertain group has none until a salvage begins.
     #[must_use]
     pub fn news(&self, group: GroupId) -> Option<News> {
-        let is_told = |record: &&Record| !record.is_uncertain() || record.pending().is_some();
-        self.group(group).filter(is_told).map(Record::news)
+        let is_announced = |record: &&Record| !record.is_uncertain() || record.pending().is_some();
+        self.group(group).filter(is_announced).map(Record::news)
     }
 
     /// Returns whether a group can get a leader without the incarnations that are known to be gone.
@@ -521,13 +521,13 @@ impl State {
     pub fn hope(&self, group: GroupId) -> Hope {
         let Some(record) = self.group(group) else { return Hope::Some };
         let active = record.active();
-        let runs = active.members.iter().filter_map(|member| member.replica());
+        let replicas = active.members.iter().filter_map(|member| member.replica());
         if record.is_uncertain() {
-            return Hope::Lost { missing: runs.collect() };
+            return Hope::Lost { missing: replicas.collect() };
         }
-        let missing: Vec<ReplicaId> = runs.filter(|run| !self.is_current(*run)).collect();
+        let missing: Vec<ReplicaId> = replicas.filter(|replica| !self.is_current(*replica)).collect();
         let need = seal_quorum(active.members.len(), active.write_quorum);
-        let is_led = missing.iter().all(|run| run.node != active.leader);
+        let is_led = missing.iter().all(|replica| replica.node != active.leader);
         if is_led || active.members.len() - missing.len() >= need { Hope::Some } else { Hope::Lost { missing } }
     }
 
@@ -581,8 +581,8 @@ impl State {
                 happened.extend(events.iter().take(REPORTS_MAX).filter(|event| event.is_report()).cloned());
                 Outcome::Reported
             }
-            Decision::Announce(doors) => {
-                self.roster.announce(caller.node, *doors);
+            Decision::Announce(listeners) => {
+                self.roster.announce(caller.node, *listeners);
                 Outcome::Announced
             }
             Decision::Drain { node, is_wanted } => match self.drain(*node, *is_wanted, happened) {

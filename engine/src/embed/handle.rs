@@ -251,7 +251,7 @@ impl DeskShared {
             waker_count: 0,
             blocked: 0,
             is_armed: false,
-            has_news: false,
+            has_replies: false,
         };
         Self { desk: Mutex::new(desk), sleeper, ended: Condvar::new(), policy }
     }
@@ -282,7 +282,7 @@ impl DeskShared {
 
     /// Unlocks and wakes the waiters of completed requests. Wakers run unlocked, because they may take the lock.
     fn leave(&self, mut desk: MutexGuard<'_, Desk>) {
-        if core::mem::take(&mut desk.has_news) && desk.blocked > 0 {
+        if core::mem::take(&mut desk.has_replies) && desk.blocked > 0 {
             self.ended.notify_all();
         }
         while let Some(waker) = desk.woken.pop() {
@@ -304,7 +304,7 @@ struct Desk {
     /// Threads in [`Ticket::wait`].
     blocked: usize,
     is_armed: bool,
-    has_news: bool,
+    has_replies: bool,
 }
 
 #[derive(Debug)]
@@ -335,7 +335,7 @@ impl Desk {
                 before @ (Place::Free | Place::Ended(_)) => panic!("Single reply: a second end for {before:?}"),
             }
         });
-        self.has_news |= count > 0;
+        self.has_replies |= count > 0;
     }
 
     /// Takes the outcome and frees its cell, if the request has completed.

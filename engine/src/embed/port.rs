@@ -67,7 +67,7 @@ pub(super) struct Port {
     batch: Vec<u8>,
     /// Records that wait for room in the ring, oldest first.
     backlog: VecDeque<Vec<u8>>,
-    has_news: bool,
+    has_replies: bool,
     /// A waiter was to be woken and could not be: its desk was locked.
     owes_wake: bool,
 }
@@ -109,7 +109,7 @@ impl Port {
             client,
             batch: Vec::with_capacity(BATCH_BYTES),
             backlog: VecDeque::new(),
-            has_news: false,
+            has_replies: false,
             owes_wake: false,
         }
     }
@@ -180,7 +180,7 @@ impl Port {
             return;
         }
         if self.backlog.is_empty() && self.replies.push(&[&self.batch]).is_ok() {
-            self.has_news = true;
+            self.has_replies = true;
         } else {
             self.backlog.push_back(self.batch.clone());
         }
@@ -194,14 +194,14 @@ impl Port {
                 break;
             }
             self.backlog.pop_front();
-            self.has_news = true;
+            self.has_replies = true;
         }
     }
 
     /// Wakes the client if there is something new and it sleeps.
     #[inline]
     fn wake(&mut self) {
-        if !core::mem::take(&mut self.has_news) && !self.owes_wake {
+        if !core::mem::take(&mut self.has_replies) && !self.owes_wake {
             return;
         }
         match &self.client {

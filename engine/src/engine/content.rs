@@ -74,7 +74,7 @@ impl Engine {
     /// # Panics
     /// If it was called before.
     pub fn begin_offers(&mut self, lines_len: usize) -> Vec<(GroupId, LeasedReader)> {
-        assert!(self.offers.is_empty(), "nobody would withdraw what was offered before");
+        assert!(self.offers.is_empty(), "earlier offers would never be withdrawn");
         self.offers = self.groups.iter().map(|_| Offers::new(lines_len / self.groups.len())).collect();
         self.groups.iter().zip(&self.offers).map(|(group, offers)| (group.id(), offers.reader())).collect()
     }
@@ -133,7 +133,7 @@ impl Engine {
     /// [`tells_agreed`](crate::config::Config::tells_agreed) is set.
     #[must_use]
     pub fn told(&self, group: GroupId) -> Option<LogIndex> {
-        self.log_position(group).map(|position| self.groups[position].told())
+        self.log_position(group).map(|position| self.groups[position].visible_index())
     }
 
     /// Whether this replica keeps up with its group's commits: a leader must reach a write quorum, and a follower must

@@ -33,7 +33,7 @@ impl Engine {
         if let Some(map) = update.map.as_ref().filter(|map| self.position(map.newest()).is_none()) {
             self.cut_over(now, map);
         }
-        self.handle_news(now, group, &update.news, update.is_closing);
+        self.handle_config_update(now, group, &update.news, update.is_closing);
         self.review_offers(now, &Input::News { group, news: &update.news });
         Outputs::new(&mut self.shared.outputs, &self.groups, &self.shared.pool)
     }

@@ -44,7 +44,7 @@ use copies::Copies;
 use touched::{Scope, digest_of};
 
 /// Most key invalidations to track above the coherent index. Beyond that, the whole group is invalidated.
-const UNDER_WAY_MAX: usize = 1 << 14;
+const PENDING_MAX: usize = 1 << 14;
 
 /// The read cache of one CPU.
 #[derive(Debug)]
@@ -64,14 +64,14 @@ struct Following {
     /// Invalidations are applied through this index; 0 before the first lease.
     seen: LogIndex,
     /// Index and key digest of the invalidations above the coherent index.
-    under_way: VecDeque<(LogIndex, u64)>,
+    pending: VecDeque<(LogIndex, u64)>,
 }
 
 impl Following {
     /// Returns the index that an answer about `key` must have reached to be cached.
     fn last_for(&self, key: u64) -> LogIndex {
-        let under_way = self.under_way.iter().rev().find(|(_, touched)| *touched == key);
-        under_way.map_or(LogIndex(0), |(index, _)| *index).max(self.reading.coherent())
+        let pending = self.pending.iter().rev().find(|(_, touched)| *touched == key);
+        pending.map_or(LogIndex(0), |(index, _)| *index).max(self.reading.coherent())
     }
 }
 
@@ -159,12 +159,12 @@ impl Cache {
         {
             self.copies.touch(group, index, scope);
             if let Scope::Key(key) = scope {
-                following.under_way.push_back((index, key));
+                following.pending.push_back((index, key));
             }
         }
         following.seen = following.seen.max(touched.through);
-        if following.under_way.len() > UNDER_WAY_MAX {
-            following.under_way.clear();
+        if following.pending.len() > PENDING_MAX {
+            following.pending.clear();
             self.copies.touch(group, following.seen, Scope::Group);
         }
         let seen = Seen { through: following.seen, asked: None };
@@ -177,19 +177,19 @@ impl Cache {
         (settings, now): (&Settings, Instant),
         group: GroupId,
         from: (ReplicaId, Epoch),
-        told: Coherent,
+        notice: Coherent,
     ) {
         let Some(following) = self.groups.get_mut(&group).filter(|known| known.leader == Some(from)) else { return };
-        let lease = told.lease.filter(|lease| following.void_until.is_none_or(|void| lease.asked > void));
+        let lease = notice.lease.filter(|lease| following.void_until.is_none_or(|void| lease.asked > void));
         if let Some(lease) = lease.filter(|_| following.seen == LogIndex(0)) {
             // The cache is empty, so it can start at `upto`, provided that it rejects older answers.
             following.seen = lease.upto;
             self.copies.touch(group, lease.upto, Scope::Group);
         }
         let seen = following.seen;
-        following.reading.hear(settings, now, Coherent { lease, ..told }, seen);
+        following.reading.record_notice(settings, now, Coherent { lease, ..notice }, seen);
         let coherent = following.reading.coherent();
-        while following.under_way.pop_front_if(|(index, _)| *index <= coherent).is_some() {}
+        while following.pending.pop_front_if(|(index, _)| *index <= coherent).is_some() {}
     }
 
     /// Stops caching a group, because this node now has a replica of it.

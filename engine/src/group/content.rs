@@ -72,7 +72,7 @@ impl Group {
     }
 
     /// See [`Engine::told`](crate::engine::Engine::told).
-    pub(crate) fn told(&self) -> LogIndex {
+    pub(crate) fn visible_index(&self) -> LogIndex {
         let applied = self.replica.applied.index;
         let coherent = match &self.role {
             _ if !self.tells_agreed || self.is_retired() => applied,
@@ -88,7 +88,7 @@ impl Group {
 
     /// See [`Engine::hears`](crate::engine::Engine::hears).
     pub(crate) fn hears(&self, shared: &Shared) -> bool {
-        let is_learner = self.news.get().is_some_and(|news| news.learners.contains(&shared.me));
+        let is_learner = self.update.get().is_some_and(|update| update.learners.contains(&shared.me));
         let is_heard = match &self.role {
             Role::Leader(leader) => leader.reachable(&shared.links) >= self.config.write_quorum,
             // It finds out.
@@ -100,11 +100,11 @@ impl Group {
 
     /// Returns the id at the end of the change feed; `None` if this replica does not know it.
     pub(crate) fn last_change(&self, pool: &Pool) -> Option<ChangeId> {
-        let (applied, told) = (self.replica.applied, self.told());
-        let entry = self.replica.log.entry(pool, told);
+        let (applied, visible) = (self.replica.applied, self.visible_index());
+        let entry = self.replica.log.entry(pool, visible);
         entry
             .map(|entry| ChangeId::behind(&entry))
-            .or((told == applied.index).then(|| ChangeId::after_snapshot(applied)))
+            .or((visible == applied.index).then(|| ChangeId::after_snapshot(applied)))
     }
 
     pub(crate) fn key_stats(&self) -> crate::machine::keys::stats::KeyStats {

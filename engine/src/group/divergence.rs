@@ -53,7 +53,7 @@ pub(super) struct Diverged {
     /// What prevents automatic repair, if anything.
     stuck: Option<Stuck>,
     /// When to notify the leader next.
-    tell_at: Instant,
+    report_at: Instant,
 }
 
 /// What a leader has found out about its own state.
@@ -101,7 +101,7 @@ impl Group {
 
     /// Its state was wrong at a clean stop, and was not saved. The restart is an operator's consent to a repair.
     pub(super) fn await_repair(&mut self) {
-        self.diverged = Some(Box::new(Diverged { stuck: None, tell_at: Instant(0) }));
+        self.diverged = Some(Box::new(Diverged { stuck: None, report_at: Instant(0) }));
     }
 
     /// Takes this replica out of service.
@@ -119,7 +119,7 @@ impl Group {
         if let Some(why) = stuck {
             shared.outputs.notify(Event::ManualInterventionRequired { group, why });
         }
-        self.diverged = Some(Box::new(Diverged { stuck, tell_at: Instant(0) }));
+        self.diverged = Some(Box::new(Diverged { stuck, report_at: Instant(0) }));
         match &mut self.role {
             Role::Leader(_) | Role::Candidate(_) => self.step_down(shared, None),
             Role::Follower(follower) => {
@@ -183,10 +183,10 @@ impl Group {
     pub(super) fn report_diverged(&mut self, shared: &mut Shared, now: Instant) {
         let is_active = !self.has_core() || self.config.epoch == self.promise;
         let Some(diverged) = self.diverged.as_mut().filter(|diverged| diverged.stuck.is_none()) else { return };
-        if diverged.tell_at > now {
+        if diverged.report_at > now {
             return;
         }
-        diverged.tell_at = now.saturating_add(shared.settings.ask_again);
+        diverged.report_at = now.saturating_add(shared.settings.ask_again);
         let Role::Follower(follower) = &self.role else { return };
         if let Some(leader) = follower.leader().filter(|_| is_active && follower.installing().is_none()) {
             self.answer_diverged(shared, leader);
@@ -218,27 +218,27 @@ impl Group {
     pub(super) fn next_divergence_report(&self) -> Option<Instant> {
         let Role::Follower(follower) = &self.role else { return None };
         let diverged = self.diverged.as_ref().filter(|diverged| diverged.stuck.is_none())?;
-        follower.installing().is_none().then_some(diverged.tell_at)
+        follower.installing().is_none().then_some(diverged.report_at)
     }
 }
 
 impl Leading<'_> {
     /// Compares a peer's digest with the leader's. Returns whether its acknowledgement may count.
     pub(super) fn compare(&mut self, shared: &mut Shared, position: usize, ack: &Ack) -> bool {
-        let told = ack.state;
+        let reported = ack.state;
         if self.leader.peers[position].compared.is_wrong {
             // The notification was lost, or crossed this acknowledgement.
             self.notify_diverged_peer(shared, position);
         }
-        if let Some(own) = self.replica.notes.at(told.applied) {
-            let change = told.digest.wrapping_sub(own);
-            self.leader.peers[position].compared.note(told.applied, change);
+        if let Some(own) = self.replica.notes.at(reported.applied) {
+            let change = reported.digest.wrapping_sub(own);
+            self.leader.peers[position].compared.note(reported.applied, change);
             if change != 0 || !matches!(self.leader.dispute, Dispute::None) {
                 self.judge_states(shared);
             }
         }
         if let Dispute::Open = self.leader.dispute
-            && told.applied < self.replica.applied.index
+            && reported.applied < self.replica.applied.index
             && self.replica.applied.index == self.replica.log.last()
         {
             // It did not know yet how far the log is committed. Once it does, and has applied that, it tells the last index.
@@ -287,7 +287,7 @@ impl Leading<'_> {
                 }
                 self.leader.dispute = Dispute::Open;
             }
-            Right::Nobody => {
+            Right::NoMajority => {
                 if !matches!(self.leader.dispute, Dispute::Undecided) {
                     let (group, why) = (self.config.group, Stuck::Undecided);
                     shared.outputs.notify(Event::ManualInterventionRequired { group, why });

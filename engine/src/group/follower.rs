@@ -336,17 +336,17 @@ impl Group {
     /// Returns the loss generation of an epoch, if the core has told of it last.
     pub(super) fn loss_gen_of(&self, epoch: Epoch) -> Option<u64> {
         // Without a core nothing is ever given up.
-        let Some((active, loss_gen)) = self.news.active() else { return Some(self.loss_gen) };
+        let Some((active, loss_gen)) = self.update.active() else { return Some(self.loss_gen) };
         if active == epoch {
             return Some(loss_gen);
         }
-        let pending = &self.news.get()?.pending.as_ref()?.config;
+        let pending = &self.update.get()?.pending.as_ref()?.config;
         (pending.epoch == epoch).then_some(pending.loss_gen)
     }
 
     /// As [`Group::loss_gen_of`], if no other loss can be accepted instead.
     fn active_gen(&self, epoch: Epoch) -> Option<u64> {
-        let active = self.news.get().map_or(self.loss_gen, |news| news.active.loss_gen);
+        let active = self.update.get().map_or(self.loss_gen, |update| update.active.loss_gen);
         self.loss_gen_of(epoch).filter(|loss_gen| *loss_gen <= active)
     }
 
@@ -505,7 +505,7 @@ impl Group {
     fn follower_mut(&mut self) -> &mut Follower {
         match &mut self.role {
             Role::Follower(follower) => follower,
-            Role::Leader(_) | Role::Candidate(_) => unreachable!("whoever takes a chunk follows who sent it"),
+            Role::Leader(_) | Role::Candidate(_) => unreachable!("a replica that accepts a chunk follows its sender"),
         }
     }
 }

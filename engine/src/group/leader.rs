@@ -49,11 +49,11 @@ use super::takeover::change::LiveChange;
 use super::{Leading, Shared};
 use admission::RETRY_AFTER;
 use expiry::Expiry;
-use quorum_check::Hearing;
+use quorum_check::QuorumCheck;
 use quorums::QuorumRequests;
 use renewals::Spread;
 use sending::next_chunk_at;
-use wait_queues::Lines;
+use wait_queues::WaitQueues;
 
 pub(super) use append::NewEntry;
 use append::Uncommitted;
@@ -66,7 +66,7 @@ pub(super) struct Leader {
     pub(super) status: Status,
     pub(super) waiting: WaitingList,
     /// Wait queues for leases and blocking reads.
-    pub(super) lines: LazyBox<Lines>,
+    pub(super) wait_queues: LazyBox<WaitQueues>,
     pub(super) quorums: LazyBox<QuorumRequests>,
     pub(super) uncommitted: Uncommitted,
     /// How far those who answer reads agree.
@@ -76,7 +76,7 @@ pub(super) struct Leader {
     /// Since when there has been something to wait for without a break: acknowledgements, a lease, or enough members.
     waits_since: Option<Instant>,
     /// Whether a write quorum answers.
-    pub(super) hearing: Hearing,
+    pub(super) quorum_check: QuorumCheck,
     /// The leader's clock when it took over, and logged time then.
     pub(super) began: Option<(Instant, LogTime)>,
     /// The last stamp given.
@@ -157,7 +157,7 @@ impl Leader {
             peers: Vec::new(),
             status,
             waiting: WaitingList::default(),
-            lines: LazyBox::default(),
+            wait_queues: LazyBox::default(),
             quorums: LazyBox::default(),
             uncommitted: Uncommitted::default(),
             coherence: Coherence::default(),
@@ -167,7 +167,7 @@ impl Leader {
             learners: Vec::new(),
             ask_at: None,
             waits_since: None,
-            hearing: Hearing::Heard,
+            quorum_check: QuorumCheck::Passed,
             is_refused: false,
             began: None,
             found_at: None,
@@ -218,7 +218,7 @@ impl Leader {
         self.refuse_ack_waits(shared, refusal);
         self.coherence.end_all(shared, refusal);
         self.end_quorum_requests(shared, refusal);
-        self.refuse_lines(shared, refusal);
+        self.refuse_queued(shared, refusal);
         shared.reserved_bytes -= self.reserved_bytes();
     }
 
@@ -232,8 +232,8 @@ impl Leader {
     }
 
     /// Refuses all requests in wait queues.
-    pub(super) fn refuse_lines(&mut self, shared: &mut Shared, refusal: Refusal) {
-        for (token, timer) in self.lines.drain() {
+    pub(super) fn refuse_queued(&mut self, shared: &mut Shared, refusal: Refusal) {
+        for (token, timer) in self.wait_queues.drain() {
             timer.map(|timer| shared.timers.cancel(timer));
             shared.parked_count -= 1;
             shared.outputs.reply(token, Ended::Refused(refusal));
@@ -281,7 +281,7 @@ impl Leader {
     /// Whether it has been waiting without a lease for a whole lease length. False while a probe is outstanding,
     /// because another leader would wait for the same members.
     pub(super) fn is_stuck(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> bool {
-        let is_asking = matches!(self.hearing, Hearing::Asked { .. });
+        let is_asking = matches!(self.quorum_check, QuorumCheck::Probing { .. });
         let Some(since) = self.waits_since.filter(|_| !is_asking) else { return false };
         since.max(self.lease_end(config, settings, now)).saturating_add(settings.read_lease) < now
     }
@@ -321,8 +321,8 @@ impl Leader {
 
     /// Returns when to log the next clock tick. Ticks are aligned across groups, so that the node wakes only once.
     pub(super) fn next_tick(&self, replica: &Replica) -> Option<Instant> {
-        let (tick, said_at) = (nanos(replica.state.tick()?), self.instant_of(self.stamped)?);
-        Some(Instant((said_at.0 / tick + 1).saturating_mul(tick)))
+        let (tick, stamped_at) = (nanos(replica.state.tick()?), self.instant_of(self.stamped)?);
+        Some(Instant((stamped_at.0 / tick + 1).saturating_mul(tick)))
     }
 
     /// Returns the instant at which logged time reaches `time`.
@@ -398,7 +398,7 @@ impl Leader {
             self.found_at,
             self.ask_at,
             self.next_quorum_check(config, replica, settings, set),
-            self.lines.next_alarm(),
+            self.wait_queues.next_alarm(),
             self.spread.next_alarm(),
             self.quorums.next_alarm(settings),
             self.notice_due,
@@ -443,7 +443,7 @@ impl Leading<'_> {
         };
         let ack = if let Message::Ack(ack) = envelope.message { Some(ack) } else { None };
         let sent = ack.filter(|ack| ack.stream == StreamId::LIVE && ack.sent <= now).map(|ack| ack.sent);
-        shared.links.hear(envelope.from.node, sent, now);
+        shared.links.record_reply(envelope.from.node, sent, now);
         let tally = match &self.leader.change {
             None if envelope.epoch == self.config.epoch => Tally::Current,
             Some(_) if envelope.epoch == self.config.epoch => Tally::Before,

@@ -131,7 +131,10 @@ impl Group {
             used_bytes: self.replica.state.used_bytes(),
             waiter_count: match &self.role {
                 Role::Leader(leader) => {
-                    leader.waiting.len() + leader.lines.len() + leader.coherence.held_count() + leader.quorums.len()
+                    leader.waiting.len()
+                        + leader.wait_queues.len()
+                        + leader.coherence.held_count()
+                        + leader.quorums.len()
                 }
                 Role::Candidate(_) | Role::Follower(_) => self.left.len(),
             },

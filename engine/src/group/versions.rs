@@ -11,7 +11,7 @@ use crate::machine::versions::store::Store;
 pub(crate) struct Site<'a> {
     pub(crate) me: ReplicaId,
     pub(crate) settings: &'a Settings,
-    pub(crate) news: &'a News,
+    pub(crate) update: &'a News,
     /// `None` while the replica is corrupt.
     pub(crate) store: Option<&'a Store>,
     pub(crate) applied: EntryId,
@@ -37,7 +37,7 @@ impl Group {
         Some(Site {
             me: shared.me,
             settings: &shared.settings,
-            news: self.news.get()?,
+            update: self.update.get()?,
             store: self.whole_state().map(|(state, _)| state.module()),
             applied: self.replica.applied,
             last: self.replica.log.last(),

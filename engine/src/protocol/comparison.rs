@@ -83,7 +83,7 @@ impl Notes {
 
     /// Returns what to tell the leader: the last index if nothing follows it, or else one that the leader still knows when it
     /// is far ahead.
-    pub(crate) fn to_tell(&self, applied: LogIndex, last: LogIndex) -> Note {
+    pub(crate) fn to_report(&self, applied: LogIndex, last: LogIndex) -> Note {
         let applied = if applied == last { applied } else { LogIndex(applied.0 - applied.0 % STRIDE) };
         self.at(applied).map_or(Note::default(), |digest| Note { applied, digest })
     }
@@ -105,7 +105,7 @@ pub(crate) struct Compared {
     /// Whether the peer is known to be wrong: nothing it says counts.
     pub(crate) is_wrong: bool,
     /// The incarnation that was compared.
-    run: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
 }
 
 /// Where states were compared says nothing as long as they are the same.
@@ -128,15 +128,15 @@ impl Compared {
     }
 
     /// Resets the comparison if the peer's incarnation has changed.
-    pub(crate) fn begin(&mut self, run: Incarnation) {
-        if self.run != Some(run) {
-            *self = Self { run: Some(run), ..Self::default() };
+    pub(crate) fn begin(&mut self, incarnation: Incarnation) {
+        if self.incarnation != Some(incarnation) {
+            *self = Self { incarnation: Some(incarnation), ..Self::default() };
         }
     }
 
     /// The peer has another state than the one that was compared.
     pub(crate) fn forget(&mut self) {
-        *self = Self { run: self.run, ..Self::default() };
+        *self = Self { incarnation: self.incarnation, ..Self::default() };
     }
 
     pub(crate) fn differs(&self) -> bool {
@@ -181,7 +181,7 @@ pub(crate) enum Right {
     /// It depends on votes that may still come.
     Open,
     /// No state is that of more than half of the members, whatever comes.
-    Nobody,
+    NoMajority,
 }
 
 impl Votes {
@@ -209,7 +209,7 @@ impl Votes {
         } else if is_majority(votes_for(&most) + self.later) {
             Right::Open
         } else {
-            Right::Nobody
+            Right::NoMajority
         }
     }
 }
@@ -235,12 +235,12 @@ mod tests {
     }
 
     #[test]
-    fn where_no_majority_can_be_nobody_is_right() {
-        assert_eq!(right(2, &[7], 0), Right::Nobody);
-        assert_eq!(right(3, &[7, 9], 0), Right::Nobody);
+    fn no_state_is_right_without_a_possible_majority() {
+        assert_eq!(right(2, &[7], 0), Right::NoMajority);
+        assert_eq!(right(3, &[7, 9], 0), Right::NoMajority);
         assert_eq!(right(3, &[7], 1), Right::Open, "the third one may say it");
-        assert_eq!(right(3, &[7], 0), Right::Nobody, "it is wrong itself");
-        assert_eq!(right(4, &[0, 7, 7], 0), Right::Nobody);
+        assert_eq!(right(3, &[7], 0), Right::NoMajority, "it is wrong itself");
+        assert_eq!(right(4, &[0, 7, 7], 0), Right::NoMajority);
     }
 
     #[test]
@@ -253,8 +253,8 @@ mod tests {
         assert_eq!(notes.at(LogIndex(935)), None);
         assert_eq!(notes.at(LogIndex(64)), Some(640));
         assert_eq!((notes.at(LogIndex(0)), notes.at(LogIndex(1_001))), (None, None));
-        let told = |applied, last| notes.to_tell(LogIndex(applied), LogIndex(last)).applied.0;
-        assert_eq!((told(1_000, 1_000), told(1_000, 1_001), told(63, 64)), (1_000, 960, 0));
+        let reported = |applied, last| notes.to_report(LogIndex(applied), LogIndex(last)).applied.0;
+        assert_eq!((reported(1_000, 1_000), reported(1_000, 1_001), reported(63, 64)), (1_000, 960, 0));
     }
 
     #[test]

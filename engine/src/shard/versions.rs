@@ -308,7 +308,7 @@ impl Versions {
             site.named().chain(site.connected.iter().copied()).for_each(|replica| self.node.note_incarnation(replica));
         }
         for site in engine.sites() {
-            let id = site.news.active.group;
+            let id = site.update.active.group;
             if self.groups.entry(id).or_insert_with(|| Group::new(id)).review(&self.node, &site, now) {
                 self.activate(id);
             }

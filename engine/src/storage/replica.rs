@@ -170,7 +170,7 @@ impl Replica {
     /// Returns what only this replica can find wrong with the entries of an append, before any of them is used. That they
     /// are whole, consecutive and hold commands was checked where they entered the node ([`Append::entries`]).
     fn find_fault(&self, pool: &Pool, append: &Append<'_>) -> Option<&'static str> {
-        debug_assert!(is_well_formed(append), "entries that nobody has checked: {append:?}");
+        debug_assert!(is_well_formed(append), "unchecked entries: {append:?}");
         let (slots, base) = (self.slots, self.log.base());
         for entry in StoredEntries::new(append.entries) {
             let id = entry.id();
@@ -260,7 +260,7 @@ impl Replica {
 
     /// Returns what to tell a leader of the state.
     pub(crate) fn digest_to_report(&self) -> Note {
-        self.notes.to_tell(self.applied.index, self.log.last())
+        self.notes.to_report(self.applied.index, self.log.last())
     }
 
     /// Takes the state of a copy and keeps the log; what the copy has not applied and this replica knows to be committed is

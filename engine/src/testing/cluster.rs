@@ -60,7 +60,7 @@ enum Parcel {
 #[derive(Debug)]
 pub struct Cluster {
     placement: Placement,
-    /// Decides who leads and counts, if there is one. It hears and is heard by everybody at once.
+    /// Decides who leads and counts, if there is one. Its messages take no time.
     core: Option<State>,
     /// Whether learners that have caught up stay learners.
     keeps_learners: bool,
@@ -171,7 +171,7 @@ impl Cluster {
         self.end_turn(node);
     }
 
-    /// Starts another process with the number of `node`, at the place `twin`. It is connected to nobody.
+    /// Starts another process with the number of `node`, at the place `twin`. It is connected to no node.
     ///
     /// # Panics
     /// If there is a process at that place.
@@ -329,7 +329,7 @@ impl Cluster {
             Some(Parcel::Closed(peer)) => self.lose(to, peer),
             Some(Parcel::Message { from, group, epoch, message }) => {
                 let message = message.get();
-                // Nobody reads any more what came over a connection that was closed.
+                // Drop what arrived on a closed connection.
                 if self.stage.facing.get(&(to, from.node)) == Some(&from) {
                     self.input(to, Input::Message(Envelope { from, group, epoch, message }));
                 }
@@ -620,7 +620,7 @@ struct Stage {
     links: BTreeMap<(NodeId, NodeId), VecDeque<Parcel>>,
     /// A chunk that will come once more.
     kept: Option<Parcel>,
-    /// The run at the other end of a process's connection to a node, as far as the process knows.
+    /// The incarnation at the other end of a process's connection to a node, as far as the process knows.
     facing: BTreeMap<(NodeId, NodeId), ReplicaId>,
     places: BTreeMap<ReplicaId, NodeId>,
     ends: BTreeMap<Token, End>,

@@ -293,7 +293,7 @@ impl Pair {
                     assert!(next > self.oracle.published, "{next} is published");
                     return;
                 }
-                Read::Busy => panic!("nobody else uses the log"),
+                Read::Busy => panic!("there is no concurrent writer"),
             }
         }
     }

@@ -165,7 +165,7 @@ impl Model {
     }
 
     fn tables(&self) -> MutexGuard<'_, Tables> {
-        // Whoever panicked was an engine, and has not changed the tables.
+        // Only an engine can have panicked, and it has not changed the tables.
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -124,7 +124,7 @@ pub struct Report {
 pub enum Mode {
     /// A consistent core: leaders are taken over from, members come and go.
     Core,
-    /// Nobody: the leader of a group is fixed, and a run of it that lost its memory never serves.
+    /// No core: the leader of a group is fixed, and an incarnation of it that lost its memory never serves.
     Static,
 }
 
@@ -245,13 +245,13 @@ enum Event {
     },
     Beat(ReplicaId, u64),
     Heard(Box<Heartbeat>),
-    /// The core hears that the process of a run is over, be it so or not.
+    /// The core hears that the process of an incarnation is over, be it so or not.
     Gone(ReplicaId),
     CoreLooks,
-    /// To the node of this name, which nobody has: earlier runs are dead.
+    /// To the node of this incarnation, which no process has: earlier ones are dead.
     Buried(ReplicaId),
     OperatorLooks,
-    /// A run looks at what the database lacks.
+    /// A process looks at what the database lacks.
     SinkTurn(ReplicaId),
     SinkAsk {
         run: ReplicaId,
@@ -487,7 +487,7 @@ impl Sim {
             return;
         }
         if !self.links.is_free(one, two, self.now) {
-            // Whoever is still to learn of its loss tries again then; a cut is tried again after a while.
+            // A node that has yet to learn of its loss tries again then; a cut is tried again after a while.
             if self.links.peer(one, two).is_none() && self.links.peer(two, one).is_none() {
                 self.schedule_connect(one, two);
             }
@@ -551,11 +551,11 @@ impl Sim {
         let node = match &self.core {
             _ if is_read_anywhere => NodeId(self.rng.u16(1..=self.plan.readers())),
             None => self.placement.leader_of(group),
-            // Clients know an old leader now and then, and ask anybody.
+            // Clients know an old leader now and then, and ask any node.
             Some(core) => {
                 let known = core.active(group).map(|config| config.leader).filter(|_| self.rng.u8(..8) > 0);
                 let other = known.unwrap_or_else(|| NodeId(self.rng.u16(1..=self.plan.nodes)));
-                // A client stays with whoever answers it, whatever has become of the group.
+                // A client stays with the node that answers it, whatever has become of the group.
                 self.clients[client].leader_of(group).unwrap_or(other)
             }
         };
@@ -606,7 +606,7 @@ impl Sim {
                 return self.next_operation(client);
             }
             End::Gone { is_sent: true } => {
-                // Whoever had the request is gone, and nobody else gets it; but what waits for the database may be settled at any time.
+                // The process that had the request is gone, and no other node gets it; but what waits for the database may be settled at any time.
                 let group = self.clients[client].group_of(token).expect("the client waits for it");
                 let latest = self.core.as_ref().map_or(0, |core| core.latest_loss_gen(group));
                 let latest = if self.plan.is_decided { LossGen::MAX } else { latest };

@@ -92,8 +92,8 @@ impl Loads {
     }
 
     fn fresh(&self, state: &State, now: Instant, node: NodeId) -> Option<&LoadReport> {
-        let (run, at, report) = self.nodes.get(&node)?;
-        (state.is_current(*run) && now.since(*at) <= FRESH_FOR && !report.is_empty()).then_some(report)
+        let (replica_id, at, report) = self.nodes.get(&node)?;
+        (state.is_current(*replica_id) && now.since(*at) <= FRESH_FOR && !report.is_empty()).then_some(report)
     }
 
     /// Returns the CPU of `node` on which `group` lives.

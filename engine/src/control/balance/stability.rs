@@ -35,7 +35,7 @@ pub(super) struct Stability {
 impl Stability {
     pub(super) fn observe(&mut self, state: &State, settle: Duration, now: Instant) {
         let settled_at = now.saturating_add(settle);
-        let up: BTreeSet<ReplicaId> = state.runs().filter(|run| !state.down().contains(run)).collect();
+        let up: BTreeSet<ReplicaId> = state.runs().filter(|replica| !state.down().contains(replica)).collect();
         let down = state.holders().filter(|node| state.live_incarnation(*node).is_none());
         self.fails_at = down.map(|node| (node, self.fails_at.get(&node).copied().unwrap_or(settled_at))).collect();
         if up != self.up {
@@ -45,13 +45,13 @@ impl Stability {
             state
                 .preferred_leader(active.group)
                 .and_then(|node| state.current(node))
-                .is_some_and(|run| active.counts(run))
+                .is_some_and(|replica| active.counts(replica))
         });
         let late = now.saturating_add(settle * TRANSFER_SETTLES_MAX);
         let fails_at = |group| (group, self.transfer_fails_at.get(&group).copied().unwrap_or(late));
         self.transfer_fails_at = waiting.map(|active| fails_at(active.group)).collect();
         let forgotten = settle * (1 << DOUBLINGS_MAX);
-        self.backoff.retain(|run, (until, _)| state.is_current(*run) && now.since(*until) < forgotten);
+        self.backoff.retain(|replica, (until, _)| state.is_current(*replica) && now.since(*until) < forgotten);
         let leader = |active: &GroupConfig| (active.group, (active.leader, state.preferred_leader(active.group)));
         let before = core::mem::replace(&mut self.leaders, state.groups().map(Record::active).map(leader).collect());
         for (group, (was, was_preferred)) in before {
@@ -63,10 +63,10 @@ impl Stability {
             if is_unplanned {
                 self.leaders_settle_at = settled_at;
             }
-            let Some(run) = refused.or(is_unplanned.then_some(was)).and_then(|node| state.current(node)) else {
+            let Some(replica) = refused.or(is_unplanned.then_some(was)).and_then(|node| state.current(node)) else {
                 continue;
             };
-            let (until, count) = self.backoff.entry(run).or_default();
+            let (until, count) = self.backoff.entry(replica).or_default();
             if *until <= now {
                 (*until, *count) = (now.saturating_add(settle * (1 << (*count).min(DOUBLINGS_MAX))), *count + 1);
             }
@@ -96,7 +96,7 @@ impl Stability {
         self.transfer_fails_at.get(&group).is_some_and(|at| now >= *at)
     }
 
-    pub(super) fn trusts(&self, run: ReplicaId, now: Instant) -> bool {
-        self.backoff.get(&run).is_none_or(|(until, _)| now >= *until)
+    pub(super) fn trusts(&self, replica: ReplicaId, now: Instant) -> bool {
+        self.backoff.get(&replica).is_none_or(|(until, _)| now >= *until)
     }
 }

@@ -58,29 +58,30 @@ impl<S: EraStore> Core<S> {
         let applied = entry.apply(&mut self.state);
         self.applied += 1;
         self.needs_planning = true;
-        let mut told = applied.changed;
+        let mut announced = applied.changed;
         let decided: Vec<Proposal> = match entry {
             Entry::Command { command: Command::Register { node, nonce, .. }, .. } => {
-                if let Some(run) = applied.registered {
-                    self.detector.expect(run, now);
-                    self.outputs.push_back(CoreOutput::Registered { run, nonce: *nonce });
+                if let Some(replica) = applied.registered {
+                    self.detector.expect(replica, now);
+                    self.outputs.push_back(CoreOutput::Registered { run: replica, nonce: *nonce });
                 }
                 vec![Proposal::Registration(*node, *nonce)]
             }
             Entry::Command { command, .. }
-                if let Some(Resumption { run, new: nonce, .. }) = Resumption::of(command) =>
+                if let Some(Resumption { run: replica, new: nonce, .. }) = Resumption::of(command) =>
             {
-                if let Some(run) = applied.registered {
-                    self.detector.expect_anew(run, now);
-                    self.outputs.push_back(CoreOutput::Registered { run, nonce });
+                if let Some(replica) = applied.registered {
+                    self.detector.expect_anew(replica, now);
+                    self.outputs.push_back(CoreOutput::Registered { run: replica, nonce });
                 }
-                vec![Proposal::Registration(run.node, nonce)]
+                vec![Proposal::Registration(replica.node, nonce)]
             }
             Entry::Command { command: Command::Activate(activations), .. } => {
                 // Announce unchanged groups too, in case the earlier update was lost.
                 let unchanged = activations.iter().map(|activation| activation.group);
-                let unchanged: Vec<GroupId> = unchanged.filter(|group| told.binary_search(group).is_err()).collect();
-                told.extend(unchanged);
+                let unchanged: Vec<GroupId> =
+                    unchanged.filter(|group| announced.binary_search(group).is_err()).collect();
+                announced.extend(unchanged);
                 vec![Proposal::Activations]
             }
             Entry::Command { command: Command::Change(changes), .. } => {
@@ -111,7 +112,7 @@ impl<S: EraStore> Core<S> {
                 leadership.proposed.remove(proposal);
             }
         }
-        self.tell(told, now);
+        self.announce(announced, now);
         self.begin_activations(now);
     }
 
@@ -121,7 +122,7 @@ impl<S: EraStore> Core<S> {
         let before = self.state.replace(*state);
         self.applied = applied;
         let state = self.state.as_ref().expect("it was put there");
-        state.runs().for_each(|run| self.detector.expect(run, now));
+        state.runs().for_each(|replica| self.detector.expect(replica, now));
         let version = |state: &State, group| state.group(group).map(|record| record.version());
         let groups = state.groups().map(|record| record.active().group);
         let is_changed =
@@ -131,10 +132,10 @@ impl<S: EraStore> Core<S> {
         if is_roster_new {
             self.outputs.push_back(CoreOutput::Roster);
         }
-        self.tell(changed, now);
+        self.announce(changed, now);
     }
 
-    fn tell(&mut self, groups: Vec<GroupId>, now: Instant) {
+    fn announce(&mut self, groups: Vec<GroupId>, now: Instant) {
         let Some(state) = &self.state else { return };
         self.backoff.record_changes(now, state, groups.len());
         let news = groups.into_iter().filter_map(|group| Some((group, state.news(group)?)));

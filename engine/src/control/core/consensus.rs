@@ -86,7 +86,7 @@ impl<S: Storage<Entry>> Consensus<S> {
         }
     }
 
-    /// Ends a round of the election: whoever was not heard in it is looked after in the next two. The next round lasts at least
+    /// Ends a round of the election: a node that was silent in it is checked in the next two. The next round lasts at least
     /// until `next_until`.
     pub(super) fn end_round(&mut self, next_until: Instant) {
         if let Self::Paxos(paxos) = self {

@@ -92,9 +92,9 @@ mod tests {
             at_ms: 5,
             command: Command::Register { node: *node, nonce: 7, is_cache: false },
         };
-        let runs: Vec<Entry> = nodes.iter().map(register).collect();
+        let replicas: Vec<Entry> = nodes.iter().map(register).collect();
         let birth = Birth { slots, nodes, replicas: 3, write_quorum: 2 };
-        core::iter::once(Entry::Birth(birth)).chain(runs).collect()
+        core::iter::once(Entry::Birth(birth)).chain(replicas).collect()
     }
 
     #[test]

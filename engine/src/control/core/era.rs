@@ -213,8 +213,8 @@ mod tests {
         let registered = state.apply(&Command::Register { node: NodeId(1), nonce: 7, is_cache: false }).registered;
         let by = registered.expect("a registration");
         assert_eq!(first().next(&state), None);
-        let told = state.apply(&replace(by, 3, 34)).outcome;
-        assert_eq!(told, Some(Outcome::StoreReplaced { node: NodeId(3) }));
+        let outcome = state.apply(&replace(by, 3, 34)).outcome;
+        assert_eq!(outcome, Some(Outcome::StoreReplaced { node: NodeId(3) }));
         let end = state.clone();
         let applied = state.apply(&Command::Register { node: NodeId(2), nonce: 7, is_cache: false });
         state.apply(&replace(by, 2, 24));
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(state, end);
         let start = next.start.expect("it is not the first one");
         assert_eq!((next.number, start.replaced()), (2, None));
-        assert_eq!(start.outcome(by, 34), told.as_ref(), "whoever has wanted it can still be told");
+        assert_eq!(start.outcome(by, 34), outcome.as_ref(), "the caller can still get the outcome");
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl<S: EraStore> Core<S> {
         let reads = Default::default();
         self.role = Role::Leader(Box::new(Leadership { round, planner, proposed, learners, activations, reads }));
         if let Some(state) = &self.state {
-            state.runs().for_each(|run| self.detector.expect(run, now));
+            state.runs().for_each(|replica| self.detector.expect(replica, now));
         }
         if self.consensus.is_empty() {
             self.consensus.propose(Entry::Birth(self.settings.birth.clone()));
@@ -108,16 +108,17 @@ impl<S: EraStore> Core<S> {
 
 /// Returns what has changed about who is down, and whose clock is off, if anything.
 pub(crate) fn observe(state: &State, detector: &Detector, now: Instant) -> Option<Command> {
-    let is_down = |run: &ReplicaId| state.down().contains(run);
+    let is_down = |replica: &ReplicaId| state.down().contains(replica);
     let (suspected, well): (Vec<ReplicaId>, Vec<ReplicaId>) =
-        state.runs().partition(|run| detector.is_suspected(*run, now));
-    let down: Vec<ReplicaId> = suspected.into_iter().filter(|run| !is_down(run)).collect();
+        state.runs().partition(|replica| detector.is_suspected(*replica, now));
+    let down: Vec<ReplicaId> = suspected.into_iter().filter(|replica| !is_down(replica)).collect();
     let back: Vec<ReplicaId> = well.into_iter().filter(is_down).collect();
     let clocks = detector.clocks_off(now);
     // Of one that is not heard, nothing is known about its clock.
-    let right = state.off().iter().filter(|run| detector.is_heard(run.node, now) && !clocks.contains_key(run));
+    let right =
+        state.off().iter().filter(|replica| detector.is_heard(replica.node, now) && !clocks.contains_key(replica));
     let right: Vec<ReplicaId> = right.copied().collect();
-    let off: Vec<(ReplicaId, i64)> = clocks.into_iter().filter(|(run, _)| !state.off().contains(run)).collect();
+    let off: Vec<(ReplicaId, i64)> = clocks.into_iter().filter(|(replica, _)| !state.off().contains(replica)).collect();
     let has_changed = !down.is_empty() || !back.is_empty() || !off.is_empty() || !right.is_empty();
     has_changed.then_some(Command::Observe { down, back, off, right })
 }

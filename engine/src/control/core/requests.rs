@@ -46,8 +46,8 @@ impl<S: EraStore> Core<S> {
         if is_foreign || FeatureVersion::of_nonce(nonce) < state.required_version() {
             return;
         }
-        if let Some(run) = state.registered(node, nonce) {
-            self.outputs.push_back(CoreOutput::Registered { run, nonce });
+        if let Some(replica) = state.registered(node, nonce) {
+            self.outputs.push_back(CoreOutput::Registered { run: replica, nonce });
         } else if let Some(why) = state.unwelcome(node, is_cache) {
             self.outputs.push_back(CoreOutput::Unwelcome { node, why });
         } else if resumption.is_some_and(|it| it.saved == Saved::Acknowledged) && self.detector.is_heard(node, now) {
@@ -131,17 +131,17 @@ impl<S: EraStore> Core<S> {
                 let outcome = Outcome::Draining(state.left(node));
                 return self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });
             }
-            Operation::Announce(doors) if state.roster().doors().get(&from.node) == Some(&doors) => {
+            Operation::Announce(listeners) if state.roster().doors().get(&from.node) == Some(&listeners) => {
                 let outcome = Outcome::Announced;
                 return self.outputs.push_back(CoreOutput::Operated { to: from, number, outcome });
             }
-            Operation::Announce(doors) => Ok(Decision::Announce(doors)),
+            Operation::Announce(listeners) => Ok(Decision::Announce(listeners)),
             Operation::Drain { node, is_wanted } => Ok(Decision::Drain { node, is_wanted }),
             Operation::Remove { node } if self.settings.nodes.contains(&node) => {
                 Err(RosterError::CoreNode { node }.into())
             }
             Operation::Remove { node } => Ok(Decision::Remove { node }),
-            Operation::ReplaceStore { node } => match replacement(&self.settings.nodes, &self.strangers, node) {
+            Operation::ReplaceStore { node } => match replacement(&self.settings.nodes, &self.unknown_stores, node) {
                 Ok(store) => Ok(Decision::ReplaceStore { node, store }),
                 Err(error) => Err(error.into()),
             },
@@ -186,13 +186,13 @@ impl<S: EraStore> Core<S> {
     }
 }
 
-/// Returns the number of the store that can take the place of the one that a core node has lost. `strangers`: what core nodes have
+/// Returns the number of the store that can take the place of the one that a core node has lost. `unknown_stores`: what core nodes have
 /// shown that the era does not name.
-fn replacement(nodes: &[NodeId], strangers: &BTreeMap<NodeId, u64>, node: NodeId) -> Result<u64, ReplaceError> {
+fn replacement(nodes: &[NodeId], unknown_stores: &BTreeMap<NodeId, u64>, node: NodeId) -> Result<u64, ReplaceError> {
     if !nodes.contains(&node) {
         return Err(ReplaceError::NoCoreNode { node, nodes: nodes.to_vec() });
     }
-    strangers.get(&node).copied().ok_or(ReplaceError::NothingToReplace { node })
+    unknown_stores.get(&node).copied().ok_or(ReplaceError::NothingToReplace { node })
 }
 
 /// Returns the losses that an operator accepts.

@@ -231,7 +231,7 @@ impl Restoration {
 /// If the store cannot be read.
 #[must_use]
 pub fn known(store: &impl Storage<Entry>) -> Option<State> {
-    let unreadable = "whoever opened the store has read all of it";
+    let unreadable = "the store was read in full when it was opened";
     let compacted = store.get_compacted_idx().expect(unreadable);
     let entries = store.get_suffix(compacted).expect(unreadable);
     let mut state = match store.get_snapshot().expect(unreadable) {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_restored_where_somebody_knows_better() {
+    fn nothing_is_restored_if_another_node_knows_more() {
         let in_era = Place::In(era().id());
         let later = EraId { number: 2, restored_from: 0 };
         let refusal = |heard: &[(u16, u64, Place)]| match restoration(heard).prospect() {

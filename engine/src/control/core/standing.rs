@@ -13,9 +13,9 @@ impl<S: EraStore> Core<S> {
             return;
         }
         if self.era.names(from, number) {
-            self.strangers.remove(&from);
+            self.unknown_stores.remove(&from);
         } else {
-            self.strangers.insert(from, number);
+            self.unknown_stores.insert(from, number);
         }
         if place.era().number < self.era.number {
             self.outputs.push_back(CoreOutput::ShowEra { to: from, era: Box::new(self.era.clone()) });
@@ -48,7 +48,7 @@ impl<S: EraStore> Core<S> {
         self.consensus = Consensus::new(*me, nodes, self.store.clone());
         // The image with which it begins is the first thing to be applied.
         (self.role, self.applied, self.era) = (Role::Follower, 0, era);
-        self.strangers.retain(|node, store| !self.era.names(*node, *store));
+        self.unknown_stores.retain(|node, store| !self.era.names(*node, *store));
         for to in nodes.iter().copied().filter(|node| node != me) {
             self.outputs.push_back(CoreOutput::ShowEra { to, era: Box::new(self.era.clone()) });
         }

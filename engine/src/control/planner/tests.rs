@@ -33,14 +33,14 @@ impl Stage {
         stage
     }
 
-    /// A run of a node starts.
+    /// An incarnation of a node starts.
     fn start(&mut self, node: u16) {
         let nonce = self.now.0 + 1;
         let applied = self.state.apply(&Command::Register { node: NodeId(node), nonce, is_cache: false });
         self.detector.expect(applied.registered.expect("a registration"), self.now);
     }
 
-    fn run(&self, node: u16) -> ReplicaId {
+    fn replica(&self, node: u16) -> ReplicaId {
         self.state.current(NodeId(node)).expect("registered")
     }
 
@@ -53,7 +53,7 @@ impl Stage {
 
     /// Hears a node.
     fn hear(&mut self, node: u16, without_quorum: Vec<GroupId>) {
-        let (from, turns, silent, clock_ns) = (self.run(node), Vec::new(), Vec::new(), self.now.0);
+        let (from, turns, silent, clock_ns) = (self.replica(node), Vec::new(), Vec::new(), self.now.0);
         self.detector.expect(from, self.now);
         self.detector.hear(&Heartbeat { from, turns, without_quorum, silent, clock_ns }, self.now);
     }
@@ -73,7 +73,7 @@ impl Stage {
 
     /// Counts a learner that holds the log.
     fn promote(&mut self, node: u16, heard: &[u16]) {
-        let (epoch, learner) = (self.epoch(), self.run(node));
+        let (epoch, learner) = (self.epoch(), self.replica(node));
         let leader = self.state.group(G).and_then(|record| record.active().leader_replica()).expect("assigned");
         self.planner.note(leader, G, Ask::Promote { epoch, learner });
         self.pass(1, heard).expect("a change");
@@ -138,13 +138,13 @@ fn a_change_that_takes_too_long_is_superseded_by_the_leader_if_that_is_well_agai
 }
 
 #[test]
-fn a_new_run_is_counted_when_the_leader_says_that_it_holds_the_log() {
+fn a_new_incarnation_is_counted_when_the_leader_says_that_it_holds_the_log() {
     let mut stage = Stage::new();
     stage.pass(1, &[1, 2, 3]);
     stage.start(3);
-    assert_eq!(stage.pass(10, &[1, 2, 3]), None, "nobody has asked");
-    let (leader, learner) = (stage.run(1), stage.run(3));
-    stage.planner.note(stage.run(2), G, Ask::Promote { epoch: Epoch(1), learner });
+    assert_eq!(stage.pass(10, &[1, 2, 3]), None, "no node has asked");
+    let (leader, learner) = (stage.replica(1), stage.replica(3));
+    stage.planner.note(stage.replica(2), G, Ask::Promote { epoch: Epoch(1), learner });
     assert_eq!(stage.pass(10, &[1, 2, 3]), None, "who asks does not lead");
     let gone = ReplicaId { incarnation: Incarnation(3), ..learner };
     stage.planner.note(leader, G, Ask::Promote { epoch: Epoch(1), learner: gone });
@@ -158,11 +158,11 @@ fn a_new_run_is_counted_when_the_leader_says_that_it_holds_the_log() {
 }
 
 #[test]
-fn whoever_holds_a_log_that_cannot_be_fetched_takes_over_itself() {
+fn a_replica_with_a_log_that_cannot_be_fetched_takes_over_itself() {
     let mut stage = Stage::new();
     stage.pass(151, &[2, 3]);
     let epoch = Epoch(2);
-    stage.planner.note(stage.run(2), G, Ask::HandOver { epoch, to: NodeId(3) });
+    stage.planner.note(stage.replica(2), G, Ask::HandOver { epoch, to: NodeId(3) });
     let planned = stage.pass(10, &[2, 3]).expect("another takeover");
     assert_eq!((planned.kind, planned.leader), (ChangeKind::Takeover, NodeId(3)));
 }
@@ -174,7 +174,7 @@ fn a_group_that_is_placed_elsewhere_is_led_there_before_its_leader_goes() {
     stage.state.apply(&Command::Place { group: G, nodes: vec![NodeId(2), NodeId(3)] });
     let planned = stage.pass(1, &[1, 2, 3]).expect("a move");
     assert_eq!((planned.kind, planned.leader), (ChangeKind::Takeover, NodeId(2)));
-    assert_eq!(nodes(&planned.members), [1, 2, 3], "whoever leads hears what becomes of its last writes");
+    assert_eq!(nodes(&planned.members), [1, 2, 3], "the leader learns the outcome of its last writes");
     stage.activate();
     let planned = stage.pass(1, &[1, 2, 3]).expect("then it goes");
     assert_eq!((planned.kind, nodes(&planned.members)), (ChangeKind::Live, vec![2, 3]));
@@ -196,7 +196,7 @@ fn those_that_hold_the_log_take_over_and_others_come_in_later() {
     assert_eq!(stage.pass(1, &[2, 3, 4, 5, 6]), None, "too few that are to hold it do");
     stage.promote(4, &[2, 3, 4, 5, 6]);
     stage.promote(5, &[2, 3, 4, 5, 6]);
-    let planned = stage.pass(1, &[2, 3, 4, 5, 6]).expect("somebody leads who stays");
+    let planned = stage.pass(1, &[2, 3, 4, 5, 6]).expect("a remaining member leads");
     assert_eq!((planned.kind, planned.leader), (ChangeKind::Takeover, NodeId(4)));
     assert_eq!(nodes(&planned.members), [2, 3, 4, 5], "node 6 is still to come");
     stage.activate();
@@ -223,7 +223,7 @@ fn leadership_moves_first_and_members_go_when_the_new_ones_hold_the_log() {
 }
 
 #[test]
-fn whoever_is_to_come_and_is_away_for_a_moment_is_waited_for() {
+fn a_future_member_that_is_briefly_down_is_waited_for() {
     let mut stage = Stage::new();
     stage.start(4);
     stage.pass(1, &[1, 2, 3, 4]);
@@ -258,19 +258,19 @@ fn who_is_behind_is_left_to_copy_before_it_is_to_lead_again() {
         assert_eq!(planned.leader, NodeId(2));
         // It cannot fetch the log, and node 1 leads again.
         let epoch = stage.state.group(G).and_then(Record::pending).expect("a change").config.epoch;
-        stage.planner.note(stage.run(2), G, Ask::HandOver { epoch, to: NodeId(1) });
+        stage.planner.note(stage.replica(2), G, Ask::HandOver { epoch, to: NodeId(1) });
         assert_eq!(stage.pass(1, &[1, 2, 3]).map(|planned| planned.leader), Some(NodeId(1)));
         stage.activate();
     }
     assert_eq!(pauses, [100, 2_000, 4_000]);
 }
 
-/// Nobody can say which of the two is right.
+/// No node can say which of the two is right.
 #[test]
 fn of_two_clocks_that_differ_the_leader_goes_on() {
     let mut stage = Stage::new();
     let beat = |stage: &mut Stage, node: u16, clock_ns: u64| {
-        let (from, turns, silent) = (stage.run(node), Vec::new(), Vec::new());
+        let (from, turns, silent) = (stage.replica(node), Vec::new(), Vec::new());
         let heartbeat = Heartbeat { from, turns, without_quorum: Vec::new(), silent, clock_ns };
         stage.detector.hear(&heartbeat, stage.now);
     };
@@ -290,7 +290,7 @@ fn of_two_clocks_that_differ_the_leader_goes_on() {
 }
 
 #[test]
-fn where_all_must_hold_a_write_a_new_run_is_a_member_at_once() {
+fn where_all_must_hold_a_write_a_new_incarnation_is_a_member_at_once() {
     let mut stage = Stage::with_write_quorum(3);
     stage.pass(1, &[1, 2, 3]);
     stage.pass(150, &[2, 3]);
@@ -303,7 +303,7 @@ fn where_all_must_hold_a_write_a_new_run_is_a_member_at_once() {
     }
     let change = stage.state.group(G).and_then(Record::pending).expect("another takeover");
     assert_ne!(change.config.leader, NodeId(1), "it has lost the log");
-    assert!(change.config.counts(stage.run(1)), "and gets it from whoever takes over");
+    assert!(change.config.counts(stage.replica(1)), "and gets it from the next leader");
 }
 
 #[test]
@@ -313,7 +313,7 @@ fn a_change_is_not_superseded_by_its_like() {
     stage.pass(151, &[3]);
     assert_eq!(stage.state.group(G).and_then(Record::pending).map(|change| change.config.leader), Some(NodeId(3)));
     for _ in 0..20 {
-        assert_eq!(stage.pass(100, &[3]), None, "nobody else could take over");
+        assert_eq!(stage.pass(100, &[3]), None, "no other node could take over");
     }
 }
 
@@ -340,20 +340,20 @@ fn what_cannot_be_answered_does_not_keep_members_from_leaving() {
     let mut stage = Stage::new();
     stage.pass(1, &[1, 2, 3]);
     stage.place(&[1, 2]);
-    let gone = ReplicaId { incarnation: Incarnation(99), ..stage.run(3) };
-    stage.planner.note(stage.run(1), G, Ask::Promote { epoch: Epoch(1), learner: gone });
+    let gone = ReplicaId { incarnation: Incarnation(99), ..stage.replica(3) };
+    stage.planner.note(stage.replica(1), G, Ask::Promote { epoch: Epoch(1), learner: gone });
     let planned = stage.pass(1, &[1, 2, 3]).expect("a change");
     assert_eq!((planned.kind, nodes(&planned.members)), (ChangeKind::Live, vec![1, 2]));
 }
 
 #[test]
-fn a_log_that_nobody_can_take_over_does_not_keep_others_from_it() {
+fn a_log_that_no_node_can_take_over_does_not_keep_others_from_it() {
     let mut stage = Stage::new();
     stage.pass(1, &[1, 2, 3]);
     stage.pass(151, &[2, 3]);
     // Node 2 falls silent, and the last it has said is that node 1 has the best log.
     assert_eq!(stage.pass(150, &[3]), None);
-    stage.planner.note(stage.run(2), G, Ask::HandOver { epoch: Epoch(2), to: NodeId(1) });
+    stage.planner.note(stage.replica(2), G, Ask::HandOver { epoch: Epoch(2), to: NodeId(1) });
     let planned = stage.pass(1, &[3]).expect("another takeover");
     assert_eq!((planned.kind, planned.leader), (ChangeKind::Takeover, NodeId(3)));
 }
@@ -398,7 +398,7 @@ fn a_leader_that_was_deposed_leads_again_where_all_others_say_that_they_cannot()
         (1..=3).for_each(|node| stage.hear(node, vec![G]));
         tried.extend(stage.plan().map(|planned| planned.leader));
     }
-    assert_eq!(tried[..2], [NodeId(1), NodeId(2)], "nobody is tried again at once");
+    assert_eq!(tried[..2], [NodeId(1), NodeId(2)], "no node is tried again at once");
 }
 
 #[test]
@@ -494,7 +494,7 @@ fn copying_takeover() -> Stage {
 
 fn report_snapshot(stage: &mut Stage) {
     let epoch = stage.state.group(G).and_then(Record::pending).expect("a change").config.epoch;
-    stage.planner.note(stage.run(2), G, Ask::Promote { epoch, learner: stage.run(3) });
+    stage.planner.note(stage.replica(2), G, Ask::Promote { epoch, learner: stage.replica(3) });
 }
 
 #[test]

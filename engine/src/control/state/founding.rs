@@ -85,7 +85,7 @@ impl State {
 
     /// Forms the groups once every founder has registered, with the backup if there is one.
     pub(super) fn form_if_ready(&mut self) {
-        let has_data = |run| self.founding.as_ref().is_none_or(|founding| founding.founders.contains(&run));
+        let has_data = |replica| self.founding.as_ref().is_none_or(|founding| founding.founders.contains(&replica));
         if self.is_formed() || !self.birth.nodes.iter().all(|node| self.latest(*node).is_some_and(has_data)) {
             return;
         }
@@ -127,8 +127,8 @@ mod tests {
         let birth = Birth { slots: SlotMap::new(1).unwrap(), nodes: nodes.to_vec(), replicas: 2, write_quorum: 2 };
         let (mut state, saved) = (State::new(birth), Saved::Backup { id: 7, floors: Floors::default() });
         let [first, late] = nodes.map(|node| {
-            let (run, new) = (ReplicaId { node, incarnation: Incarnation(0) }, FeatureVersion::V3.nonce(1));
-            state.apply(&Resumption { run, old: 0, new, saved }.command()).registered.unwrap()
+            let (replica, new) = (ReplicaId { node, incarnation: Incarnation(0) }, FeatureVersion::V3.nonce(1));
+            state.apply(&Resumption { run: replica, old: 0, new, saved }.command()).registered.unwrap()
         });
         let pages = restore_operations(&(0..20).map(|key| (key.to_string(), vec![key; 4000])).collect::<Vec<_>>());
         let send = |state: &mut State, caller, pages: &[Operation]| {

@@ -89,7 +89,7 @@ impl State {
         let before = self.lost();
         let accepted: Vec<Loss> = losses.iter().filter_map(|planned| self.accept_loss(planned, happened)).collect();
         for Loss { group, loss_gen, missing } in accepted.iter().cloned() {
-            missing.iter().for_each(|run| self.bury(*run));
+            missing.iter().for_each(|replica_id| self.bury(*replica_id));
             happened.push(Event::LossAccepted { group, loss_gen, missing });
         }
         self.note_lost(&before, happened);
@@ -110,7 +110,7 @@ impl State {
             missing.sort_unstable();
             missing.dedup();
         }
-        missing.retain(|run| !config.counts(*run));
+        missing.retain(|replica_id| !config.counts(*replica_id));
         Some(Loss { group, loss_gen: config.loss_gen, missing })
     }
 
@@ -142,8 +142,8 @@ impl State {
             happened.push(Event::LeaderChanged { group, epoch: active.epoch, leader });
         }
         let missing_in = |config: &GroupConfig, other: &GroupConfig| -> Vec<ReplicaId> {
-            let runs = config.members.iter().filter_map(|member| member.replica());
-            runs.filter(|run| !other.counts(*run)).collect()
+            let replica_ids = config.members.iter().filter_map(|member| member.replica());
+            replica_ids.filter(|replica_id| !other.counts(*replica_id)).collect()
         };
         let left = missing_in(&before, active).into_iter().map(|replica| Event::MemberLeft { group, replica });
         let new = missing_in(active, &before).into_iter().map(|replica| Event::ResyncDone { group, replica });
@@ -156,14 +156,16 @@ impl State {
 
     pub(super) fn set_learners(&mut self, happened: &mut Vec<Event>) {
         for Group { record, nodes, .. } in &mut self.groups {
-            let runs = nodes.iter().filter_map(|node| {
+            let replica_ids = nodes.iter().filter_map(|node| {
                 let known = self.nodes.get(node).filter(|known| known.holder != Holder::Nobody)?;
                 Some(ReplicaId { node: *node, incarnation: known.incarnation })
             });
-            let learners: Vec<ReplicaId> = runs.filter(|run| !record.active().counts(*run)).collect();
+            let learners: Vec<ReplicaId> =
+                replica_ids.filter(|replica_id| !record.active().counts(*replica_id)).collect();
             let group = record.active().group;
             // One that is down copies nothing before it is back.
-            let is_new = |run: &ReplicaId| !record.learners().contains(run) && !self.down.contains(run);
+            let is_new =
+                |replica_id: &ReplicaId| !record.learners().contains(replica_id) && !self.down.contains(replica_id);
             let new = learners.iter().copied().filter(is_new);
             happened.extend(new.map(|replica| Event::ResyncStarted { group, replica }));
             record.set_learners(learners);

@@ -44,12 +44,12 @@ impl State {
     }
 
     /// Gives an incarnation to the process that drew `nonce`.
-    pub(super) fn welcome(&mut self, run: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
-        let ReplicaId { node, incarnation } = run;
+    pub(super) fn welcome(&mut self, replica: ReplicaId, nonce: u64, happened: &mut Vec<Event>) {
+        let ReplicaId { node, incarnation } = replica;
         self.clear_health(node);
-        let replaced = self.replaced_by(run);
+        let replaced = self.replaced_by(replica);
         self.nodes.insert(node, Registered { incarnation, holder: Holder::Process(nonce), has_log: false, replaced });
-        happened.push(Event::NodeUp { run });
+        happened.push(Event::NodeUp { run: replica });
     }
 
     pub(super) fn end_drain(&mut self, node: NodeId, happened: &mut Vec<Event>) {
@@ -73,7 +73,7 @@ impl State {
     }
 
     pub(super) fn nodes_up(&self) -> BTreeSet<NodeId> {
-        self.runs().filter(|run| !self.down.contains(run)).map(|run| run.node).collect()
+        self.runs().filter(|replica| !self.down.contains(replica)).map(|replica| replica.node).collect()
     }
 
     /// Starts or ends the drain of a node.
@@ -95,7 +95,10 @@ impl State {
                 (0..).zip(&self.groups).map(|(position, group)| if is_exact { group.id() } else { GroupId(position) });
             let placed = ids.zip(self.placed_without(&leaving));
             let up = |nodes: &[NodeId]| {
-                nodes.iter().filter(|node| self.current(**node).is_some_and(|run| !self.down.contains(&run))).count()
+                nodes
+                    .iter()
+                    .filter(|node| self.current(**node).is_some_and(|replica| !self.down.contains(&replica)))
+                    .count()
             };
             let held = |group: &GroupId| self.nodes_of(*group).contains(&node);
             let mut have =
@@ -137,17 +140,17 @@ impl State {
     }
 
     pub(super) fn observe(&mut self, down: &[ReplicaId], back: &[ReplicaId], happened: &mut Vec<Event>) {
-        for run in down.iter().copied().filter(|run| self.is_current(*run)).collect::<Vec<_>>() {
-            if self.down.insert(run) {
-                happened.push(Event::NodeDown { run });
+        for replica in down.iter().copied().filter(|replica| self.is_current(*replica)).collect::<Vec<_>>() {
+            if self.down.insert(replica) {
+                happened.push(Event::NodeDown { run: replica });
             }
         }
-        for run in back.iter().copied() {
-            if self.down.remove(&run) {
-                happened.push(Event::NodeBack { run });
-                let copied = self.groups.iter().filter(|group| group.record.learners().contains(&run));
+        for replica in back.iter().copied() {
+            if self.down.remove(&replica) {
+                happened.push(Event::NodeBack { run: replica });
+                let copied = self.groups.iter().filter(|group| group.record.learners().contains(&replica));
                 let copied = copied.map(|group| group.record.active().group);
-                happened.extend(copied.map(|group| Event::ResyncStarted { group, replica: run }));
+                happened.extend(copied.map(|group| Event::ResyncStarted { group, replica }));
                 // Groups may have lacked it when another node was drained.
                 self.place();
             }
@@ -155,37 +158,37 @@ impl State {
     }
 
     pub(super) fn observe_clocks(&mut self, off: &[(ReplicaId, i64)], right: &[ReplicaId], happened: &mut Vec<Event>) {
-        for (run, ppm) in off.iter().copied() {
-            if self.is_current(run) && self.off.insert(run) {
-                happened.push(Event::ClockOff { run, ppm });
+        for (replica, ppm) in off.iter().copied() {
+            if self.is_current(replica) && self.off.insert(replica) {
+                happened.push(Event::ClockOff { run: replica, ppm });
             }
         }
-        for run in right.iter().copied() {
-            if self.off.remove(&run) {
-                happened.push(Event::ClockRight { run });
+        for replica in right.iter().copied() {
+            if self.off.remove(&replica) {
+                happened.push(Event::ClockRight { run: replica });
             }
         }
     }
 
     /// Clears a node's health flags, which described its previous process.
     fn clear_health(&mut self, node: NodeId) {
-        self.down.retain(|run| run.node != node);
-        self.off.retain(|run| run.node != node);
+        self.down.retain(|replica| replica.node != node);
+        self.off.retain(|replica| replica.node != node);
     }
 
     /// Declares an incarnation dead by superseding it with a placeholder.
-    pub(super) fn bury(&mut self, run: ReplicaId) {
-        if !self.is_current(run) {
+    pub(super) fn bury(&mut self, replica: ReplicaId) {
+        if !self.is_current(replica) {
             return;
         }
         self.last_incarnation = Incarnation(self.last_incarnation.0 + 1);
-        self.clear_health(run.node);
+        self.clear_health(replica.node);
         self.nodes.insert(
-            run.node,
+            replica.node,
             Registered { incarnation: self.last_incarnation, holder: Holder::Nobody, has_log: false, replaced: None },
         );
         // Notify the groups that it was a member of.
-        let groups = self.groups.iter_mut().filter(|group| group.record.active().counts(run));
+        let groups = self.groups.iter_mut().filter(|group| group.record.active().counts(replica));
         groups.for_each(|group| group.record.note_dead());
     }
 }

@@ -51,12 +51,12 @@ impl State {
         state
     }
 
-    /// If `run` is unknown because a lost core registered it, returns a placeholder incarnation that supersedes it.
+    /// If `replica` is unknown because a lost core registered it, returns a placeholder incarnation that supersedes it.
     #[must_use]
-    pub fn stranger(&self, run: ReplicaId) -> Option<ReplicaId> {
-        let known = self.nodes.get(&run.node).map_or(Incarnation(0), |known| known.incarnation);
-        let is_stranger = known < run.incarnation && run.incarnation < self.horizon;
-        is_stranger.then_some(ReplicaId { incarnation: self.horizon, ..run })
+    pub fn stranger(&self, replica: ReplicaId) -> Option<ReplicaId> {
+        let known = self.nodes.get(&replica.node).map_or(Incarnation(0), |known| known.incarnation);
+        let is_stranger = known < replica.incarnation && replica.incarnation < self.horizon;
+        is_stranger.then_some(ReplicaId { incarnation: self.horizon, ..replica })
     }
 
     /// Whether the groups have been formed.
@@ -101,7 +101,7 @@ mod tests {
         state
     }
 
-    fn run(state: &State, node: u16) -> ReplicaId {
+    fn replica(state: &State, node: u16) -> ReplicaId {
         state.current(NodeId(node)).expect("registered")
     }
 
@@ -113,7 +113,7 @@ mod tests {
     /// What an operator accepts while these nodes are well.
     fn accepted(state: &State, well: &[u16]) -> Planned {
         let mut detector = Detector::new(Duration::from_millis(150), Vec::new());
-        well.iter().for_each(|node| detector.expect(run(state, *node), Instant(0)));
+        well.iter().for_each(|node| detector.expect(replica(state, *node), Instant(0)));
         Planner::accept_loss(state, &detector, G, Instant(0)).expect("enough are well")
     }
 
@@ -121,8 +121,8 @@ mod tests {
     fn what_the_lost_core_gave_out_is_not_given_again() {
         let mut lost = formed();
         let known = lost.clone();
-        // Unknown to the one that is left: a key, a new run, and what that was told of its group.
-        let caller = run(&lost, 1);
+        // Unknown to the one that is left: a key, a new incarnation, and what that was told of its group.
+        let caller = replica(&lost, 1);
         let Some(Outcome::Stored { version }) = set(&mut lost, caller, 1) else { panic!("it is stored") };
         let stranger = register(&mut lost, 2, 8);
         let news = lost.news(G).expect("formed");
@@ -134,7 +134,7 @@ mod tests {
         let recorded = state.journal().from(0).next().map(|recorded| (recorded.at_ms, recorded.event.clone()));
         assert_eq!(recorded, Some((9, Event::CoreRestored { by: NodeId(1) })));
 
-        let told = state.stranger(stranger).expect("nobody knows it");
+        let told = state.stranger(stranger).expect("it is unknown");
         assert!(told.node == stranger.node && told.incarnation > stranger.incarnation);
         assert_eq!(state.stranger(caller), None, "it goes on, with its memory");
         let next = register(&mut state, 2, 9);
@@ -143,7 +143,7 @@ mod tests {
 
         let operation = Decision::AcceptLoss(vec![accepted(&state, &[1, 2, 3])]);
         state.apply(&Command::Operate { caller, number: 2, decision: operation });
-        let restored = state.news(G).expect("somebody is to lead it");
+        let restored = state.news(G).expect("it has a candidate");
         assert!(restored.version > news.version);
         let pending = restored.pending.expect("a salvage");
         assert!(pending.config.epoch.0 > JUMP && pending.config.loss_gen == JUMP, "{pending:?}");
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_registration_that_may_have_been_decided_otherwise_is_not_repeated() {
         let known = formed();
-        let before = run(&known, 2);
+        let before = replica(&known, 2);
         let mut state = known.restored(0, NodeId(1));
         assert!(state.is_current(before));
         assert_eq!(state.registered(NodeId(2), 7), None);
@@ -164,13 +164,13 @@ mod tests {
         let mut state = formed().restored(0, NodeId(1));
         let record = state.group(G).expect("formed").clone();
         assert!(matches!(state.hope(G), Hope::Lost { missing } if missing.len() == 3));
-        assert_eq!(state.news(G), None, "whoever knows something goes on with that");
+        assert_eq!(state.news(G), None, "nodes keep their last update");
         let detector = Detector::new(Duration::from_millis(150), Vec::new());
         assert_eq!(Planner::new(Duration::from_secs(1)).plan(&state, &detector, Instant(0)), []);
         let members: Vec<Member> = record.active().members.clone();
         let mut other = record.clone();
         assert_eq!(other.take_over(NodeId(2), members.clone(), 2), Err(ChangeError::Uncertain));
-        let leader = run(&state, 1);
+        let leader = replica(&state, 1);
         assert_eq!(other.change_live(Epoch(1), leader, members.clone(), 2), Err(ChangeError::Uncertain));
         assert_eq!(other.accept_loss(NodeId(2), members, 2), Err(ChangeError::Uncertain));
         let applied = state.apply(&Command::Activate(vec![Activation { group: G, epoch: Epoch(2), caller: leader }]));
@@ -185,7 +185,7 @@ mod tests {
         let mut state = known.restored(0, NodeId(1));
         let planned = accepted(&state, &[2, 3]);
         assert_eq!((planned.kind, planned.members.len(), planned.leader), (ChangeKind::Salvage, 2, NodeId(2)));
-        let (caller, [one, four]) = (run(&state, 2), [1, 4].map(|node| run(&state, node)));
+        let (caller, [one, four]) = (replica(&state, 2), [1, 4].map(|node| replica(&state, node)));
         let decision = Decision::AcceptLoss(vec![planned]);
         let outcome = state.apply(&Command::Operate { caller, number: 1, decision }).outcome;
         let Some(Outcome::LossAccepted(losses)) = outcome else { panic!("{outcome:?}") };

@@ -78,26 +78,28 @@ fn loss(state: &State, left: &[u16]) -> Planned {
 }
 
 #[test]
-fn whoever_is_given_up_with_a_loss_is_dead_for_every_group() {
+fn a_replica_given_up_with_a_loss_is_dead_for_every_group() {
     let mut state = formed();
-    let runs = [1, 2, 3].map(|node| state.current(NodeId(node)).expect("registered"));
+    let replicas = [1, 2, 3].map(|node| state.current(NodeId(node)).expect("registered"));
     let losses = vec![loss(&state, &[3])];
-    let command = Command::Operate { caller: runs[2], number: 1, decision: Decision::AcceptLoss(losses) };
+    let command = Command::Operate { caller: replicas[2], number: 1, decision: Decision::AcceptLoss(losses) };
     let applied = state.apply(&command);
     let Some(Outcome::LossAccepted(accepted)) = &applied.outcome else { panic!("{applied:?}") };
-    assert_eq!(accepted[0], Loss { group: GroupId(0), loss_gen: 1, missing: vec![runs[0], runs[1]] });
-    assert_eq!(applied.buried.iter().map(|run| run.node.0).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(accepted[0], Loss { group: GroupId(0), loss_gen: 1, missing: vec![replicas[0], replicas[1]] });
+    assert_eq!(applied.buried.iter().map(|replica| replica.node.0).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(applied.changed.len(), 4, "each group had them as members");
-    assert!(!state.is_current(runs[0]) && state.current(NodeId(1)).is_none());
+    assert!(!state.is_current(replicas[0]) && state.current(NodeId(1)).is_none());
     assert!(matches!(state.hope(GroupId(1)), Hope::Lost { .. }), "another group has lost as much");
     let back = register(&mut state, 1, 9);
-    assert!(back > state.latest(NodeId(2)).map_or(runs[0], |nobody| ReplicaId { node: NodeId(1), ..nobody }));
+    assert!(
+        back > state.latest(NodeId(2)).map_or(replicas[0], |placeholder| ReplicaId { node: NodeId(1), ..placeholder })
+    );
     assert_eq!(state.apply(&command).outcome, None, "O1: it was done before");
-    assert_eq!(state.outcome(runs[2], 1), applied.outcome.as_ref());
+    assert_eq!(state.outcome(replicas[2], 1), applied.outcome.as_ref());
 }
 
 #[test]
-fn a_loss_that_was_decided_on_an_older_version_declares_nobody_dead() {
+fn a_loss_that_was_decided_on_an_older_version_declares_no_node_dead() {
     let mut state = formed();
     let losses = vec![loss(&state, &[3])];
     let caller = state.current(NodeId(3)).expect("registered");
@@ -110,7 +112,7 @@ fn a_loss_that_was_decided_on_an_older_version_declares_nobody_dead() {
 }
 
 #[test]
-fn an_operation_is_done_once_and_not_for_a_run_that_is_gone() {
+fn an_operation_is_done_once_and_not_for_an_incarnation_that_is_gone() {
     let mut state = formed();
     let caller = state.current(NodeId(2)).expect("registered");
     let set = |number, value: &[u8]| {
@@ -202,7 +204,7 @@ fn what_is_left_must_hold_a_write_and_a_node_that_starts_anew_is_wanted_again() 
     let mut state = formed();
     let drain = |node, is_wanted| Decision::Drain { node: NodeId(node), is_wanted };
     operate(&mut state, 1, drain(3, true));
-    assert_eq!(state.nodes_of(GroupId(0)), [1, 2].map(NodeId), "there is nobody else");
+    assert_eq!(state.nodes_of(GroupId(0)), [1, 2].map(NodeId), "there is no other node");
     let (group, have, need) = (GroupId(0), 1, 2);
     let refused = operate(&mut state, 2, drain(2, true)).outcome;
     assert_eq!(refused, Some(Outcome::Refused(RosterError::TooFew { group, have, need }.into())));
@@ -217,14 +219,14 @@ fn what_is_left_must_hold_a_write_and_a_node_that_starts_anew_is_wanted_again() 
 }
 
 #[test]
-fn a_cache_holds_nothing_and_whoever_holds_something_becomes_none() {
+fn a_cache_holds_nothing_and_a_node_with_replicas_becomes_none() {
     let mut state = formed();
     let cache = |state: &mut State, node: u16, nonce| {
         state.apply(&Command::Register { node: NodeId(node), nonce, is_cache: true }).registered
     };
     assert!(cache(&mut state, 4, 7).is_some());
     operate(&mut state, 1, Decision::Drain { node: NodeId(3), is_wanted: true });
-    assert_eq!(state.nodes_of(GroupId(0)), [1, 2].map(NodeId), "there is nobody else");
+    assert_eq!(state.nodes_of(GroupId(0)), [1, 2].map(NodeId), "there is no other node");
     assert_eq!((cache(&mut state, 2, 8), state.unwelcome(NodeId(2), true)), (None, Some(Unwelcome::Holds)));
     assert!(cache(&mut state, 3, 8).is_some(), "it was to hold nothing anyway");
     // As another kind of node it is as good as any.

@@ -55,11 +55,11 @@ pub(crate) fn push(out: &mut Vec<u8>, through: LogIndex, (index, scope): (LogInd
     out.extend_from_slice(&digest.to_le_bytes());
 }
 
-/// Whether `told` is a well-formed list of items for entries in `(after, through]`.
+/// Whether `bytes` is a well-formed list of items for entries in `(after, through]`.
 #[must_use]
-pub fn is_valid(after: LogIndex, through: LogIndex, told: &[u8]) -> bool {
-    let is_whole = after <= through && told.len().is_multiple_of(ITEM_BYTES);
-    is_whole && told.chunks_exact(ITEM_BYTES).all(|item| read(through, item).is_some_and(|(index, _)| index > after))
+pub fn is_valid(after: LogIndex, through: LogIndex, bytes: &[u8]) -> bool {
+    let is_whole = after <= through && bytes.len().is_multiple_of(ITEM_BYTES);
+    is_whole && bytes.chunks_exact(ITEM_BYTES).all(|item| read(through, item).is_some_and(|(index, _)| index > after))
 }
 
 /// Returns the digest of a key.
@@ -69,8 +69,8 @@ pub fn digest_of(key: &[u8]) -> u64 {
 }
 
 /// Returns the items of a valid list, each with its entry.
-pub fn items(through: LogIndex, told: &[u8]) -> impl Iterator<Item = (LogIndex, Scope)> {
-    told.chunks_exact(ITEM_BYTES).map_while(move |item| read(through, item))
+pub fn items(through: LogIndex, bytes: &[u8]) -> impl Iterator<Item = (LogIndex, Scope)> {
+    bytes.chunks_exact(ITEM_BYTES).map_while(move |item| read(through, item))
 }
 
 fn read(through: LogIndex, item: &[u8]) -> Option<(LogIndex, Scope)> {
@@ -95,22 +95,22 @@ mod tests {
 
     #[test]
     fn what_was_said_is_read_and_nothing_else() {
-        let (after, through, mut told) = (LogIndex(40), LogIndex(50), Vec::new());
-        let said = [
+        let (after, through, mut bytes) = (LogIndex(40), LogIndex(50), Vec::new());
+        let expected = [
             (LogIndex(41), Scope::Key(u64::MAX)),
             (LogIndex(41), Scope::Slot(Slot(SLOT_COUNT - 1))),
             (LogIndex(50), Scope::Group),
         ];
-        said.into_iter().for_each(|item| push(&mut told, through, item));
-        assert_eq!(items(through, &told).collect::<Vec<_>>(), said);
-        assert!(is_valid(after, through, &told) && is_valid(after, after, &[]));
-        assert!(!is_valid(LogIndex(41), through, &told), "it is about an entry before the first one");
+        expected.into_iter().for_each(|item| push(&mut bytes, through, item));
+        assert_eq!(items(through, &bytes).collect::<Vec<_>>(), expected);
+        assert!(is_valid(after, through, &bytes) && is_valid(after, after, &[]));
+        assert!(!is_valid(LogIndex(41), through, &bytes), "it is about an entry before the first one");
         assert!(!is_valid(after, LogIndex(39), &[]), "the last one is before the first");
-        for len in (1..told.len()).filter(|len| !len.is_multiple_of(ITEM_BYTES)) {
-            assert!(!is_valid(after, through, &told[..len]));
+        for len in (1..bytes.len()).filter(|len| !len.is_multiple_of(ITEM_BYTES)) {
+            assert!(!is_valid(after, through, &bytes[..len]));
         }
         for (place, byte) in [(0, 10), (3, 1), (6, 3), (21, 0x40), (32 + 4, 1)] {
-            let mut wrong = told.clone();
+            let mut wrong = bytes.clone();
             wrong[place] = byte;
             assert!(!is_valid(after, through, &wrong), "byte {place}");
         }

@@ -93,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    fn told(command: &Command<'_>) -> Vec<String> {
+    fn changes(command: &Command<'_>) -> Vec<String> {
         let mut lines = Vec::new();
         visit_changes(command, |Change { event, key, details }| {
             let key = key.map_or("*".into(), String::from_utf8_lossy);
@@ -130,7 +130,7 @@ mod tests {
             (of(Op::Flush, b""), "flushall *"),
             (of(Op::Lease, b""), "released * tag=k"),
         ] {
-            assert_eq!(told(&command).join(", "), expected);
+            assert_eq!(changes(&command).join(", "), expected);
         }
     }
 }

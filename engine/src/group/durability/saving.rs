@@ -41,7 +41,8 @@ struct Terms {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Description {
     terms: Terms,
-    news: Option<News>,
+    #[serde(rename = "news")]
+    update: Option<News>,
     /// How long the read leases that it grants may run.
     granted: Duration,
 }
@@ -74,14 +75,14 @@ impl Description {
     pub(crate) fn parse(json: &[u8], (group, slots): (GroupId, SlotRange)) -> Result<Self, WalError> {
         let is_own = |config: &GroupConfig| (config.group, config.slots) == (group, slots);
         let is_valid = |description: &Self| {
-            let mut news = description.news.iter();
-            news.all(|news| is_own(&news.active) && news.pending.iter().all(|change| is_own(&change.config)))
+            let mut update = description.update.iter();
+            update.all(|update| is_own(&update.active) && update.pending.iter().all(|change| is_own(&change.config)))
         };
         serde_json::from_slice(json).ok().filter(is_valid).ok_or(WalError::Damaged("a description is malformed"))
     }
 
-    pub(crate) fn news(&self) -> Option<&News> {
-        self.news.as_ref()
+    pub(crate) fn update(&self) -> Option<&News> {
+        self.update.as_ref()
     }
 
     pub(crate) fn is_corrupt(&self) -> bool {
@@ -89,7 +90,7 @@ impl Description {
     }
 
     pub(crate) fn floors(&self) -> Floors {
-        let members = self.news.iter().flat_map(|news| &news.active.members);
+        let members = self.update.iter().flat_map(|update| &update.active.members);
         let incarnation = members.filter_map(|member| member.incarnation).max().unwrap_or_default().0;
         Floors { epoch: self.terms.promise.0, loss_gen: self.terms.loss_gen, incarnation, key_version: 0 }
     }
@@ -121,7 +122,7 @@ impl Group {
             Role::Candidate(_) => 0,
             Role::Follower(follower) => follower.renewals(),
         };
-        let terms = (self.terms(), self.news.get().map(|news| news.version), self.leads());
+        let terms = (self.terms(), self.update.get().map(|update| update.version), self.leads());
         Marks { terms, renewals, last: self.replica.log.last(), commit: self.replica.commit }
     }
 
@@ -153,7 +154,7 @@ impl Group {
 
     pub(crate) fn record_description(&self, shared: &Shared, now: Instant, batch: &mut Batch) {
         let granted = self.granted_until().since(now).max(shared.settings.read_lease);
-        let description = Description { terms: self.terms(), news: self.news.get().cloned(), granted };
+        let description = Description { terms: self.terms(), update: self.update.get().cloned(), granted };
         batch.push(&Head::Description(self.id()), |out| serde_json::to_writer(out, &description).expect("plain data"));
     }
 
@@ -163,7 +164,7 @@ impl Group {
         renewals
     }
 
-    /// Only a replica that is new to the write-ahead log brings the entries that it has applied.
+    /// Only a replica that is new to the write-ahead log includes the entries that it has applied.
     pub(crate) fn begin_checkpoint(&mut self, pool: &Pool, is_continuation: bool, batch: &mut Batch) {
         let (applied, commit, time) = (self.replica.applied, self.replica.commit, self.replica.time.0);
         let base = if is_continuation { applied } else { self.replica.log.base() };
@@ -210,14 +211,14 @@ impl Group {
     /// # Panics
     /// If the log has no room: see [`Replayed::build_log`].
     pub(crate) fn resume(&mut self, shared: &mut Shared, now: Instant, saved: SavedGroup, heir: Heir) {
-        let SavedGroup { description: Description { terms, news, granted }, replica, is_sound, .. } = saved;
+        let SavedGroup { description: Description { terms, update, granted }, replica, is_sound, .. } = saved;
         self.replica = replica.into_replica(self.replica.log.owner(), &mut shared.pool).expect("it was fitted");
         shared.used_bytes += self.replica.state.used_bytes();
         if heir.is_same_incarnation {
-            if let Some(news) = &news {
-                self.config = news.active.clone();
+            if let Some(update) = &update {
+                self.config = update.active.clone();
             }
-            (self.news, self.is_closing, self.has_news) = (news.into(), terms.is_closing, true);
+            (self.update, self.is_closing, self.is_update_pending) = (update.into(), terms.is_closing, true);
         }
         self.tenure = if heir.is_same_incarnation && terms.is_released { Tenure::Released } else { Tenure::Inherited };
         if !planted::is(resuming::PROMISE_NOT_SAVED) {

@@ -51,14 +51,14 @@ impl Leading<'_> {
     /// Applies committed entries up to `through`, and answers their waiters.
     fn apply(&mut self, shared: &mut Shared, now: Instant, through: LogIndex) {
         let used_before = self.replica.state.used_bytes();
-        let Leader { waiting, lines, uncommitted, coherence, quorums, .. } = &mut *self.leader;
+        let Leader { waiting, wait_queues, uncommitted, coherence, quorums, .. } = &mut *self.leader;
         let answer_bytes_max = shared.settings.answer_bytes_max;
         let has_readers = !self.readers.is_empty();
         let (group, at_all) = (self.config.group, &mut *shared);
         let Shared { pool, outputs, waiter_count, parked_count, used_bytes, reserved_bytes, timers, .. } = at_all;
         self.replica.apply_through(pool, through, |state, entry| {
             *reserved_bytes -= uncommitted.take(entry.raw().len());
-            let called = lines.existing_mut().and_then(|lines| lines.take_called(entry.id().index));
+            let called = wait_queues.existing_mut().and_then(|wait_queues| wait_queues.take_called(entry.id().index));
             let Some(token) = waiting.take_write(entry.id().index) else {
                 let held = quorums.existing_mut().map(|quorums| quorums.writes.answer_sink(entry.id().index));
                 return apply(state, entry, &mut held.unwrap_or_else(AnswerSink::discard));
@@ -77,10 +77,11 @@ impl Leading<'_> {
             if let Some(called) = called
                 && state.is_leased_to_requester(entry.slot(), &called.command()) == Some(false)
             {
-                debug_assert!(called.is(token), "Single reply: whoever was called waits for the entry");
+                debug_assert!(called.is(token), "Single reply: the called request waits for the entry");
                 apply(state, entry, &mut AnswerSink::discard());
                 *parked_count += 1;
-                return lines.put_back(called, |deadline, number| timers.arm(deadline, Timer::Line(group, number)));
+                return wait_queues
+                    .put_back(called, |deadline, number| timers.arm(deadline, Timer::WaitQueue(group, number)));
             }
             outputs.done(token, |out| {
                 execute(state, out);
@@ -129,10 +130,10 @@ impl Leading<'_> {
         if self.leader.is_closing || matches!(self.leader.status, Status::Adopted { .. }) {
             return Ok(());
         }
-        let is_under_way = self.leader.expiring > self.replica.applied.index;
+        let is_in_flight = self.leader.expiring > self.replica.applied.index;
         let is_silent = self.leader.next_tick(self.replica).is_some_and(|at| at <= now);
         let has_due = self.replica.state.next_deadline().is_some_and(|at| at <= time);
-        if is_under_way || !(is_silent || has_due) {
+        if is_in_flight || !(is_silent || has_due) {
             return Ok(());
         }
         let mut commands = Vec::new();

@@ -75,8 +75,8 @@ impl Leading<'_> {
 }
 
 impl Group {
-    pub(in crate::group) fn record_epoch_at_start(&mut self, shared: &Shared, news: &News) {
-        let newest = news.pending.as_ref().map_or(news.active.epoch, |change| change.config.epoch);
+    pub(in crate::group) fn record_epoch_at_start(&mut self, shared: &Shared, update: &News) {
+        let newest = update.pending.as_ref().map_or(update.active.epoch, |change| change.config.epoch);
         self.epoch_at_start = self.epoch_at_start.or(shared.wall_clock.map(|_| newest));
     }
 
@@ -89,8 +89,8 @@ impl Group {
         }
         self.replica.stopwatch.record(now, clock.key_time(self.replica.time));
         // A learner may be copying a group that has been down for long.
-        let is_member = |news: &News| news.active.epoch == epoch && news.active.counts(shared.me);
-        if self.epoch_at_start.is_some_and(|at_start| epoch > at_start) && self.news.get().is_some_and(is_member) {
+        let is_member = |update: &News| update.active.epoch == epoch && update.active.counts(shared.me);
+        if self.epoch_at_start.is_some_and(|at_start| epoch > at_start) && self.update.get().is_some_and(is_member) {
             self.replica.stopwatch.trust(now);
         }
     }

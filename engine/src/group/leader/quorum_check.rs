@@ -33,22 +33,22 @@ use crate::group::{Leading, Shared};
 
 /// What a leader knows of its write quorum.
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq)]
-pub(in crate::group) enum Hearing {
+pub(in crate::group) enum QuorumCheck {
     /// No probe is outstanding.
     #[default]
-    Heard,
+    Passed,
     /// Waiting until `until` for an echo of an append sent at or after `at`.
-    Asked { at: Instant, until: Instant },
+    Probing { at: Instant, until: Instant },
     /// The probe timed out. The next one is due at `again`.
     Silent { at: Instant, again: Instant },
 }
 
-impl Hearing {
+impl QuorumCheck {
     /// Returns when probing began.
     fn asked(self) -> Option<Instant> {
         match self {
-            Self::Heard => None,
-            Self::Asked { at, .. } | Self::Silent { at, .. } => Some(at),
+            Self::Passed => None,
+            Self::Probing { at, .. } | Self::Silent { at, .. } => Some(at),
         }
     }
 }
@@ -69,9 +69,9 @@ impl Leader {
     /// quorum, it has echoed something since.
     #[inline(always)]
     fn hears(&self, peer: &Peer, links: &Links) -> bool {
-        let has_echoed = || match self.hearing {
-            Hearing::Heard | Hearing::Asked { .. } => true,
-            Hearing::Silent { at, .. } => peer.echo_of(peer.voter) >= at,
+        let has_echoed = || match self.quorum_check {
+            QuorumCheck::Passed | QuorumCheck::Probing { .. } => true,
+            QuorumCheck::Silent { at, .. } => peer.echo_of(peer.voter) >= at,
         };
         peer.is_voter_present() && !links.is_silent(peer.node) && has_echoed()
     }
@@ -85,10 +85,10 @@ impl Leader {
         set: Option<Instant>,
     ) -> Option<Instant> {
         let third = settings.quorum_silence / 3;
-        match self.hearing {
+        match self.quorum_check {
             // Before it serves, it waits for more than acknowledgements.
-            Hearing::Heard if !self.may_read(replica.commit) => None,
-            Hearing::Heard => {
+            QuorumCheck::Passed if !self.may_read(replica.commit) => None,
+            QuorumCheck::Passed => {
                 let since = self.waits_since()?;
                 if set.is_some_and(|set| set <= since.saturating_add(third)) {
                     return Some(since.saturating_add(third));
@@ -96,14 +96,14 @@ impl Leader {
                 // Its own clock is one of those counted, so any instant does that is not before the others.
                 Some(since.max(self.confirmed(config, Instant(u64::MAX))).saturating_add(third))
             }
-            Hearing::Asked { until: next, .. } | Hearing::Silent { again: next, .. } => Some(next),
+            QuorumCheck::Probing { until: next, .. } | QuorumCheck::Silent { again: next, .. } => Some(next),
         }
     }
 
     /// Whether a peer owes nothing more, and yet has echoed nothing of what was sent since the members were asked.
     pub(in crate::group) fn is_still_asked(&self, peer: &Peer) -> bool {
         let echo = peer.echo_of(peer.voter);
-        peer.is_member && !peer.owes_answer() && self.hearing.asked().is_some_and(|at| echo < at)
+        peer.is_member && !peer.owes_answer() && self.quorum_check.asked().is_some_and(|at| echo < at)
     }
 }
 
@@ -131,17 +131,17 @@ impl Leading<'_> {
 
     /// Notes that a write quorum is heard, if it is.
     pub(in crate::group) fn note_echoes(&mut self, now: Instant) {
-        let Some(at) = self.leader.hearing.asked() else { return };
+        let Some(at) = self.leader.quorum_check.asked() else { return };
         if self.leader.confirmed(self.config, now) >= at {
-            self.leader.hearing = Hearing::Heard;
+            self.leader.quorum_check = QuorumCheck::Passed;
         }
     }
 
     /// Starts a probe unless one is outstanding; otherwise each response could trigger another probe.
     pub(in crate::group) fn ask(&mut self, shared: &Shared, now: Instant) {
-        if self.leader.hearing == Hearing::Heard {
-            let patience = shared.settings.quorum_silence * 2 / 3;
-            self.leader.hearing = Hearing::Asked { at: now, until: now.saturating_add(patience) };
+        if self.leader.quorum_check == QuorumCheck::Passed {
+            let timeout = shared.settings.quorum_silence * 2 / 3;
+            self.leader.quorum_check = QuorumCheck::Probing { at: now, until: now.saturating_add(timeout) };
             self.leader.wants_lease = true;
         }
     }
@@ -152,21 +152,21 @@ impl Leading<'_> {
         let due = self.leader.next_quorum_check(self.config, self.replica, &shared.settings, None);
         let Some(due) = due.filter(|due| *due <= now) else { return };
         let silence = shared.settings.quorum_silence;
-        match self.leader.hearing {
-            Hearing::Heard => return self.ask(shared, now),
-            Hearing::Asked { .. } if now > due.saturating_add(silence / 6) => {
+        match self.leader.quorum_check {
+            QuorumCheck::Passed => return self.ask(shared, now),
+            QuorumCheck::Probing { .. } if now > due.saturating_add(silence / 6) => {
                 // This node was paused, so responses may still be queued.
-                self.leader.hearing = Hearing::Heard;
+                self.leader.quorum_check = QuorumCheck::Passed;
                 return self.ask(shared, now);
             }
-            Hearing::Asked { at, .. }
+            QuorumCheck::Probing { at, .. }
                 if self.may_be_behind(shared, at, now) && now < at.saturating_add(8 * silence) =>
             {
-                self.leader.hearing = Hearing::Asked { at, until: now.saturating_add(silence / 3) };
+                self.leader.quorum_check = QuorumCheck::Probing { at, until: now.saturating_add(silence / 3) };
             }
-            Hearing::Asked { at, .. } | Hearing::Silent { at, .. } => {
+            QuorumCheck::Probing { at, .. } | QuorumCheck::Silent { at, .. } => {
                 let again = now.saturating_add(shared.settings.probe_after);
-                self.leader.hearing = Hearing::Silent { at, again };
+                self.leader.quorum_check = QuorumCheck::Silent { at, again };
                 self.refuse_reads(shared, Instant(u64::MAX));
             }
         }

@@ -397,12 +397,12 @@ fn read(replica: &Replica, pool: &Pool, time: LogTime, command: &Command<'_>, an
     if command.op != Op::Touched {
         return replica.state.read(time, command, answer);
     }
-    let mut told = Vec::new();
+    let mut invalidations = Vec::new();
     let (after, applied) = (LogIndex(u64::try_from(command.number).unwrap_or(0)), replica.applied.index);
     if after != applied {
-        caches::tell(replica, pool, (after, applied), &mut told);
+        caches::encode_invalidations(replica, pool, (after, applied), &mut invalidations);
     }
-    answer.bulk(&told);
+    answer.bulk(&invalidations);
 }
 
 /// How many followers hold an entry.

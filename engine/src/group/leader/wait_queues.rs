@@ -50,8 +50,8 @@ enum What {
 
 /// The wait queues of one group's leader.
 #[derive(Debug, Default, Hash)]
-pub(in crate::group) struct Lines {
-    lines: BTreeMap<What, Line>,
+pub(in crate::group) struct WaitQueues {
+    queues: BTreeMap<What, WaitQueue>,
     /// By number, in the order in which they came.
     waiters: BTreeMap<u64, Waiter>,
     /// Called waiters, by the index of their entry.
@@ -67,7 +67,7 @@ pub(in crate::group) struct Lines {
 
 /// The queue for one resource or topic. Removed when it is empty.
 #[derive(Debug, Default, Hash)]
-struct Line {
+struct WaitQueue {
     waiting: BTreeSet<u64>,
     /// Called waiters whose entries are not applied yet: one, plus any repeated requests of the holder.
     called: usize,
@@ -106,9 +106,9 @@ impl What {
     }
 }
 
-impl Empty for Lines {
+impl Empty for WaitQueues {
     const EMPTY: &'static Self = &Self {
-        lines: BTreeMap::new(),
+        queues: BTreeMap::new(),
         waiters: BTreeMap::new(),
         called: BTreeMap::new(),
         freed: Vec::new(),
@@ -118,7 +118,7 @@ impl Empty for Lines {
     };
 }
 
-impl Lines {
+impl WaitQueues {
     /// Returns how many wait, those who were called not included: they wait for their entries as all writes do.
     pub(in crate::group) fn len(&self) -> usize {
         self.waiters.len()
@@ -134,30 +134,30 @@ impl Lines {
     }
 
     fn add(&mut self, number: u64, waiter: Waiter) {
-        self.lines.entry(waiter.what.clone()).or_default().waiting.insert(number);
+        self.queues.entry(waiter.what.clone()).or_default().waiting.insert(number);
         self.waiters.insert(number, waiter);
     }
 
     /// Removes a waiter from its queue.
     fn take(&mut self, number: u64) -> Option<Waiter> {
         let waiter = self.waiters.remove(&number)?;
-        self.lines.get_mut(&waiter.what).expect("whoever waits is in a line").waiting.remove(&number);
+        self.queues.get_mut(&waiter.what).expect("a waiter has a queue").waiting.remove(&number);
         self.tidy(&waiter.what);
         Some(waiter)
     }
 
     fn tidy(&mut self, what: &What) {
-        if self.lines.get(what).is_some_and(|line| line.waiting.is_empty() && line.called == 0) {
-            self.lines.remove(what);
+        if self.queues.get(what).is_some_and(|queue| queue.waiting.is_empty() && queue.called == 0) {
+            self.queues.remove(what);
         }
     }
 
     fn first(&self, what: &What) -> Option<u64> {
-        self.lines.get(what)?.waiting.first().copied()
+        self.queues.get(what)?.waiting.first().copied()
     }
 
     fn on_called(&mut self, index: LogIndex, number: u64, waiter: Waiter) {
-        self.lines.entry(waiter.what.clone()).or_default().called += 1;
+        self.queues.entry(waiter.what.clone()).or_default().called += 1;
         self.called.insert(index, (number, waiter));
     }
 
@@ -167,7 +167,7 @@ impl Lines {
             return None;
         }
         let (number, waiter) = self.called.remove(&index)?;
-        self.lines.get_mut(&waiter.what).expect("whoever is called has a line").called -= 1;
+        self.queues.get_mut(&waiter.what).expect("a called waiter has a queue").called -= 1;
         self.tidy(&waiter.what);
         Some(Called { number, waiter })
     }
@@ -231,12 +231,12 @@ impl Leading<'_> {
         // The holder may have lost its token, and must not queue for its own lease.
         let has_to_wait = match self.replica.state.is_leased_to_requester(request.slot, command) {
             Some(is_his) => !is_his,
-            None => self.leader.lines.lines.contains_key(&what),
+            None => self.leader.wait_queues.queues.contains_key(&what),
         };
         let deadline = now.saturating_add(Duration::from_nanos(command.patience_ns()));
         let Request { token, command, level, .. } = *request;
         let waiter = Waiter { what, token, deadline, timer: None, command: command.to_vec(), level };
-        let number = self.leader.lines.number();
+        let number = self.leader.wait_queues.number();
         if has_to_wait {
             check_queue_capacity(shared)?;
             self.park(shared, number, waiter);
@@ -247,8 +247,8 @@ impl Leading<'_> {
     }
 
     fn park(&mut self, shared: &mut Shared, number: u64, mut waiter: Waiter) {
-        waiter.timer = Some(shared.timers.arm(waiter.deadline, Timer::Line(self.config.group, number)));
-        self.leader.lines.add(number, waiter);
+        waiter.timer = Some(shared.timers.arm(waiter.deadline, Timer::WaitQueue(self.config.group, number)));
+        self.leader.wait_queues.add(number, waiter);
         shared.parked_count += 1;
     }
 
@@ -269,24 +269,24 @@ impl Leading<'_> {
         };
         let deadline = now.saturating_add(shared.settings.request_timeout);
         self.leader.waiting.add_write(id.index, waiter.token, deadline);
-        self.leader.lines.on_called(id.index, number, waiter);
+        self.leader.wait_queues.on_called(id.index, number, waiter);
         shared.waiter_count += 1;
         Ok(())
     }
 
     /// Calls the first waiter for a resource whose lease the last appended entry ends.
     pub(in crate::group) fn call_next(&mut self, shared: &mut Shared, now: Instant, slot: Slot, resource: &[u8]) {
-        if !self.leader.lines.lines.is_empty() {
+        if !self.leader.wait_queues.queues.is_empty() {
             self.call_first(shared, now, What::Lease(slot, resource.to_vec()));
         }
     }
 
     fn call_first(&mut self, shared: &mut Shared, now: Instant, what: What) {
-        let lines = &mut self.leader.lines;
-        if lines.lines.get(&what).is_none_or(|line| line.called > 0) {
+        let queues = &mut self.leader.wait_queues;
+        if queues.queues.get(&what).is_none_or(|queue| queue.called > 0) {
             return;
         }
-        let Some((number, mut waiter)) = lines.first(&what).and_then(|number| Some((number, lines.take(number)?)))
+        let Some((number, mut waiter)) = queues.first(&what).and_then(|number| Some((number, queues.take(number)?)))
         else {
             return;
         };
@@ -296,24 +296,24 @@ impl Leading<'_> {
         }
         if let Err((waiter, full)) = self.call(shared, now, number, waiter) {
             self.park(shared, number, waiter);
-            self.leader.lines.freed.push(what);
-            self.leader.lines.retry_at = Some(now.saturating_add(RETRY_AFTER));
-            self.leader.lines.full = Some(full);
+            self.leader.wait_queues.freed.push(what);
+            self.leader.wait_queues.retry_at = Some(now.saturating_add(RETRY_AFTER));
+            self.leader.wait_queues.full = Some(full);
         }
     }
 
     /// Publishes what the entries applied last have done, and answers the reads that they unblock.
     pub(in crate::group) fn publish_effects(&mut self, shared: &mut Shared, now: Instant) {
-        for news in self.replica.state.take_notifications() {
-            match news {
-                News::Lease(news) => {
-                    if let LeaseChange::Released { .. } | LeaseChange::Expired { .. } = news.what {
-                        let what = What::Lease(news.slot, news.resource.clone());
-                        if self.leader.lines.lines.contains_key(&what) {
-                            self.leader.lines.freed.push(what);
+        for notification in self.replica.state.take_notifications() {
+            match notification {
+                News::Lease(notification) => {
+                    if let LeaseChange::Released { .. } | LeaseChange::Expired { .. } = notification.what {
+                        let what = What::Lease(notification.slot, notification.resource.clone());
+                        if self.leader.wait_queues.queues.contains_key(&what) {
+                            self.leader.wait_queues.freed.push(what);
                         }
                     }
-                    publish(shared, &news);
+                    publish(shared, &notification);
                 }
                 News::Moved { machine, step } => shared.outputs.publish(&[b"sm:", &machine], &step),
                 News::Ended { .. } => {}
@@ -329,15 +329,15 @@ impl Leading<'_> {
 
     /// Answers the reads of `key` that are blocked on `topic`, or on any topic.
     fn wake(&mut self, shared: &mut Shared, now: Instant, key: Vec<u8>, topic: Option<Vec<u8>>) {
-        let lines = &self.leader.lines.lines;
-        if lines.is_empty() {
+        let queues = &self.leader.wait_queues.queues;
+        if queues.is_empty() {
             return;
         }
         let first = What::Topic(slot_of(&key), key.clone(), topic.clone().unwrap_or_default());
         let is_woken = |what: &What| matches!(what, What::Topic(_, own, name) if *own == key && topic.as_ref().is_none_or(|topic| topic == name));
-        let woken = lines.range(first..).take_while(|(what, _)| is_woken(what));
-        for number in woken.flat_map(|(_, line)| &line.waiting).copied().collect::<Vec<_>>() {
-            let waiter = self.leader.lines.take(number).expect("it is in the line");
+        let woken = queues.range(first..).take_while(|(what, _)| is_woken(what));
+        for number in woken.flat_map(|(_, queue)| &queue.waiting).copied().collect::<Vec<_>>() {
+            let waiter = self.leader.wait_queues.take(number).expect("it is in the line");
             waiter.timer.map(|timer| shared.timers.cancel(timer));
             shared.parked_count -= 1;
             if shared.outputs.answer_bytes() <= ANSWER_BYTES_PER_TURN {
@@ -380,7 +380,7 @@ impl Leading<'_> {
         let mut bytes = Vec::new();
         // It waits once.
         Command { time: 0, ..*command }.encode_into(&mut bytes);
-        let (number, deadline) = (self.leader.lines.number(), now.saturating_add(timeout));
+        let (number, deadline) = (self.leader.wait_queues.number(), now.saturating_add(timeout));
         self.park(shared, number, Waiter { what, token, deadline, timer: None, command: bytes, level });
         true
     }
@@ -390,28 +390,28 @@ impl Leading<'_> {
     /// # Errors
     /// There is none still: the caller makes some and calls again, or leaves it for a moment.
     pub(in crate::group) fn call_again(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        if self.leader.lines.full.is_some() {
-            (self.leader.lines.full, self.leader.lines.retry_at) = (None, None);
+        if self.leader.wait_queues.full.is_some() {
+            (self.leader.wait_queues.full, self.leader.wait_queues.retry_at) = (None, None);
             self.call_freed(shared, now);
         }
-        self.leader.lines.full.map_or(Ok(()), Err)
+        self.leader.wait_queues.full.map_or(Ok(()), Err)
     }
 
     /// Calls the first waiter of each resource that may be free.
     pub(in crate::group) fn call_freed(&mut self, shared: &mut Shared, now: Instant) {
-        let Some(lines) = self.leader.lines.existing_mut() else { return };
-        if lines.freed.is_empty() || lines.retry_at.is_some_and(|at| at > now) {
+        let Some(queues) = self.leader.wait_queues.existing_mut() else { return };
+        if queues.freed.is_empty() || queues.retry_at.is_some_and(|at| at > now) {
             return;
         }
-        lines.retry_at = None;
-        for what in core::mem::take(&mut lines.freed) {
+        queues.retry_at = None;
+        for what in core::mem::take(&mut queues.freed) {
             self.call_first(shared, now, what);
         }
     }
 
     /// Times out a waiter.
     pub(in crate::group) fn time_out_waiter(&mut self, shared: &mut Shared, now: Instant, number: u64) {
-        let Some(waiter) = self.leader.lines.take(number) else { return };
+        let Some(waiter) = self.leader.wait_queues.take(number) else { return };
         shared.parked_count -= 1;
         let command = waiter.command();
         if let What::Lease(slot, _) = waiter.what {
@@ -437,7 +437,7 @@ impl Leading<'_> {
 }
 
 /// Publishes what has become of a lease on the channel `lease:RESOURCE`.
-fn publish(shared: &mut Shared, news: &LeaseNews) {
+fn publish(shared: &mut Shared, notification: &LeaseNews) {
     let given = |verb: &str, grant: &Grant| {
         let mut text = format!("{verb} {} {} ", grant.token, grant.ttl / 1000).into_bytes();
         text.extend_from_slice(&grant.holder);
@@ -448,11 +448,11 @@ fn publish(shared: &mut Shared, news: &LeaseNews) {
         0 => format!("{verb} {token}").into_bytes(),
         _ => format!("{verb} {token} {staged}").into_bytes(),
     };
-    let text = match &news.what {
+    let text = match &notification.what {
         LeaseChange::Granted(grant) => given("granted", grant),
         LeaseChange::Transferred(grant) => given("transferred", grant),
         LeaseChange::Released { token, written } => ended("released", token, *written),
         LeaseChange::Expired { token, dropped } => ended("expired", token, *dropped),
     };
-    shared.outputs.publish(&[b"lease:", &news.resource], &text);
+    shared.outputs.publish(&[b"lease:", &notification.resource], &text);
 }

@@ -32,19 +32,19 @@ pub(in crate::group) struct Cached {
     /// The last index that it has acknowledged.
     pub(in crate::group) seen: LogIndex,
     /// The last index sent to it.
-    told: LogIndex,
+    sent: LogIndex,
 }
 
 impl Cached {
     /// Rewinds to the acknowledged index.
     pub(in crate::group) fn resend_invalidations(&mut self) {
-        self.told = self.told.min(self.seen);
+        self.sent = self.sent.min(self.seen);
     }
 
     /// Starts tracking a cache. If `seen` is 0 it is empty, and needs no invalidations for existing entries.
     pub(in crate::group) fn begin(epoch: Epoch, seen: LogIndex, last: LogIndex) -> Self {
         let seen = if seen == LogIndex(0) { last } else { seen };
-        Self { epoch, seen, told: seen }
+        Self { epoch, seen, sent: seen }
     }
 }
 
@@ -67,12 +67,12 @@ impl Leading<'_> {
             let what = "a cache acknowledged entries beyond the end of the log";
             return shared.outputs.notify(Event::Malformed { group: self.config.group, from, what });
         }
-        let known = self.readers.caches_mut().find(|(run, cached)| *run == from && cached.epoch == epoch);
+        let known = self.readers.caches_mut().find(|(cache, cached)| *cache == from && cached.epoch == epoch);
         if let Some((_, cached)) = known {
             cached.seen = cached.seen.max(through);
             if asked.is_some() && through > LogIndex(0) {
                 // Resend: duplicates are harmless, but a gap would never close.
-                cached.told = cached.told.min(through);
+                cached.sent = cached.sent.min(through);
             }
         }
         if let Some(asked) = asked {
@@ -85,18 +85,20 @@ impl Leading<'_> {
         let (group, epoch, log) = (self.config.group, self.epoch(), &self.replica.log);
         let last = log.last();
         let Shared { outputs, pool, busy, .. } = shared;
-        for (run, cached) in self.readers.caches_mut() {
-            if cached.epoch != epoch || cached.told >= last || busy.contains(&run.node) {
+        for (cache, cached) in self.readers.caches_mut() {
+            if cached.epoch != epoch || cached.sent >= last || busy.contains(&cache.node) {
                 continue;
             }
-            let after = core::mem::replace(&mut cached.told, last);
-            outputs.touched(run, group, epoch, (after, last), |out| tell(self.replica, pool, (after, last), out));
+            let after = core::mem::replace(&mut cached.sent, last);
+            outputs.touched(cache, group, epoch, (after, last), |out| {
+                encode_invalidations(self.replica, pool, (after, last), out)
+            });
         }
     }
 }
 
 /// Encodes the invalidations for the entries in `(after, through]`.
-pub(in crate::group) fn tell(
+pub(in crate::group) fn encode_invalidations(
     replica: &Replica,
     pool: &Pool,
     (after, through): (LogIndex, LogIndex),

@@ -24,7 +24,7 @@ pub(crate) fn read_changes(
     let copying = Untold::Copying { group: group.id() };
     let is_whole = group.whole_state().is_some() || group.has_complete_log();
     let last = group.last_change(pool).filter(|_| is_whole).ok_or(copying)?;
-    let (applied, after, known) = (group.told(), wanted.after, group.changes_known_from());
+    let (applied, after, known) = (group.visible_index(), wanted.after, group.changes_known_from());
     if after != ChangeId::END && after.seen() > applied {
         return Err(Untold::Ahead { group: group.id(), after, applied });
     }
@@ -35,41 +35,41 @@ pub(crate) fn read_changes(
     if !(wanted.takes_what_is_left || group.continues(pool, after) || planted::is(43)) {
         return Ok(Progress { after: last, state: State::Lost });
     }
-    let mut teller = Teller { wanted, after, state: State::AtEnd, looked_at: 0, count: 0, bytes: 0, visit };
+    let mut scan = Scan { wanted, after, state: State::AtEnd, scanned: 0, count: 0, bytes: 0, visit };
     // `known` is never before the start of the log.
     let from = after.index.max(known);
     let read = group.read_log(pool, from, |entry| {
         if entry.id().index > applied {
             return ControlFlow::Break(());
         }
-        teller.look_at(entry, group)
+        scan.visit_entry(entry, group)
     });
     read.expect("whatever is known stands in the log");
-    Ok(Progress { after: teller.after, state: teller.state })
+    Ok(Progress { after: scan.after, state: scan.state })
 }
 
-struct Teller<'a, V> {
+struct Scan<'a, V> {
     wanted: &'a Wanted,
     after: ChangeId,
     state: State,
-    looked_at: u64,
+    scanned: u64,
     count: u64,
     bytes: u64,
     visit: V,
 }
 
-impl<V: FnMut(ChangeId, &Change<'_>)> Teller<'_, V> {
-    fn look_at(&mut self, entry: &Entry<'_>, group: &Group) -> ControlFlow<()> {
+impl<V: FnMut(ChangeId, &Change<'_>)> Scan<'_, V> {
+    fn visit_entry(&mut self, entry: &Entry<'_>, group: &Group) -> ControlFlow<()> {
         if entry.id().index > self.wanted.through.index {
             return ControlFlow::Break(());
         }
-        if self.looked_at >= self.share_of(ENTRIES_MAX) || self.is_full() {
+        if self.scanned >= self.share_of(ENTRIES_MAX) || self.is_full() {
             self.state = State::BrokenOff;
             return ControlFlow::Break(());
         }
-        self.looked_at += 1;
+        self.scanned += 1;
         let mut number = 0;
-        group.visit_writes(entry, |write| self.tell(entry, write, &mut number));
+        group.visit_writes(entry, |write| self.visit_write(entry, write, &mut number));
         if self.state == State::BrokenOff {
             return ControlFlow::Break(());
         }
@@ -86,7 +86,7 @@ impl<V: FnMut(ChangeId, &Change<'_>)> Teller<'_, V> {
     }
 
     /// `number` counts the changes of the entry.
-    fn tell(&mut self, entry: &Entry<'_>, write: &Command<'_>, number: &mut u64) {
+    fn visit_write(&mut self, entry: &Entry<'_>, write: &Command<'_>, number: &mut u64) {
         visit_changes(write, |change| {
             *number += 1;
             let id = ChangeId::new(entry, *number);

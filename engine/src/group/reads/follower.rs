@@ -24,22 +24,22 @@ impl Group {
         shared: &Shared,
         now: Instant,
         (from, epoch): (ReplicaId, Epoch),
-        told: Coherent,
+        notice: Coherent,
     ) {
         if !self.follows(from, epoch) || self.diverged.is_some() {
             return;
         }
         let Role::Follower(follower) = &mut self.role else { return };
         let matched = follower.matched();
-        follower.reading_mut().hear(&shared.settings, now, told, matched);
+        follower.reading_mut().record_notice(&shared.settings, now, notice, matched);
         // What is coherent is committed.
-        self.replica.advance_commit(told.through.min(matched));
+        self.replica.advance_commit(notice.through.min(matched));
     }
 
     /// Whether the followed epoch is known to be active. Answers carry the loss generation, which only a configuration
     /// update supplies.
     pub(in crate::group) fn knows_epoch(&self) -> bool {
-        self.news.active().is_none_or(|(epoch, _)| epoch == self.promise) || planted::is(coherence::ACTIVE_FIRST)
+        self.update.active().is_none_or(|(epoch, _)| epoch == self.promise) || planted::is(coherence::ACTIVE_FIRST)
     }
 
     /// See [`Engine::read`](crate::engine::Engine::read).
@@ -58,8 +58,8 @@ impl Group {
         let (leader, matched) = (follower.leader()?, follower.matched());
         let reading = follower.reading_mut();
         if reading.wants_lease(&shared.settings, now) {
-            let wish = SmallMessage::WantsLease { asked: now };
-            shared.outputs.small(leader, self.config.group, self.promise, wish);
+            let request = SmallMessage::WantsLease { asked: now };
+            shared.outputs.small(leader, self.config.group, self.promise, request);
         }
         let Replica { applied, log, state, time, .. } = &self.replica;
         let coherent = if planted::is(coherence::READERS_WAIT) { self.replica.commit } else { reading.coherent() };

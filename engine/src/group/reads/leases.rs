@@ -26,9 +26,10 @@ impl Leader {
 
     /// Returns the end of the read lease that the active members have granted.
     fn active_lease_end(&self, config: &GroupConfig, settings: &Settings, now: Instant) -> Instant {
-        let anybody = planted::is(rule::LEASE_OF_MEMBERS);
-        let voters = self.peers.iter().filter(|peer| peer.is_member || anybody);
-        let echoes = voters.map(|peer| peer.echo_of(if anybody { peer.present } else { peer.voter }).0).chain([now.0]);
+        let counts_all = planted::is(rule::LEASE_OF_MEMBERS);
+        let voters = self.peers.iter().filter(|peer| peer.is_member || counts_all);
+        let echoes =
+            voters.map(|peer| peer.echo_of(if counts_all { peer.present } else { peer.voter }).0).chain([now.0]);
         end_of_lease(nth_largest(echoes, config.write_quorum), settings)
     }
 

@@ -50,11 +50,11 @@ pub(in crate::group) struct Readers(Vec<Reader>);
 
 #[derive(Clone, Debug, Hash)]
 struct Reader {
-    run: ReplicaId,
+    replica: ReplicaId,
     /// Those that may still run; each ends later than the one before.
     leases: VecDeque<Granted>,
     /// The last coherent entry that it was told of.
-    told: LogIndex,
+    notified: LogIndex,
     /// How far it has come with the log, if it is a cache.
     cached: Option<Cached>,
 }
@@ -87,14 +87,14 @@ impl Readers {
         self.0.extend(source.0.iter().cloned());
     }
 
-    fn grant(&mut self, run: ReplicaId, lease: Granted, told: LogIndex) {
-        let known = self.0.iter_mut().position(|reader| reader.run == run);
+    fn grant(&mut self, replica: ReplicaId, lease: Granted, notified: LogIndex) {
+        let known = self.0.iter_mut().position(|reader| reader.replica == replica);
         let place = known.unwrap_or_else(|| {
-            self.0.push(Reader { run, leases: VecDeque::new(), told: LogIndex(0), cached: None });
+            self.0.push(Reader { replica, leases: VecDeque::new(), notified: LogIndex(0), cached: None });
             self.0.len() - 1
         });
-        let Reader { leases, told: known, .. } = &mut self.0[place];
-        *known = told;
+        let Reader { leases, notified: known, .. } = &mut self.0[place];
+        *known = notified;
         if leases.back().is_none_or(|last| last.until < lease.until) {
             leases.push_back(lease);
         }
@@ -110,17 +110,19 @@ impl Readers {
 
     /// Iterates over the readers that are caches.
     pub(in crate::group) fn caches_mut(&mut self) -> impl Iterator<Item = (ReplicaId, &mut Cached)> {
-        self.0.iter_mut().filter_map(|reader| Some((reader.run, reader.cached.as_mut()?)))
+        self.0.iter_mut().filter_map(|reader| Some((reader.replica, reader.cached.as_mut()?)))
     }
 
     /// Resends unacknowledged invalidations to a node, if it is a cache.
     pub(in crate::group) fn resend_invalidations(&mut self, node: NodeId) {
-        self.caches_mut().filter(|(run, _)| run.node == node).for_each(|(_, cached)| cached.resend_invalidations());
+        self.caches_mut()
+            .filter(|(replica, _)| replica.node == node)
+            .for_each(|(_, cached)| cached.resend_invalidations());
     }
 
     /// Notes how far a cache is to be told from, if this leader has not told it anything yet.
-    fn begin_cache(&mut self, run: ReplicaId, begun: Cached) {
-        if let Some(reader) = self.0.iter_mut().find(|reader| reader.run == run) {
+    fn begin_cache(&mut self, replica: ReplicaId, begun: Cached) {
+        if let Some(reader) = self.0.iter_mut().find(|reader| reader.replica == replica) {
             reader.cached = reader.cached.filter(|known| known.epoch == begun.epoch).or(Some(begun));
         }
     }
@@ -141,14 +143,14 @@ pub(in crate::group) struct Coherence {
     /// The last coherent entry.
     through: LogIndex,
     /// Pending lease requests.
-    wishes: LazyBox<Vec<Wish>>,
+    lease_requests: LazyBox<Vec<LeaseRequest>>,
     /// Answers that wait until what they show is coherent, in that order.
     held: LazyBox<VecDeque<HeldAnswer>>,
     pub(in crate::group) held_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
-struct Wish {
+struct LeaseRequest {
     from: ReplicaId,
     /// The reader's clock when it asked.
     asked: Instant,
@@ -192,7 +194,7 @@ impl Coherence {
     }
 
     pub(in crate::group) fn has_lease_requests(&self) -> bool {
-        !self.wishes.is_empty()
+        !self.lease_requests.is_empty()
     }
 
     /// Returns how many wait.
@@ -211,7 +213,7 @@ impl Coherence {
 }
 
 impl Leading<'_> {
-    /// Notes that a follower or a cache wants to answer reads; `seen`: see [`Wish`]. The end of the turn grants it a lease, as soon as this
+    /// Notes that a follower or a cache wants to answer reads; `seen`: see [`LeaseRequest`]. The end of the turn grants it a lease, as soon as this
     /// leader has one itself.
     pub(in crate::group) fn handle_reader(
         &mut self,
@@ -220,9 +222,9 @@ impl Leading<'_> {
         asked: Instant,
         seen: Option<LogIndex>,
     ) {
-        let wishes = &mut self.leader.coherence.wishes;
-        wishes.retain(|wish| wish.from != from);
-        wishes.push(Wish { from, asked, came: now, is_noted: false, seen });
+        let lease_requests = &mut self.leader.coherence.lease_requests;
+        lease_requests.retain(|request| request.from != from);
+        lease_requests.push(LeaseRequest { from, asked, came: now, is_noted: false, seen });
     }
 
     /// Advances the coherent index and releases held answers. Renews the leader's own lease if it is too short to grant
@@ -240,12 +242,14 @@ impl Leading<'_> {
                 if planted::is(coherence::TO_THE_END) { shared.settings.read_lease / 4 } else { Duration::ZERO };
             self.readers.drop_ended(now.saturating_add(early));
             if planted::is(coherence::KEPT) {
-                self.readers.0.retain(|reader| self.leader.peers.iter().any(|peer| peer.replica() == Some(reader.run)));
+                self.readers
+                    .0
+                    .retain(|reader| self.leader.peers.iter().any(|peer| peer.replica() == Some(reader.replica)));
             }
             let epoch = self.epoch();
             let Leader { peers, coherence, .. } = &mut *self.leader;
             let bound = self.readers.bound(|reader| {
-                let peer = peers.iter().find(|peer| peer.replica() == Some(reader.run));
+                let peer = peers.iter().find(|peer| peer.replica() == Some(reader.replica));
                 let seen =
                     reader.cached.filter(|cached| cached.epoch == epoch).map_or(LogIndex(0), |cached| cached.seen);
                 peer.map_or(seen, |peer| peer.matched)
@@ -261,13 +265,14 @@ impl Leading<'_> {
                 held.id
             });
         }
-        let patience = shared.settings.read_lease / 2;
+        let timeout = shared.settings.read_lease / 2;
         // A lease runs from when it was asked for: one that has waited long is of no use any more.
-        coherence.wishes.retain(|wish| now.since(wish.came) < patience);
+        coherence.lease_requests.retain(|request| now.since(request.came) < timeout);
         if self.leader.coherence.has_lease_requests() && self.lease_for_readers(shared, now).is_none() {
             // Only once per request: without a quorum, each response would trigger another renewal.
-            let wishes = self.leader.coherence.wishes.iter_mut();
-            let fresh = wishes.filter_map(|wish| (!core::mem::replace(&mut wish.is_noted, true)).then_some(()));
+            let lease_requests = self.leader.coherence.lease_requests.iter_mut();
+            let fresh =
+                lease_requests.filter_map(|request| (!core::mem::replace(&mut request.is_noted, true)).then_some(()));
             self.leader.wants_lease |= fresh.count() > 0;
         }
     }
@@ -293,12 +298,12 @@ impl Leading<'_> {
             (self.leader.may_read(self.replica.commit) || is_early) && self.leader.coherence.has_lease_requests();
         let (through, mut granted) = (self.leader.coherence.through, Vec::new());
         if let Some(until) = self.lease_for_readers(shared, now).filter(|_| may_grant) {
-            for Wish { from, asked, seen, .. } in core::mem::take(&mut *self.leader.coherence.wishes) {
+            for LeaseRequest { from, asked, seen, .. } in core::mem::take(&mut *self.leader.coherence.lease_requests) {
                 if seen.is_some() && self.replica.is_sweep_behind(shared.settings.read_lease) {
                     // The cache asks again.
                     continue;
                 }
-                let has_one = || self.readers.0.iter().any(|reader| reader.run == from);
+                let has_one = || self.readers.0.iter().any(|reader| reader.replica == from);
                 let upto = match last {
                     _ if planted::is(coherence::UPTO) => LogIndex(0),
                     _ if planted::is(coherence::UPTO_ALWAYS) && has_one() => LogIndex(0),
@@ -315,22 +320,22 @@ impl Leading<'_> {
         // Send invalidations before the leases that depend on them.
         self.send_invalidations(shared);
         for (to, lease) in granted {
-            let told = SmallMessage::Coherent(Coherent { through, lease: Some(lease) });
-            shared.outputs.small(to, group, epoch, told);
+            let message = SmallMessage::Coherent(Coherent { through, lease: Some(lease) });
+            shared.outputs.small(to, group, epoch, message);
         }
         if shared.settings.tells_agreed {
             let behind = self.leader.peers.iter_mut().filter(|peer| peer.sent_coherent < through);
             for (to, peer) in behind.filter_map(|peer| Some((peer.replica()?, peer))) {
                 peer.sent_coherent = through;
-                let told = SmallMessage::Coherent(Coherent { through, lease: None });
-                shared.outputs.small(to, group, epoch, told);
+                let message = SmallMessage::Coherent(Coherent { through, lease: None });
+                shared.outputs.small(to, group, epoch, message);
             }
         }
-        let is_told = |reader: &Reader| reader.cached.is_none() && shared.settings.tells_agreed;
-        for reader in self.readers.0.iter_mut().filter(|reader| reader.told < through && !is_told(reader)) {
-            reader.told = through;
-            let told = SmallMessage::Coherent(Coherent { through, lease: None });
-            shared.outputs.small(reader.run, group, epoch, told);
+        let is_notified = |reader: &Reader| reader.cached.is_none() && shared.settings.tells_agreed;
+        for reader in self.readers.0.iter_mut().filter(|reader| reader.notified < through && !is_notified(reader)) {
+            reader.notified = through;
+            let message = SmallMessage::Coherent(Coherent { through, lease: None });
+            shared.outputs.small(reader.replica, group, epoch, message);
         }
     }
 

@@ -36,7 +36,7 @@ pub(crate) struct Links {
 #[derive(Debug, Hash)]
 struct Link {
     node: NodeId,
-    state: Hearing,
+    state: Liveness,
     /// Time of the next transition. Cached, because every turn reads it.
     due: Instant,
     /// Time of the last response, and the latest send time that the node has echoed.
@@ -44,9 +44,9 @@ struct Link {
 }
 
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq)]
-enum Hearing {
-    Heard,
-    Asked { at: Instant },
+enum Liveness {
+    Alive,
+    Probing { at: Instant },
     Silent,
 }
 
@@ -59,7 +59,7 @@ impl Links {
     pub(crate) fn connected(&mut self, node: NodeId, now: Instant) {
         self.lost(node);
         let due = now.saturating_add(self.ask_after);
-        self.links.push(Link { node, state: Hearing::Heard, due, answered: (Instant(0), Instant(0)) });
+        self.links.push(Link { node, state: Liveness::Alive, due, answered: (Instant(0), Instant(0)) });
     }
 
     /// Notes that a node is connected no more.
@@ -69,9 +69,9 @@ impl Links {
 
     /// Records a response. `sent` is the send time that it echoes, if any.
     #[inline]
-    pub(crate) fn hear(&mut self, node: NodeId, sent: Option<Instant>, now: Instant) {
+    pub(crate) fn record_reply(&mut self, node: NodeId, sent: Option<Instant>, now: Instant) {
         if let Some(link) = self.links.iter_mut().find(|link| link.node == node) {
-            (link.state, link.due) = (Hearing::Heard, now.saturating_add(self.ask_after));
+            (link.state, link.due) = (Liveness::Alive, now.saturating_add(self.ask_after));
             if let Some(sent) = sent {
                 link.answered = (now, link.answered.1.max(sent));
             }
@@ -87,7 +87,7 @@ impl Links {
     /// Whether a probe of the node has timed out.
     #[inline]
     pub(crate) fn is_silent(&self, node: NodeId) -> bool {
-        self.links.iter().any(|link| link.node == node && link.state == Hearing::Silent)
+        self.links.iter().any(|link| link.node == node && link.state == Liveness::Silent)
     }
 
     /// Returns when to call [`Links::take_due`] next.
@@ -107,7 +107,7 @@ impl Links {
     /// stays so.
     pub(crate) fn leave(&mut self, node: NodeId, now: Instant) {
         if !self.is_silent(node) {
-            self.hear(node, None, now);
+            self.record_reply(node, None, now);
         }
     }
 }
@@ -119,16 +119,16 @@ impl Link {
         let silence = settings.quorum_silence;
         let is_busy = |at: Instant| busy.contains(&self.node) && now < at.saturating_add(8 * silence);
         let (state, after) = match self.state {
-            Hearing::Asked { at } if is_busy(at) => {
+            Liveness::Probing { at } if is_busy(at) => {
                 self.due = now.saturating_add(silence / 3);
                 return false;
             }
             // Only if the timer is on time: after a local pause, responses may still be queued.
-            Hearing::Asked { .. } if now <= self.due.saturating_add(silence / 6) => {
-                (Hearing::Silent, settings.probe_after)
+            Liveness::Probing { .. } if now <= self.due.saturating_add(silence / 6) => {
+                (Liveness::Silent, settings.probe_after)
             }
-            Hearing::Heard | Hearing::Asked { .. } => (Hearing::Asked { at: now }, silence * 2 / 3),
-            Hearing::Silent => (Hearing::Silent, settings.probe_after),
+            Liveness::Alive | Liveness::Probing { .. } => (Liveness::Probing { at: now }, silence * 2 / 3),
+            Liveness::Silent => (Liveness::Silent, settings.probe_after),
         };
         (self.state, self.due) = (state, now.saturating_add(after));
         true

@@ -123,7 +123,7 @@ pub(crate) struct SnapshotSend {
 }
 
 impl SnapshotSend {
-    /// Whether the peer owes the answer to a chunk, or the news that it has installed the snapshot.
+    /// Whether the peer owes the answer to a chunk, or the confirmation that it has installed the snapshot.
     fn awaits_answer(&self) -> bool {
         self.is_complete || self.acked < self.sent
     }

@@ -33,10 +33,10 @@ impl Reading {
     }
 
     /// Records the coherent index and any lease. `matched` is the last entry or invalidation that the reader has.
-    pub(crate) fn hear(&mut self, settings: &Settings, now: Instant, told: Coherent, matched: LogIndex) {
-        self.coherent = self.coherent.max(told.through);
+    pub(crate) fn record_notice(&mut self, settings: &Settings, now: Instant, notice: Coherent, matched: LogIndex) {
+        self.coherent = self.coherent.max(notice.through);
         // The process before a clean stop may have asked for it, by a clock that a reboot has reset since.
-        self.granted = told.lease.filter(|lease| lease.asked <= now).or(self.granted);
+        self.granted = notice.lease.filter(|lease| lease.asked <= now).or(self.granted);
         self.use_lease(settings, now, matched);
     }
 

@@ -68,7 +68,7 @@ enum Seals {
     /// Enough members of the target to intersect every write quorum, or its leader.
     Quorum,
     /// All survivors. Leases granted by lost members have expired by `granted_until`.
-    Left { runs: Vec<ReplicaId>, granted_until: Instant, were: Were },
+    Left { replicas: Vec<ReplicaId>, granted_until: Instant, were: Were },
 }
 
 /// The survivors' previous role.
@@ -103,14 +103,15 @@ impl Candidate {
         if planted::is(rule::STAMP_BEFORE_LENGTH) {
             answers.sort_by_key(|answer| (core::cmp::Reverse(answer.tail.index), answer.from.node));
         }
-        if let Seals::Left { runs, were, .. } = &self.seals {
+        if let Seals::Left { replicas, were, .. } = &self.seals {
             let are_learners = *were == Were::Learners;
-            let is_sealed = |run: &ReplicaId| answers.iter().any(|answer| answer.from == *run);
-            let is_over = |run: &ReplicaId| is_sealed(run) || (are_learners && !is_reachable(*run));
+            let is_sealed = |replica_id: &ReplicaId| answers.iter().any(|answer| answer.from == *replica_id);
+            let is_over =
+                |replica_id: &ReplicaId| is_sealed(replica_id) || (are_learners && !is_reachable(*replica_id));
             let can_give = |answer: &&Answer| answer.is_usable && is_reachable(answer.from);
             // No commit relied on a learner, so the best reachable one will do.
             let best = if are_learners { answers.iter().find(can_give) } else { answers.first().filter(can_give) };
-            return best.filter(|_| runs.iter().all(is_over)).copied();
+            return best.filter(|_| replicas.iter().all(is_over)).copied();
         }
         let (members, write_quorum) = (self.target.members.len(), self.target.write_quorum);
         let need = if planted::is(rule::SEAL_QUORUM) { write_quorum } else { seal_quorum(members, write_quorum) };
@@ -171,7 +172,7 @@ impl Candidate {
     fn counts(&self, replica: ReplicaId) -> bool {
         match &self.seals {
             Seals::Quorum => self.target.counts(replica),
-            Seals::Left { runs, .. } => runs.contains(&replica),
+            Seals::Left { replicas, .. } => replicas.contains(&replica),
         }
     }
 
@@ -179,7 +180,7 @@ impl Candidate {
     fn to_seal(&self) -> Vec<ReplicaId> {
         match &self.seals {
             Seals::Quorum => self.target.members.iter().filter_map(|member| member.replica()).collect(),
-            Seals::Left { runs, .. } => runs.clone(),
+            Seals::Left { replicas, .. } => replicas.clone(),
         }
     }
 
@@ -227,14 +228,15 @@ impl Group {
                 let left = || config.members.iter().filter_map(|member| member.replica());
                 let were = if *kind == ChangeKind::Salvage {
                     Were::Uncertain
-                } else if left().any(|run| target.counts(run)) {
+                } else if left().any(|replica_id| target.counts(replica_id)) {
                     Were::Members
                 } else {
                     Were::Learners
                 };
-                let runs = left().filter(|run| were != Were::Members || target.counts(*run)).collect();
+                let replicas =
+                    left().filter(|replica_id| were != Were::Members || target.counts(*replica_id)).collect();
                 let granted_until = now.saturating_add(shared.settings.read_lease);
-                Seals::Left { runs, granted_until, were }
+                Seals::Left { replicas, granted_until, were }
             }
         };
         let mut candidate = Candidate {
@@ -447,8 +449,8 @@ impl Group {
             candidate.wants_room = true;
             return Err(full);
         }
-        if let Some(news) = self.news.get() {
-            leading.set_peers(shared, now, news);
+        if let Some(update) = self.update.get() {
+            leading.set_peers(shared, now, update);
         }
         let (group, epoch) = (leading.config.group, leading.config.epoch);
         shared.outputs.notify(Event::Adopted { group, epoch });
@@ -564,9 +566,9 @@ mod tests {
 
     #[test]
     fn after_a_loss_all_who_are_left_must_answer_and_the_best_of_them_is_taken() {
-        let left = |were, runs: &[u16], answers: &[(u16, u64, u64)]| {
-            let runs = runs.iter().copied().map(replica).collect();
-            let seals = Seals::Left { runs, granted_until: Instant(7), were };
+        let left = |were, replicas: &[u16], answers: &[(u16, u64, u64)]| {
+            let replicas = replicas.iter().copied().map(replica).collect();
+            let seals = Seals::Left { replicas, granted_until: Instant(7), were };
             Candidate { seals, ..candidate(5, 3, answers) }
         };
         assert_eq!(best(&left(Were::Members, &[2, 3], &[(2, 1, 9)]), &[]), None);
@@ -604,8 +606,8 @@ mod tests {
         assert_eq!(candidate.commit(&best), LogIndex(6), "the log of 3 is the beginning of that of 2");
         // A loss may have been accepted of which the restored core knows nothing.
         candidate.target.loss_gen = 0;
-        let runs = [1, 2, 3].into_iter().map(replica).collect();
-        candidate.seals = Seals::Left { runs, granted_until: Instant(7), were: Were::Uncertain };
+        let replicas = [1, 2, 3].into_iter().map(replica).collect();
+        candidate.seals = Seals::Left { replicas, granted_until: Instant(7), were: Were::Uncertain };
         assert_eq!(candidate.commit(&best), LogIndex(6));
     }
 

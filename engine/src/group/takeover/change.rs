@@ -159,7 +159,7 @@ impl Leading<'_> {
             let is_learner = |replica: &ReplicaId| self.leader.learners.contains(replica);
             // Never promote a learner that has diverged or may have copied a corrupt state.
             let is_right = !peer.compared.is_wrong && self.leader.stuck().is_none();
-            let Some(learner) = peer.replica().filter(|run| is_learner(run) && is_right) else { continue };
+            let Some(learner) = peer.replica().filter(|replica| is_learner(replica) && is_right) else { continue };
             let behind = self.replica.log.bytes_after(&shared.pool, peer.matched);
             if behind <= shared.settings.window_bytes {
                 shared.outputs.ask(group, Ask::Promote { epoch, learner });
@@ -178,11 +178,11 @@ impl Leading<'_> {
         &mut self,
         shared: &mut Shared,
         now: Instant,
-        news: &News,
+        update: &News,
         promise: &mut Epoch,
     ) -> Result<bool, LogFull> {
-        let pending = news.pending.as_ref();
-        let is_active = news.active.epoch == self.config.epoch;
+        let pending = update.pending.as_ref();
+        let is_active = update.active.epoch == self.config.epoch;
         if let Status::Adopted { view, wait_until, .. } = self.leader.status {
             if planted::is(rule::WAIT_BEFORE_ACTIVE) && is_active && now < wait_until {
                 return Ok(false);
@@ -192,30 +192,30 @@ impl Leading<'_> {
             }
             self.leader.status = Status::Serving { view };
             self.leader.ask_at = None;
-            self.set_peers(shared, now, news);
+            self.set_peers(shared, now, update);
             self.advance_commit(shared, now);
         }
-        let under_way = self.leader.change.as_ref().map(|change| change.config.epoch);
-        if under_way == Some(news.active.epoch) {
-            self.enter_change(shared, now, news);
+        let in_progress = self.leader.change.as_ref().map(|change| change.config.epoch);
+        if in_progress == Some(update.active.epoch) {
+            self.enter_change(shared, now, update);
         } else if !is_active && !planted::is(rule::LIVE_FROM_ACTIVE) {
             // Those who took over have not told this replica yet.
-            return Ok(news.active.epoch > self.config.epoch);
+            return Ok(update.active.epoch > self.config.epoch);
         }
-        let under_way = self.leader.change.as_ref().map(|change| change.config.epoch);
+        let in_progress = self.leader.change.as_ref().map(|change| change.config.epoch);
         match pending {
-            Some(pending) if Some(pending.config.epoch) == under_way => {}
+            Some(pending) if Some(pending.config.epoch) == in_progress => {}
             Some(Change { config, kind: ChangeKind::Live })
                 if config.epoch > *promise
                     && config.leader_replica() == Some(shared.me)
                     && (!self.leader.is_closing || self.is_drained()) =>
             {
-                self.begin_change(shared, now, config, news)?;
+                self.begin_change(shared, now, config, update)?;
                 *promise = config.epoch;
             }
             Some(_) | None => self.leave_change(shared, now),
         }
-        self.set_peers(shared, now, news);
+        self.set_peers(shared, now, update);
         // A replica that has long had the log may be a learner only now.
         self.ask_core(shared, now);
         Ok(false)
@@ -230,7 +230,7 @@ impl Leading<'_> {
         shared: &mut Shared,
         now: Instant,
         config: &GroupConfig,
-        news: &News,
+        update: &News,
     ) -> Result<(), LogFull> {
         let before = self.leader.change.take();
         let view = self.replica.log.last().next();
@@ -248,7 +248,7 @@ impl Leading<'_> {
             peer.begin_next(None);
             peer.forget_matched(last);
         }
-        self.set_peers(shared, now, news);
+        self.set_peers(shared, now, update);
         // Its own copy may be all that is needed.
         self.leader.ask_at = None;
         self.ask_core(shared, now);
@@ -256,7 +256,7 @@ impl Leading<'_> {
     }
 
     /// Switches to the configuration that the core has activated.
-    pub(in crate::group) fn enter_change(&mut self, shared: &mut Shared, now: Instant, news: &News) {
+    pub(in crate::group) fn enter_change(&mut self, shared: &mut Shared, now: Instant, update: &News) {
         let Some(change) = self.leader.change.take() else { return };
         let (group, epoch) = (self.config.group, change.config.epoch);
         *self.config = change.config;
@@ -272,7 +272,7 @@ impl Leading<'_> {
         for peer in &mut self.leader.peers {
             peer.enter_next();
         }
-        self.set_peers(shared, now, news);
+        self.set_peers(shared, now, update);
         shared.outputs.notify(Event::Serving { group, epoch });
         self.advance_commit(shared, now);
     }
@@ -289,9 +289,9 @@ impl Leading<'_> {
     }
 
     /// Updates the peers and their voting incarnations from the active and proposed configurations.
-    pub(in crate::group) fn set_peers(&mut self, shared: &mut Shared, now: Instant, news: &News) {
+    pub(in crate::group) fn set_peers(&mut self, shared: &mut Shared, now: Instant, update: &News) {
         let last = self.replica.log.last();
-        self.leader.set_peers(self.config, &news.learners, shared, last, now);
+        self.leader.set_peers(self.config, &update.learners, shared, last, now);
         for peer in &mut self.leader.peers {
             match self.config.incarnation_of(peer.node) {
                 Some(incarnation) => peer.count(incarnation),

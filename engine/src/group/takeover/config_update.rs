@@ -19,7 +19,7 @@ pub(in crate::group) struct LatestUpdate(Option<(Box<News>, Epoch, u64)>);
 impl LatestUpdate {
     #[inline]
     pub(in crate::group) fn get(&self) -> Option<&News> {
-        self.0.as_ref().map(|(news, ..)| &**news)
+        self.0.as_ref().map(|(update, ..)| &**update)
     }
 
     /// Returns the active epoch and its loss generation.
@@ -30,10 +30,10 @@ impl LatestUpdate {
 }
 
 impl From<Option<News>> for LatestUpdate {
-    fn from(news: Option<News>) -> Self {
-        Self(news.map(|news| {
-            let (epoch, loss_gen) = (news.active.epoch, news.active.loss_gen);
-            (Box::new(news), epoch, loss_gen)
+    fn from(update: Option<News>) -> Self {
+        Self(update.map(|update| {
+            let (epoch, loss_gen) = (update.active.epoch, update.active.loss_gen);
+            (Box::new(update), epoch, loss_gen)
         }))
     }
 }
@@ -41,7 +41,7 @@ impl From<Option<News>> for LatestUpdate {
 impl Group {
     /// Applies the latest configuration update, if it is pending. If the log is full, an alarm retries.
     pub(in crate::group) fn apply_config_update(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        if !self.has_news {
+        if !self.is_update_pending {
             return Ok(());
         }
         self.update_retry_at = None;
@@ -50,11 +50,11 @@ impl Group {
     }
 
     fn try_apply_config_update(&mut self, shared: &mut Shared, now: Instant) -> Result<(), LogFull> {
-        let Some(news) = self.news.get().cloned() else { return Ok(()) };
-        let News { active, pending, .. } = &news;
+        let Some(update) = self.update.get().cloned() else { return Ok(()) };
+        let News { active, pending, .. } = &update;
         let pending_epoch = pending.as_ref().map(|change| change.config.epoch);
         // Bootstrap first: the same update may already change the first configuration.
-        self.begin_first(shared, now, &news)?;
+        self.begin_first(shared, now, &update)?;
         let is_successor = self.successor().is_some_and(|(candidate, _)| candidate == shared.me);
         match &mut self.role {
             Role::Leader(leader) => {
@@ -66,7 +66,7 @@ impl Group {
                     readers: &mut self.readers,
                     leader,
                 };
-                let is_over = leading.apply_config_update(shared, now, &news, &mut self.promise)?;
+                let is_over = leading.apply_config_update(shared, now, &update, &mut self.promise)?;
                 if is_over {
                     self.step_down(shared, None);
                 }
@@ -98,13 +98,13 @@ impl Group {
             }
         }
         self.release_if_removed(shared);
-        self.has_news = self.update_retry_at.is_some();
+        self.is_update_pending = self.update_retry_at.is_some();
         Ok(())
     }
 
     /// Leads the first configuration of a group, which is active from the beginning. A successor begins only where it was seeded.
-    fn begin_first(&mut self, shared: &mut Shared, now: Instant, news: &News) -> Result<(), LogFull> {
-        let is_mine = news.active.leader_replica() == Some(shared.me) && self.begun < news.active.epoch;
+    fn begin_first(&mut self, shared: &mut Shared, now: Instant, update: &News) -> Result<(), LogFull> {
+        let is_mine = update.active.leader_replica() == Some(shared.me) && self.begun < update.active.epoch;
         let base = self.seeded_at.or((self.id() < shared.successors_from).then_some(LogIndex(0)));
         if self.promise > Epoch(0) || !is_mine || base != Some(self.replica.log.last()) || self.diverged.is_some() {
             return Ok(());
@@ -114,7 +114,7 @@ impl Group {
         leader.began = Some((now, self.replica.time));
         leader.coherence = Coherence::from(base);
         leader.spread = Spread::through(self.replica.state.renewals_mut().lead());
-        self.config = news.active.clone();
+        self.config = update.active.clone();
         let mut leading = Leading {
             config: &mut self.config,
             replica: &mut self.replica,
@@ -123,8 +123,8 @@ impl Group {
             leader: &mut leader,
         };
         leading.append_view(shared, now)?;
-        leading.set_peers(shared, now, news);
-        (self.promise, self.begun) = (news.active.epoch, news.active.epoch);
+        leading.set_peers(shared, now, update);
+        (self.promise, self.begun) = (update.active.epoch, update.active.epoch);
         self.role = Role::Leader(Box::new(leader));
         shared.outputs.notify(Event::Founded { group: self.config.group });
         Ok(())

@@ -103,7 +103,7 @@ impl Group {
         else {
             return;
         };
-        leading.leader.refuse_lines(shared, refusal);
+        leading.leader.refuse_queued(shared, refusal);
         leading.leader.refuse_ack_waits(shared, refusal);
         if !leading.is_drained() {
             return;
@@ -114,7 +114,7 @@ impl Group {
                 return;
             }
             (Some(_), None) => return self.hand_over(shared, now),
-            (None, _) => self.has_news = true,
+            (None, _) => self.is_update_pending = true,
         }
         // If the log has no room, an alarm comes back to it.
         let (_, position) = (self.apply_config_update(shared, now), self.position);
@@ -146,7 +146,7 @@ impl Group {
         if !is_complete {
             self.forget_log(shared);
         }
-        (self.tenure, self.news, self.has_news, self.is_closing) =
+        (self.tenure, self.update, self.is_update_pending, self.is_closing) =
             (Tenure::Retired { is_complete }, None.into(), false, false);
         (self.update_retry_at, self.replica.recorded) = (None, None);
         let (granted_until, readers) = (self.granted_until, core::mem::take(&mut self.readers));

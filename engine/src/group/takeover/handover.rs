@@ -27,7 +27,7 @@ impl Handover {
 impl Group {
     /// Returns the candidate and the epoch of the pending change, if that is a handover.
     pub(in crate::group) fn successor(&self) -> Option<(ReplicaId, Epoch)> {
-        let change = self.news.get()?.pending.as_ref()?;
+        let change = self.update.get()?.pending.as_ref()?;
         let candidate =
             change.config.leader_replica().filter(|_| self.is_closing && change.kind == ChangeKind::Takeover)?;
         Some((candidate, change.config.epoch))
@@ -36,7 +36,7 @@ impl Group {
     /// Returns until when this replica puts off its takeover, if the leader is still draining.
     pub(in crate::group) fn await_handover(&mut self, shared: &Shared, now: Instant) -> Option<Instant> {
         let (_, epoch) = self.successor().filter(|(_, epoch)| self.handover.yielded < *epoch)?;
-        self.news.get()?.active.leader_replica().filter(|leader| shared.is_connected(*leader))?;
+        self.update.get()?.active.leader_replica().filter(|leader| shared.is_connected(*leader))?;
         if self.handover.awaited.0 < epoch {
             self.handover.awaited = (epoch, now.saturating_add(shared.settings.read_lease));
         }

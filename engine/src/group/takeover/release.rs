@@ -16,28 +16,29 @@ impl Group {
     /// late, but if the move was cancelled, none will come.
     #[inline]
     pub(in crate::group) fn recheck_unnamed_copy(&mut self, shared: &Shared, now: Instant) {
-        let is_unnamed = || self.news.get().is_some_and(|news| !news.names_node(shared.me.node));
-        if self.tenure == Tenure::Never && !self.has_news && is_unnamed() {
-            (self.has_news, self.update_retry_at) = (true, Some(now.saturating_add(shared.settings.request_timeout)));
+        let is_unnamed = || self.update.get().is_some_and(|update| !update.names_node(shared.me.node));
+        if self.tenure == Tenure::Never && !self.is_update_pending && is_unnamed() {
+            (self.is_update_pending, self.update_retry_at) =
+                (true, Some(now.saturating_add(shared.settings.request_timeout)));
         }
     }
 
     /// Frees the replica if it is not needed. Its keys are left as garbage, for the engine to free in slices.
     pub(in crate::group) fn release_if_removed(&mut self, shared: &mut Shared) {
-        let Some(news) = self.news.get() else { return };
-        let is_leaving = || news.pending.as_ref().is_some_and(|change| !change.config.counts(shared.me));
+        let Some(update) = self.update.get() else { return };
+        let is_leaving = || update.pending.as_ref().is_some_and(|change| !change.config.counts(shared.me));
         if self.is_named(shared.me) && !(planted::is(moves::RELEASED_EARLY) && is_leaving()) {
             self.tenure = Tenure::Holds;
             return;
         }
-        if self.tenure == Tenure::Inherited && news.names_node(shared.me.node) {
+        if self.tenure == Tenure::Inherited && update.names_node(shared.me.node) {
             return;
         }
         let Role::Follower(follower) = &mut self.role else { return };
         // The update that listed it may have been lost, so check its log too.
         let has_held =
             self.tenure == Tenure::Holds || self.replica.log.last() > LogIndex(0) || follower.installing().is_some();
-        if !has_held || self.promise > news.active.epoch || planted::is(moves::NEVER_RELEASED) {
+        if !has_held || self.promise > update.active.epoch || planted::is(moves::NEVER_RELEASED) {
             return;
         }
         (self.tenure, self.seeded_at) = (Tenure::Released, None);

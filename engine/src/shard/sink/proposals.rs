@@ -236,8 +236,10 @@ impl Proposals {
     pub(super) fn repeat(&mut self, group: GroupId, before: Instant, now: Instant, settled: &mut Vec<Settled>) {
         for index in &self.settling {
             let proposal = self.waiting.get_mut(index).expect("it waits until it is settled");
-            if let Some((_, said_at)) = proposal.outcome.as_mut().filter(|(_, said_at)| *said_at <= before) {
-                *said_at = now;
+            if let Some((_, submitted_at)) =
+                proposal.outcome.as_mut().filter(|(_, submitted_at)| *submitted_at <= before)
+            {
+                *submitted_at = now;
                 settled.push(proposal.settled(group));
             }
         }

@@ -21,7 +21,7 @@ impl Group {
             self.unsent.clear();
             return None;
         }
-        if let Some(until) = node.pacing.blocked_until(site.news.active.leader, now) {
+        if let Some(until) = node.pacing.blocked_until(site.update.active.leader, now) {
             return Some(until);
         }
         let is_open =
@@ -70,7 +70,7 @@ impl Group {
         let Some(store) = site.store.filter(|_| site.is_named(site.me)) else { return };
         self.skip_log_if_idle(site);
         let bytes = codec::encoded_len(&batches);
-        batches.retain(|batch| site.news.active.slots.contains(batch.stream.slot));
+        batches.retain(|batch| site.update.active.slots.contains(batch.stream.slot));
         let mut acks = Vec::new();
         for batch in batches {
             let (stream, answers_probe) = (batch.stream, batch.writes.is_empty());
@@ -111,7 +111,7 @@ impl Group {
         let id = batch.stream;
         let mut held = self.pending.held(store, id);
         // The sender lacks only writes that were logged. If the leader lacks them too, an accepted loss took them.
-        let may_skip = site.serving.is_some() && id.actor.loss_gen < site.news.active.loss_gen && batch.after <= held;
+        let may_skip = site.serving.is_some() && id.actor.loss_gen < site.update.active.loss_gen && batch.after <= held;
         for write in batch.writes {
             if write.n <= held {
                 continue;

@@ -25,9 +25,9 @@ impl Site<'_> {
     /// Iterates over members, future members and learners, with repetitions. A takeover demotes a member that is cut
     /// off, so learners count as replicas here.
     pub(super) fn named(&self) -> impl Iterator<Item = ReplicaId> {
-        let next = self.news.pending.iter().flat_map(|change| &change.config.members);
-        let members = self.news.active.members.iter().chain(next).filter_map(|member| member.replica());
-        members.chain(self.news.learners.iter().copied())
+        let next = self.update.pending.iter().flat_map(|change| &change.config.members);
+        let members = self.update.active.members.iter().chain(next).filter_map(|member| member.replica());
+        members.chain(self.update.learners.iter().copied())
     }
 
     pub(super) fn is_named(&self, replica: ReplicaId) -> bool {
@@ -40,11 +40,11 @@ impl Site<'_> {
     }
 
     pub(super) fn leader(&self) -> Option<ReplicaId> {
-        self.news.active.leader_replica()
+        self.update.active.leader_replica()
     }
 
     pub(super) fn actor(&self) -> Actor {
-        Actor::new(self.me, self.news.active.loss_gen)
+        Actor::new(self.me, self.update.active.loss_gen)
     }
 
     /// Returns how many bytes of writes this node puts into one log entry.
@@ -148,7 +148,7 @@ impl Group {
 
     /// Follows a change of members or leaders. Returns whether that gives it work.
     pub(super) fn review(&mut self, node: &Node, site: &Site<'_>, now: Instant) -> bool {
-        self.has_copied = site.news.active.counts(site.me) || (self.has_copied && site.is_named(site.me));
+        self.has_copied = site.update.active.counts(site.me) || (self.has_copied && site.is_named(site.me));
         // A drained node must hand over its writes.
         let resumes = self.is_paused && !site.is_named(site.me);
         self.set_paused(self.is_paused && !resumes);

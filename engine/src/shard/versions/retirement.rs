@@ -45,9 +45,9 @@ impl Retirement {
             return false;
         }
         let current = |(node, incarnation): (&NodeId, &_)| {
-            Actor::new(ReplicaId { node: *node, incarnation: *incarnation }, site.news.active.loss_gen)
+            Actor::new(ReplicaId { node: *node, incarnation: *incarnation }, site.update.active.loss_gen)
         };
-        let reviewed = (site.news.version, node.latest.iter().map(current).collect());
+        let reviewed = (site.update.version, node.latest.iter().map(current).collect());
         if reviewed == self.reviewed {
             return false;
         }
@@ -77,14 +77,14 @@ impl Retirement {
         let Some(logged) = site.store.map(|store| store.clock(slot)) else { return };
         let is_replaced = |actor: Actor| self.reviewed.1.iter().any(|floor| actor.precedes(*floor));
         let is_ahead = |context: &Clock| context.dots().any(|dot| !logged.covers(dot) && is_replaced(dot.actor));
-        let brings_one = match operation {
+        let adds_retired = match operation {
             Operation::Writes { actor, writes } => {
                 is_replaced(*actor) || writes.iter().any(|write| is_ahead(&write.context))
             }
             Operation::Reset(context) => is_ahead(context),
             Operation::SetRule(_) | Operation::Retire(_) | Operation::Barrier => false,
         };
-        if brings_one {
+        if adds_retired {
             self.search_after = Some(site.last);
             self.due.get_or_insert(now.saturating_add(RESEND_EVERY));
         }
@@ -117,7 +117,7 @@ impl Retirement {
         }
         let is_applied = |after: &mut LogIndex| site.serving.is_some() && site.applied.index >= *after;
         if self.cursor.is_none() && self.search_after.take_if(is_applied).is_some() {
-            self.cursor = site.store.filter(|store| !store.is_empty()).map(|_| site.news.active.slots.first);
+            self.cursor = site.store.filter(|store| !store.is_empty()).map(|_| site.update.active.slots.first);
         }
         let is_searching = self.cursor.is_some();
         let has_room = self.search(node, engine, group, now);
@@ -138,7 +138,7 @@ impl Retirement {
                 agreed.insert(site.me.node);
             }
             for peer in site.connected.iter().filter(|peer| !agreed.contains(&peer.node)) {
-                node.send(*peer, site.news.active.group, &Message::Retire(*floor));
+                node.send(*peer, site.update.active.group, &Message::Retire(*floor));
             }
             if !agreed.is_superset(&voters) {
                 return true;
@@ -152,7 +152,7 @@ impl Retirement {
     /// Searches some slots, and retires in them what is agreed. Returns whether the log took all entries.
     fn search(&mut self, node: &mut Node, engine: &mut Engine, group: GroupId, now: Instant) -> bool {
         let (Some(first), Some(site)) = (self.cursor, engine.site(group)) else { return true };
-        let mut slots = (first.0..=site.news.active.slots.last.0).map(Slot);
+        let mut slots = (first.0..=site.update.active.slots.last.0).map(Slot);
         let mut found = Vec::new();
         for slot in slots.by_ref().take(node.pacing.streams()) {
             if let Some(store) = site.store.filter(|store| store.has_slot(slot)) {

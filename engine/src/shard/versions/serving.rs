@@ -53,7 +53,7 @@ impl Group {
         self.skip_log_if_idle(site);
         self.pending.settle_slot(node, site, now, slot);
         let store = self.usable_store(node, site);
-        let served = match Verb::of(&command).filter(|_| site.news.active.slots.contains(slot)) {
+        let served = match Verb::of(&command).filter(|_| site.update.active.slots.contains(slot)) {
             None => Err(Error::Malformed),
             Some(_) if command.key.len() > max => Err(Refusal::KeyTooLong { len: command.key.len(), max }.into()),
             Some(Verb::SetPaused(is_paused)) => {
@@ -247,7 +247,7 @@ impl Call<'_> {
     }
 
     fn check_quorum(&self) -> Result<(), Error> {
-        let active = &self.site.news.active;
+        let active = &self.site.update.active;
         let reachable = self.site.connected.iter().chain([&self.site.me]);
         self.check_waiting(reachable.filter(|replica| active.counts(**replica)).count(), active.write_quorum)
     }
@@ -275,7 +275,7 @@ fn too_many_waiters() -> Error {
 
 /// Chooses the replica to forward to. The choice is stable, so that a client reads its own writes there.
 fn elsewhere(site: &Site<'_>) -> Elsewhere {
-    let members = site.peers().filter(|peer| site.news.active.counts(*peer));
+    let members = site.peers().filter(|peer| site.update.active.counts(*peer));
     let replica = members.min_by_key(|member| (Some(*member) != site.leader(), member.node));
     Elsewhere { replica: replica.map(|replica| replica.node) }
 }

@@ -33,7 +33,7 @@ pub struct Salvage {
 pub struct Salvaged {
     best: SavedGroup,
     /// The latest that any log has.
-    news: Option<News>,
+    update: Option<News>,
     /// The incarnations whose replicas have been compared.
     compared: BTreeSet<ReplicaId>,
 }
@@ -42,11 +42,11 @@ impl Salvage {
     /// Adds a log. `writer` is its incarnation, if the log holds all that this has acknowledged.
     pub fn add(&mut self, log: Recovery, writer: Option<ReplicaId>) {
         for group in log.into_groups().into_iter().filter(|group| group.is_sound) {
-            let (id, news) = (group.id, group.description.news().cloned());
-            let mut merged = Salvaged { best: group, news, compared: writer.into_iter().collect() };
-            if let Some(Salvaged { best, news, compared }) = self.groups.remove(&id) {
+            let (id, update) = (group.id, group.description.update().cloned());
+            let mut merged = Salvaged { best: group, update, compared: writer.into_iter().collect() };
+            if let Some(Salvaged { best, update, compared }) = self.groups.remove(&id) {
                 merged.best = core::cmp::max_by_key(best, merged.best, |group| group.replica.last());
-                merged.news = news.into_iter().chain(merged.news).max_by_key(|news| news.version);
+                merged.update = update.into_iter().chain(merged.update).max_by_key(|update| update.version);
                 merged.compared.extend(compared);
             }
             self.groups.insert(id, merged);
@@ -83,7 +83,7 @@ impl Salvaged {
             let count = self.compared.iter().filter(|replica| config.counts(**replica)).count();
             count >= seal_quorum(config.members.len(), config.write_quorum)
         };
-        let Some(News { active, pending, .. }) = &self.news else { return false };
+        let Some(News { active, pending, .. }) = &self.update else { return false };
         is_covered(active) && pending.iter().all(|change| is_covered(&change.config))
     }
 

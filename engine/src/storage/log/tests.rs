@@ -235,7 +235,7 @@ fn read_all(reader: &mut LogReader) -> Vec<i64> {
             }
             Read::Lapped { first } => seen.push(-i64::try_from(first.0).unwrap()),
             Read::UpToDate => return seen,
-            Read::Busy => panic!("nobody else is here"),
+            Read::Busy => panic!("there is no concurrent writer"),
         }
     }
 }

@@ -62,7 +62,7 @@ impl Cluster {
         self.tell();
     }
 
-    /// Has these nodes hold `group` in the end; nobody changes its members yet.
+    /// Has these nodes hold `group` in the end; its members do not change yet.
     ///
     /// # Panics
     /// If there is no core.
@@ -137,7 +137,7 @@ impl Cluster {
         !asks.is_empty()
     }
 
-    /// Tells everybody what there is to know.
+    /// Sends the configuration updates to all nodes.
     pub(super) fn tell(&mut self) {
         let Some(core) = &self.core else { return };
         let news = core.groups().filter_map(|record| core.news(record.active().group));

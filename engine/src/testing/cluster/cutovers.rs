@@ -25,7 +25,7 @@ impl Cluster {
         self.order(&Order::Reshape(Reshape::Merge { first, second }));
     }
 
-    /// Delivers to a node the news of an earlier state of the core, as a slow core node would.
+    /// Delivers to a node the configuration updates of an earlier state of the core, as a slow core node would.
     ///
     /// # Panics
     /// If the node is down.

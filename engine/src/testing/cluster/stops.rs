@@ -34,7 +34,7 @@ impl Cluster {
         Stopped { disk, run, nonce }
     }
 
-    /// Starts a process with saved data. It has heard no news yet if they are kept from it.
+    /// Starts a process with saved data. It gets no configuration updates while they are withheld.
     ///
     /// # Errors
     /// The log cannot be used; nothing has happened.

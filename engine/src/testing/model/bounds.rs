@@ -25,7 +25,7 @@ pub struct Bounds {
     pub restarts: Vec<u16>,
     /// How many times one does.
     pub restarts_max: u8,
-    /// Whether losses are accepted though nothing is lost: whoever is declared dead runs, and has not heard of it.
+    /// Whether losses are accepted though nothing is lost: a process that is declared dead keeps running, unaware.
     pub has_liar: bool,
     /// Ticks of the clock that all processes have. With 0 there is none: each process's own clock stands still until it
     /// waits for leases to run out, and goes on then, as if others had waited as long. Leases say nothing then.

@@ -35,7 +35,7 @@ pub(super) struct Core {
     state: State,
     /// The group that holds the key.
     pub(super) group: GroupId,
-    /// What it tells everybody.
+    /// Its configuration updates.
     pub(super) news: Vec<GroupNews>,
     steps: BTreeMap<Word, u32>,
 }
@@ -45,7 +45,7 @@ pub(super) struct Core {
 pub(super) enum Word {
     /// A process of this node has started, and drew this number.
     Register(NodeId, u64),
-    /// Somebody has planned this on a version of the record.
+    /// A planner has decided this on a version of the record.
     Change { change: Change, leader: NodeId, version: u64 },
     /// A leader asks for its epoch.
     Activate(ReplicaId, GroupId, Epoch),
@@ -76,7 +76,7 @@ impl Cores {
         self.states.len()
     }
 
-    /// Returns the state after a word, and the news if they are new.
+    /// Returns the state after a word, and the updates if they are new.
     pub(super) fn step(&mut self, mails: &mut Mails, core: u32, word: &Word) -> (u32, Vec<u32>) {
         let before = self.get(core);
         let next = match before.steps.get(word) {
@@ -107,7 +107,7 @@ impl Cores {
 }
 
 impl Core {
-    /// Returns the name that a run of a node was given last; nobody has it if the run before was declared dead.
+    /// Returns a node's latest incarnation; no process has it if the previous one was declared dead.
     ///
     /// # Panics
     /// If none registered.
@@ -187,7 +187,7 @@ impl Core {
         };
         let member = |node: &u16| {
             let node = NodeId(*node);
-            // Whoever takes over cannot choose among runs: a new one has nothing.
+            // A candidate cannot choose among incarnations: a new one has nothing.
             let kept = active.incarnation_of(node).filter(|_| kind == ChangeKind::Takeover);
             Member { node, incarnation: kept.or(Some(self.current(node).incarnation)) }
         };

@@ -58,7 +58,7 @@ pub(super) fn look(tables: &mut Tables, world: &mut World) {
     if !tables.is_timed {
         return;
     }
-    // Whoever may answer is asked, all in one moment: the last ones must have seen what the first have.
+    // Every replica that may answer is asked, all in one moment: the last ones must have seen what the first have.
     let before = world.seen;
     let mut answers = Vec::new();
     for node in 1..=world.node_count() {

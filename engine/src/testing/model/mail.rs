@@ -13,7 +13,7 @@ pub(super) enum Mail {
     Letter { from: ReplicaId, to: ReplicaId, group: GroupId, epoch: Epoch, message: OwnedMessage },
     /// From a process to the core.
     Ask { from: ReplicaId, group: GroupId, ask: Ask },
-    /// From the core to everybody.
+    /// From the core to every node.
     News(GroupNews),
 }
 

@@ -86,7 +86,7 @@ impl Tables {
     }
 
     /// Whether a piece of mail can do anything, now or later. Letters to processes that have ended cannot, nor those whose
-    /// receiver has met another run of their sender, or has promised a later epoch.
+    /// receiver has met another incarnation of their sender, or has promised a later epoch.
     fn can_matter(&mut self, world: &World, mail: u32) -> bool {
         let (from, to, group, epoch, message) = match self.mails.get(mail) {
             Mail::Letter { from, to, group, epoch, message } => (*from, *to, *group, *epoch, message),
@@ -120,7 +120,7 @@ impl Tables {
                 epoch > receiver.view.promise || (epoch == receiver.view.promise && seals(epoch))
             }
             Message::Sealed(_) | Message::Fetched(_) | Message::Unfetchable => receiver.view.seals(epoch),
-            // No state of the model is ever wrong, and nobody has a lease there.
+            // No state of the model is ever wrong, and no client has a lease there.
             Message::Diverged(_) | Message::Renewals(_) | Message::Renewed { .. } => false,
             // Nor does a follower answer reads, or a cache.
             Message::WantsLease { .. } | Message::Coherent(_) | Message::Seen(_) | Message::Touched(_) => false,

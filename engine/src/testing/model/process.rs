@@ -158,7 +158,7 @@ impl Processes {
         self.states.len()
     }
 
-    /// Returns the state of a process that starts, without memory and connected to nobody.
+    /// Returns the state of a process that starts, without memory and connected to no node.
     pub(super) fn start(&mut self, me: ReplicaId) -> u32 {
         let engine = self.engine(me);
         self.number(&engine, me, None, Vec::new())
@@ -418,7 +418,7 @@ fn take(me: ReplicaId, mails: &mut Mails, outputs: Outputs<'_>, step: &mut Step)
                 });
             }
             Output::Reply { .. } | Output::Publish { .. } => {}
-            // Whoever finds what others have done wrong drops it; what is lost or wrong by then is looked for.
+            // A replica drops invalid messages; what is lost or wrong by then is looked for.
             Output::Notify(Event::Malformed { from, what, .. }) if !cfg!(planted) => {
                 step.fault = Some(format!("{from:?} has sent {what}"));
             }

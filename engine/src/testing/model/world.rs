@@ -42,7 +42,7 @@ struct Used {
 /// What must never be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
-    /// Something committed is not in the log of whoever leads the active configuration, or other entries were committed in
+    /// Something committed is not in the log of the leader of the active configuration, or other entries were committed in
     /// its place.
     Lost,
     /// Two logs differ before an entry that both hold, or two states after the same entries.
@@ -53,7 +53,7 @@ pub enum Fault {
     Stale,
     /// The commit index of a process fell, and that is not because it has given up what was lost.
     Uncommitted,
-    /// Somebody has answered in an older loss generation after others have in the one that is active.
+    /// A replica has answered in an older loss generation after others have in the one that is active.
     Outlived,
     /// A process has stopped because an invariant of its own does not hold, or says that another one breaks the protocol.
     Stopped(String),
@@ -67,7 +67,7 @@ pub enum Action {
         /// Its number.
         mail: u32,
     },
-    /// News reach a node.
+    /// A configuration update reaches a node.
     Tell {
         /// Which node.
         node: u16,
@@ -112,11 +112,11 @@ pub enum Action {
         /// On this node.
         node: u16,
     },
-    /// A process learns that it faces another run of a node.
+    /// A process learns that it faces another incarnation of a node.
     Meet {
         /// The process.
         node: u16,
-        /// The run.
+        /// The incarnation.
         peer: ReplicaId,
     },
 }
@@ -134,7 +134,7 @@ pub(super) struct Tables {
 }
 
 impl Tables {
-    /// Returns the first state: the first leader has its first entry committed, and everybody knows.
+    /// Returns the first state: the first leader has its first entry committed, and every node knows.
     pub(super) fn start(&mut self, bounds: &Bounds, cutover: Option<Cutover>) -> World {
         let nodes: Vec<NodeId> = (1..=bounds.nodes).map(NodeId).collect();
         let mut world = World {
@@ -286,7 +286,7 @@ impl Tables {
         actions: &mut Vec<Action>,
     ) {
         let is_lost = bounds.has_liar || self.cores.get(world.core).is_lost();
-        // Whoever plans may know any version that there ever was.
+        // The planner may know any version that there ever was.
         for &mail in &world.mail {
             let Mail::News(update) = self.mails.get(mail) else { continue };
             if update.news.active.group != self.cores.get(world.core).group {
@@ -423,7 +423,7 @@ impl World {
 }
 
 /// Returns the tick at which a model begins. The leases that the first entry gave run from tick 0, or have run out: they were
-/// renewed once, when they had, so that everybody knows that it is committed.
+/// renewed once, when they had, so that every node knows that it is committed.
 fn first_tick(bounds: &Bounds) -> u64 {
     if bounds.leased { 0 } else { 2 * u64::from(bounds.lease_ticks) }
 }

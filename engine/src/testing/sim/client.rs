@@ -26,7 +26,7 @@ pub(super) struct Client {
     number: u32,
     keys: u32,
     operations: u32,
-    under_way: Option<UnderWay>,
+    in_flight: Option<InFlight>,
     /// The level of what it asks for, if it waits for that.
     level: Level,
     /// Who has answered last for each group.
@@ -38,7 +38,7 @@ pub(super) struct Client {
 }
 
 #[derive(Debug)]
-struct UnderWay {
+struct InFlight {
     token: Token,
     key: String,
     asked: Asked,
@@ -78,7 +78,7 @@ impl Client {
             number,
             keys,
             operations: 0,
-            under_way: None,
+            in_flight: None,
             level,
             leaders: BTreeMap::new(),
             guest: None,
@@ -120,7 +120,7 @@ impl Client {
     }
 
     pub(super) fn is_waiting_for(&self, token: Token) -> bool {
-        self.under_way.as_ref().is_some_and(|under_way| under_way.token == token)
+        self.in_flight.as_ref().is_some_and(|in_flight| in_flight.token == token)
     }
 
     /// Begins an operation at `called`.
@@ -144,7 +144,7 @@ impl Client {
 
     /// Begins what a guest does next, at this true time.
     pub(super) fn visit(&mut self, now: u64, book: &mut GuestBook) -> Request {
-        assert!(self.under_way.is_none(), "one operation after another");
+        assert!(self.in_flight.is_none(), "one operation after another");
         self.operations += 1;
         let token = Token(u64::from(self.number) << 32 | u64::from(self.operations));
         let (key, command) = match (&self.transactor, &self.producer) {
@@ -154,13 +154,13 @@ impl Client {
         };
         // As a read it leaves nothing behind in the histories of keys.
         let (asked, node, group) = (Asked::Get, NodeId(0), GroupId(0));
-        self.under_way = Some(UnderWay { token, key: key.clone(), asked, called: 0, node, group });
+        self.in_flight = Some(InFlight { token, key: key.clone(), asked, called: 0, node, group });
         Request { token, key, command, level: Level::Commit, after: LogIndex(0), via: None }
     }
 
     /// A guest hears how its request ended; one that knows nothing may ask again.
     pub(super) fn end_visit(&mut self, now: u64, outcome: &Outcome<'_>, book: &mut GuestBook) {
-        let Some(UnderWay { node, group, .. }) = self.under_way.take() else { return };
+        let Some(InFlight { node, group, .. }) = self.in_flight.take() else { return };
         let Outcome::Done { id, answer } = outcome else { return };
         self.leaders.insert(group, node);
         if let Some(guest) = &mut self.guest {
@@ -170,7 +170,7 @@ impl Client {
 
     /// Begins an operation on `key`, and waits for its end.
     pub(super) fn ask(&mut self, called: u64, key: String, asked: Asked) -> Request {
-        assert!(self.under_way.is_none(), "one operation after another");
+        assert!(self.in_flight.is_none(), "one operation after another");
         self.operations += 1;
         let token = Token(u64::from(self.number) << 32 | u64::from(self.operations));
         let mut packed = Vec::new();
@@ -186,7 +186,7 @@ impl Client {
         };
         let mut bytes = Vec::new();
         command.encode_into(&mut bytes);
-        self.under_way = Some(UnderWay { token, key: key.clone(), asked, called, node: NodeId(0), group: GroupId(0) });
+        self.in_flight = Some(InFlight { token, key: key.clone(), asked, called, node: NodeId(0), group: GroupId(0) });
         Request { token, key, command: bytes, level: self.level, after: LogIndex(0), via: None }
     }
 
@@ -203,7 +203,7 @@ impl Client {
             Outcome::Done { id, answer } => (id.index, seen(answer)),
             // It certainly never happened, or its end was not waited for.
             Outcome::Refused(_) => {
-                self.under_way = None;
+                self.in_flight = None;
                 return false;
             }
             Outcome::Accepted { id } | Outcome::Unknown { id } => {
@@ -211,9 +211,9 @@ impl Client {
                 return false;
             }
         };
-        let UnderWay { key, asked, called, node, group, .. } =
-            self.under_way.take().expect("an operation is under way");
-        // Whoever answers a read at this level need not lead.
+        let InFlight { key, asked, called, node, group, .. } =
+            self.in_flight.take().expect("an operation is under way");
+        // The node that answers a read at this level need not lead.
         if asked != Asked::Get || self.level != Level::Coherent {
             self.leaders.insert(group, node);
         }
@@ -222,10 +222,10 @@ impl Client {
         true
     }
 
-    /// Nobody will tell how the operation under way ended. It is done in no later loss generation than this one, if at all, and
+    /// The operation in flight will get no reply. It is done in no later loss generation than this one, if at all, and
     /// at this index if one is known.
     pub(super) fn lose(&mut self, latest: LossGen, index: Option<LogIndex>, histories: &mut Histories) {
-        let Some(UnderWay { key, asked, called, .. }) = self.under_way.take() else { return };
+        let Some(InFlight { key, asked, called, .. }) = self.in_flight.take() else { return };
         if asked != Asked::Get {
             let op = KeyOp { asked, seen: None };
             histories.entry(key).or_default().leave_open(latest, index, Operation { op, called, returned: None });
@@ -234,13 +234,13 @@ impl Client {
 
     /// The operation under way was never sent.
     pub(super) fn give_up(&mut self) {
-        self.under_way = None;
+        self.in_flight = None;
     }
 
     /// The operation under way is on its way to `node`, for `group`. Until it is answered there is no telling who leads that.
     pub(super) fn sent_to(&mut self, node: NodeId, group: GroupId) {
-        if let Some(under_way) = &mut self.under_way {
-            (under_way.node, under_way.group) = (node, group);
+        if let Some(in_flight) = &mut self.in_flight {
+            (in_flight.node, in_flight.group) = (node, group);
         }
         self.leaders.remove(&group);
     }
@@ -252,21 +252,21 @@ impl Client {
 
     /// Returns the token of the operation under way if it was sent to `node`.
     pub(super) fn token_at(&self, node: NodeId) -> Option<Token> {
-        self.under_way.as_ref().filter(|under_way| under_way.node == node).map(|under_way| under_way.token)
+        self.in_flight.as_ref().filter(|in_flight| in_flight.node == node).map(|in_flight| in_flight.token)
     }
 
     /// Returns the group that an operation is about, if it is the one under way.
     pub(super) fn group_of(&self, token: Token) -> Option<GroupId> {
-        self.under_way.as_ref().filter(|under_way| under_way.token == token).map(|under_way| under_way.group)
+        self.in_flight.as_ref().filter(|in_flight| in_flight.token == token).map(|in_flight| in_flight.group)
     }
 
     /// Returns the key of the operation under way, and when it was called.
     pub(super) fn call(&self) -> Option<(&str, u64)> {
-        self.under_way.as_ref().map(|under_way| (under_way.key.as_str(), under_way.called))
+        self.in_flight.as_ref().map(|in_flight| (in_flight.key.as_str(), in_flight.called))
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_none()
+        self.in_flight.is_none()
     }
 }
 

@@ -130,7 +130,7 @@ impl Sim {
         self.schedule_fault(fault);
     }
 
-    /// A node hears nobody, and nobody hears it.
+    /// A node is isolated in both directions.
     pub(super) fn isolate(&mut self, id: NodeId, until: u64) {
         if self.is_healed {
             return;
@@ -151,7 +151,7 @@ impl Sim {
     pub(super) fn disturb_snapshot(&mut self, group: GroupId) {
         let is_chaos = self.plan.faults.deposals.is_some() && self.now < self.plan.chaos_ns;
         if is_chaos && self.now >= self.undisturbed_until {
-            // Whoever leads next begins it anew: without a pause, nothing would ever be done but taking over.
+            // The next leader begins it anew: without a pause, nothing would ever be done but taking over.
             self.undisturbed_until = self.now + 200 * MS;
             let at = self.now + self.rng.u64(..20 * MS);
             self.schedule(at, Event::Depose(group));
@@ -245,7 +245,7 @@ impl Sim {
         for other in self.other_nodes(id) {
             self.end_connection(id, other);
         }
-        // Whoever waited for it learns that the connection is gone, and not what became of the request.
+        // A client that waited for it learns that the connection is gone, and not what became of the request.
         for client in 0..self.clients.len() {
             let at = self.now + self.links.delay();
             if let Some(token) = self.clients[client].token_at(id) {

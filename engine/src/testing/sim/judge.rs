@@ -31,7 +31,7 @@ pub(super) struct Judge {
     /// The digest of each group at each index that any replica has applied, by the history it belongs to.
     states: BTreeMap<(GroupId, History, LogIndex), (ReplicaId, u64)>,
     commits: BTreeMap<(ReplicaId, GroupId), LogIndex>,
-    /// The latest loss generation of each group in which anybody has answered.
+    /// The latest loss generation of each group in which any node has answered.
     loss_gens: BTreeMap<GroupId, LossGen>,
     turns: u64,
 }

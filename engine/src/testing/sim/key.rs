@@ -51,7 +51,7 @@ pub enum Seen {
 pub enum Held {
     /// Nothing, or this text.
     Known(Option<Vec<u8>>),
-    /// What was found after a loss, and nobody has told yet.
+    /// What was found after a loss, and no read has returned yet.
     Found,
     /// What was found and something behind it.
     Longer {
@@ -108,7 +108,7 @@ fn step_known(held: Option<&[u8]>, op: &KeyOp) -> Option<Held> {
     op.seen.as_ref().is_none_or(|answered| *answered == seen).then_some(Held::Known(next))
 }
 
-/// An operation of which nobody knows the end is no step: whatever it has done is part of what was found.
+/// An operation with an unknown outcome is no step: whatever it has done is part of what was found.
 fn step_found(op: &KeyOp) -> Option<Held> {
     Some(match (&op.asked, op.seen.as_ref()?) {
         (Asked::Get, Seen::Nil) => Held::Known(None),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_the_end_of_may_have_been_done_before_the_first_read() {
+    fn an_operation_with_an_unknown_outcome_may_have_been_done_before_the_first_read() {
         assert!(is_possible(&[(append("c"), None), (Asked::Get, text("ab")), (Asked::Get, text("abc"))]));
         assert!(is_possible(&[(append("c"), None), (append("d"), Some(Seen::Number(4))), (Asked::Get, text("abcd"))]));
         assert!(is_possible(&[(Asked::Increment, None), (Asked::Get, text("1")), (Asked::Get, text("1"))]));

@@ -124,7 +124,7 @@ impl Walk {
             if let Some(state) = next {
                 let mut used = used.clone();
                 for (_, used) in self.kinds.iter().zip(&mut used).filter(|(kind, _)| kind.most == place) {
-                    // Nobody can do it any more, so it makes no difference any more.
+                    // It can no longer take effect, so it makes no difference.
                     *used = 0;
                 }
                 self.keep(&mut passed, Way { state, used })?;

@@ -167,7 +167,7 @@ impl Sim {
 /// If none does.
 fn is_decided(key: &str, generation: &Generation, level: Level) -> bool {
     let history = generation.history();
-    // Whoever answers reads at other nodes names the last entry that it has applied, and others may have applied more by then that is not
+    // A follower that answers a read names the last entry that it has applied, and others may have applied more by then that is not
     // about the key.
     let by_log = if level == Level::Coherent { Verdict::Undecided } else { explain(generation, WALK_STEPS_MAX) };
     if let Verdict::AgainstTime | Verdict::Impossible = by_log {

@@ -18,10 +18,10 @@ impl<T> ArcSwap<T> {
     }
 
     pub(crate) fn store(&self, next: std::sync::Arc<T>) {
-        *self.0.lock().expect("nobody panics with it") = next;
+        *self.0.lock().expect("the lock is not poisoned") = next;
     }
 
     pub(crate) fn load_full(&self) -> std::sync::Arc<T> {
-        self.0.lock().expect("nobody panics with it").clone()
+        self.0.lock().expect("the lock is not poisoned").clone()
     }
 }

@@ -47,7 +47,7 @@ const PARKED: u64 = 1 << BELLS;
 /// assert!(!doorbell.ring(3), "the owner is awake");
 /// assert_eq!(doorbell.take(), 1 << 3);
 /// assert!(doorbell.prepare_park(), "nothing to do: the owner may sleep");
-/// assert!(doorbell.ring(5), "now somebody has to wake it");
+/// assert!(doorbell.ring(5), "now the caller has to wake it");
 /// assert!(!doorbell.ring(6), "which is being done");
 /// doorbell.cancel_park();
 /// assert_eq!(doorbell.take(), 1 << 5 | 1 << 6);

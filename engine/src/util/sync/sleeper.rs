@@ -37,7 +37,7 @@ const ASLEEP: u64 = 1;
 /// let sleeper = Sleeper::new();
 /// assert!(!sleeper.must_wake(), "the owner is awake");
 /// sleeper.announce();
-/// assert!(sleeper.must_wake(), "somebody has to wake it");
+/// assert!(sleeper.must_wake(), "the caller has to wake it");
 /// assert!(!sleeper.must_wake(), "which is being done");
 /// sleeper.retract();
 /// ```

@@ -63,11 +63,11 @@ enum Deed {
     Lease { resource: u32, verb: LeaseVerb, asked_at: u64, ttl: u64 },
     /// All leases under its name, renewed at this time.
     Renewal { resource: u32, asked_at: u64, ttl: u64 },
-    /// A write that brings a token; the how many-th it is, if it is to be staged.
+    /// A write that carries a token; its sequence number, if it is to be staged.
     Fenced { resource: u32, token: EntryId, staged: Option<u32> },
     /// A look at what was staged last.
     Look { resource: u32 },
-    /// Something that nobody judges.
+    /// A request whose result is not checked.
     Other,
 }
 
@@ -108,7 +108,7 @@ impl Guest {
     fn choose(&mut self, rng: &mut Rng, me: u32, now: u64, book: &mut GuestBook) -> Deed {
         let resource = rng.u32(..NAMES);
         match (self.last, self.lease, rng.u8(..10)) {
-            // Whoever has heard nothing asks again.
+            // A client without a reply retries.
             (Some(once @ Deed::Once { .. }), _, 0..8) => once,
             (_, _, 0..3) => {
                 self.count += 1;
@@ -137,7 +137,7 @@ impl Guest {
                 Deed::Lease { resource, verb, asked_at: now, ttl }
             }
             (_, None, 3..8) => {
-                // Whoever asks anew gives up what it had.
+                // A client that asks anew gives up what it had.
                 book.give_up(resource, me);
                 let is_open = matches!(self.last, Some(Deed::Lease { .. }));
                 if is_open || self.turned_to.0 != resource {
@@ -295,7 +295,7 @@ impl GuestBook {
         }
     }
 
-    /// Somebody learns that it has no lease any more.
+    /// A client learns that it has no lease any more.
     fn lose(&mut self, resource: u32, me: u32, now: u64) {
         let held = self.holders.get(&resource).filter(|(holder, until)| *holder == me && *until > now);
         assert!(held.is_none() || self.is_lenient, "{me} has lost {resource} at {now}, which it had until {held:?}");
@@ -336,7 +336,7 @@ impl GuestBook {
         self.fenced.entry(resource).or_default().push((id, token));
     }
 
-    /// Somebody reads this, which was staged under a lease of `resource`.
+    /// A client reads this, which was staged under a lease of `resource`.
     fn see(&self, resource: u32, text: &[u8]) {
         if self.is_lenient {
             return;
@@ -345,8 +345,8 @@ impl GuestBook {
         let (token, number) = text.split_once(' ').expect("a token and a number");
         let is_it = |(of, known): &(u32, EntryId)| *of == resource && known.to_string() == token;
         let found = self.staged.iter().find(|(lease, _)| is_it(lease));
-        let (_, (count, is_released)) = found.expect("somebody was given the token");
-        assert!(is_released, "{text} is seen, and nobody has released the lease it was staged under");
+        let (_, (count, is_released)) = found.expect("the token was granted");
+        assert!(is_released, "{text} is seen, and no client has released the lease it was staged under");
         let number: u32 = number.parse().expect("written as a number");
         assert!(number >= *count, "{text} is seen without what was staged after it, up to {count}");
     }

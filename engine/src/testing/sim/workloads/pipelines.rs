@@ -1,6 +1,6 @@
 //! Clients that pipeline appends and reads over one connection to any node, through the [router](crate::testing::sim::routing).
 //!
-//! Each key has one writer, which appends its bytes 0, 1, 2, …; everybody reads it. So a value lists the writes that took
+//! Each key has one writer, which appends its bytes 0, 1, 2, …; all clients read it. So a value lists the writes that took
 //! effect, in their order, and each read can be judged when its reply arrives.
 
 use std::collections::{BTreeMap, VecDeque};

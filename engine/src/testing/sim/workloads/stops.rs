@@ -80,7 +80,7 @@ impl Sim {
         let core = self.core.as_mut()?;
         let run = core.state.current(id)?;
         if !core.state.has_accepted_log(run) {
-            assert!(self.plan.faults.losses.is_some(), "nobody was declared dead");
+            assert!(self.plan.faults.losses.is_some(), "no node was declared dead");
             self.disks.remove(&id);
         }
         core.detector.expect_anew(run, Instant(self.now));

@@ -199,10 +199,10 @@ impl Sim {
     pub(in crate::testing::sim) fn are_versions_settled(&self) -> bool {
         let Some(workload) = &self.versions else { return true };
         let is_retired = |site: crate::group::Site<'_>| {
-            let floors = workload.processes.values().map(|(run, _)| Actor::new(*run, site.news.active.loss_gen));
+            let floors = workload.processes.values().map(|(run, _)| Actor::new(*run, site.update.active.loss_gen));
             let slots = ["a", "b", "c"].map(|tag| slot_of(tag.as_bytes()));
             let mut places = floors.flat_map(|floor| slots.map(|slot| (slot, floor)));
-            site.news.active.counts(site.me)
+            site.update.active.counts(site.me)
                 && site.store.is_some_and(|store| !places.any(|(slot, floor)| store.has_before(slot, floor)))
         };
         workload.processes.values().all(|(_, versions)| versions.is_idle())
@@ -305,9 +305,10 @@ impl Sim {
     ) {
         let key = request.command().key;
         let site = self.nodes[&id].engine.as_ref().and_then(|engine| engine.site(self.group_at(id, key)));
-        let loss_gen = site.map_or(0, |site| site.news.active.loss_gen);
-        let is_alone = site
-            .is_some_and(|site| !site.leads && site.connected.iter().all(|peer| peer.node != site.news.active.leader));
+        let loss_gen = site.map_or(0, |site| site.update.active.loss_gen);
+        let is_alone = site.is_some_and(|site| {
+            !site.leads && site.connected.iter().all(|peer| peer.node != site.update.active.leader)
+        });
         let token = Token(self.workload().writes.len() as u64);
         let is_taken = self.submit_versioned(id, token, request);
         if is_taken && is_alone {

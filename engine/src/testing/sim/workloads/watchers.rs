@@ -70,7 +70,7 @@ fn follow(copy: &mut Copy, Change { event, key, details }: &Change<'_>) -> bool 
         "del" | "expired" => _ = copy.remove(&key),
         // Only strings are compared.
         "expire" | "persist" | "hset" | "hdel" | "hincrby" => {}
-        event => panic!("nobody does {event} here"),
+        event => panic!("no client does {event} here"),
     }
     true
 }
