@@ -37,13 +37,12 @@
 //! One, named `control`. It communicates with the CPUs only through the exchange.
 
 mod balance;
-mod broadcast;
-mod inbound;
-mod known;
-mod links;
+mod dispatch;
+mod groups;
+mod local_core;
+pub(in crate::server::control) mod membership;
 mod messages;
 mod operations;
-mod participation;
 mod probes;
 mod quorums;
 mod registration;
@@ -77,21 +76,21 @@ use crate::server::context::members::Members;
 use crate::server::wal::dir::Found;
 use crate::server::wal::manifest::Manifest;
 
-use self::inbound::{INBOUND_MAX, Visitor};
-use self::known::Known;
-use self::links::{Link, LinkState};
+use self::dispatch::inbound::{INBOUND_MAX, Visitor};
+use self::dispatch::links::{Link, LinkState};
+use self::groups::Known;
+pub(crate) use self::local_core::Part;
+pub(crate) use self::membership::FOUNDING_DELAY;
+use self::membership::Identity;
 use self::messages::{FromCore, LogStanding, ToCore, encode};
 use self::operations::Wish;
-pub(crate) use self::participation::Part;
 use self::probes::Probe;
 use self::registration::REGISTER_EVERY;
-pub(crate) use self::startup::identity::FOUNDING_DELAY;
-use self::startup::identity::Identity;
 use self::upgrade::Upgrade;
 use self::users::SentUsers;
 use crate::server::context::exchange::{CoreLog, CoreView, Said};
-use startup::backup_keys;
-pub use startup::bootstrap as meeting;
+pub use local_core::bootstrap as meeting;
+use registration::backup_keys;
 
 /// The state of the control thread.
 pub(crate) struct Control {

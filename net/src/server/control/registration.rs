@@ -1,5 +1,7 @@
 //! This incarnation's traffic with the core: registration, heartbeats, engine requests and configuration updates.
 
+pub(super) mod backup_keys;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +18,8 @@ use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
 use super::Control;
+use super::local_core::Part;
 use super::messages::{FromCore, LogStanding, ToCore};
-use super::participation::Part;
 use crate::io::clock;
 use crate::server::context::Counters;
 use crate::server::context::members::Members;

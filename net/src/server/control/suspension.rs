@@ -6,7 +6,7 @@
 use std::fs;
 use std::time::Duration;
 
-use super::links::Link;
+use super::dispatch::links::Link;
 use super::store::Store;
 use super::{Control, Part};
 use crate::io::transport::Close;

@@ -10,7 +10,7 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::quorum::QuorumPolicy;
 
-use super::broadcast::roster_message;
+use super::dispatch::outputs::roster_message;
 use super::{Control, Part};
 use crate::protocol::wire::RejectCode;
 use crate::server::context::greeting::Objection;

@@ -11,7 +11,7 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 
 use super::Control;
-use super::broadcast::roster_message;
+use super::dispatch::outputs::roster_message;
 use super::messages::{FromCore, ToCore};
 use crate::server::cpu::commands::CATALOG;
 use barrier::{Barrier, Reply};

@@ -9,44 +9,44 @@ use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
-use super::messages::ToCore;
-use super::{Control, Next};
 use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{AddressList, Body, BodyLimits, Frame, FrameReader, Reject, RejectCode, Stage};
 use crate::server::context::greeting::{self, ListenerKind};
+use crate::server::control::messages::ToCore;
+use crate::server::control::{Control, Next};
 
 /// The handshake timeout.
 const GREETING_MAX: Duration = Duration::from_secs(2);
 /// Connections from other nodes: several runs of all of them.
-pub(super) const INBOUND_MAX: usize = 256;
+pub(in crate::server::control) const INBOUND_MAX: usize = 256;
 
 /// An inbound connection.
 #[derive(Debug)]
-pub(super) struct Visitor {
-    pub(super) conn: ConnId,
-    pub(super) came_at: Instant,
-    pub(super) pinged_at: Instant,
+pub(in crate::server::control) struct Visitor {
+    pub(in crate::server::control) conn: ConnId,
+    pub(in crate::server::control) came_at: Instant,
+    pub(in crate::server::control) pinged_at: Instant,
     /// The peer, known after the handshake.
-    pub(super) node: Option<NodeId>,
+    pub(in crate::server::control) node: Option<NodeId>,
     /// The first event it was not told, once it wants to be told any.
-    pub(super) next_event: Option<u64>,
+    pub(in crate::server::control) next_event: Option<u64>,
     /// Which run of its node it is, once it has a name.
-    pub(super) run: Option<ReplicaId>,
+    pub(in crate::server::control) run: Option<ReplicaId>,
     /// Its store, if it is a node of the core and has said so.
-    pub(super) shown: Option<Standing>,
+    pub(in crate::server::control) shown: Option<Standing>,
     /// The cluster that it belongs to, if it has said so.
-    pub(super) founding: Option<Founding>,
+    pub(in crate::server::control) founding: Option<Founding>,
     /// Whether it came with an incarnation, or the saved data of one.
-    pub(super) was_registered: bool,
+    pub(in crate::server::control) was_registered: bool,
     /// Whether another process of its node is heard or it belongs to another cluster, so that nothing it says counts.
-    pub(super) is_rival: bool,
+    pub(in crate::server::control) is_rival: bool,
     /// Whether another connection has taken the place of this one.
-    pub(super) is_over: bool,
-    pub(super) reader: FrameReader,
+    pub(in crate::server::control) is_over: bool,
+    pub(in crate::server::control) reader: FrameReader,
 }
 
 impl Control {
-    pub(super) fn close_late_handshakes(&mut self) {
+    pub(in crate::server::control) fn close_late_handshakes(&mut self) {
         let is_late = |visitor: &&Visitor| visitor.node.is_none() && self.now.since(visitor.came_at) > GREETING_MAX;
         let dialled = self.links.iter().filter(|link| self.now.since(link.retry_at) > GREETING_MAX);
         let dialled = dialled.filter_map(|link| link.conn()).filter(|conn| self.outbox.is_handshaking(*conn));
@@ -56,14 +56,14 @@ impl Control {
     }
 
     /// Records the newly registered incarnation of a connected peer.
-    pub(super) fn know_visitor(&mut self, run: ReplicaId) {
+    pub(in crate::server::control) fn know_visitor(&mut self, run: ReplicaId) {
         let unnamed = |visitor: &&mut Visitor| visitor.node == Some(run.node) && visitor.run.is_none();
         if let Some(visitor) = self.visitors.iter_mut().find(unnamed) {
             visitor.run = Some(run);
         }
     }
 
-    pub(super) fn visitor_received(&mut self, index: usize, bytes: &[u8]) {
+    pub(in crate::server::control) fn visitor_received(&mut self, index: usize, bytes: &[u8]) {
         let empty = FrameReader::new(Stage::Greeting, BodyLimits::DEFAULT);
         let conn = self.visitors[index].conn;
         let mut reader = core::mem::replace(&mut self.visitors[index].reader, empty);

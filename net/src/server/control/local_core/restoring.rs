@@ -10,8 +10,8 @@ use quorate_engine::ids::NodeId;
 
 use crate::io::clock;
 use crate::server::control::Control;
+use crate::server::control::local_core::Part;
 use crate::server::control::messages::ToCore;
-use crate::server::control::participation::Part;
 use crate::server::control::store::Store;
 
 /// The state of a node that is restoring the core.

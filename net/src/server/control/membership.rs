@@ -1,6 +1,6 @@
 //! Keeps the members of a cluster apart from a core that was founded anew under the same name.
 //!
-//! Core nodes check each other's stores when they [meet](super::bootstrap). The other nodes remember the [`Founding`] that has
+//! Core nodes check each other's stores when they [meet](super::local_core::bootstrap). The other nodes remember the [`Founding`] that has
 //! registered them, also beside their saved data, and a core node shows its own before anything else. On a mismatch each side
 //! ignores the other. The only node of a core needs no other node to found a cluster, so it also stops when a member that it has never
 //! registered connects. That works for members of any release.
@@ -27,22 +27,22 @@ pub(crate) const FOUNDING_DELAY: Duration = Duration::from_millis(75);
 
 /// The cluster that this process belongs to.
 #[derive(Debug)]
-pub(in crate::server::control) struct Identity {
+pub(super) struct Identity {
     founding: Option<Founding>,
     /// Whether the process has data or an incarnation of that cluster. Until then it follows any core.
     is_bound: bool,
 }
 
 impl Identity {
-    pub(in crate::server::control) fn new(saved: Option<Founding>) -> Self {
+    pub(super) fn new(saved: Option<Founding>) -> Self {
         Self { is_bound: saved.is_some(), founding: saved }
     }
 
-    pub(in crate::server::control) fn bind(&mut self) {
+    pub(super) fn bind(&mut self) {
         self.is_bound = true;
     }
 
-    pub(in crate::server::control) fn bound(&self) -> Option<&Founding> {
+    pub(super) fn bound(&self) -> Option<&Founding> {
         self.founding.as_ref().filter(|_| self.is_bound)
     }
 
@@ -62,7 +62,7 @@ impl Identity {
 
 impl Control {
     /// Shows a new configuration of the local core to the connected members, before any of its decisions.
-    pub(in crate::server::control) fn publish_founding(&mut self) {
+    pub(super) fn publish_founding(&mut self) {
         let Some(founding) = self.core().map(|core| Founding::of(core.era())) else { return };
         if self.identity.advance(founding) {
             self.store_founding();
@@ -71,7 +71,7 @@ impl Control {
     }
 
     /// Checks what a member has shown so far, and sends it the identity of the local core. Halts a lone founder.
-    pub(in crate::server::control) fn show_founding(&mut self, index: usize) {
+    pub(super) fn show_founding(&mut self, index: usize) {
         let visitor = &self.visitors[index];
         let Some(node) = visitor.node.filter(|node| !self.facts.settings.core_nodes().contains(node)) else { return };
         let (Some(core), Some(standing)) = (self.core(), self.standing()) else { return };
@@ -88,7 +88,7 @@ impl Control {
     }
 
     /// Handles the identity that a core node shows to this member.
-    pub(in crate::server::control) fn handle_founding(&mut self, from: NodeId, core: Founding, is_foreign: bool) {
+    pub(super) fn handle_founding(&mut self, from: NodeId, core: Founding, is_foreign: bool) {
         let is_foreign = is_foreign || !self.identity.accepts(&core);
         self.links.iter_mut().filter(|link| link.node == from).for_each(|link| link.is_foreign = is_foreign);
         if !is_foreign && self.identity.advance(core) {
@@ -110,13 +110,13 @@ impl Control {
     }
 
     /// Tells the CPUs which nodes to replicate with. Another cluster reuses this one's incarnations and epochs.
-    pub(in crate::server::control) fn post_members(&self) {
+    pub(super) fn post_members(&self) {
         let members = self.members.without(|node| self.shared.conflict.is_foreign(node));
         self.shared.exchange.post_members(&Arc::new(members));
     }
 
     /// Ends a halted daemon by a clean stop, which keeps what it has been given meanwhile.
-    pub(in crate::server::control) fn stop_if_halted(&self) {
+    pub(super) fn stop_if_halted(&self) {
         if self.shared.conflict.is_halted() && self.shared.accepts_stop.swap(false, Ordering::Relaxed) {
             let _ = kill(getpid(), Signal::SIGTERM);
         }

@@ -1,5 +1,8 @@
 //! Tracks this node's role in the consistent core, and the stores and configurations that other core nodes report.
 
+pub mod bootstrap;
+pub(super) mod restoring;
+
 use std::time::Duration;
 
 use quorate_engine::control::core::{Core, CoreInput, CoreSettings, Era, EraStore as _, Place, Standing};
@@ -8,14 +11,14 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 
 use super::Control;
-use super::inbound::Visitor;
+use super::dispatch::inbound::Visitor;
 use super::messages::{FromCore, ToCore};
-use super::startup::bootstrap::{Meeting, Met};
-use super::startup::restoring::Restoring;
 use super::store::{Store, Use};
 use crate::io::clock;
 use crate::server::context::exchange::CorePart;
 use crate::server::context::facts::Facts;
+use bootstrap::{Meeting, Met};
+use restoring::Restoring;
 
 /// The longest round of an election of the core, which takes two or three of them.
 const ROUND_MAX: Duration = Duration::from_millis(40);

@@ -13,11 +13,11 @@ use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
 use super::inbound::Visitor;
-use super::messages::{FromCore, LogStanding, ToCore, encode};
-use super::participation::Part;
-use super::users::rules_of;
-use super::{Control, updates};
 use crate::io::transport::ConnId;
+use crate::server::control::local_core::Part;
+use crate::server::control::messages::{FromCore, LogStanding, ToCore, encode};
+use crate::server::control::users::rules_of;
+use crate::server::control::{Control, updates};
 
 /// Events in one frame.
 const EVENTS_PER_FRAME: usize = 128;
@@ -29,7 +29,7 @@ const OTHERS_TELL_EVERY: Duration = Duration::from_millis(200);
 
 impl Control {
     /// Performs what the core here wants done.
-    pub(super) fn perform(&mut self) {
+    pub(in crate::server::control) fn perform(&mut self) {
         self.suspend_if_store_failed();
         self.publish_founding();
         // First, so that a node knows the version of a new cluster before it serves any group.
@@ -103,7 +103,7 @@ impl Control {
     }
 
     /// Says something to all nodes that are connected to this one.
-    pub(super) fn send_to_all(&mut self, words: &FromCore) {
+    pub(in crate::server::control) fn send_to_all(&mut self, words: &FromCore) {
         let known = self.visitors.iter().filter(|visitor| visitor.node.is_some() && !visitor.is_rival);
         let conns: Vec<ConnId> = known.map(|visitor| visitor.conn).collect();
         self.said.news += conns.len() as u64;
@@ -114,7 +114,7 @@ impl Control {
 
     /// Copies new events and, if due, updates the node that is furthest behind. Updating all nodes at once would delay
     /// the commit in flight.
-    pub(super) fn tell_events(&mut self) {
+    pub(in crate::server::control) fn tell_events(&mut self) {
         let Part::Core(core, _) = &self.part else { return };
         let Some(journal) = core.state().map(State::journal) else { return };
         if journal.next() > self.next_event {
@@ -141,7 +141,7 @@ impl Control {
     }
 
     /// Returns when the next visitor is told of events, if there are some that one was not told.
-    pub(super) fn events_due(&self) -> Option<Instant> {
+    pub(in crate::server::control) fn events_due(&self) -> Option<Instant> {
         let core = self.core()?;
         let next = core.state()?.journal().next();
         let round = if core.is_leader() { LEADER_TELLS_EVERY } else { OTHERS_TELL_EVERY };
@@ -160,7 +160,7 @@ impl Control {
     }
 
     /// Sends the full state to a node that has just connected.
-    pub(super) fn tell_all(&mut self, conn: ConnId, node: NodeId) {
+    pub(in crate::server::control) fn tell_all(&mut self, conn: ConnId, node: NodeId) {
         let Some(state) = self.core().and_then(Core::state) else { return };
         let roster = state.roster();
         let unwelcome = roster.removed().contains(&node).then_some(FromCore::Unwelcome(Unwelcome::Removed));
@@ -176,7 +176,7 @@ impl Control {
 }
 
 /// Returns what nodes are told of the roster.
-pub(super) fn roster_message(state: &State) -> FromCore {
+pub(in crate::server::control) fn roster_message(state: &State) -> FromCore {
     let (roster, upgrade) = (state.roster(), Some((state.journal().next(), state.upgrade_status())));
     let removed = roster.removed().iter().copied().collect();
     let quorums = state.quorum_policy().map(|policy| (state.journal().next(), policy));

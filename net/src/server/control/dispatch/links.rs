@@ -7,41 +7,41 @@ use quorate_engine::ids::NodeId;
 use quorate_engine::router::GroupNews;
 use quorate_engine::time::Instant;
 
-use super::messages::{FromCore, StoreInfo, ToCore};
-use super::{Control, Next};
 use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{Body, BodyLimits, Frame, FrameReader, Reject, Stage};
 use crate::server::context::greeting;
+use crate::server::control::messages::{FromCore, StoreInfo, ToCore};
+use crate::server::control::{Control, Next};
 
 /// The delay before a failed link is redialled.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// An outbound connection to a core node.
 #[derive(Debug)]
-pub(super) struct Link {
-    pub(super) node: NodeId,
-    pub(super) state: LinkState,
-    pub(super) retry_at: Instant,
+pub(in crate::server::control) struct Link {
+    pub(in crate::server::control) node: NodeId,
+    pub(in crate::server::control) state: LinkState,
+    pub(in crate::server::control) retry_at: Instant,
     /// Whether a rejected handshake has been logged.
-    pub(super) is_refusal_logged: bool,
+    pub(in crate::server::control) is_refusal_logged: bool,
     /// The number of the peer's store that was last logged as unknown to the core.
-    pub(super) unknown_store_logged: Option<u64>,
+    pub(in crate::server::control) unknown_store_logged: Option<u64>,
     /// Whether it has been said that another process of this node is heard there.
-    pub(super) is_occupied_logged: bool,
+    pub(in crate::server::control) is_occupied_logged: bool,
     /// Whether this connection leads to another cluster, so that nothing on it counts.
-    pub(super) is_foreign: bool,
+    pub(in crate::server::control) is_foreign: bool,
 }
 
 #[derive(Debug)]
-pub(super) enum LinkState {
+pub(in crate::server::control) enum LinkState {
     Down,
     Dialled(ConnId, FrameReader),
     Up(ConnId, FrameReader),
 }
 
 impl Control {
-    pub(super) fn dial(&mut self, index: usize) {
+    pub(in crate::server::control) fn dial(&mut self, index: usize) {
         let link = &mut self.links[index];
         link.retry_at = self.now.saturating_add(RETRY_EVERY);
         let Some(address) = self.facts.peer_door(link.node, None) else { return };
@@ -50,7 +50,7 @@ impl Control {
         }
     }
 
-    pub(super) fn link_received(&mut self, index: usize, bytes: &[u8]) {
+    pub(in crate::server::control) fn link_received(&mut self, index: usize, bytes: &[u8]) {
         let state = core::mem::replace(&mut self.links[index].state, LinkState::Down);
         let (LinkState::Dialled(conn, mut reader) | LinkState::Up(conn, mut reader)) = state else { return };
         let mut is_up = reader.stage() == Stage::Core;
@@ -175,14 +175,14 @@ impl Control {
 }
 
 impl Link {
-    pub(super) fn up(&self) -> Option<ConnId> {
+    pub(in crate::server::control) fn up(&self) -> Option<ConnId> {
         match self.state {
             LinkState::Up(conn, _) => (!self.is_foreign).then_some(conn),
             LinkState::Down | LinkState::Dialled(..) => None,
         }
     }
 
-    pub(super) fn conn(&self) -> Option<ConnId> {
+    pub(in crate::server::control) fn conn(&self) -> Option<ConnId> {
         match self.state {
             LinkState::Up(conn, _) | LinkState::Dialled(conn, _) => Some(conn),
             LinkState::Down => None,
