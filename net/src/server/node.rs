@@ -21,7 +21,8 @@ use thiserror::Error;
 use crate::config::{Door, Io, Settings};
 use crate::io::clock;
 use crate::io::transport::{
-    self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, PortSharing, Remote, TransportSettings,
+    self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, Outbox, PortSharing, Remote,
+    TransportSettings,
 };
 use crate::server::admin::{self, Admin};
 use crate::server::context::Shared;
@@ -30,7 +31,7 @@ use crate::server::context::conflict::marker_path;
 use crate::server::context::greeting::ListenerKind;
 use crate::server::context::sink_queue::{Outlet, Wish};
 use crate::server::control::store::{Store, StoreError, Use, draw};
-use crate::server::control::{Control, FOUNDING_DELAY, Part, store_of};
+use crate::server::control::{Control, FOUNDING_DELAY, LocalCore, Registration, store_of};
 use crate::server::cpu::{Cpu, Link};
 use crate::server::driver::Driver;
 use crate::server::scheduler;
@@ -377,18 +378,18 @@ fn has_ended(thread: &JoinHandle<()>) -> bool {
 }
 
 /// Sets up this node's role in the consistent core.
-fn open_part(facts: &Facts, birth: Birth) -> Result<Part, StartError> {
+fn open_core(facts: &Facts, birth: Birth) -> Result<LocalCore, StartError> {
     match (birth, facts.settings.is_core()) {
-        (Birth::Create | Birth::Join, false) => Ok(Part::None),
-        (Birth::Create, true) => Ok(Part::new(facts, open_store(facts, Use::Found)?)),
-        (Birth::Join, true) => Ok(Part::new(facts, open_store(facts, Use::Join)?)),
+        (Birth::Create | Birth::Join, false) => Ok(LocalCore::default()),
+        (Birth::Create, true) => Ok(LocalCore::new(facts, open_store(facts, Use::Found)?)),
+        (Birth::Join, true) => Ok(LocalCore::new(facts, open_store(facts, Use::Join)?)),
         (Birth::Restore, false) => Err(StartError::RestoreElsewhere { node: facts.node.0 }),
         (Birth::Restore, true) => {
             let (path, identity) = store_of(facts);
             let store = Store::open(&path, &identity)?;
             store.as_ref().map_or(Ok(()), |store| check_agreed(facts, store))?;
-            let part = store.and_then(|store| Part::restoring(facts, store));
-            part.ok_or(StartError::NothingToRestore { path })
+            let core = store.and_then(|store| LocalCore::restoring(facts, store));
+            core.ok_or(StartError::NothingToRestore { path })
         }
     }
 }
@@ -460,10 +461,10 @@ fn open_control(
         listener.map_err(|source| StartError::Listen { address: address.to_string(), key: "listen.peer", source })?;
     }
     // After binding all listeners, so that a port conflict leaves nothing on disk.
-    let part = open_part(&facts, birth)?;
-    let resuming = saved.map(|mut saved| saved.claim(nonce).map(|resumption| (resumption, saved))).transpose()?;
+    let core = open_core(&facts, birth)?;
+    let registration = Registration::new(nonce, saved)?;
     let _ = shared.exchange.waker.set(transport.waker());
-    Ok((Control::new(facts, shared, part, (nonce, resuming), &settings), transport))
+    Ok((Control::new(facts, shared, core, registration, Outbox::new(&settings)), transport))
 }
 
 /// Opens everything that belongs to one CPU, on its own thread.

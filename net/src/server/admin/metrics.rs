@@ -108,7 +108,7 @@ impl Page {
     }
 
     fn core(&mut self, shared: &Shared) {
-        let CoreView { part, leader, log, said, .. } = shared.exchange.core();
+        let CoreView { part, leader, log, sent, .. } = shared.exchange.core();
         self.gauge(
             "core_part",
             "The node's role in the consistent core",
@@ -128,10 +128,11 @@ impl Page {
             self.one("core_applied_index", help, whole(applied));
             let help = "Whether this core node reaches a core majority; if 0, its view of the cluster may be stale";
             self.one("core_majority_heard", help, f64::from(u8::from(hears_majority)));
-            let said = [("log", said.log), ("election", said.election), ("news", said.news), ("events", said.events)];
-            let said = said.map(|(about, count)| (labelled("about", about), whole(count)));
+            let sent =
+                [("log", sent.log), ("election", sent.election), ("news", sent.updates), ("events", sent.events)];
+            let sent = sent.map(|(about, count)| (labelled("about", about), whole(count)));
             let help = "Messages sent as a core node, by subject";
-            self.counter("core_messages", help, said);
+            self.counter("core_messages", help, sent);
         }
         if let Some(leader) = leader {
             self.one("core_leader", "The node that leads the core, as far as this one knows", f64::from(leader.0));

@@ -5,7 +5,7 @@
 //!
 //! # Bounds
 //! Each direction keeps only the latest entry per group: updates are versioned, and engines repeat their requests. At
-//! most `WANTED_MAX` core operations wait; further ones are refused. Unreported events are limited to the journal's
+//! most `OPERATIONS_MAX` core operations wait; further ones are refused. Unreported events are limited to the journal's
 //! capacity; further ones are dropped, which is logged.
 //!
 //! # Threads
@@ -45,8 +45,8 @@ use crate::io::transport::Waker;
 pub(crate) struct Exchange {
     cpus: Vec<CachePadded<Desk>>,
     asks: Mutex<BTreeMap<GroupId, Ask>>,
-    /// What is wanted of the core, in the order in which it came.
-    wanted: Mutex<VecDeque<Wanted>>,
+    /// What is operations of the core, in the order in which it came.
+    operations: Mutex<VecDeque<CoreRequest>>,
     /// What has happened in the cluster, as far as it is known here.
     journal: Mutex<Journal>,
     /// A summary of the journal.
@@ -60,7 +60,7 @@ pub(crate) struct Exchange {
     /// What this node has to do with the core, for those who ask.
     core: Mutex<CoreView>,
     /// Set when the control thread is to end.
-    is_over: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 /// A node's role in the consistent core.
@@ -106,7 +106,7 @@ pub(crate) struct CoreView {
     /// What it takes part in, if it votes.
     pub(crate) log: Option<CoreLog>,
     /// What it has said as a node of the core.
-    pub(crate) said: Said,
+    pub(crate) sent: SentCounts,
 }
 
 /// How far a node of the consistent core is.
@@ -123,13 +123,13 @@ pub(crate) struct CoreLog {
 
 /// Counts of the messages that this process has sent as a core node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Said {
+pub(crate) struct SentCounts {
     /// To other nodes of the core, about what is in the log.
     pub(crate) log: u64,
     /// To other nodes of the core, about who leads it: by the clock.
     pub(crate) election: u64,
     /// To nodes, about what was decided.
-    pub(crate) news: u64,
+    pub(crate) updates: u64,
     /// To nodes, about what has happened: many events at once, by the clock.
     pub(crate) events: u64,
 }
@@ -140,7 +140,7 @@ struct Desk {
     has_mail: AtomicBool,
     mail: Mutex<Mail>,
     /// Groups that are led here and have no quorum.
-    unled: Mutex<Vec<GroupId>>,
+    without_quorum: Mutex<Vec<GroupId>>,
     load: Mutex<LoadSample>,
     bell: Arc<Bell>,
 }
@@ -205,16 +205,16 @@ pub(crate) enum FromDatabase {
 
 /// A queued core operation.
 #[derive(Debug)]
-pub(crate) struct Wanted {
-    pub(crate) by: Asker,
+pub(crate) struct CoreRequest {
+    pub(crate) caller: Caller,
     pub(crate) operation: Operation,
     /// When the caller times out with an unknown outcome.
-    pub(crate) until: Instant,
+    pub(crate) deadline: Instant,
 }
 
 /// The caller of a core operation.
 #[derive(Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Caller {
     /// The control thread itself, and it does not need to know how that has ended.
     Control,
     /// A CPU, and by what that knows the request.
@@ -226,7 +226,7 @@ pub(crate) enum Asker {
 /// The bit of a CPU's doorbell that the control thread rings: above those of all CPUs.
 const CONTROL_BIT: u32 = 62;
 /// Most operations that wait for their turn.
-const WANTED_MAX: usize = 256;
+const OPERATIONS_MAX: usize = 256;
 
 impl Exchange {
     pub(crate) fn new(bells: &[Arc<Bell>]) -> Self {
@@ -234,7 +234,7 @@ impl Exchange {
             CachePadded::new(Desk {
                 has_mail: AtomicBool::new(false),
                 mail: Mutex::default(),
-                unled: Mutex::default(),
+                without_quorum: Mutex::default(),
                 load: Mutex::default(),
                 bell: Arc::clone(bell),
             })
@@ -242,7 +242,7 @@ impl Exchange {
         Self {
             cpus: bells.iter().map(desk).collect(),
             asks: Mutex::default(),
-            wanted: Mutex::default(),
+            operations: Mutex::default(),
             journal: Mutex::default(),
             tally: Mutex::default(),
             reports: Mutex::default(),
@@ -250,7 +250,7 @@ impl Exchange {
             quorums: QuorumView::default(),
             waker: OnceLock::new(),
             core: Mutex::default(),
-            is_over: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
         }
     }
 
@@ -272,7 +272,7 @@ impl Exchange {
     }
 
     /// Tells all CPUs what the core says about groups. The caller sees to it that news only get newer.
-    pub(crate) fn post_news(&self, updates: &[GroupNews]) {
+    pub(crate) fn post_updates(&self, updates: &[GroupNews]) {
         self.post(|mail| mail.groups.extend(updates.iter().map(|update| (update.news.active.group, update.clone()))));
     }
 
@@ -307,10 +307,10 @@ impl Exchange {
 
     /// Takes the next operation and drops expired ones, so that an operator's request does not run hours later when the
     /// core returns.
-    pub(crate) fn take_wanted(&self, now: Instant) -> Option<Wanted> {
-        let mut wanted = self.wanted.lock();
-        while wanted.pop_front_if(|wanted| wanted.until <= now).is_some() {}
-        wanted.pop_front()
+    pub(crate) fn take_operation(&self, now: Instant) -> Option<CoreRequest> {
+        let mut operations = self.operations.lock();
+        while operations.pop_front_if(|request| request.deadline <= now).is_some() {}
+        operations.pop_front()
     }
 
     /// Copies events that the core has recorded; returns the index that the next one will have.
@@ -356,8 +356,8 @@ impl Exchange {
     }
 
     /// Returns the groups of all CPUs that are led here and have no quorum.
-    pub(crate) fn unled(&self) -> Vec<GroupId> {
-        self.cpus.iter().flat_map(|desk| desk.unled.lock().clone()).collect()
+    pub(crate) fn without_quorum(&self) -> Vec<GroupId> {
+        self.cpus.iter().flat_map(|desk| desk.without_quorum.lock().clone()).collect()
     }
 
     /// Says what this node sees of the core.
@@ -371,8 +371,8 @@ impl Exchange {
     }
 
     /// Whether the control thread is to end.
-    pub(crate) fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Acquire)
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     // ---- others ----
@@ -416,7 +416,7 @@ impl Exchange {
         let desk = self.desk(cpu);
         let mut mail = desk.mail.lock();
         // Under the lock: `end` drops every call that was posted before it.
-        if self.is_over.load(Ordering::Acquire) {
+        if self.is_closed.load(Ordering::Acquire) {
             return false;
         }
         mail.calls.push(call);
@@ -439,7 +439,7 @@ impl Exchange {
 
     /// Has the control thread end.
     pub(crate) fn end(&self) {
-        self.is_over.store(true, Ordering::Release);
+        self.is_closed.store(true, Ordering::Release);
         self.cpus.iter().for_each(|desk| desk.mail.lock().calls.clear());
         self.wake_control();
     }
@@ -487,31 +487,31 @@ impl Exchange {
     }
 
     /// Has the core do something for a request of a CPU; returns whether there was room for it.
-    pub(crate) fn want(&self, cpu: CpuId, key: Token, operation: Operation, until: Instant) -> bool {
-        self.add_wanted(Wanted { by: Asker::Cpu(cpu, key), operation, until })
+    pub(crate) fn want(&self, cpu: CpuId, key: Token, operation: Operation, deadline: Instant) -> bool {
+        self.enqueue(CoreRequest { caller: Caller::Cpu(cpu, key), operation, deadline })
     }
 
     /// Has the core do something for a thread that waits for the outcome; nothing comes if there is no room, or no answer in time.
-    pub(crate) fn ask_core(&self, operation: Operation, until: Instant) -> mpsc::Receiver<Outcome> {
+    pub(crate) fn ask_core(&self, operation: Operation, deadline: Instant) -> mpsc::Receiver<Outcome> {
         let (asked, outcome) = mpsc::channel();
-        self.add_wanted(Wanted { by: Asker::Thread(asked), operation, until });
+        self.enqueue(CoreRequest { caller: Caller::Thread(asked), operation, deadline });
         outcome
     }
 
-    fn add_wanted(&self, one: Wanted) -> bool {
-        let mut wanted = self.wanted.lock();
-        if wanted.len() >= WANTED_MAX {
+    fn enqueue(&self, request: CoreRequest) -> bool {
+        let mut operations = self.operations.lock();
+        if operations.len() >= OPERATIONS_MAX {
             return false;
         }
-        wanted.push_back(one);
-        drop(wanted);
+        operations.push_back(request);
+        drop(operations);
         self.wake_control();
         true
     }
 
     /// Says which groups of a CPU are led here and have no quorum; it goes out with the next heartbeat.
     pub(crate) fn set_unled(&self, cpu: CpuId, groups: Vec<GroupId>) {
-        *self.desk(cpu).unled.lock() = groups;
+        *self.desk(cpu).without_quorum.lock() = groups;
     }
 
     /// Returns a CPU's load sample, unless the control thread is reading it.

@@ -28,7 +28,7 @@ impl Members {
     }
 
     /// Merges the core's roster with the configuration.
-    pub(crate) fn told(facts: &Facts, doors: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) -> Self {
+    pub(crate) fn from_roster(facts: &Facts, doors: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) -> Self {
         let mut members = Self::configured(facts);
         for (node, doors) in doors.iter().filter(|(node, _)| !facts.addresses.contains_key(node)) {
             let addresses = NodeAddresses {
@@ -88,8 +88,8 @@ mod tests {
         let facts = Facts::new(settings, Instant(0)).expect("they fit together");
         let door = |ip: [u8; 4], port: u16| SocketAddr::from((ip, port));
         let doors = |ip| Doors { resp: door(ip, 7400), native: door(ip, 7500), peer: door(ip, 7600) };
-        let told = [(NodeId(2), doors([10, 0, 0, 2])), (NodeId(4), doors([10, 0, 0, 4]))].into();
-        let members = Members::told(&facts, &told, &[NodeId(3)]);
+        let from_roster = [(NodeId(2), doors([10, 0, 0, 2])), (NodeId(4), doors([10, 0, 0, 4]))].into();
+        let members = Members::from_roster(&facts, &from_roster, &[NodeId(3)]);
         assert!(members.nodes().map(|(node, _)| node.0).eq([1, 2, 4]));
         let of = |node, cpu| members.peer_door(&facts, NodeId(node), Some(CpuId(cpu)));
         assert_eq!(of(4, 1), Some(Address::Tcp(door([10, 0, 0, 4], 7602))));

@@ -1,24 +1,27 @@
-//! Deduplicates group configuration updates, and keeps the maps of split partitions for a core that is restored from
-//! before a cutover.
+//! Deduplicates group configuration updates and the engines' requests for them. Keeps the maps of split partitions for
+//! a core that is restored from before a cutover.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_engine::control::balance::Order;
 use quorate_engine::control::operation::Operation;
-use quorate_engine::control::record::ChangeKind;
+use quorate_engine::control::record::{Ask, ChangeKind};
+use quorate_engine::control::retries::Retries;
 use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
 use quorate_engine::router::GroupNews;
 use quorate_engine::slots::SlotMap;
 
+use super::env::Env;
 use crate::server::context::census::incarnation_names;
 
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct Groups {
     partitions: SlotMap,
-    /// The version of the last news of each group; 0 before the first.
+    /// The version of the last update of each group; 0 before the first.
     versions: ByGroup<u64>,
+    retries: Retries,
     /// By first group.
     maps: BTreeMap<GroupId, Arc<PartitionMap>>,
     /// Those that the core may lack.
@@ -28,12 +31,13 @@ pub(super) struct Known {
     lost: BTreeSet<GroupId>,
 }
 
-impl Known {
+impl Groups {
     pub(super) fn new(partitions: SlotMap) -> Self {
         let versions = ByGroup::new(partitions.partition_count());
         Self {
             partitions,
             versions,
+            retries: Retries::default(),
             maps: BTreeMap::new(),
             to_offer: BTreeSet::new(),
             is_core_restored: false,
@@ -41,8 +45,14 @@ impl Known {
         }
     }
 
+    /// Takes the engines' requests that are due to be sent.
+    pub(super) fn take_requests(&mut self, env: &Env) -> Vec<(GroupId, Ask)> {
+        self.retries.admit(env.now, env.shared.exchange.take_asks())
+    }
+
     /// Returns whether the update is new, and about a live group.
-    pub(super) fn record(&mut self, group: GroupId, update: &GroupNews) -> bool {
+    pub(super) fn record(&mut self, update: &GroupNews) -> bool {
+        let group = update.news.active.group;
         let first = first_group(self.partitions, group);
         update.map.iter().for_each(|map| self.record_map(map));
         if !self.maps.get(&first).map_or(group == first, |map| map.get(group).is_some()) {
@@ -54,6 +64,7 @@ impl Known {
         let is_new = core::mem::replace(known, update.news.version.max(*known)) < update.news.version;
         if is_new {
             self.record_loss(group, &update.missing);
+            self.retries.record_update(group);
         }
         is_new
     }

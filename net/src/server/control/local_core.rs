@@ -1,93 +1,259 @@
-//! Tracks this node's role in the consistent core, and the stores and configurations that other core nodes report.
+//! This node's role in the consistent core, which follows from its store and from those that other core nodes report.
+//!
+//! A node whose store cannot be written is suspended. To the other core nodes that is a crash and a restart: whatever
+//! the core did since the failed write is discarded unsent, and it resumes from the file. Meanwhile the node works like
+//! one outside the core, and keeps its data.
 
 pub mod bootstrap;
-pub(super) mod restoring;
+mod restoring;
 
+use std::collections::BTreeMap;
+use std::fs;
 use std::time::Duration;
 
-use quorate_engine::control::core::{Core, CoreInput, CoreSettings, Era, EraStore as _, Place, Standing};
+use quorate_engine::control::core::{
+    Core, CoreInput, CoreOutput, CoreSettings, Era, EraId, EraStore as _, Place, Standing, known,
+};
+use quorate_engine::control::operation::Operation;
+use quorate_engine::control::rates::RoundTrip;
+use quorate_engine::control::state::State;
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::NodeId;
+use quorate_engine::ids::{NodeId, ReplicaId};
 use quorate_engine::time::Instant;
 
-use super::Control;
-use super::dispatch::inbound::Visitor;
-use super::messages::{FromCore, ToCore};
-use super::store::{Store, Use};
+use super::env::{Env, fatal};
+use super::messages::{FromCore, StoreInfo, ToCore};
+use super::network::{Network, Peer};
+use super::store::{Store, Use, store_of, store_path};
 use crate::io::clock;
-use crate::server::context::exchange::CorePart;
+use crate::server::context::exchange::{CoreLog, CorePart, CoreView};
 use crate::server::context::facts::Facts;
-use bootstrap::{Meeting, Met};
+use bootstrap::{Bootstrap, Outcome};
 use restoring::Restoring;
 
-/// The longest round of an election of the core, which takes two or three of them.
+/// The longest round of a core election, which takes two or three.
 const ROUND_MAX: Duration = Duration::from_millis(40);
+const RESUME_EVERY: Duration = Duration::from_secs(1);
+/// Free space needed to resume, so that the next write does not fail again.
+const HEADROOM_BYTES: usize = 1 << 20;
 
-/// This node's role in the core.
-pub(crate) enum Part {
-    /// Not a core node.
-    None,
-    /// Bootstrapping: the other stores are not known yet.
-    Meeting(Box<Store>, Box<Meeting>),
-    /// It has lost its store and waits to be readmitted.
-    Joining(Box<Store>),
-    /// Restoring the core from its own store.
-    Restoring(Box<Restoring>),
-    /// A voting member.
-    Core(Box<Core<Store>>, Box<Store>),
-    /// A member that cannot write its store.
-    Suspended { retry_at: Instant },
+/// The default is a node outside the core.
+#[derive(Default)]
+pub(crate) struct LocalCore {
+    role: Role,
+    /// The stores of other core nodes that have been logged as unable to vote.
+    unknown_stores: BTreeMap<NodeId, u64>,
 }
 
-impl Control {
-    pub(super) fn core(&self) -> Option<&Core<Store>> {
-        match &self.part {
-            Part::Core(core, _) => Some(core),
-            Part::None | Part::Meeting(..) | Part::Joining(_) | Part::Restoring(_) | Part::Suspended { .. } => None,
+/// See [`CorePart`].
+#[derive(Default)]
+enum Role {
+    #[default]
+    None,
+    Bootstrapping(Store, Bootstrap),
+    Joining(Store),
+    Restoring(Box<Restoring>),
+    Voting(Box<Core<Store>>, Store),
+    /// With the time of the next attempt to resume.
+    Suspended(Instant),
+}
+
+impl LocalCore {
+    /// Resumes the role recorded in `store`.
+    pub(crate) fn new(facts: &Facts, store: Store) -> Self {
+        Self { role: Role::new(facts, store), ..Self::default() }
+    }
+
+    /// Prepares to restore the core from `store`; `None` if it holds nothing to restore.
+    pub(crate) fn restoring(facts: &Facts, store: Store) -> Option<Self> {
+        let restoring = Restoring::new(facts.node, store, facts.settings.core_nodes())?;
+        Some(Self { role: Role::Restoring(Box::new(restoring)), ..Self::default() })
+    }
+
+    /// Sends one of this node's requests to every core node, this one included.
+    pub(super) fn submit(&mut self, env: &Env, net: &mut Network, message: ToCore) {
+        net.send_to_core(&message);
+        self.handle(env, net, env.facts.node, message);
+    }
+
+    pub(super) fn handle(&mut self, env: &Env, net: &mut Network, node: NodeId, message: ToCore) {
+        let input = match message {
+            ToCore::Register { nonce, resumption: Some(saved), .. } if (saved.run.node, saved.new) == (node, nonce) => {
+                return self.drive(env, net, |core| core.handle_resumption(env.now, saved));
+            }
+            ToCore::Register { nonce, is_cache, .. } => CoreInput::Register { node, nonce, is_cache },
+            ToCore::Heartbeat(heartbeat) => CoreInput::Heartbeat(heartbeat),
+            ToCore::Ask { from, group, ask } => CoreInput::Ask { from, group, ask },
+            ToCore::Operate { from, number, operation } => CoreInput::Operate { from, number, operation },
+            ToCore::Consensus { era, message } => CoreInput::Message { from: node, era, message },
+            ToCore::Era(era) => return self.handle_era(env, net, node, era),
+            ToCore::Load { from, report } => {
+                return self.drive(env, net, |core| core.balancer_mut().record_load(env.now, from, report));
+            }
+            // These are handled with their connection.
+            ToCore::Pong { .. } | ToCore::Events { .. } | ToCore::UsersApplied { .. } | ToCore::Store(_) => return,
+        };
+        self.input(env, net, input);
+    }
+
+    pub(super) fn input(&mut self, env: &Env, net: &mut Network, input: CoreInput) {
+        self.drive(env, net, |core| core.enqueue(env.now, input));
+    }
+
+    pub(super) fn tick(&mut self, env: &Env, net: &mut Network) {
+        self.drive(env, net, |core| {
+            if core.wake_at() <= env.now {
+                core.set_wall_clock(env.now, clock::wall_clock_ns() / 1_000_000);
+                core.on_alarm(env.now);
+            }
+        });
+    }
+
+    /// Runs a step that may write to the store, if this node votes. Its outputs survive only if the write does.
+    pub(super) fn drive(&mut self, env: &Env, net: &mut Network, step: impl FnOnce(&mut Core<Store>)) {
+        if let Role::Voting(core, _) = &mut self.role {
+            step(core);
+            self.suspend_if_store_failed(env, net);
         }
     }
 
-    /// Returns the store status that this node sends to other core nodes.
-    pub(super) fn standing(&self) -> Option<Standing> {
-        let (number, place) = match &self.part {
-            Part::None | Part::Suspended { .. } => return None,
-            Part::Meeting(store, _) => (store.number(), Place::Founding(self.facts.founders())),
-            Part::Joining(store) => {
-                (store.number(), store.pledge().map_or(Place::Joining, |pledge| Place::Pledged(pledge.to)))
-            }
-            Part::Restoring(restoring) => return Some(restoring.standing()),
-            Part::Core(core, store) => (store.number(), Place::In(core.era().id())),
+    pub(super) fn record_pong(&mut self, from: Option<ReplicaId>, [sent_ns, clock_ns]: [u64; 2]) {
+        if let (Role::Voting(core, _), Some(from)) = (&mut self.role, from) {
+            let trip = RoundTrip { sent: Instant(sent_ns), remote: Instant(clock_ns), received: clock::now() };
+            core.record_round_trip(from, trip);
+        }
+    }
+
+    pub(super) fn balance_step(&mut self, now: Instant) -> Option<Operation> {
+        if let Role::Voting(core, _) = &mut self.role { core.balance_step(now) } else { None }
+    }
+
+    pub(super) fn take_outputs(&mut self) -> Vec<CoreOutput> {
+        if let Role::Voting(core, _) = &mut self.role { core.drain_outputs().collect() } else { Vec::new() }
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        if let Role::Suspended(retry_at) = self.role { Some(retry_at) } else { self.voter().map(Core::wake_at) }
+    }
+
+    pub(super) fn voter(&self) -> Option<&Core<Store>> {
+        if let Role::Voting(core, _) = &self.role { Some(core) } else { None }
+    }
+
+    pub(super) fn state(&self) -> Option<&State> {
+        self.voter()?.state()
+    }
+
+    pub(super) fn state_to_restore(&self) -> Option<&State> {
+        if let Role::Restoring(restoring) = &self.role { Some(restoring.state()) } else { None }
+    }
+
+    pub(super) fn is_bootstrapping(&self) -> bool {
+        matches!(self.role, Role::Bootstrapping(..))
+    }
+
+    /// Also reads the store, because the applied state lags behind it after a restart.
+    pub(super) fn has_registered(&self, node: NodeId) -> bool {
+        let Role::Voting(core, store) = &self.role else { return false };
+        let knows = |state: &State| state.latest(node).is_some() || state.roster().removed().contains(&node);
+        core.state().is_some_and(knows) || known(store).as_ref().is_some_and(knows)
+    }
+
+    /// Whether `peer` has an unknown store while another process of its node seems alive. Either a second process was
+    /// started, or the first has only just exited.
+    pub(super) fn is_duplicate(&self, now: Instant, peer: &Peer) -> bool {
+        let (Some(core), Some(node), Some(store)) = (self.voter(), peer.node, peer.store) else { return false };
+        let is_current = peer.replica.is_some() && peer.replica == core.state().and_then(|state| state.current(node));
+        // A bootstrapping process learns that the cluster exists, and exits.
+        let is_unknown = !core.era().names(node, store.number) && !matches!(store.place, Place::Founding(_));
+        is_unknown && !is_current && core.is_heard(node, now)
+    }
+
+    /// Returns the store status that this node sends to others.
+    pub(super) fn store_info(&self, env: &Env) -> Option<StoreInfo> {
+        let (store, place) = match &self.role {
+            Role::None | Role::Suspended(_) => return None,
+            Role::Bootstrapping(store, _) => (store, Place::Founding(env.facts.founders())),
+            Role::Joining(store) => (store, store.pledge().map_or(Place::Joining, |pledge| Place::Pledged(pledge.to))),
+            Role::Restoring(restoring) => return Some(restoring.status().into()),
+            Role::Voting(core, store) => (store, Place::In(core.era().id())),
         };
-        Some(Standing { number, place })
+        Some(Standing { number: store.number(), place }.into())
+    }
+
+    /// Returns the status for other threads.
+    pub(super) fn view(&self, env: &Env, net: &Network) -> CoreView {
+        let part = match &self.role {
+            Role::None => CorePart::None,
+            Role::Bootstrapping(..) => CorePart::Meeting,
+            Role::Joining(_) => CorePart::Joining,
+            Role::Restoring(_) => CorePart::Restoring,
+            Role::Suspended(_) => CorePart::Suspended,
+            Role::Voting(core, _) => CorePart::Voting(core.era().number),
+        };
+        // Core nodes send each other their store status when they connect, unless they are suspended.
+        let has_store = |node| net.peers().any(|peer| peer.node == Some(node) && peer.store.is_some());
+        let others = net.connected_core_nodes().filter(|node| part == CorePart::None || has_store(*node)).count();
+        let voter = self.voter();
+        let reaches_majority = 2 * (others + usize::from(voter.is_some())) > env.facts.settings.core_nodes().len();
+        let log = voter.map(|core| CoreLog {
+            round: core.round(),
+            applied: core.applied() as u64,
+            hears_majority: core.hears_majority(env.now),
+        });
+        CoreView { part, reaches_majority, leader: voter.and_then(Core::leader), log, sent: net.sent() }
+    }
+}
+
+/// Role changes.
+impl LocalCore {
+    /// Handles the store status on an inbound connection. Messages on earlier connections may have been lost.
+    pub(super) fn handle_inbound_store(&mut self, env: &Env, net: &mut Network, index: usize, status: Standing) {
+        let Some(node) = net.peer(index).node.filter(|node| net.other_core_nodes().contains(node)) else { return };
+        net.peer(index).store = Some(status);
+        if self.is_duplicate(env.now, net.peer(index)) {
+            // The peer closes the connection. Closing it here while the peer is sending could discard this reply.
+            net.peer(index).is_ignored = true;
+            return net.reply(index, &FromCore::Occupied);
+        }
+        // Pledge before replying, because the peer acts on the last status it receives.
+        self.pledge(env, net, status);
+        if let Some(own) = self.store_info(env) {
+            net.reply(index, &FromCore::Store(own));
+        }
+        // The peer may not be the process at its node's address, so reply on this connection.
+        if let Some(era) = self.voter().map(Core::era).filter(|era| status.place.era().number < era.number) {
+            net.reply(index, &FromCore::Era(Box::new(era.clone())));
+        }
+        self.input(env, net, CoreInput::Connected(node));
+        self.handle_store(env, net, node, status);
     }
 
     /// Handles the store status of another core node.
-    pub(super) fn handle_store_status(&mut self, node: NodeId, standing: Standing) {
-        let is_of_another = self.is_of_another_core(standing.place);
-        let Some(link) = self.links.iter_mut().find(|link| link.node == node) else { return };
-        let Standing { number, place } = standing;
-        match &mut self.part {
-            Part::None | Part::Suspended { .. } => {}
-            Part::Joining(_) => self.pledge(standing),
-            Part::Restoring(_) => self.hear_while_restoring(node, standing),
-            Part::Meeting(_, meeting) if matches!(place, Place::Founding(nodes) if nodes != self.facts.founders()) => {
-                meeting.forget(node);
-                if link.unknown_store_logged.replace(number) != Some(number) {
+    pub(super) fn handle_store(&mut self, env: &Env, net: &mut Network, node: NodeId, status: Standing) {
+        let Standing { number, place } = status;
+        let mut is_first_report = || self.unknown_stores.insert(node, number) != Some(number);
+        match &mut self.role {
+            Role::None | Role::Suspended(_) => {}
+            Role::Joining(_) => self.pledge(env, net, status),
+            Role::Restoring(restoring) => {
+                restoring.record(node, status);
+                self.try_form(env, net);
+            }
+            Role::Bootstrapping(_, bootstrap) if place == Place::Founding(env.facts.founders()) => {
+                bootstrap.record(node, number);
+                self.try_form(env, net);
+            }
+            // A node that has a configuration sends it, and is counted then.
+            Role::Bootstrapping(_, bootstrap) => {
+                bootstrap.forget(node);
+                if matches!(place, Place::Founding(_)) && is_first_report() {
                     tracing::error!(
                         node = node.0,
                         "this core node would create the cluster with other nodes; list the same nodes in [[peers]] \
                          everywhere and restart it"
                     );
-                }
-            }
-            // A node that has a configuration sends it, and is counted then.
-            Part::Meeting(_, meeting) if matches!(place, Place::Founding(_)) => {
-                meeting.hear(node, number);
-                self.end_meeting();
-            }
-            Part::Meeting(_, meeting) => {
-                meeting.forget(node);
-                if place.era().number == 0 && link.unknown_store_logged.replace(number) != Some(number) {
+                } else if place.era().number == 0 && is_first_report() {
                     tracing::warn!(
                         node = node.0,
                         "this core node has no cluster and was started without --create; if the cluster is new, \
@@ -95,35 +261,32 @@ impl Control {
                     );
                 }
             }
-            Part::Core(core, _) => {
-                let is_named = core.era().names(node, number);
-                let said = core::mem::replace(&mut link.unknown_store_logged, (!is_named).then_some(number));
-                if !is_named && said != Some(number) && is_of_another {
-                    tracing::error!(
-                        node = node.0,
-                        "this core node belongs to a core that was restored from another store; stop it, empty its \
-                         node.data_dir, start it without --create, and run `quorate core replace {node} --connect \
-                         HOST:PORT`"
-                    );
-                } else if !is_named && said != Some(number) {
-                    tracing::error!(
-                        node = node.0,
-                        "this core node has lost its disk and does not vote; run `quorate core replace {node} \
-                         --connect HOST:PORT`"
-                    );
-                    self.log_if_majority_is_lost();
+            Role::Voting(core, _) => {
+                if core.era().names(node, number) {
+                    self.unknown_stores.remove(&node);
+                } else if is_first_report() {
+                    let eras = [core.era().id(), place.era()];
+                    self.log_unknown_store(env, node, eras);
                 }
-                self.input(CoreInput::Standing { from: node, standing });
+                self.input(env, net, CoreInput::Standing { from: node, standing: status });
             }
         }
     }
 
-    /// Logs if so many core nodes have lost their stores that none can be readmitted.
-    fn log_if_majority_is_lost(&self) {
-        let lost = self.links.iter().filter(|link| link.unknown_store_logged.is_some());
-        let lost: Vec<u16> = lost.map(|link| link.node.0).collect();
-        let node_count = self.facts.settings.core_nodes().len();
-        if 2 * (node_count - lost.len()) <= node_count {
+    fn log_unknown_store(&self, env: &Env, node: NodeId, [own, theirs]: [EraId; 2]) {
+        if theirs.number >= own.number.max(1) && theirs.restored_from != own.restored_from {
+            return tracing::error!(
+                node = node.0,
+                "this core node belongs to a core that was restored from another store; stop it, empty its \
+                 node.data_dir, start it without --create, and run `quorate core replace {node} --connect HOST:PORT`"
+            );
+        }
+        tracing::error!(
+            node = node.0,
+            "this core node has lost its disk and does not vote; run `quorate core replace {node} --connect HOST:PORT`"
+        );
+        let lost: Vec<u16> = self.unknown_stores.keys().map(|node| node.0).collect();
+        if 2 * lost.len() >= env.facts.settings.core_nodes().len() {
             tracing::error!(
                 ?lost,
                 "a majority of core nodes lost their disks; groups keep serving but cannot fail over; restart those \
@@ -133,122 +296,123 @@ impl Control {
         }
     }
 
-    /// Handles the store status on an inbound connection. Messages on earlier connections may have been lost.
-    pub(super) fn hear_visitor(&mut self, index: usize, node: NodeId, standing: Standing) {
-        if !self.is_other_core_node(node) {
-            return;
-        }
-        self.visitors[index].shown = Some(standing);
-        let conn = self.visitors[index].conn;
-        if self.is_rival(index) {
-            // The peer closes the connection. Closing it here while the peer is sending could discard this reply.
-            self.visitors[index].is_rival = true;
-            return self.send(conn, &FromCore::Occupied);
-        }
-        // Pledge before replying, because the peer acts on the last status it receives.
-        self.pledge(standing);
-        if let Some(own) = self.standing() {
-            self.send(conn, &FromCore::Store(own.into()));
-        }
-        // The peer may not be the process at its node's address, so reply on this connection.
-        if let Some(era) = self.core().map(Core::era).filter(|era| standing.place.era().number < era.number).cloned() {
-            self.send(conn, &FromCore::Era(Box::new(era)));
-        }
-        self.input(CoreInput::Connected(node));
-        self.handle_store_status(node, standing);
-    }
-
-    fn is_other_core_node(&self, node: NodeId) -> bool {
-        self.links.iter().any(|link| link.node == node)
-    }
-
-    /// Whether an inbound peer has an unknown store while another process of its node seems alive. Either a second
-    /// process was started, or the first has only just exited.
-    pub(super) fn is_rival(&self, index: usize) -> bool {
-        let Part::Core(core, _) = &self.part else { return false };
-        let Visitor { node: Some(node), run, shown: Some(shown), .. } = self.visitors[index] else {
-            return false;
-        };
-        let is_current = run.is_some() && run == core.state().and_then(|state| state.current(node));
-        // A bootstrapping process learns that the cluster exists, and exits.
-        let is_stranger = !core.era().names(node, shown.number) && !matches!(shown.place, Place::Founding(_));
-        is_stranger && !is_current && core.is_heard(node, self.now)
-    }
-
     /// Handles the configuration reported by another core node.
-    pub(super) fn hear_era(&mut self, node: NodeId, era: Box<Era>) {
-        if !self.is_other_core_node(node) {
-            return;
-        }
-        match &mut self.part {
-            Part::None | Part::Restoring(_) | Part::Suspended { .. } => {}
-            Part::Meeting(_, meeting) => {
-                meeting.hear_era(node, era);
-                self.end_meeting();
+    pub(super) fn handle_era(&mut self, env: &Env, net: &mut Network, node: NodeId, era: Box<Era>) {
+        match &mut self.role {
+            _ if !net.other_core_nodes().contains(&node) => {}
+            Role::Bootstrapping(_, bootstrap) => {
+                bootstrap.record_era(node, era);
+                self.try_form(env, net);
             }
-            Part::Joining(store) if era.admits(self.facts.node, store.number(), store.pledge()) => {
-                let store = (**store).clone();
-                self.take_part(store, &era);
+            Role::Joining(store) if era.admits(env.facts.node, store.number(), store.pledge()) => {
+                let store = store.clone();
+                self.become_voter(env, net, store, *era);
             }
-            Part::Joining(_) => {}
-            Part::Core(..) => self.input(CoreInput::Era { from: node, era }),
+            Role::Voting(..) => self.input(env, net, CoreInput::Era { from: node, era }),
+            Role::None | Role::Joining(_) | Role::Restoring(_) | Role::Suspended(_) => {}
         }
     }
 
-    /// Finishes bootstrap once its outcome is known.
-    pub(super) fn end_meeting(&mut self) {
-        let Part::Meeting(store, meeting) = &self.part else { return };
-        let mut store = (**store).clone();
-        match meeting.outcome() {
-            Met::Waiting => {}
-            Met::Excluded => {
-                // Persist this for the next start.
-                store.set_usage(Use::Join);
-                tracing::error!(
-                    node = self.facts.node.0,
-                    "--create was given, but the cluster already exists and this node's core store is lost; \
-                     exiting; start it without --create and run `quorate core replace`"
-                );
-                std::process::exit(1);
-            }
-            Met::Agreed(era) => {
-                // A new cluster may start at the latest version, without a round of confirmations.
-                store.require(FeatureVersion::LATEST);
-                tracing::info!(node = self.facts.node.0, "all core nodes are present; creating the cluster");
-                self.take_part(store, &era);
-            }
+    /// Discards the status of a core node whose link is down, because another process may answer next.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        match &mut self.role {
+            Role::Bootstrapping(_, bootstrap) => bootstrap.forget(node),
+            Role::Restoring(restoring) => restoring.forget(node),
+            Role::None | Role::Joining(_) | Role::Voting(..) | Role::Suspended(_) => {}
         }
     }
 
-    /// Takes part in the core, in an era that names the store here.
-    pub(super) fn take_part(&mut self, mut store: Store, era: &Era) {
-        store.begin_era(era);
-        tracing::info!(node = self.facts.node.0, era = era.number, "joined the consistent core");
-        self.part = Part::core(&self.facts, store, era.clone());
-        self.suspend_if_store_failed();
+    /// Finishes a bootstrap or a restore once its outcome is known.
+    pub(super) fn try_form(&mut self, env: &Env, net: &mut Network) {
+        let formed = match &mut self.role {
+            Role::Bootstrapping(store, bootstrap) => match bootstrap.outcome() {
+                Outcome::Waiting => None,
+                Outcome::Excluded => {
+                    // Persist this for the next start.
+                    store.set_usage(Use::Join);
+                    fatal!(
+                        node = env.facts.node.0,
+                        "--create was given, but the cluster already exists and this node's core store is lost; \
+                         exiting; start it without --create and run `quorate core replace`"
+                    )
+                }
+                Outcome::Agreed(era) => {
+                    // A new cluster may start at the latest version, without a round of confirmations.
+                    store.require(FeatureVersion::LATEST);
+                    tracing::info!(node = env.facts.node.0, "all core nodes are present; creating the cluster");
+                    Some((store.clone(), *era))
+                }
+            },
+            Role::Restoring(restoring) => restoring.try_finish(env.facts.node),
+            Role::None | Role::Joining(_) | Role::Voting(..) | Role::Suspended(_) => None,
+        };
+        if let Some((store, era)) = formed {
+            self.become_voter(env, net, store, era);
+        }
+    }
+
+    fn become_voter(&mut self, env: &Env, net: &mut Network, mut store: Store, era: Era) {
+        store.begin_era(&era);
+        tracing::info!(node = env.facts.node.0, era = era.number, "joined the consistent core");
+        self.role = Role::voting(&env.facts, store, era);
         // Both ends must treat earlier messages as lost.
-        if let Some(standing) = self.standing() {
-            self.say_to_core(&ToCore::Store(standing.into()));
+        self.announce_store(env, net);
+        net.other_core_nodes().into_iter().for_each(|node| self.input(env, net, CoreInput::Connected(node)));
+    }
+
+    /// Binds a blank store to the first node that offers to restore the core.
+    fn pledge(&mut self, env: &Env, net: &mut Network, status: Standing) {
+        let Role::Joining(store) = &mut self.role else { return };
+        let Some(pledge) = status.place.wants_pledge(status.number).filter(|_| store.pledge().is_none()) else {
+            return;
+        };
+        store.set_pledge(pledge);
+        self.announce_store(env, net);
+        tracing::info!(node = env.facts.node.0, "waiting for the consistent core to be restored");
+    }
+
+    /// Sends the store's new status, if it has reached the disk.
+    fn announce_store(&mut self, env: &Env, net: &mut Network) {
+        self.suspend_if_store_failed(env, net);
+        if let Some(store) = self.store_info(env) {
+            net.send_to_core(&ToCore::Store(store));
         }
-        let others: Vec<NodeId> = self.links.iter().map(|link| link.node).collect();
-        others.into_iter().for_each(|node| self.input(CoreInput::Connected(node)));
+    }
+
+    /// Must follow every call that may write to the store, before anything is sent or read from the core.
+    pub(super) fn suspend_if_store_failed(&mut self, env: &Env, net: &mut Network) {
+        let (Role::Voting(_, store) | Role::Joining(store)) = &self.role else { return };
+        let Some(error) = store.write_failure() else { return };
+        tracing::error!(
+            path = %store_path(&env.facts.settings).display(),
+            %error,
+            "cannot write the core store; this node keeps serving data but does not vote; free space or repair the disk, and \
+             it resumes without a restart"
+        );
+        self.role = Role::Suspended(env.now.saturating_add(RESUME_EVERY));
+        net.reconnect();
+    }
+
+    pub(super) fn try_resume(&mut self, env: &Env, net: &mut Network) {
+        match &mut self.role {
+            Role::Suspended(retry_at) if *retry_at <= env.now => *retry_at = env.now.saturating_add(RESUME_EVERY),
+            _ => return,
+        }
+        let Some(store) = reopen(&env.facts) else { return };
+        tracing::info!("the core store is writable again; rejoining the consistent core");
+        self.role = Role::new(&env.facts, store);
+        self.suspend_if_store_failed(env, net);
+        net.reconnect();
     }
 }
 
-impl Part {
-    /// Prepares to restore the core from `store`; `None` if it holds nothing to restore.
-    pub(crate) fn restoring(facts: &Facts, store: Store) -> Option<Self> {
-        let restoring = Restoring::new(facts.node, store, facts.settings.core_nodes())?;
-        Some(Self::Restoring(Box::new(restoring)))
-    }
-
-    /// Resumes the role recorded in `store`.
-    pub(crate) fn new(facts: &Facts, store: Store) -> Self {
+impl Role {
+    fn new(facts: &Facts, store: Store) -> Self {
         match (store.era(), store.usage()) {
-            (Some(era), _) => Self::core(facts, store, era),
+            (Some(era), _) => Self::voting(facts, store, era),
             (None, Use::Found) => {
-                let meeting = Meeting::new((facts.node, store.number()), facts.settings.core_nodes());
-                Self::Meeting(Box::new(store), Box::new(meeting))
+                let bootstrap = Bootstrap::new((facts.node, store.number()), facts.settings.core_nodes());
+                Self::Bootstrapping(store, bootstrap)
             }
             (None, Use::Join) => {
                 tracing::warn!(
@@ -259,39 +423,27 @@ impl Part {
                     facts.node
                 );
                 store.survive_write_failures();
-                Self::Joining(Box::new(store))
+                Self::Joining(store)
             }
         }
     }
 
-    /// Returns the role for status reports.
-    pub(super) fn shown(&self) -> CorePart {
-        match self {
-            Self::None => CorePart::None,
-            Self::Meeting(..) => CorePart::Meeting,
-            Self::Joining(_) => CorePart::Joining,
-            Self::Restoring(_) => CorePart::Restoring,
-            Self::Suspended { .. } => CorePart::Suspended,
-            Self::Core(core, _) => CorePart::Voting(core.era().number),
-        }
-    }
-
-    /// Takes part in the core.
-    pub(super) fn core(facts: &Facts, store: Store, era: Era) -> Self {
-        let replication = facts.settings.replication();
-        let settings = CoreSettings {
-            me: facts.node,
-            nodes: facts.settings.core_nodes().to_vec(),
-            era,
-            birth: facts.birth(),
-            suspicion: replication.suspicion,
-            patience: facts.patience(),
-            // A core election must finish within the suspicion timeout, whatever its value.
-            round: (replication.suspicion * 4 / 15).min(ROUND_MAX),
-        };
+    fn voting(facts: &Facts, store: Store, era: Era) -> Self {
+        let (me, nodes) = (facts.node, facts.settings.core_nodes().to_vec());
+        let (birth, suspicion, patience) = (facts.birth(), facts.settings.replication().suspicion, facts.patience());
+        // A core election must finish within the suspicion timeout, whatever its value.
+        let round = (suspicion * 4 / 15).min(ROUND_MAX);
+        let settings = CoreSettings { me, nodes, era, birth, suspicion, patience, round };
         store.survive_write_failures();
         let mut core = Core::new(settings, store.clone(), clock::now());
         core.balancer_mut().configure(facts.settings.balance());
-        Self::Core(Box::new(core), Box::new(store))
+        Self::Voting(Box::new(core), store)
     }
+}
+
+fn reopen(facts: &Facts) -> Option<Store> {
+    let (path, identity) = store_of(facts);
+    let probe = path.with_extension("probe");
+    fs::write(&probe, vec![0xA5; HEADROOM_BYTES]).and(fs::remove_file(&probe)).ok()?;
+    Store::open(&path, &identity).inspect_err(|error| tracing::warn!(%error, "cannot reopen the core store")).ok()?
 }

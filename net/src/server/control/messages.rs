@@ -15,7 +15,7 @@ use quorate_engine::control::journal::Recorded;
 use quorate_engine::control::operation::{Operation, Outcome};
 use quorate_engine::control::record::{Ask, News};
 use quorate_engine::control::roster::{Doors, Unwelcome};
-use quorate_engine::control::state::Resumption;
+use quorate_engine::control::state::{Resumption, State};
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId, ReplicaId};
@@ -27,130 +27,97 @@ use serde::{Deserialize, Serialize};
 use super::updates::Batch;
 use crate::protocol::wire::Control;
 
-/// From a node to one of the core.
+/// A message from any node to a core node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ToCore {
-    /// A process of the node that greeted has started.
+    /// Requests an incarnation for the process that has drawn `nonce`.
     Register {
-        /// Drawn at its start.
         nonce: u64,
-        /// Whether it holds no group, and keeps copies of keys.
         #[serde(default)]
         is_cache: bool,
-        /// The incarnation whose log it has loaded. Only clusters of feature version 2 have logs.
+        /// The incarnation whose log it has loaded. Needs feature version 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         resumption: Option<Resumption>,
     },
-    /// It lives.
+    /// Shows that the sender is alive.
     Heartbeat(Heartbeat),
-    /// Answers [`FromCore::Ping`].
-    Pong {
-        /// As in the ping.
-        sent_ns: u64,
-        /// Its own monotonic clock.
-        clock_ns: u64,
-    },
-    /// A replica of it asks for a decision about its group.
-    Ask {
-        /// The replica.
-        from: ReplicaId,
-        /// The group.
-        group: GroupId,
-        /// What it asks for.
-        ask: Ask,
-    },
-    /// It wants to be told what has happened.
+    /// Answers [`FromCore::Ping`] with the sender's monotonic clock.
+    Pong { sent_ns: u64, clock_ns: u64 },
+    /// Requests a decision about a group.
+    Ask { from: ReplicaId, group: GroupId, ask: Ask },
+    /// Subscribes to the events from index `next` on.
     Events {
-        /// From this index on.
         next: u64,
-        /// The cluster that it belongs to, if it knows. This is its first message.
+        /// The sender's cluster, if it knows. This is its first message.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         founding: Option<Founding>,
     },
-    /// It wants something of the core.
-    Operate {
-        /// Which run of it.
-        from: ReplicaId,
-        /// Its number.
-        number: u64,
-        /// What it wants.
-        operation: Operation,
-    },
-    /// How busy its CPUs are. Needs feature version 2.
-    Load {
-        /// Its incarnation.
-        from: ReplicaId,
-        /// By CPU.
-        report: LoadReport,
-    },
-    /// It enforces the users of a roster. Needs feature version 3.
-    UsersApplied {
-        /// The index that they came with.
-        index: u64,
-    },
-    /// From one node of the core to another, first of all: which store it has.
+    /// Submits an operation. A retry has the same number.
+    Operate { from: ReplicaId, number: u64, operation: Operation },
+    /// The load of the sender's CPUs. Needs feature version 2.
+    Load { from: ReplicaId, report: LoadReport },
+    /// Confirms that the sender enforces the users of this index. Needs feature version 3.
+    UsersApplied { index: u64 },
+    /// The first message between core nodes.
     Store(StoreInfo),
-    /// From one node of the core to another: in which era it is.
+    /// The sending core node's configuration.
     Era(Box<Era>),
-    /// From one node of the core to another.
-    Consensus {
-        /// In which era it was sent.
-        era: EraId,
-        /// What it says.
-        message: Box<Message<Entry>>,
-    },
+    /// A consensus message, and the configuration in which it was sent.
+    Consensus { era: EraId, message: Box<Message<Entry>> },
 }
 
-/// What the core knows of the incarnation of a log that it has accepted.
+impl ToCore {
+    /// Returns the incarnation that the message claims to be from.
+    pub(super) fn sender(&self) -> Option<ReplicaId> {
+        match self {
+            Self::Heartbeat(heartbeat) => Some(heartbeat.from),
+            Self::Ask { from, .. } | Self::Operate { from, .. } | Self::Load { from, .. } => Some(*from),
+            _ => None,
+        }
+    }
+}
+
+/// The core's record of an incarnation whose log it has accepted.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct LogStanding {
+pub(super) struct AcceptedLog {
     pub(super) last_operation: u64,
 }
 
-/// From a node of the core to any node.
+/// A message from a core node to any node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FromCore {
-    /// To a core node that has shown its own, and to any other node first of all: which store the node that answers has.
+    /// Answers [`ToCore::Store`], and is the first message to a node outside the core.
     Store(StoreInfo),
-    /// To one that has shown that it is in an earlier era, or in none: in which one the node that answers is.
+    /// The sender's configuration, for a core node that has an earlier one or none.
     Era(Box<Era>),
-    /// To one whose store the core does not know: another process of its node is heard. The connection ends.
+    /// The recipient's store is unknown, and another process of its node is alive. The recipient disconnects.
     Occupied,
-    /// A process of the node that greeted has been registered.
+    /// Answers [`ToCore::Register`].
     Registered {
-        /// As this run.
-        run: ReplicaId,
-        /// What that process has drawn at its start.
+        #[serde(rename = "run")]
+        replica: ReplicaId,
         nonce: u64,
-        /// Present if the process may use the log that it has shown.
+        /// Present if the process may use its log.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        log: Option<LogStanding>,
+        log: Option<AcceptedLog>,
     },
-    /// Which run of the node that greeted counts.
+    /// The latest incarnation of the recipient's node.
     Current {
-        /// The run.
-        run: ReplicaId,
+        #[serde(rename = "run")]
+        replica: ReplicaId,
     },
-    /// What has happened, in its order.
+    /// Events, in order.
     Events(Vec<Recorded>),
-    /// Something that the node wanted has ended.
-    Operated {
-        /// For which run of it.
-        to: ReplicaId,
-        /// Its number.
-        number: u64,
-        /// How it ended.
-        outcome: Outcome,
-    },
-    /// The node that greeted is not to be registered, or not to stay.
+    /// Answers [`ToCore::Operate`].
+    Operated { to: ReplicaId, number: u64, outcome: Outcome },
+    /// The recipient may not join the cluster, or must leave it.
     Unwelcome(Unwelcome),
-    /// Who belongs to the cluster.
+    /// The cluster's members and settings.
     Roster {
-        /// Grows with each change.
         version: u64,
-        /// Where nodes are reached that have said so.
-        doors: BTreeMap<NodeId, Doors>,
-        /// Nodes that were taken out.
+        /// The addresses that nodes have announced.
+        #[serde(rename = "doors")]
+        listeners: BTreeMap<NodeId, Doors>,
         removed: Vec<NodeId>,
         /// The upgrade status, with the index of the core's next event. Version 1 neither sends nor reads it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -162,18 +129,14 @@ pub(super) enum FromCore {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         users: Option<(u64, Vec<(String, String)>)>,
     },
-    /// Requests a reading of the node's clock. Needs feature version 3.
-    Ping {
-        /// The core node's monotonic clock.
-        sent_ns: u64,
-    },
-    /// Many [`FromCore::News`] at once. Needs feature version 3.
+    /// Requests a reading of the recipient's clock. Needs feature version 3.
+    Ping { sent_ns: u64 },
+    /// Many [`FromCore::Update`]s at once. Needs feature version 3.
     Updates(Batch),
-    /// What is known about a group.
-    News {
-        /// The group.
+    /// A group's configuration.
+    #[serde(rename = "News")]
+    Update {
         group: GroupId,
-        /// What is known.
         news: Box<News>,
         /// Members that are gone, if the group cannot be led again without them.
         missing: Vec<ReplicaId>,
@@ -186,10 +149,34 @@ pub(super) enum FromCore {
     },
 }
 
+impl FromCore {
+    pub(super) fn roster(state: &State) -> Self {
+        let (roster, index) = (state.roster(), state.journal().next());
+        Self::Roster {
+            version: roster.version(),
+            listeners: roster.doors().clone(),
+            removed: roster.removed().iter().copied().collect(),
+            upgrade: Some((index, state.upgrade_status())),
+            quorums: state.quorum_policy().map(|policy| (index, policy)),
+            users: Some((index, rules_of(state))),
+        }
+    }
+
+    /// Returns the full state, for a node that has just connected.
+    pub(super) fn snapshot(state: &State, node: NodeId) -> impl Iterator<Item = Self> {
+        let removed = state.roster().removed().contains(&node).then_some(Self::Unwelcome(Unwelcome::Removed));
+        let current = state.latest(node).map(|replica| Self::Current { replica });
+        let updates = state.groups().filter_map(|record| state.news(record.active().group));
+        // Not batched: an outdated build must get as far as registering, to learn why it is refused.
+        let updates = updates.map(|update| Self::from(&GroupNews::of(state, update)));
+        removed.into_iter().chain(current).chain([Self::roster(state)]).chain(updates)
+    }
+}
+
 impl From<&GroupNews> for FromCore {
     fn from(GroupNews { news, missing, is_closing, map }: &GroupNews) -> Self {
         let (group, news, map) = (news.active.group, Box::new(News::clone(news)), map.as_deref().cloned());
-        Self::News { group, news, missing: missing.to_vec(), is_closing: *is_closing, map }
+        Self::Update { group, news, missing: missing.to_vec(), is_closing: *is_closing, map }
     }
 }
 
@@ -214,10 +201,15 @@ impl From<Standing> for StoreInfo {
     }
 }
 
-/// Appends a frame to `out`.
-pub(super) fn encode(words: &impl Serialize, out: &mut Vec<u8>) {
-    let json = serde_json::to_string(words).expect("numbers, texts and lists have a form in JSON");
-    Control { json: &json }.encode(out);
+pub(super) fn rules_of(state: &State) -> Vec<(String, String)> {
+    let users = state.keyspace().users();
+    users.map(|(name, stored)| (name.to_owned(), String::from_utf8_lossy(&stored.value).into())).collect()
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
+    let mut frame = Vec::new();
+    Control { json: &serde_json::to_string(message).expect("plain data") }.encode(&mut frame);
+    frame
 }
 
 #[cfg(test)]

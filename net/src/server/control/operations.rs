@@ -1,102 +1,109 @@
-//! Submits this node's operations to the core one at a time, and retries each until its outcome arrives.
+//! Numbers this node's core operations, and retries one at a time until its outcome arrives or it times out.
 
 use std::time::Duration;
 
-use quorate_engine::control::core::CoreInput;
 use quorate_engine::control::operation::{Operation, Outcome};
-use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
 
-use super::Control;
-use super::messages::ToCore;
-use crate::server::context::exchange::{Asker, Wanted};
+use super::env::Env;
+use super::local_core::LocalCore;
+use crate::server::context::exchange::{Caller, CoreRequest};
 
-/// The retry interval of an unanswered operation.
-const OPERATE_EVERY: Duration = Duration::from_millis(100);
+const RETRY_EVERY: Duration = Duration::from_millis(100);
+/// How long the core has to report a zone before it is registered again.
+const REGISTER_ZONE_EVERY: Duration = Duration::from_secs(1);
+/// A balancer's order that could not be submitted in this time is outdated.
+const ORDER_VALID_FOR: Duration = Duration::from_secs(1);
 
-/// The operation in flight.
-pub(super) struct Wish {
-    pub(super) wanted: Wanted,
-    pub(super) number: u64,
-    pub(super) say_at: Instant,
+#[derive(Default)]
+pub(super) struct Operations {
+    in_flight: Option<CoreRequest>,
+    /// The number of the latest operation.
+    number: u64,
+    send_at: Instant,
+    is_announced: bool,
+    register_zone_at: Instant,
 }
 
-/// Wraps one of the control thread's own operations, which have no deadline.
-fn own(operation: Operation) -> Wanted {
-    Wanted { by: Asker::Control, operation, until: Instant(u64::MAX) }
-}
-
-impl Control {
-    /// Sends the queued operations to the core, one at a time, once this node is registered.
-    pub(super) fn submit_operations(&mut self) {
-        let Some(from) = self.run else { return };
-        self.wish.take_if(|wish| wish.wanted.until <= self.now);
-        if self.wish.is_none() {
-            let Some(wanted) = self.next_wanted() else { return };
-            self.wish_count += 1;
-            self.wish = Some(Wish { wanted, number: self.wish_count, say_at: self.now });
-        }
-        let Some(wish) = self.wish.as_mut().filter(|wish| wish.say_at <= self.now) else { return };
-        wish.say_at = self.now.saturating_add(OPERATE_EVERY);
-        let (number, operation) = (wish.number, wish.wanted.operation.clone());
-        self.say_to_core(&ToCore::Operate { from, number, operation: operation.clone() });
-        self.input(CoreInput::Operate { from, number, operation });
+impl Operations {
+    /// Whether the last operation has completed or timed out.
+    pub(super) fn is_idle(&self, now: Instant) -> bool {
+        self.in_flight.as_ref().is_none_or(|request| request.deadline <= now)
     }
 
-    /// Until this node is admitted, it sends only the keys of a backup.
-    fn next_wanted(&mut self) -> Option<Wanted> {
-        if self.manifest.is_none() {
-            return self.take_restored_keys().map(own);
-        }
-        self.announcement()
-            .or_else(|| self.take_restored_keys().map(own))
-            .or_else(|| self.upgrade.take_step().map(own))
-            .or_else(|| self.take_zone_step().map(own))
-            .or_else(|| self.known.take_offer().map(own))
-            .or_else(|| self.shared.exchange.take_wanted(self.now))
-            .or_else(|| self.reports())
-            .or_else(|| self.take_balance_step())
+    /// Replaces the operation in flight.
+    pub(super) fn start(&mut self, now: Instant, next: Option<CoreRequest>) {
+        self.number += u64::from(next.is_some());
+        (self.in_flight, self.send_at) = (next, now);
     }
 
-    /// Has the core record an operation of this process, which proves that its log has been used.
-    pub(super) fn report_nothing(&mut self) {
-        self.wish_count += 1;
-        self.wish =
-            Some(Wish { wanted: own(Operation::Report(Vec::new())), number: self.wish_count, say_at: self.now });
+    /// Continues after `number` with an empty operation, which proves to the core that the saved log has been used.
+    pub(super) fn resume(&mut self, now: Instant, number: u64) {
+        self.number = number;
+        self.start(now, Some(internal(Operation::Report(Vec::new()))));
+    }
+
+    /// Returns the operation in flight and its number, if it is time to send it.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<(u64, Operation)> {
+        let request = self.in_flight.as_ref().filter(|_| self.send_at <= now)?;
+        self.send_at = now.saturating_add(RETRY_EVERY);
+        Some((self.number, request.operation.clone()))
+    }
+
+    /// Passes an outcome to its caller. Returns whether that operation was in flight.
+    pub(super) fn complete(&mut self, env: &Env, number: u64, outcome: Outcome) -> bool {
+        let Some(request) = self.in_flight.take_if(|_| number == self.number) else { return false };
+        match request.caller {
+            Caller::Control => {}
+            Caller::Cpu(cpu, key) => env.shared.exchange.post_outcome(cpu, key, outcome),
+            // The caller may have timed out.
+            Caller::Thread(reply) => drop(reply.send(outcome)),
+        }
+        true
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        self.in_flight.as_ref().map(|_| self.send_at)
     }
 
     /// Returns the one-time announcement of this node's addresses, if it knows them.
-    fn announcement(&mut self) -> Option<Wanted> {
-        if core::mem::replace(&mut self.is_announced, true) {
+    pub(super) fn take_announcement(&mut self, env: &Env) -> Option<Operation> {
+        if std::mem::replace(&mut self.is_announced, true) {
             return None;
         }
-        let doors = self.facts.settings.listen().advertised();
-        if doors.is_none() {
+        let listeners = env.facts.settings.listen().advertised();
+        if listeners.is_none() {
             tracing::warn!(
-                node = self.facts.node.0,
+                node = env.facts.node.0,
                 "a listener is bound to all addresses and listen.advertise is not set, so only nodes that list this \
                  one in [[peers]] can reach it; set listen.advertise"
             );
         }
-        Some(own(Operation::Announce(doors?)))
+        listeners.map(Operation::Announce)
     }
 
-    /// Returns what is to be reported to the core, if there is something.
-    fn reports(&self) -> Option<Wanted> {
-        let events = self.shared.exchange.take_reports();
-        (!events.is_empty()).then(|| own(Operation::Report(events)))
+    /// Returns the operation that corrects this node's zone in the core, if one is due.
+    pub(super) fn take_zone(&mut self, env: &Env) -> Option<Operation> {
+        let (node, zone) = (env.facts.node, env.facts.settings.zone());
+        (self.register_zone_at <= env.now && env.shared.exchange.quorums.has_other_zone(node, zone)).then(|| {
+            self.register_zone_at = env.now.saturating_add(REGISTER_ZONE_EVERY);
+            Operation::register_zone(node, zone)
+        })
     }
+}
 
-    pub(super) fn hear_outcome(&mut self, to: ReplicaId, number: u64, outcome: Outcome) {
-        let is_mine = |wish: &mut Wish| self.run == Some(to) && wish.number == number;
-        if let Some(Wish { wanted, .. }) = self.wish.take_if(is_mine) {
-            match wanted.by {
-                Asker::Control => {}
-                Asker::Cpu(cpu, key) => self.shared.exchange.post_outcome(cpu, key, outcome),
-                // The caller may have timed out.
-                Asker::Thread(asked) => drop(asked.send(outcome)),
-            }
-            self.submit_operations();
+/// Wraps one of the control thread's own operations, which have no deadline.
+pub(super) fn internal(operation: Operation) -> CoreRequest {
+    CoreRequest { caller: Caller::Control, operation, deadline: Instant(u64::MAX) }
+}
+
+/// Takes another thread's operation, or else unreported events, or else an order of the balancer.
+pub(super) fn take_queued(env: &Env, core: &mut LocalCore) -> Option<CoreRequest> {
+    env.shared.exchange.take_operation(env.now).or_else(|| {
+        let events = env.shared.exchange.take_reports();
+        if !events.is_empty() {
+            return Some(internal(Operation::Report(events)));
         }
-    }
+        Some(CoreRequest { deadline: env.now.saturating_add(ORDER_VALID_FOR), ..internal(core.balance_step(env.now)?) })
+    })
 }

@@ -13,79 +13,78 @@
 
 use std::time::Duration;
 
-use quorate_engine::control::core::CoreInput;
 use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
 
-use super::{Control, Part};
-use crate::io::transport::{Close, CloseReason, ConnId};
+use super::env::Env;
+use super::network::Network;
+use crate::io::transport::{Close, CloseReason, ConnId, Outbox};
+use crate::server::context::members::Members;
 
 /// Probes per process. Some hosts accept connections and close them at once.
 const ATTEMPTS_MAX: u8 = 8;
 const TIMEOUT_FIRST: Duration = Duration::from_millis(25);
 
-/// A connection attempt that tests whether a process is still listening.
-#[derive(Debug)]
-pub(super) struct Probe {
+#[derive(Default)]
+pub(super) struct Probes(Vec<Probe>);
+
+struct Probe {
     conn: ConnId,
-    run: ReplicaId,
+    target: Target,
     /// `None` once it is being closed.
     deadline: Option<Instant>,
+}
+
+pub(super) struct Target {
+    replica: ReplicaId,
     attempt: u8,
 }
 
-impl Control {
-    /// Probes an incarnation whose connection has closed, if `reason` suggests a crash.
-    pub(super) fn probe(&mut self, run: Option<ReplicaId>, reason: CloseReason) {
-        if let Some(run) = run.filter(|_| is_lost(reason)) {
-            self.ask_whether_over(run, 1);
-        }
+pub(super) enum Finding {
+    Gone(ReplicaId),
+    Suspect(Target),
+}
+
+impl Probes {
+    pub(super) fn start(&mut self, env: &Env, outbox: &mut Outbox, members: &Members, target: Target) {
+        let Some(address) = members.peer_door(&env.facts, target.replica.node, None) else { return };
+        let deadline = Some(env.now.saturating_add(TIMEOUT_FIRST * (1 << (target.attempt - 1))));
+        self.0.extend(outbox.connect(address).map(|conn| Probe { conn, target, deadline }));
     }
 
-    fn ask_whether_over(&mut self, run: ReplicaId, attempt: u8) {
-        if !matches!(self.part, Part::Core(..)) {
-            return;
+    /// Interprets the close of a probe, or of an inbound connection from `peer`.
+    pub(super) fn handle_close(
+        &mut self,
+        net: &Network,
+        conn: ConnId,
+        reason: CloseReason,
+        peer: Option<ReplicaId>,
+    ) -> Option<Finding> {
+        if let (Some(replica), CloseReason::Ended | CloseReason::Broken { .. }) = (peer, reason) {
+            return Some(Finding::Suspect(Target { replica, attempt: 1 }));
         }
-        let Some(address) = self.members.peer_door(&self.facts, run.node, None) else { return };
-        if let Ok(conn) = self.outbox.connect(address) {
-            let deadline = Some(self.now.saturating_add(TIMEOUT_FIRST * (1 << (attempt - 1))));
-            self.probes.push(Probe { conn, run, deadline, attempt });
-        }
-    }
-
-    pub(super) fn is_probe(&self, conn: ConnId) -> bool {
-        self.probes.iter().any(|probe| probe.conn == conn)
-    }
-
-    /// Handles the result of a probe, if `conn` is one.
-    pub(super) fn end_probe(&mut self, conn: ConnId, reason: CloseReason) {
-        let Some(index) = self.probes.iter().position(|probe| probe.conn == conn) else { return };
-        let Probe { run, attempt, .. } = self.probes.swap_remove(index);
+        let index = self.0.iter().position(|probe| probe.conn == conn)?;
+        let Target { replica, attempt } = self.0.swap_remove(index).target;
         if reason == (CloseReason::Unreachable { errno: libc::ECONNREFUSED }) {
-            tracing::debug!(node = run.node.0, incarnation = run.incarnation.0, "the process of a node is over");
-            self.input(CoreInput::Gone(run));
-        } else if attempt < ATTEMPTS_MAX && !self.visitors.iter().any(|visitor| visitor.node == Some(run.node)) {
-            tracing::debug!(node = run.node.0, attempt, %reason, "liveness probe was inconclusive; retrying");
-            self.ask_whether_over(run, attempt + 1);
+            tracing::debug!(node = replica.node.0, incarnation = replica.incarnation.0, "a node's process has exited");
+            return Some(Finding::Gone(replica));
         }
+        (attempt < ATTEMPTS_MAX && !net.peers().any(|peer| peer.node == Some(replica.node))).then(|| {
+            tracing::debug!(node = replica.node.0, attempt, %reason, "liveness probe was inconclusive; retrying");
+            Finding::Suspect(Target { replica, attempt: attempt + 1 })
+        })
     }
 
-    /// Returns when the next probe times out.
-    pub(super) fn probe_deadline(&self) -> Option<Instant> {
-        self.probes.iter().filter_map(|probe| probe.deadline).min()
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        self.0.iter().filter_map(|probe| probe.deadline).min()
     }
 
     /// Closes the probes that have timed out, which repeats them.
-    pub(super) fn expire_probes(&mut self) {
-        for probe in &mut self.probes {
-            if probe.deadline.take_if(|deadline| *deadline <= self.now).is_some() {
-                self.outbox.close(probe.conn, Close::Now);
+    pub(super) fn expire(&mut self, now: Instant, outbox: &mut Outbox) {
+        for probe in &mut self.0 {
+            if probe.deadline.take_if(|deadline| *deadline <= now).is_some() {
+                outbox.close(probe.conn, Close::Now);
             }
         }
     }
-}
-
-/// Whether a crash of the peer could have caused this close.
-fn is_lost(reason: CloseReason) -> bool {
-    matches!(reason, CloseReason::Ended | CloseReason::Broken { .. })
 }

@@ -1,191 +1,262 @@
-//! This incarnation's traffic with the core: registration, heartbeats, engine requests and configuration updates.
+//! Gets this process an incarnation, and keeps the [`Manifest`] of its data up to date.
+//!
+//! The process is *registered* when the core has assigned the incarnation. It is *admitted* when it has also taken over
+//! or rejected the files in `node.data_dir`. Only then do the CPUs learn the incarnation and talk to peers.
 
-pub(super) mod backup_keys;
+mod backup_keys;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::io;
 use std::time::Duration;
 
-use quorate_engine::control::core::CoreInput;
-use quorate_engine::control::detector::Heartbeat;
-use quorate_engine::control::journal::{Event, Recorded};
-use quorate_engine::control::rates::RoundTrip;
-use quorate_engine::control::roster::{Doors, Unwelcome};
-use quorate_engine::control::state::Resumption;
+use quorate_engine::control::core::Core;
+use quorate_engine::control::founding::Founding;
+use quorate_engine::control::operation::Operation;
+use quorate_engine::control::state::{Resumption, Saved};
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::{NodeId, ReplicaId};
-use quorate_engine::router::GroupNews;
+use quorate_engine::ids::ReplicaId;
 use quorate_engine::time::Instant;
+use quorate_engine::wal::{Heir, Mode, Writer};
 
-use super::Control;
-use super::local_core::Part;
-use super::messages::{FromCore, LogStanding, ToCore};
-use crate::io::clock;
-use crate::server::context::Counters;
-use crate::server::context::members::Members;
+use super::env::{Env, fatal};
+use super::groups::Groups;
+use super::local_core::LocalCore;
+use super::messages::{AcceptedLog, ToCore};
+use super::network::Network;
+use super::operations::Operations;
+use crate::server::context::Verdict;
+use crate::server::wal::dir::{Found, LoadError, path_of};
+use crate::server::wal::disk::FileDisk;
+use crate::server::wal::manifest::{self, Manifest};
+use backup_keys::BackupKeys;
 
-/// The retry interval of an unanswered registration.
-pub(super) const REGISTER_EVERY: Duration = Duration::from_millis(100);
-/// How often a core node reads the clock of each node.
-const PING_EVERY: Duration = Duration::from_millis(250);
+const RETRY_EVERY: Duration = Duration::from_millis(100);
 
-impl Control {
-    /// Whether this run is to be registered. One that may have lost its disk first finds out whether it is who it says.
-    pub(super) fn is_registering(&self) -> bool {
-        self.run.is_none() && !matches!(self.part, Part::Meeting(..))
+#[derive(Default)]
+pub(crate) struct Registration {
+    /// Identifies this process to the core.
+    nonce: u64,
+    resumption: Option<Resumption>,
+    retry_at: Instant,
+    replica: Option<ReplicaId>,
+    accepted_log: Option<AcceptedLog>,
+    /// Whether the core has formed the groups.
+    is_formed: bool,
+    /// The previous process's data, until this one is admitted.
+    found: Option<Found>,
+    /// Present once it is admitted.
+    manifest: Option<Manifest>,
+    backup_keys: BackupKeys,
+}
+
+impl Registration {
+    /// Claims the saved data, if there is any.
+    pub(crate) fn new(random: u64, mut found: Option<Found>) -> Result<Self, LoadError> {
+        let resumption = found.as_mut().map(|found| found.claim(random)).transpose()?;
+        let nonce = resumption.map_or(FeatureVersion::LATEST.nonce(random), |resumption| resumption.new);
+        Ok(Self { nonce, resumption, found, ..Self::default() })
     }
 
-    /// Passes the registration of a process to the core, if this node is part of it.
-    pub(super) fn register(&mut self, node: NodeId, (nonce, is_cache): (u64, bool), resumption: Option<Resumption>) {
-        // A node that joins would serve the core's keys before they are restored. It asks again.
-        if self.is_restoring_backup() && !self.facts.birth().nodes.contains(&node) {
-            return;
-        }
-        match (resumption.filter(|resumption| (resumption.run.node, resumption.new) == (node, nonce)), &mut self.part) {
-            (Some(resumption), Part::Core(core, _)) => {
-                core.handle_resumption(self.now, resumption);
-                self.suspend_if_store_failed();
-            }
-            _ => self.input(CoreInput::Register { node, nonce, is_cache }),
-        }
+    pub(super) fn replica(&self) -> Option<ReplicaId> {
+        self.replica
     }
 
-    /// Sends a heartbeat.
-    pub(super) fn beat(&mut self) {
-        let Some(from) = self.run else { return };
-        let turns = self.shared.all_counters().map(Counters::progress).collect();
-        let mut unable = self.shared.exchange.declines.for_heartbeat();
-        unable.extend(self.shared.exchange.unled());
-        let without_quorum = unable.into_iter().collect();
-        let silent = self.core().map_or(Vec::new(), |core| core.silent(self.now));
-        self.said_silent.clone_from(&silent);
-        let heartbeat = Heartbeat { from, turns, without_quorum, silent, clock_ns: clock::now().0 };
-        // One that sleeps because there is nothing to do has turned before the next heartbeat, if it can.
-        self.shared.exchange.wake_cpus();
-        self.say_to_core(&ToCore::Heartbeat(heartbeat.clone()));
-        self.input(CoreInput::Heartbeat(heartbeat));
+    pub(super) fn is_admitted(&self) -> bool {
+        self.manifest.is_some()
     }
 
-    /// Pings the nodes whose clocks are due to be read, if this is a core node.
-    pub(super) fn read_clocks(&mut self) {
-        if self.core().is_none() || self.shared.feature_version() < FeatureVersion::V3 {
-            return;
-        }
-        let now = clock::now();
-        for index in 0..self.visitors.len() {
-            let visitor = &mut self.visitors[index];
-            if visitor.run.is_some() && now.since(visitor.pinged_at) >= PING_EVERY {
-                visitor.pinged_at = now;
-                let conn = visitor.conn;
-                self.send(conn, &FromCore::Ping { sent_ns: now.0 });
-            }
-        }
-        self.run.into_iter().for_each(|own| self.record_pong(own, [now.0; 2]));
+    /// Whether this node has restored a backup, and the cluster is not formed yet.
+    pub(super) fn is_restoring_backup(&self) -> bool {
+        self.found.as_ref().is_some_and(Found::is_backup)
     }
 
-    pub(super) fn record_pong(&mut self, from: ReplicaId, [sent_ns, clock_ns]: [u64; 2]) {
-        if let Part::Core(core, _) = &mut self.part {
-            core.record_round_trip(
-                from,
-                RoundTrip { sent: Instant(sent_ns), remote: Instant(clock_ns), received: clock::now() },
-            );
-        }
+    pub(super) fn saved_founding(&self) -> Option<Founding> {
+        self.found.as_ref()?.manifest().founding.clone()
     }
 
-    pub(super) fn pass_on_asks(&mut self) {
-        let Some(from) = self.run else { return };
-        for (group, ask) in self.retries.admit(self.now, self.shared.exchange.take_asks()) {
-            self.say_to_core(&ToCore::Ask { from, group, ask });
-            self.input(CoreInput::Ask { from, group, ask });
+    pub(super) fn into_manifest(self) -> Option<Manifest> {
+        self.manifest
+    }
+
+    /// A bootstrapping node does not register, because it may turn out to have lost its disk.
+    pub(super) fn wake_at(&self, core: &LocalCore) -> Option<Instant> {
+        (self.replica.is_none() && !core.is_bootstrapping()).then_some(self.retry_at)
+    }
+
+    pub(super) fn retry_now(&mut self, now: Instant) {
+        self.retry_at = self.retry_at.min(now);
+    }
+
+    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore) {
+        if self.wake_at(core).is_some_and(|at| at <= env.now) {
+            self.retry_at = env.now.saturating_add(RETRY_EVERY);
+            let is_cache = !env.facts.settings.node().cache.is_empty();
+            core.submit(env, net, ToCore::Register { nonce: self.nonce, is_cache, resumption: self.resumption });
         }
     }
 
-    pub(super) fn hear_registered(&mut self, run: ReplicaId, nonce: u64, log: Option<LogStanding>) {
-        if run.node == self.facts.node && nonce == self.nonce && self.run.is_none() {
-            tracing::info!(node = run.node.0, incarnation = run.incarnation.0, "registered with the consistent core");
-            (self.run, self.log_standing, self.beat_at) = (Some(run), log, self.now);
-            self.identity.bind();
-            self.try_admit();
+    /// Handles a reply of the core. Returns whether it is the first for this process.
+    pub(super) fn complete(&mut self, env: &Env, replica: ReplicaId, nonce: u64, log: Option<AcceptedLog>) -> bool {
+        let ReplicaId { node, incarnation } = replica;
+        let is_first = node == env.facts.node && nonce == self.nonce && self.replica.is_none();
+        if is_first {
+            tracing::info!(node = node.0, incarnation = incarnation.0, "registered with the consistent core");
+            (self.replica, self.accepted_log) = (Some(replica), log);
         }
-        self.hear_current(run);
+        is_first
     }
 
-    /// Ends this process if another one has taken its place: whatever it said would be dropped.
-    pub(super) fn hear_current(&self, current: ReplicaId) {
-        let Some(own) = self.run else { return };
-        if current.node == own.node && current.incarnation > own.incarnation {
-            tracing::error!(
+    /// Ends this process if `current` supersedes it: all its messages would be dropped.
+    pub(super) fn check_current(&self, current: ReplicaId) {
+        if let Some(own) = self.replica.filter(|own| own.node == current.node && own.incarnation < current.incarnation)
+        {
+            fatal!(
                 node = own.node.0,
                 own = own.incarnation.0,
                 other = current.incarnation.0,
                 "this incarnation has been superseded; exiting; either another process uses the same node.id (give \
                  each its own), or `core accept-loss` or a core restore declared it dead (start it again)"
             );
-            std::process::exit(1);
         }
     }
 
-    /// Delays redialling a core node that still sees another process of this node.
-    pub(super) fn handle_occupied(&mut self, by: NodeId) {
-        let suspicion = self.facts.settings.replication().suspicion;
-        let Some(link) = self.links.iter_mut().find(|link| link.node == by) else { return };
-        link.retry_at = self.now.saturating_add(2 * suspicion);
-        if !core::mem::replace(&mut link.is_occupied_logged, true) {
-            tracing::warn!(
-                node = self.facts.node.0,
-                by = by.0,
-                "another process with this node.id is running and this one has an empty node.data_dir; waiting for \
-                 the other to exit"
+    pub(super) fn record_formed(&mut self) {
+        self.is_formed = true;
+    }
+
+    /// A restored backup stays untouched until the groups are formed. Only then is it known, too, whether the cluster
+    /// can resume from a new log.
+    pub(super) fn try_admit(
+        &mut self,
+        env: &Env,
+        founding: Option<&Founding>,
+        groups: &mut Groups,
+        operations: &mut Operations,
+    ) {
+        let Some(replica) = self.replica.filter(|_| !self.is_admitted()) else { return };
+        let (is_backup, mode) = (self.is_restoring_backup(), env.facts.settings.wal_mode());
+        let begins_log = self.accepted_log.is_none() && !is_backup && mode.is_some();
+        if !self.is_formed && (begins_log || (is_backup && self.accepted_log.is_some())) {
+            return;
+        }
+        if begins_log && env.shared.feature_version() < FeatureVersion::V2 {
+            fatal!(
+                "node.durability other than \"memory\" needs feature version 2; exiting; start with \"memory\", and change \
+                 it after `quorate upgrade finalize`"
             );
         }
-    }
-
-    /// Ends this process if its node does not belong to the cluster.
-    pub(super) fn handle_unwelcome(&self, why: Unwelcome) -> ! {
-        tracing::error!(node = self.facts.node.0, "{why}; exiting");
-        std::process::exit(1);
-    }
-
-    /// Copies what the core has recorded, and says what concerns this run alone. Returns the index that the next event will have.
-    pub(super) fn hear_events(&mut self, events: &[Recorded]) -> u64 {
-        let known = self.shared.exchange.journal().next();
-        for recorded in events.iter().filter(|recorded| recorded.index >= known) {
-            match &recorded.event {
-                Event::ClockOff { run, ppm } if self.run == Some(*run) => tracing::error!(
-                    node = run.node.0,
-                    ppm,
-                    "this node's clock runs too fast or too slow for read leases, so it will not lead any group; \
-                     check the machine's time source"
-                ),
-                Event::ClockRight { run } if self.run == Some(*run) => {
-                    tracing::info!(node = run.node.0, "this node's clock rate is normal again; it may lead groups");
-                }
-                Event::CoreRestored { .. } => self.known.offer_all(),
-                _ => {}
+        let saved = if mode == Some(Mode::Sync) { Saved::Acknowledged } else { Saved::Part };
+        let (mut manifest, mut heir) = (Manifest::new(&env.facts, replica, self.nonce, saved), None);
+        let found = self.found.take();
+        match (&found, self.accepted_log) {
+            (Some(found), Some(log)) => {
+                let Manifest { run: previous, stamp, starts, maps, core_keys, .. } = found.manifest().clone();
+                operations.resume(env.now, self.check_log(found, replica, log));
+                // A stop before the core's next update must save again.
+                env.shared.upgrade.raise(FeatureVersion::V2);
+                groups.restore(&maps);
+                heir = Some(Heir { is_same_incarnation: previous == replica, start: starts });
+                let stamp = if mode.is_some() { stamp } else { manifest.stamp };
+                manifest = Manifest { stamp, starts, maps, core_keys, ..manifest };
             }
+            (Some(found), None) => reject(found),
+            (None, _) => {}
         }
-        self.shared.exchange.record(events.iter())
+        manifest.founding = founding.cloned();
+        if let Err(error) = take_over_files(env, found.as_ref(), &manifest, heir.is_some()) {
+            let path = path_of(&env.facts);
+            fatal!(path = %path.display(), %error, "cannot write to node.data_dir; exiting; make it writable and start again");
+        }
+        let _ = env.shared.wal.set(Verdict { heir, stamp: manifest.stamp });
+        self.manifest = Some(manifest);
+        self.save_maps(env, groups);
+        env.shared.exchange.post_incarnation(replica);
     }
 
-    pub(super) fn hear_roster(&mut self, version: u64, doors: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) {
-        if version > self.roster_version {
-            self.roster_version = version;
-            self.members = Arc::new(Members::told(&self.facts, doors, removed));
-            self.post_members();
+    /// Checks that an accepted log may be used. Returns the number after which this process's operations begin.
+    fn check_log(&self, found: &Found, replica: ReplicaId, log: AcceptedLog) -> u64 {
+        let Manifest { run: previous, starts, saved, .. } = *found.manifest();
+        let (path, first_operation) = (found.path().display(), u64::from(starts) << 32);
+        // A copy that was made after the nonce had been stored looks like a retry, but the original has used the core since.
+        if log.last_operation > first_operation {
+            fatal!(%path, "the saved data is a copy of data that has been used since; exiting; delete it to start empty");
+        }
+        if saved == Saved::Part && previous == replica {
+            // The core had already let an interrupted start keep the incarnation, and has taken this one for a retry.
+            let error = found.finish_claim(self.nonce).err().map(tracing::field::display);
+            fatal!(%path, error, "the log was damaged after an interrupted start; exiting; start the node again");
+        } else if saved == Saved::Part {
+            tracing::warn!(%path, "the log may lack the last writes before the crash, so this node rejoins its groups as a learner");
+        } else if previous != replica && !found.is_backup() {
+            tracing::warn!(%path, "this node has run without this data since, so it rejoins its groups as a learner; see `quorate status`");
+        }
+        first_operation
+    }
+
+    /// Keeps the maps of split partitions for a core that may be restored while this node is down.
+    pub(super) fn save_maps(&mut self, env: &Env, groups: &Groups) {
+        if let Some(manifest) = self.manifest.as_mut().filter(|manifest| groups.maps().ne(&manifest.maps)) {
+            manifest.maps = groups.maps().cloned().collect();
+            save(env, manifest);
         }
     }
 
-    /// Passes the configuration updates that are new to the CPUs, all at once.
-    pub(super) fn handle_updates(&mut self, mut updates: Vec<GroupNews>) {
-        self.is_formed |= !updates.is_empty();
-        self.try_admit();
-        updates.retain(|update| self.known.record(update.news.active.group, update));
-        if updates.iter().any(|update| update.map.is_some()) {
-            self.record_maps();
-        }
-        updates.iter().for_each(|update| self.retries.record_update(update.news.active.group));
-        if !updates.is_empty() {
-            self.shared.exchange.post_news(&updates);
+    pub(super) fn save_founding(&mut self, env: &Env, founding: Option<&Founding>) {
+        if let Some(manifest) = &mut self.manifest {
+            manifest.founding = founding.cloned();
+            save(env, manifest);
         }
     }
+
+    /// Returns the next operation that restores core keys from a backup.
+    pub(super) fn take_backup_keys(&mut self, env: &Env, core: &LocalCore) -> Option<Operation> {
+        let takes_pages = env.shared.feature_version() >= FeatureVersion::V3;
+        if let Some(found) = &self.found {
+            // Every core node is a founder and has the keys, and one sender is enough.
+            let is_sender = takes_pages && found.is_backup() && core.voter().is_some_and(Core::is_leader);
+            return if is_sender { self.backup_keys.take_page(&found.manifest().core_keys) } else { None };
+        }
+        let manifest = self.manifest.as_mut().filter(|manifest| !manifest.core_keys.is_empty())?;
+        let next = if takes_pages { None } else { self.backup_keys.take_key(&mut manifest.core_keys) };
+        if next.is_none() {
+            manifest.core_keys.clear();
+            save(env, manifest);
+        }
+        next
+    }
+}
+
+fn take_over_files(env: &Env, found: Option<&Found>, manifest: &Manifest, is_accepted: bool) -> io::Result<()> {
+    let (path, is_recording) = (path_of(&env.facts), env.facts.settings.wal_mode().is_some());
+    if !(is_accepted && is_recording) {
+        found.map_or(Ok(()), |found| found.invalidate(is_accepted))?;
+    }
+    if !is_recording {
+        return Ok(());
+    }
+    for cpu in (0..manifest.cpus).filter(|_| !is_accepted) {
+        Writer::create(&mut FileDisk::new(&path, manifest.stamp, cpu.into()))?;
+    }
+    manifest::store(&path, manifest)
+}
+
+fn save(env: &Env, manifest: &Manifest) {
+    if let Some(Err(error)) = env.facts.settings.wal_mode().map(|_| manifest::store(&path_of(&env.facts), manifest)) {
+        tracing::warn!(%error, "cannot update the manifest in node.data_dir");
+    }
+}
+
+fn reject(found: &Found) {
+    let path = found.path().display();
+    if found.is_backup() {
+        fatal!(
+            %path,
+            "this node has restored a backup, but the cluster exists already or its other nodes have restored another one; \
+             exiting; restore the same backup on every node before the first start, or delete this directory to join empty"
+        );
+    }
+    tracing::warn!(
+        %path,
+        "the saved data is out of date, and this node starts empty: since then it has run elsewhere or from a copy, or was \
+         declared dead, or the cluster was created anew"
+    );
 }

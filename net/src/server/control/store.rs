@@ -52,7 +52,9 @@ use thiserror::Error;
 
 use self::backend::{Backend, Fallback};
 use self::encoding::Encoding;
-use crate::program::Exit;
+use super::env::fatal;
+use crate::config::Settings;
+use crate::server::context::facts::Facts;
 
 /// The on-disk consensus state of a core node. Clones share the same store.
 #[derive(Clone)]
@@ -414,16 +416,9 @@ impl Store {
         self.must(write());
     }
 
+    /// A failed write may or may not be on disk, so the node must send nothing more. The next start checks the store.
     fn must<T, E: fmt::Display>(&self, result: Result<T, E>) -> T {
-        result.unwrap_or_else(|error| self.end_process(&error))
-    }
-
-    /// Logs the file name and exits with code 1. The write may or may not be on disk, so the node must send nothing
-    /// more. The next start checks the whole store.
-    fn end_process(&self, error: &dyn fmt::Display) -> ! {
-        let path = self.path.display();
-        tracing::error!(%path, %error, "cannot use the core store; exiting");
-        std::process::exit(i32::from(Exit::Failed.code()))
+        result.unwrap_or_else(|error| fatal!(path = %self.path.display(), %error, "cannot use the core store; exiting"))
     }
 }
 
@@ -560,6 +555,15 @@ impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store").field("path", &self.path).field("number", &self.number).finish_non_exhaustive()
     }
+}
+
+/// Returns the path of this node's store, and the owner that it must record.
+pub(crate) fn store_of(facts: &Facts) -> (PathBuf, Identity) {
+    (store_path(&facts.settings), Identity { cluster: facts.settings.cluster().id.clone(), node: facts.node })
+}
+
+pub(crate) fn store_path(settings: &Settings) -> PathBuf {
+    settings.node().data_dir.join("core.redb")
 }
 
 type Values = TableDefinition<'static, &'static str, &'static [u8]>;

@@ -1,17 +1,20 @@
-//! Publishes the cluster's feature version, and keeps out builds that do not support it.
+//! Publishes the cluster's feature version and quorum policy, and keeps out builds that lack that version.
 //!
 //! The rules are in [`quorate_engine::control::upgrade`].
 
 use std::collections::BTreeSet;
 
 use quorate_engine::control::operation::Operation;
+use quorate_engine::control::state::State;
 use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::quorum::QuorumPolicy;
 
-use super::dispatch::outputs::roster_message;
-use super::{Control, Part};
+use super::env::Env;
+use super::local_core::LocalCore;
+use super::messages::FromCore;
+use super::network::Network;
 use crate::protocol::wire::RejectCode;
 use crate::server::context::greeting::Objection;
 
@@ -29,9 +32,8 @@ pub(super) struct Upgrade {
 }
 
 impl Upgrade {
-    pub(super) fn new(part: &Part) -> Self {
-        let Part::Restoring(restoring) = part else { return Self::default() };
-        Self { status: restoring.known().upgrade_status(), ..Self::default() }
+    pub(super) fn new(to_restore: Option<&State>) -> Self {
+        Self { status: to_restore.map(State::upgrade_status).unwrap_or_default(), ..Self::default() }
     }
 
     /// Takes the operation that this node has to submit for a finalization.
@@ -49,7 +51,7 @@ impl Upgrade {
     }
 
     /// Returns why the last process of `node` was not admitted. Only once, as the next one may be a newer build.
-    pub(super) fn take_objection(&mut self, node: NodeId) -> Option<Objection> {
+    pub(super) fn take_rejection(&mut self, node: NodeId) -> Option<Objection> {
         self.outdated.remove(&node).then(|| {
             let required = self.status.required();
             let text = format!(
@@ -59,24 +61,27 @@ impl Upgrade {
             (RejectCode::WrongVersion, [0, u64::from(required.number())], text)
         })
     }
+
+    /// Follows the local core's state and sends a changed status or quorum policy to all connected nodes.
+    pub(super) fn publish(&mut self, env: &Env, net: &mut Network, core: &LocalCore) {
+        env.shared.security.record_version(env.shared.feature_version());
+        let Some(core) = core.voter() else { return };
+        let Some(state) = core.state().filter(|state| state.journal().next() != self.index) else { return };
+        let (index, status, quorums) = (state.journal().next(), state.upgrade_status(), state.quorum_policy());
+        if status != self.status || quorums != self.quorums {
+            net.broadcast(&FromCore::roster(state));
+            record(env, Some((index, status.clone())), quorums.clone().map(|policy| (index, policy)));
+        }
+        (self.index, self.status, self.quorums, self.step) = (index, status, quorums, core.upgrade_step());
+    }
 }
 
-impl Control {
-    /// Follows the local core's state and sends a changed status or quorum policy to all connected nodes.
-    pub(super) fn advance_upgrade(&mut self) {
-        self.shared.security.record_version(self.shared.feature_version());
-        let Some(core) = self.core() else { return };
-        let Some(state) = core.state().filter(|state| state.journal().next() != self.upgrade.index) else { return };
-        let (index, status, step) = (state.journal().next(), state.upgrade_status(), core.upgrade_step());
-        let quorums = state.quorum_policy();
-        if status != self.upgrade.status || quorums != self.upgrade.quorums {
-            self.send_to_all(&roster_message(state));
-            if let Some(policy) = &quorums {
-                self.record_quorum_policy(index, policy.clone());
-            }
-            self.upgrade.quorums = quorums;
-            self.shared.upgrade.record(index, status.clone());
-        }
-        (self.upgrade.index, self.upgrade.status, self.upgrade.step) = (index, status, step);
+/// Applies a status and a policy on this node, unless it has ones with a higher index.
+pub(super) fn record(env: &Env, status: Option<(u64, UpgradeStatus)>, quorums: Option<(u64, QuorumPolicy)>) {
+    if let Some((index, policy)) = quorums {
+        env.shared.exchange.quorums.record(index, policy, |policy| env.shared.exchange.post_quorum_policy(policy));
+    }
+    if let Some((index, status)) = status {
+        env.shared.upgrade.record(index, status);
     }
 }

@@ -4,24 +4,22 @@ mod barrier;
 
 use std::time::Duration;
 
-use quorate_engine::control::core::Core;
 use quorate_engine::control::state::State;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::NodeId;
 use quorate_engine::time::Instant;
 
-use super::Control;
-use super::dispatch::outputs::roster_message;
-use super::messages::{FromCore, ToCore};
+use super::env::Env;
+use super::messages::{FromCore, ToCore, rules_of};
+use super::network::Network;
 use crate::server::cpu::commands::CATALOG;
 use barrier::{Barrier, Reply};
 
 /// How long a change waits for a node that neither confirms it nor is declared down.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
 
-/// What this node has sent about users.
 #[derive(Debug, Default)]
-pub(super) struct SentUsers {
+pub(super) struct UserFeed {
     /// The index of the core's next event at the last comparison. Every change of a user records an event.
     index: u64,
     /// The number of users and their highest version: no change leaves both as they were.
@@ -31,72 +29,57 @@ pub(super) struct SentUsers {
     barrier: Barrier,
 }
 
-impl SentUsers {
+impl UserFeed {
     pub(super) fn record_applied(&mut self, node: NodeId, index: u64) {
         self.barrier.record_applied(node, index);
     }
 
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn wake_at(&self) -> Option<Instant> {
         self.barrier.deadline()
     }
-}
 
-impl Control {
-    pub(super) fn send_changed_users(&mut self) {
-        self.broadcast_users();
-        let index = self.shared.users.index();
-        if index != self.sent_users.confirmed && self.shared.feature_version() >= FeatureVersion::V3 {
-            self.sent_users.confirmed = index;
-            self.say_to_core(&ToCore::UsersApplied { index });
-        }
-        if !self.sent_users.barrier.is_open() {
-            let state = self.core().and_then(Core::state).into_iter();
-            let running = state.flat_map(|state| state.runs().filter(|run| !state.down().contains(run)));
-            let others: Vec<NodeId> = running.map(|run| run.node).filter(|node| *node != self.facts.node).collect();
-            for reply in self.sent_users.barrier.release(self.now, &others) {
-                self.send_outcome_now(reply);
-            }
-            // The next operation of this node may have begun, which a core of one applies at once.
-            self.broadcast_users();
-        }
-    }
-
-    /// Sends the outcome of an operation to its caller, once the running nodes enforce the current users.
-    pub(super) fn send_outcome(&mut self, reply: Reply) {
-        if let Some(reply) = self.sent_users.barrier.try_pass(reply) {
-            self.send_outcome_now(reply);
-        }
-    }
-
-    fn send_outcome_now(&mut self, (to, number, outcome): Reply) {
-        self.send_to_node(to.node, &FromCore::Operated { to, number, outcome: outcome.clone() });
-        self.hear_outcome(to, number, outcome);
-    }
-
-    fn broadcast_users(&mut self) {
-        let state = self.core().and_then(Core::state);
-        let Some(state) = state.filter(|state| state.journal().next() != self.sent_users.index) else { return };
+    /// Sends the local core's users to all nodes, if they have changed.
+    pub(super) fn publish(&mut self, env: &Env, net: &mut Network, state: Option<&State>) {
+        let Some(state) = state.filter(|state| state.journal().next() != self.index) else { return };
+        self.index = state.journal().next();
         let versions = state.keyspace().users().map(|(_, stored)| stored.version);
         let fingerprint = versions.fold((0, 0), |(count, highest), version| (count + 1, version.max(highest)));
-        let words = (fingerprint != self.sent_users.fingerprint).then(|| roster_message(state));
-        (self.sent_users.index, self.sent_users.fingerprint) = (state.journal().next(), fingerprint);
-        if let Some(words @ FromCore::Roster { users: Some((index, rules)), .. }) = &words {
-            self.send_to_all(words);
-            self.hear_users(*index, rules);
-            if self.shared.feature_version() >= FeatureVersion::V3 {
-                let timeout = CONFIRM_WITHIN.min(self.facts.settings.limits().request_timeout / 2);
-                self.sent_users.barrier.record_change(*index, self.now.saturating_add(timeout));
+        if std::mem::replace(&mut self.fingerprint, fingerprint) != fingerprint {
+            net.broadcast(&FromCore::roster(state));
+            record(env, self.index, &rules_of(state));
+            if env.shared.feature_version() >= FeatureVersion::V3 {
+                let timeout = CONFIRM_WITHIN.min(env.facts.settings.limits().request_timeout / 2);
+                self.barrier.record_change(self.index, env.now.saturating_add(timeout));
             }
         }
     }
 
-    pub(super) fn hear_users(&self, index: u64, rules: &[(String, String)]) {
-        self.shared.users.record(index, rules, &CATALOG);
-        self.shared.exchange.wake_cpus();
+    /// Reports to the core which users this node enforces.
+    pub(super) fn confirm(&mut self, env: &Env, net: &mut Network) {
+        let index = env.shared.users.index();
+        if index != self.confirmed && env.shared.feature_version() >= FeatureVersion::V3 {
+            self.confirmed = index;
+            net.send_to_core(&ToCore::UsersApplied { index });
+        }
+    }
+
+    /// Returns `reply` if it may be sent now, and otherwise keeps it for [`Self::release`].
+    pub(super) fn try_pass(&mut self, reply: Reply) -> Option<Reply> {
+        self.barrier.try_pass(reply)
+    }
+
+    pub(super) fn release(&mut self, env: &Env, state: Option<&State>) -> Vec<Reply> {
+        if self.barrier.is_open() {
+            return Vec::new();
+        }
+        let up = state.into_iter().flat_map(|state| state.runs().filter(|replica| !state.down().contains(replica)));
+        let others: Vec<NodeId> = up.map(|replica| replica.node).filter(|node| *node != env.facts.node).collect();
+        self.barrier.release(env.now, &others)
     }
 }
 
-pub(super) fn rules_of(state: &State) -> Vec<(String, String)> {
-    let users = state.keyspace().users();
-    users.map(|(name, stored)| (name.to_owned(), String::from_utf8_lossy(&stored.value).into())).collect()
+/// Enforces these users on this node, unless it has newer ones.
+pub(super) fn record(env: &Env, index: u64, rules: &[(String, String)]) {
+    env.shared.users.record(index, rules, &CATALOG);
+    env.shared.exchange.wake_cpus();
 }

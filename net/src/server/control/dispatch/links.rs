@@ -1,191 +1,146 @@
-//! Outbound connections to core nodes.
-
-use std::time::Duration;
+//! Handles messages from core nodes, this node's own core included.
 
 use quorate_engine::control::core::CoreInput;
+use quorate_engine::control::founding::Founding;
 use quorate_engine::ids::NodeId;
 use quorate_engine::router::GroupNews;
-use quorate_engine::time::Instant;
 
+use super::{Next, read};
 use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
-use crate::protocol::wire::{Body, BodyLimits, Frame, FrameReader, Reject, Stage};
+use crate::protocol::wire::{Body, Stage};
 use crate::server::context::greeting;
+use crate::server::control::env::fatal;
 use crate::server::control::messages::{FromCore, StoreInfo, ToCore};
-use crate::server::control::{Control, Next};
-
-/// The delay before a failed link is redialled.
-const RETRY_EVERY: Duration = Duration::from_millis(50);
-
-/// An outbound connection to a core node.
-#[derive(Debug)]
-pub(in crate::server::control) struct Link {
-    pub(in crate::server::control) node: NodeId,
-    pub(in crate::server::control) state: LinkState,
-    pub(in crate::server::control) retry_at: Instant,
-    /// Whether a rejected handshake has been logged.
-    pub(in crate::server::control) is_refusal_logged: bool,
-    /// The number of the peer's store that was last logged as unknown to the core.
-    pub(in crate::server::control) unknown_store_logged: Option<u64>,
-    /// Whether it has been said that another process of this node is heard there.
-    pub(in crate::server::control) is_occupied_logged: bool,
-    /// Whether this connection leads to another cluster, so that nothing on it counts.
-    pub(in crate::server::control) is_foreign: bool,
-}
-
-#[derive(Debug)]
-pub(in crate::server::control) enum LinkState {
-    Down,
-    Dialled(ConnId, FrameReader),
-    Up(ConnId, FrameReader),
-}
+use crate::server::control::{Control, events, upgrade, users};
 
 impl Control {
-    pub(in crate::server::control) fn dial(&mut self, index: usize) {
-        let link = &mut self.links[index];
-        link.retry_at = self.now.saturating_add(RETRY_EVERY);
-        let Some(address) = self.facts.peer_door(link.node, None) else { return };
-        if let Ok(conn) = self.outbox.connect(address) {
-            link.state = LinkState::Dialled(conn, FrameReader::new(Stage::Answering, BodyLimits::DEFAULT));
+    pub(in crate::server::control) fn read_link(&mut self, conn: ConnId, bytes: &[u8]) {
+        let Some((node, mut reader)) = self.net.take_link(conn) else { return };
+        let is_open = read(&mut reader, bytes, |frame| {
+            frame
+                .inspect_err(|error| tracing::warn!(node = node.0, %error, "a core node sent a malformed frame"))
+                .map_or(Next::Close, |frame| self.handle_link_frame(node, conn, frame.body))
+        });
+        if !is_open {
+            self.net.outbox().close(conn, Close::Now);
+        } else if reader.stage() == Stage::Core {
+            // That node may be the core's leader.
+            self.registration.retry_now(self.env.now);
         }
+        self.net.restore_link(node, conn, reader);
     }
 
-    pub(in crate::server::control) fn link_received(&mut self, index: usize, bytes: &[u8]) {
-        let state = core::mem::replace(&mut self.links[index].state, LinkState::Down);
-        let (LinkState::Dialled(conn, mut reader) | LinkState::Up(conn, mut reader)) = state else { return };
-        let mut is_up = reader.stage() == Stage::Core;
-        let mut frames = reader.frames(bytes);
-        let mut is_over = false;
-        while let Some(frame) = frames.next() {
-            match frame.map(|frame| self.handle_link_frame(index, conn, &frame)) {
-                Ok(Next::Stay) => {}
-                Ok(Next::Enter) => {
-                    is_up = true;
-                    frames.enter(Stage::Core);
+    fn handle_link_frame(&mut self, node: NodeId, conn: ConnId, body: Body<'_>) -> Next {
+        let Self { env, net, core, .. } = self;
+        match body {
+            Body::Welcome(welcome) if greeting::is_expected(&env.facts, &welcome, node) => {
+                net.handle_welcome(node);
+                if let Some(store) = core.store_info(env) {
+                    net.send(conn, &ToCore::Store(store));
                 }
-                Ok(Next::Close) => is_over = true,
-                Err(error) => {
-                    tracing::warn!(node = self.links[index].node.0, %error, "a core node sent a malformed frame");
-                    is_over = true;
-                }
+                let next = env.shared.exchange.journal().next();
+                net.send(conn, &ToCore::Events { next, founding: self.membership.founding().cloned() });
+                core.input(env, net, CoreInput::Connected(node));
+                self.heartbeats.send_now(env.now);
+                return Next::Established;
             }
-            if is_over {
-                break;
+            Body::Welcome(other) => {
+                net.handle_rejection(node, "an unexpected node answered; check [[peers]]", other.node)
             }
-        }
-        drop(frames);
-        if is_over {
-            self.outbox.close(conn, Close::Now);
-        }
-        self.links[index].state = if is_up { LinkState::Up(conn, reader) } else { LinkState::Dialled(conn, reader) };
-        if is_up && !is_over && self.register_at > self.now && self.run.is_none() {
-            // It may be the one that leads.
-            self.register_at = self.now;
-        }
-    }
-
-    fn handle_link_frame(&mut self, index: usize, conn: ConnId, frame: &Frame<'_>) -> Next {
-        let node = self.links[index].node;
-        match frame.body {
-            Body::Welcome(welcome) if greeting::is_expected(&self.facts, &welcome, node) => {
-                self.links[index].is_refusal_logged = false;
-                self.links[index].is_foreign = false;
-                if let Some(standing) = self.standing() {
-                    self.send(conn, &ToCore::Store(standing.into()));
-                }
-                let next = self.shared.exchange.journal().next();
-                self.send(conn, &ToCore::Events { next, founding: self.identity.bound().cloned() });
-                self.input(CoreInput::Connected(node));
-                // It has heard neither that this node lives, nor whom it finds silent.
-                self.beat_at = self.now;
-                Next::Enter
-            }
-            Body::Welcome(welcome) => {
-                self.say_refused(index, "an unexpected node answered; check [[peers]]", welcome.node);
-                Next::Close
-            }
-            Body::Reject(Reject { text, .. }) => {
-                self.say_refused(index, text, node);
-                Next::Close
-            }
-            Body::Control(_) if self.links[index].is_foreign => Next::Stay,
+            Body::Reject(reject) => net.handle_rejection(node, reject.text, node),
+            Body::Control(_) if net.is_foreign(node) => return Next::Continue,
             Body::Control(control) => match serde_json::from_str(control.json) {
-                Ok(words) => {
-                    let is_unwanted = matches!(words, FromCore::Occupied);
-                    self.handle_from_core(node, conn, words);
-                    if is_unwanted { Next::Close } else { Next::Stay }
+                Ok(FromCore::Occupied) => net.handle_occupied(env, node),
+                Ok(FromCore::Ping { sent_ns }) => {
+                    net.send(conn, &ToCore::Pong { sent_ns, clock_ns: clock::now().0 });
+                    return Next::Continue;
+                }
+                Ok(message) => {
+                    self.handle_from_core(node, message);
+                    return Next::Continue;
                 }
                 Err(error) => {
                     tracing::warn!(node = node.0, %error, "cannot decode a message from a core node; check its version");
-                    self.outbox.close(conn, Close::Now);
-                    Next::Close
                 }
             },
-            _ => Next::Close,
+            _ => {}
         }
+        Next::Close
     }
 
-    fn say_refused(&mut self, index: usize, text: &str, by: NodeId) {
-        let link = &mut self.links[index];
-        if !core::mem::replace(&mut link.is_refusal_logged, true) {
-            tracing::error!(node = by.0, text, "a core node rejected this node");
-        }
-    }
-
-    fn handle_from_core(&mut self, from: NodeId, conn: ConnId, words: FromCore) {
-        match words {
-            FromCore::Store(StoreInfo { founding: Some(core), is_foreign, .. }) => {
-                self.handle_founding(from, core, is_foreign)
+    pub(super) fn handle_from_core(&mut self, from: NodeId, message: FromCore) {
+        let Self { env, net, core, registration, membership, .. } = self;
+        match message {
+            FromCore::Store(StoreInfo { founding: Some(founding), is_foreign, .. }) => {
+                let is_foreign = is_foreign || membership.founding().is_some_and(|own| !own.accepts(&founding));
+                net.set_foreign(from, is_foreign);
+                if !is_foreign {
+                    self.advance_founding(founding);
+                }
+                self.membership.record_conflict(&self.env, from, is_foreign);
             }
             FromCore::Store(store) => {
                 if self.upgrade.admit(from, store.supported) {
-                    self.handle_store_status(from, store.standing);
+                    core.handle_store(env, net, from, store.standing);
                 }
             }
-            FromCore::Era(era) => self.hear_era(from, era),
-            FromCore::Occupied => self.handle_occupied(from),
-            FromCore::Registered { run, nonce, log } => self.hear_registered(run, nonce, log),
-            FromCore::Current { run } => self.hear_current(run),
-            FromCore::Events(events) => {
-                self.hear_events(&events);
+            FromCore::Era(era) => core.handle_era(env, net, from, era),
+            FromCore::Registered { replica, nonce, log } => {
+                if registration.complete(env, replica, nonce, log) {
+                    self.heartbeats.send_now(env.now);
+                    membership.bind();
+                    registration.try_admit(env, membership.founding(), &mut self.groups, &mut self.operations);
+                }
+                registration.check_current(replica);
             }
-            FromCore::Operated { to, number, outcome } => self.hear_outcome(to, number, outcome),
-            FromCore::Unwelcome(why) => self.handle_unwelcome(why),
-            FromCore::Roster { version, doors, removed, upgrade, quorums, users } => {
+            FromCore::Current { replica } => registration.check_current(replica),
+            FromCore::Events(events) => _ = events::record(env, &events, registration.replica(), &mut self.groups),
+            FromCore::Operated { to, number, outcome } => {
+                if registration.replica() == Some(to) && self.operations.complete(env, number, outcome) {
+                    self.submit_operation();
+                }
+            }
+            FromCore::Unwelcome(why) => fatal!(node = env.facts.node.0, "{why}; exiting"),
+            FromCore::Roster { version, listeners, removed, upgrade, quorums, users } => {
                 if let Some((index, rules)) = users {
-                    self.hear_users(index, &rules);
+                    users::record(env, index, &rules);
                 }
-                if let Some((index, policy)) = quorums {
-                    self.record_quorum_policy(index, policy);
-                }
-                if let Some((index, status)) = upgrade {
-                    self.shared.upgrade.record(index, status);
-                }
-                self.hear_roster(version, &doors, &removed);
+                upgrade::record(env, upgrade, quorums);
+                membership.record_roster(env, version, &listeners, &removed);
             }
-            FromCore::News { news, missing, is_closing, map, .. } => {
-                let update =
-                    GroupNews { news: news.into(), missing: missing.into(), is_closing, map: map.map(Into::into) };
-                self.handle_updates(vec![update]);
+            FromCore::Update { news, missing, is_closing, map, .. } => {
+                let (news, missing, map) = (news.into(), missing.into(), map.map(Into::into));
+                self.handle_updates(vec![GroupNews { news, missing, is_closing, map }]);
             }
             FromCore::Updates(batch) => self.handle_updates(batch.0),
-            FromCore::Ping { sent_ns } => self.send(conn, &ToCore::Pong { sent_ns, clock_ns: clock::now().0 }),
-        }
-    }
-}
-
-impl Link {
-    pub(in crate::server::control) fn up(&self) -> Option<ConnId> {
-        match self.state {
-            LinkState::Up(conn, _) => (!self.is_foreign).then_some(conn),
-            LinkState::Down | LinkState::Dialled(..) => None,
+            // These concern only their link.
+            FromCore::Occupied | FromCore::Ping { .. } => {}
         }
     }
 
-    pub(in crate::server::control) fn conn(&self) -> Option<ConnId> {
-        match self.state {
-            LinkState::Up(conn, _) | LinkState::Dialled(conn, _) => Some(conn),
-            LinkState::Down => None,
+    /// Passes the configuration updates that are new to the CPUs, all at once.
+    pub(super) fn handle_updates(&mut self, mut updates: Vec<GroupNews>) {
+        let Self { env, registration, groups, .. } = self;
+        if !updates.is_empty() {
+            registration.record_formed();
         }
+        registration.try_admit(env, self.membership.founding(), groups, &mut self.operations);
+        updates.retain(|update| groups.record(update));
+        if updates.iter().any(|update| update.map.is_some()) {
+            registration.save_maps(env, groups);
+        }
+        if !updates.is_empty() {
+            env.shared.exchange.post_updates(&updates);
+        }
+    }
+
+    /// Adopts and saves the identity of a core. Returns whether it is new.
+    pub(super) fn advance_founding(&mut self, founding: Founding) -> bool {
+        let is_new = self.membership.advance(founding);
+        if is_new {
+            self.registration.save_founding(&self.env, self.membership.founding());
+        }
+        is_new
     }
 }

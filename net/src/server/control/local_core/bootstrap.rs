@@ -11,7 +11,7 @@
 //! for bootstrap can only be added by a later configuration (see [`Core`](quorate_engine::control::core)).
 //!
 //! # Invariants
-//! If a store participates, no vote by an earlier store of its node has counted. The store heard from every other node
+//! If a store participates, no vote by an earlier store of its node has counted. The store has a report from every other node
 //! after the earlier one was gone. A node that had persisted the earlier number by then would have excluded it, and a
 //! node counts no votes until it has persisted the founders.
 //!
@@ -26,19 +26,19 @@ use quorate_engine::ids::NodeId;
 /// The numbers of the stores with which the core began.
 pub type Founders = BTreeMap<NodeId, u64>;
 
-/// What a node of the core knows of the others before it takes part.
+/// The stores that a core node has learned of before it votes.
 #[derive(Debug)]
-pub(crate) struct Meeting {
+pub(super) struct Bootstrap {
     own: (NodeId, u64),
     nodes: Vec<NodeId>,
-    heard: Founders,
+    reported: Founders,
     /// A configuration that another node has already entered.
     era: Option<Box<Era>>,
 }
 
 /// The outcome of bootstrap so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::server::control) enum Met {
+pub(super) enum Outcome {
     /// Some nodes have not reported.
     Waiting,
     /// The configuration to persist: all nodes have reported, or an existing configuration lists this store.
@@ -47,44 +47,43 @@ pub(in crate::server::control) enum Met {
     Excluded,
 }
 
-impl Meeting {
-    pub(in crate::server::control) fn new(own: (NodeId, u64), nodes: &[NodeId]) -> Self {
-        Self { own, nodes: nodes.to_vec(), heard: Founders::from([own]), era: None }
+impl Bootstrap {
+    pub(super) fn new(own: (NodeId, u64), nodes: &[NodeId]) -> Self {
+        Self { own, nodes: nodes.to_vec(), reported: Founders::from([own]), era: None }
     }
 
     /// Records the store number of a node that is ready to bootstrap.
-    pub(in crate::server::control) fn hear(&mut self, node: NodeId, number: u64) {
+    pub(super) fn record(&mut self, node: NodeId, number: u64) {
         if self.nodes.contains(&node) && node != self.own.0 {
-            self.heard.insert(node, number);
+            self.reported.insert(node, number);
         }
     }
 
     /// Stops counting a node as a founder.
-    pub(in crate::server::control) fn forget(&mut self, node: NodeId) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         if node != self.own.0 {
-            self.heard.remove(&node);
+            self.reported.remove(&node);
         }
     }
 
     /// Records the core configuration of a node.
-    pub(in crate::server::control) fn hear_era(&mut self, node: NodeId, era: Box<Era>) {
+    pub(super) fn record_era(&mut self, node: NodeId, era: Box<Era>) {
         if let Some(number) = era.stores.get(&node) {
-            self.hear(node, *number);
+            self.record(node, *number);
         }
         if self.era.as_ref().is_none_or(|known| known.number < era.number) {
             self.era = Some(era);
         }
     }
 
-    /// Returns what has come of it so far.
-    pub(in crate::server::control) fn outcome(&self) -> Met {
+    pub(super) fn outcome(&self) -> Outcome {
         let (node, number) = self.own;
         match &self.era {
-            Some(era) if !era.names(node, number) => Met::Excluded,
-            Some(era) if era.number > 1 => Met::Agreed(era.clone()),
-            _ if self.heard.len() < self.nodes.len() => Met::Waiting,
-            Some(era) => Met::Agreed(era.clone()),
-            None => Met::Agreed(Box::new(Era::first(self.heard.clone()))),
+            Some(era) if !era.names(node, number) => Outcome::Excluded,
+            Some(era) if era.number > 1 => Outcome::Agreed(era.clone()),
+            _ if self.reported.len() < self.nodes.len() => Outcome::Waiting,
+            Some(era) => Outcome::Agreed(era.clone()),
+            None => Outcome::Agreed(Box::new(Era::first(self.reported.clone()))),
         }
     }
 }
@@ -103,61 +102,61 @@ mod tests {
     }
 
     #[test]
-    fn all_have_to_be_heard() {
-        let mut meeting = Meeting::new((NodeId(1), 11), &NODES);
+    fn every_node_must_report() {
+        let mut bootstrap = Bootstrap::new((NodeId(1), 11), &NODES);
         for _ in 0..2 {
-            meeting.hear(NodeId(2), 22);
+            bootstrap.record(NodeId(2), 22);
         }
-        meeting.hear(NodeId(9), 99);
-        assert_eq!(meeting.outcome(), Met::Waiting, "twice the same, and a stranger");
-        meeting.hear(NodeId(3), 33);
-        assert_eq!(meeting.outcome(), Met::Agreed(founded([11, 22, 33])));
-        meeting.forget(NodeId(3));
-        assert_eq!(meeting.outcome(), Met::Waiting, "it has lost its disk, and founds nothing");
-        let alone = Meeting::new((NodeId(1), 11), &NODES[..1]);
-        assert_eq!(alone.outcome(), Met::Agreed(Box::new(Era::first(Founders::from([(NodeId(1), 11)])))));
+        bootstrap.record(NodeId(9), 99);
+        assert_eq!(bootstrap.outcome(), Outcome::Waiting, "twice the same, and a stranger");
+        bootstrap.record(NodeId(3), 33);
+        assert_eq!(bootstrap.outcome(), Outcome::Agreed(founded([11, 22, 33])));
+        bootstrap.forget(NodeId(3));
+        assert_eq!(bootstrap.outcome(), Outcome::Waiting, "it has lost its disk, and founds nothing");
+        let alone = Bootstrap::new((NodeId(1), 11), &NODES[..1]);
+        assert_eq!(alone.outcome(), Outcome::Agreed(Box::new(Era::first(Founders::from([(NodeId(1), 11)])))));
     }
 
     #[test]
-    fn what_another_one_has_written_down_counts() {
-        let mut late = Meeting::new((NodeId(3), 33), &NODES);
-        late.hear(NodeId(1), 12);
-        assert_eq!(late.outcome(), Met::Waiting, "node 1 has lost its disk, and does not know it yet");
-        late.hear_era(NodeId(2), founded([11, 22, 33]));
-        assert_eq!(late.outcome(), Met::Agreed(founded([11, 22, 33])));
+    fn persisted_founders_are_adopted() {
+        let mut late = Bootstrap::new((NodeId(3), 33), &NODES);
+        late.record(NodeId(1), 12);
+        assert_eq!(late.outcome(), Outcome::Waiting, "node 1 has lost its disk, and does not know it yet");
+        late.record_era(NodeId(2), founded([11, 22, 33]));
+        assert_eq!(late.outcome(), Outcome::Agreed(founded([11, 22, 33])));
     }
 
     #[test]
-    fn whoever_has_lost_its_disk_is_excluded_by_one_that_remembers() {
-        let mut wiped = Meeting::new((NodeId(1), 12), &NODES);
-        wiped.hear(NodeId(3), 33);
-        assert_eq!(wiped.outcome(), Met::Waiting);
-        wiped.hear_era(NodeId(2), founded([11, 22, 33]));
-        assert_eq!(wiped.outcome(), Met::Excluded);
+    fn a_wiped_node_is_excluded_by_persisted_founders() {
+        let mut wiped = Bootstrap::new((NodeId(1), 12), &NODES);
+        wiped.record(NodeId(3), 33);
+        assert_eq!(wiped.outcome(), Outcome::Waiting);
+        wiped.record_era(NodeId(2), founded([11, 22, 33]));
+        assert_eq!(wiped.outcome(), Outcome::Excluded);
     }
 
     #[test]
     fn two_wiped_nodes_of_three_make_no_core() {
-        let mut wiped = Meeting::new((NodeId(1), 12), &NODES);
-        wiped.hear(NodeId(2), 23);
-        assert_eq!(wiped.outcome(), Met::Waiting);
-        wiped.hear_era(NodeId(3), founded([11, 22, 33]));
-        assert_eq!(wiped.outcome(), Met::Excluded);
+        let mut wiped = Bootstrap::new((NodeId(1), 12), &NODES);
+        wiped.record(NodeId(2), 23);
+        assert_eq!(wiped.outcome(), Outcome::Waiting);
+        wiped.record_era(NodeId(3), founded([11, 22, 33]));
+        assert_eq!(wiped.outcome(), Outcome::Excluded);
     }
 
     /// It has agreed with the others, and was gone before it wrote that down.
     #[test]
     fn a_later_era_counts_if_it_names_the_store() {
         let later = |numbers| Box::new(Era { number: 2, start: Some(state()), ..*founded(numbers) });
-        let mut late = Meeting::new((NodeId(3), 33), &NODES);
-        late.hear_era(NodeId(1), founded([11, 22, 33]));
-        late.hear_era(NodeId(1), later([11, 23, 33]));
-        assert_eq!(late.outcome(), Met::Agreed(later([11, 23, 33])));
-        late.hear_era(NodeId(2), founded([11, 22, 33]));
-        assert_eq!(late.outcome(), Met::Agreed(later([11, 23, 33])));
-        let mut replaced = Meeting::new((NodeId(2), 22), &NODES);
-        replaced.hear_era(NodeId(1), later([11, 23, 33]));
-        assert_eq!(replaced.outcome(), Met::Excluded);
+        let mut late = Bootstrap::new((NodeId(3), 33), &NODES);
+        late.record_era(NodeId(1), founded([11, 22, 33]));
+        late.record_era(NodeId(1), later([11, 23, 33]));
+        assert_eq!(late.outcome(), Outcome::Agreed(later([11, 23, 33])));
+        late.record_era(NodeId(2), founded([11, 22, 33]));
+        assert_eq!(late.outcome(), Outcome::Agreed(later([11, 23, 33])));
+        let mut replaced = Bootstrap::new((NodeId(2), 22), &NODES);
+        replaced.record_era(NodeId(1), later([11, 23, 33]));
+        assert_eq!(replaced.outcome(), Outcome::Excluded);
     }
 
     fn state() -> State {

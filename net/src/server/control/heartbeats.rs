@@ -1,0 +1,76 @@
+//! This node's periodic reports to the core: heartbeats, clock readings and load.
+//!
+//! A heartbeat follows the previous one after a quarter of the suspicion timeout. A core node also sends one at once
+//! when a node goes silent or returns, because a node is suspected only when enough core nodes report it.
+
+use std::time::Duration;
+
+use quorate_engine::control::core::Core;
+use quorate_engine::control::detector::Heartbeat;
+use quorate_engine::feature::FeatureVersion;
+use quorate_engine::ids::{NodeId, ReplicaId};
+use quorate_engine::time::Instant;
+
+use super::env::Env;
+use super::local_core::LocalCore;
+use super::messages::ToCore;
+use super::network::Network;
+use crate::io::clock;
+use crate::server::context::Counters;
+
+const REPORT_LOAD_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Heartbeats {
+    send_at: Instant,
+    /// The silent nodes in the last heartbeat.
+    silent: Vec<NodeId>,
+    report_load_at: Instant,
+}
+
+impl Heartbeats {
+    pub(super) fn send_now(&mut self, now: Instant) {
+        self.send_at = now;
+    }
+
+    /// Aligns the next heartbeat with imminent core traffic, so that peers wake once for both.
+    pub(super) fn wake_at(&self, env: &Env, core: &LocalCore) -> Instant {
+        let latest = self.send_at.saturating_add(env.facts.settings.replication().suspicion / 15);
+        core.voter().map(Core::next_round).filter(|at| (self.send_at..=latest).contains(at)).unwrap_or(self.send_at)
+    }
+
+    /// Sends a heartbeat and reads clocks, if due. Returns whether it was.
+    pub(super) fn tick(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, own: Option<ReplicaId>) -> bool {
+        let (exchange, silent) = (&env.shared.exchange, core.voter().map(|core| core.silent(env.now)));
+        let has_changed = silent.as_ref().is_some_and(|silent| *silent != self.silent) || exchange.declines.is_unsent();
+        if !has_changed && env.now < self.wake_at(env, core) {
+            return false;
+        }
+        self.send_at = env.now.saturating_add(env.facts.settings.replication().suspicion / 4);
+        if let Some(from) = own {
+            let turns = env.shared.all_counters().map(Counters::progress).collect();
+            let mut declined = exchange.declines.for_heartbeat();
+            declined.extend(exchange.without_quorum());
+            self.silent = silent.unwrap_or_default();
+            let (without_quorum, silent) = (declined.into_iter().collect(), self.silent.clone());
+            let heartbeat = Heartbeat { from, turns, without_quorum, silent, clock_ns: clock::now().0 };
+            // An idle CPU must show progress in the next heartbeat.
+            exchange.wake_cpus();
+            core.submit(env, net, ToCore::Heartbeat(heartbeat));
+        }
+        if core.voter().is_some() && env.shared.feature_version() >= FeatureVersion::V3 {
+            let now = clock::now();
+            net.ping(now);
+            core.record_pong(own, [now.0; 2]);
+        }
+        true
+    }
+
+    /// Sends the load to every core node, so that a new leader of the core has it already.
+    pub(super) fn report_load(&mut self, env: &Env, net: &mut Network, core: &mut LocalCore, from: ReplicaId) {
+        if self.report_load_at <= env.now && env.shared.feature_version() >= FeatureVersion::V2 {
+            self.report_load_at = env.now.saturating_add(REPORT_LOAD_EVERY);
+            core.submit(env, net, ToCore::Load { from, report: env.shared.exchange.load_report() });
+        }
+    }
+}

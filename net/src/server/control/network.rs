@@ -1,0 +1,343 @@
+//! The control thread's connections: a *link* to each other core node, and *inbound* connections from any node.
+//!
+//! # Order
+//! Messages from one core node to another use one connection, and a new connection invalidates earlier ones. Consensus
+//! relies on this, and on both ends learning when messages may have been lost.
+//!
+//! # Bounds
+//! Inbound connections beyond `INBOUND_MAX` are closed. So is any connection whose send buffer fills; the full state
+//! is sent again after it reconnects.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::time::Duration;
+
+use omnipaxos::messages::Message;
+use quorate_engine::control::core::Standing;
+use quorate_engine::control::founding::Founding;
+use quorate_engine::ids::{CpuId, Incarnation, NodeId, ReplicaId};
+use quorate_engine::time::Instant;
+use serde::Serialize;
+
+use super::env::Env;
+use super::messages::{FromCore, ToCore, encode};
+use crate::config::Door;
+use crate::io::transport::{Close, ConnId, Outbox, PeerAddr};
+use crate::protocol::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, Role, Stage};
+use crate::server::context::exchange::SentCounts;
+use crate::server::context::greeting::{self, Objection};
+
+const REDIAL_EVERY: Duration = Duration::from_millis(50);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a core node reads the clock of each node.
+const PING_EVERY: Duration = Duration::from_millis(250);
+/// Enough for several incarnations of every node.
+const INBOUND_MAX: usize = 256;
+
+pub(super) struct Network {
+    outbox: Outbox,
+    links: BTreeMap<NodeId, Link>,
+    inbound: Vec<Inbound>,
+    sent: SentCounts,
+}
+
+#[derive(Default)]
+struct Link {
+    connection: Option<(ConnId, FrameReader)>,
+    redial_at: Instant,
+    is_rejection_logged: bool,
+    is_occupied_logged: bool,
+    /// Whether it leads to another cluster, and is ignored.
+    is_foreign: bool,
+}
+
+struct Inbound {
+    conn: ConnId,
+    reader: FrameReader,
+    accepted_at: Instant,
+    pinged_at: Instant,
+    /// Whether the frames that are still to be read must be dropped.
+    is_closed: bool,
+    peer: Peer,
+}
+
+/// What the process at the other end of an inbound connection has reported so far.
+#[derive(Default)]
+pub(super) struct Peer {
+    pub(super) node: Option<NodeId>,
+    pub(super) replica: Option<ReplicaId>,
+    pub(super) store: Option<Standing>,
+    pub(super) founding: Option<Founding>,
+    /// The first event that it lacks.
+    pub(super) next_event: Option<u64>,
+    /// Whether it came with an incarnation, or the saved data of one.
+    pub(super) was_registered: bool,
+    /// Whether it duplicates a live node or belongs to another cluster.
+    pub(super) is_ignored: bool,
+}
+
+impl Network {
+    pub(super) fn new(env: &Env, outbox: Outbox) -> Self {
+        let others = env.facts.settings.core_nodes().iter().filter(|node| **node != env.facts.node);
+        let links = others.map(|node| (*node, Link::default())).collect();
+        Self { outbox, links, inbound: Vec::new(), sent: SentCounts::default() }
+    }
+
+    pub(super) fn outbox(&mut self) -> &mut Outbox {
+        &mut self.outbox
+    }
+
+    pub(super) fn sent(&self) -> SentCounts {
+        self.sent
+    }
+
+    pub(super) fn send(&mut self, conn: ConnId, message: &impl Serialize) {
+        send(&mut self.outbox, conn, &encode(message));
+    }
+
+    pub(super) fn close_late_handshakes(&mut self, now: Instant) {
+        let is_late = |since| now.since(since) > HANDSHAKE_TIMEOUT;
+        for inbound in self.inbound.iter().filter(|it| it.peer.node.is_none() && is_late(it.accepted_at)) {
+            self.outbox.close(inbound.conn, Close::Now);
+        }
+        for conn in self.links.values().filter(|link| is_late(link.redial_at)).filter_map(Link::conn) {
+            if self.outbox.is_handshaking(conn) {
+                self.outbox.close(conn, Close::Now);
+            }
+        }
+    }
+
+    /// New connections tell both ends that consensus messages were dropped, and whether this node has a store.
+    pub(super) fn reconnect(&mut self) {
+        self.close_inbound(|_| true);
+        self.links.values().filter_map(Link::conn).for_each(|conn| self.outbox.close(conn, Close::Now));
+    }
+}
+
+/// Links.
+impl Network {
+    pub(super) fn other_core_nodes(&self) -> Vec<NodeId> {
+        self.links.keys().copied().collect()
+    }
+
+    pub(super) fn connected_core_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.links.iter().filter_map(|(node, link)| link.usable().map(|_| *node))
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        self.links.values().filter(|link| link.conn().is_none()).map(|link| link.redial_at).min()
+    }
+
+    pub(super) fn redial(&mut self, env: &Env) {
+        for (node, link) in self.links.iter_mut().filter(|(_, it)| it.conn().is_none() && it.redial_at <= env.now) {
+            link.redial_at = env.now.saturating_add(REDIAL_EVERY);
+            let conn = env.facts.peer_door(*node, None).and_then(|address| self.outbox.connect(address).ok());
+            link.connection = conn.map(|conn| (conn, FrameReader::new(Stage::Answering, BodyLimits::DEFAULT)));
+        }
+    }
+
+    /// Starts the handshake, if `conn` is a link.
+    pub(super) fn send_hello(&mut self, env: &Env, conn: ConnId, own: Option<ReplicaId>) {
+        let Some((node, _)) = self.links.iter().find(|(_, link)| link.conn() == Some(conn)) else { return };
+        if let Some(layer) = env.shared.security.dial(*node) {
+            self.outbox.add_layer(conn, layer);
+        }
+        if let Ok(buffer) = self.outbox.buffer(conn) {
+            greeting::hello(&env.facts, Role::Control, own, CpuId(0)).encode(buffer.as_vec());
+        }
+    }
+
+    /// Takes the reader of a link, which counts as down until [`Self::restore_link`].
+    pub(super) fn take_link(&mut self, conn: ConnId) -> Option<(NodeId, FrameReader)> {
+        let (node, link) = self.links.iter_mut().find(|(_, link)| link.conn() == Some(conn))?;
+        Some((*node, link.connection.take()?.1))
+    }
+
+    pub(super) fn restore_link(&mut self, node: NodeId, conn: ConnId, reader: FrameReader) {
+        self.link(node).connection = Some((conn, reader));
+    }
+
+    pub(super) fn handle_welcome(&mut self, node: NodeId) {
+        self.link(node).is_rejection_logged = false;
+        self.set_foreign(node, false);
+    }
+
+    /// Logs the first of a link's consecutive rejections.
+    pub(super) fn handle_rejection(&mut self, node: NodeId, text: &str, by: NodeId) {
+        if !mem::replace(&mut self.link(node).is_rejection_logged, true) {
+            tracing::error!(node = by.0, text, "a core node rejected this node");
+        }
+    }
+
+    /// Delays redialling a core node that still sees another process of this node.
+    pub(super) fn handle_occupied(&mut self, env: &Env, by: NodeId) {
+        self.link(by).redial_at = env.now.saturating_add(2 * env.facts.settings.replication().suspicion);
+        if !mem::replace(&mut self.link(by).is_occupied_logged, true) {
+            tracing::warn!(
+                node = env.facts.node.0,
+                by = by.0,
+                "another process with this node.id is running and this one has an empty node.data_dir; waiting for \
+                 the other to exit"
+            );
+        }
+    }
+
+    pub(super) fn set_foreign(&mut self, node: NodeId, is_foreign: bool) {
+        self.link(node).is_foreign = is_foreign;
+    }
+
+    pub(super) fn is_foreign(&self, node: NodeId) -> bool {
+        self.links[&node].is_foreign
+    }
+
+    /// Sends a message to all other connected core nodes.
+    pub(super) fn send_to_core(&mut self, message: &ToCore) {
+        let mut frame = None;
+        for conn in self.links.values().filter_map(Link::usable) {
+            send(&mut self.outbox, conn, frame.get_or_insert_with(|| encode(message)).as_slice());
+        }
+    }
+
+    pub(super) fn send_to_core_node(&mut self, node: NodeId, message: &ToCore) {
+        if let ToCore::Consensus { message, .. } = message {
+            match **message {
+                Message::SequencePaxos(_) => self.sent.log += 1,
+                Message::BLE(_) => self.sent.election += 1,
+            }
+        }
+        if let Some(conn) = self.links.get(&node).and_then(Link::usable) {
+            self.send(conn, message);
+        }
+    }
+
+    fn link(&mut self, node: NodeId) -> &mut Link {
+        self.links.get_mut(&node).expect("the node came from `take_link`")
+    }
+}
+
+/// Inbound connections. An index is valid until [`Self::remove_inbound`].
+impl Network {
+    pub(super) fn accept(&mut self, env: &Env, conn: ConnId, address: PeerAddr) {
+        if self.inbound.len() >= INBOUND_MAX {
+            return self.outbox.close(conn, Close::Now);
+        }
+        if let Some(layer) = env.shared.security.accept(Door::Peer, address) {
+            self.outbox.add_layer(conn, layer);
+        }
+        let (reader, peer) = (inbound_reader(), Peer::default());
+        self.inbound.push(Inbound { conn, reader, accepted_at: env.now, pinged_at: env.now, is_closed: false, peer });
+    }
+
+    pub(super) fn find_inbound(&self, conn: ConnId) -> Option<usize> {
+        self.inbound.iter().position(|inbound| inbound.conn == conn)
+    }
+
+    pub(super) fn remove_inbound(&mut self, conn: ConnId) -> Option<Peer> {
+        self.find_inbound(conn).map(|index| self.inbound.remove(index).peer)
+    }
+
+    pub(super) fn take_reader(&mut self, index: usize) -> (ConnId, FrameReader) {
+        (self.inbound[index].conn, mem::replace(&mut self.inbound[index].reader, inbound_reader()))
+    }
+
+    pub(super) fn restore_reader(&mut self, index: usize, reader: FrameReader) {
+        self.inbound[index].reader = reader;
+    }
+
+    pub(super) fn is_closed(&self, index: usize) -> bool {
+        self.inbound[index].is_closed
+    }
+
+    pub(super) fn peer(&mut self, index: usize) -> &mut Peer {
+        &mut self.inbound[index].peer
+    }
+
+    pub(super) fn peers(&self) -> impl ExactSizeIterator<Item = &Peer> {
+        self.inbound.iter().map(|inbound| &inbound.peer)
+    }
+
+    /// Accepts a handshake, and closes the node's earlier connections so that their messages cannot arrive late.
+    pub(super) fn welcome(&mut self, env: &Env, index: usize, hello: &Hello<'_>, own: Option<ReplicaId>) {
+        let (conn, &Hello { node, incarnation, .. }) = (self.inbound[index].conn, hello);
+        if let Ok(buffer) = self.outbox.buffer(conn) {
+            greeting::welcome(&env.facts, own, CpuId(0), AddressList::default()).encode(buffer.as_vec());
+        }
+        self.close_inbound(|peer| peer.node == Some(node));
+        let replica = (incarnation != Incarnation(0)).then_some(ReplicaId { node, incarnation });
+        *self.peer(index) = Peer { node: Some(node), replica, was_registered: replica.is_some(), ..Peer::default() };
+        // It carries heartbeats.
+        self.outbox.prefer(conn);
+    }
+
+    pub(super) fn reject(&mut self, conn: ConnId, (code, [theirs, ours], text): Objection) {
+        tracing::warn!(?code, text, "connection to the consistent core refused");
+        if let Ok(buffer) = self.outbox.buffer(conn) {
+            Reject { code, theirs, ours, text: &text }.encode(buffer.as_vec());
+        }
+    }
+
+    pub(super) fn record_registered(&mut self, replica: ReplicaId) {
+        let index = self.peers().position(|peer| peer.node == Some(replica.node) && peer.replica.is_none());
+        index.into_iter().for_each(|index| self.peer(index).replica = Some(replica));
+    }
+
+    /// Pings the registered peers whose clocks are due to be read.
+    pub(super) fn ping(&mut self, now: Instant) {
+        for inbound in &mut self.inbound {
+            if inbound.peer.replica.is_some() && now.since(inbound.pinged_at) >= PING_EVERY {
+                inbound.pinged_at = now;
+                send(&mut self.outbox, inbound.conn, &encode(&FromCore::Ping { sent_ns: now.0 }));
+            }
+        }
+    }
+
+    pub(super) fn reply(&mut self, index: usize, message: &FromCore) {
+        self.send(self.inbound[index].conn, message);
+    }
+
+    pub(super) fn send_events(&mut self, index: usize, frames: &[u8]) {
+        self.sent.events += 1;
+        send(&mut self.outbox, self.inbound[index].conn, frames);
+    }
+
+    /// Sends a decision of the core to the peers that `is_recipient` selects by index and report.
+    pub(super) fn publish(&mut self, message: &FromCore, is_recipient: impl Fn(usize, &Peer) -> bool) {
+        let mut frame = None;
+        for (_, inbound) in self.inbound.iter().enumerate().filter(|(index, it)| is_recipient(*index, &it.peer)) {
+            self.sent.updates += 1;
+            send(&mut self.outbox, inbound.conn, frame.get_or_insert_with(|| encode(message)).as_slice());
+        }
+    }
+
+    pub(super) fn broadcast(&mut self, message: &FromCore) {
+        self.publish(message, |_, peer| peer.node.is_some() && !peer.is_ignored);
+    }
+
+    fn close_inbound(&mut self, is_selected: impl Fn(&Peer) -> bool) {
+        for inbound in self.inbound.iter_mut().filter(|inbound| is_selected(&inbound.peer)) {
+            inbound.is_closed = true;
+            self.outbox.close(inbound.conn, Close::Now);
+        }
+    }
+}
+
+impl Link {
+    fn conn(&self) -> Option<ConnId> {
+        self.connection.as_ref().map(|(conn, _)| *conn)
+    }
+
+    fn usable(&self) -> Option<ConnId> {
+        let (conn, reader) = self.connection.as_ref()?;
+        (reader.stage() == Stage::Core && !self.is_foreign).then_some(*conn)
+    }
+}
+
+fn inbound_reader() -> FrameReader {
+    FrameReader::new(Stage::Greeting, BodyLimits::DEFAULT)
+}
+
+fn send(outbox: &mut Outbox, conn: ConnId, frames: &[u8]) {
+    if outbox.send(conn, frames).is_err() {
+        outbox.close(conn, Close::Now);
+    }
+}

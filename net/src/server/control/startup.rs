@@ -1,5 +1,0 @@
-//! How a node creates, restores or rejoins its cluster.
-
-pub(super) mod resuming;
-
-pub use super::local_core::bootstrap;
