@@ -18,7 +18,7 @@ pub(crate) mod pubsub;
 mod quorums;
 pub(crate) mod sink_queue;
 pub(crate) mod slow_log;
-mod tally;
+mod summary;
 mod upgrade;
 
 use std::sync::Arc;
@@ -54,7 +54,7 @@ use upgrade::UpgradeView;
 /// How long shutdown may take beyond the request timeout.
 pub const STOP_GRACE: Duration = Duration::from_millis(500);
 
-/// What the CPUs of a node share. On the data path each touches counters of its own, and looks whether commands are paused.
+/// The state shared by a node's threads. On the data path a CPU only writes its own counters and checks for a pause.
 #[derive(Debug)]
 pub(crate) struct Shared {
     /// All RESP clients, by number.
@@ -79,10 +79,10 @@ pub(crate) struct Shared {
     pub denials: Mutex<AclLog>,
     /// The number of clients that use client-side caching.
     pub trackers: AtomicUsize,
-    /// By first group of a partition: whether the CPU on which it lives hears of all its changes.
-    heard: Box<[AtomicBool]>,
+    /// By first group of a partition: whether its CPU receives all its changes.
+    tracked: Box<[AtomicBool]>,
     /// The successors of which that is true.
-    heard_successors: DashSet<GroupId>,
+    tracked_successors: DashSet<GroupId>,
     /// By first group of a partition: the published values that other CPUs may read. Set once its CPU runs.
     pub lines: Box<[std::sync::OnceLock<LeasedReader>]>,
     pause_until_us: AtomicU64,
@@ -104,7 +104,7 @@ pub(crate) struct Shared {
     pub conflict: conflict::Conflict,
     /// The cluster's feature version and upgrade progress.
     pub upgrade: UpgradeView,
-    /// Set when the process is registered, before the CPUs hear of that.
+    /// Set before the CPUs learn the incarnation.
     pub wal: std::sync::OnceLock<Verdict>,
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
@@ -129,8 +129,8 @@ impl Shared {
             kill_count: AtomicU64::new(0),
             denials: Mutex::default(),
             trackers: AtomicUsize::new(0),
-            heard: facts.groups().map(|_| AtomicBool::new(false)).collect(),
-            heard_successors: DashSet::new(),
+            tracked: facts.groups().map(|_| AtomicBool::new(false)).collect(),
+            tracked_successors: DashSet::new(),
             lines: facts.groups().map(|_| std::sync::OnceLock::new()).collect(),
             pause_until_us: AtomicU64::new(0),
             is_pause_for_writes: AtomicBool::new(false),
@@ -155,19 +155,19 @@ impl Shared {
         self.upgrade.version()
     }
 
-    /// Whether this node hears of all changes of a group.
+    /// Whether this node receives all changes of a group.
     pub(crate) fn is_heard(&self, group: GroupId) -> bool {
-        self.heard
+        self.tracked
             .get(group.0 as usize)
-            .map_or_else(|| self.heard_successors.contains(&group), |heard| heard.load(Ordering::Acquire))
+            .map_or_else(|| self.tracked_successors.contains(&group), |tracked| tracked.load(Ordering::Acquire))
     }
 
     /// Sets the value of `is_heard` and returns the previous one.
     pub(crate) fn set_heard(&self, group: GroupId, is_heard: bool) -> bool {
-        match self.heard.get(group.0 as usize) {
-            Some(heard) => heard.swap(is_heard, Ordering::AcqRel),
-            None if is_heard => !self.heard_successors.insert(group),
-            None => self.heard_successors.remove(&group).is_some(),
+        match self.tracked.get(group.0 as usize) {
+            Some(tracked) => tracked.swap(is_heard, Ordering::AcqRel),
+            None if is_heard => !self.tracked_successors.insert(group),
+            None => self.tracked_successors.remove(&group).is_some(),
         }
     }
 
@@ -182,7 +182,7 @@ impl Shared {
         self.counters.iter().map(|counters| &**counters)
     }
 
-    /// Holds commands back; a pause that is longer stays.
+    /// Pauses commands. Never shortens a pause.
     pub(crate) fn pause(&self, pause: Pause) {
         self.is_pause_for_writes.store(pause.is_writes_only, Ordering::Relaxed);
         self.pause_until_us.fetch_max(pause.until_us, Ordering::Relaxed);
@@ -211,7 +211,7 @@ impl Shared {
 pub(crate) struct Verdict {
     /// `None` if the node starts empty.
     pub(crate) heir: Option<Heir>,
-    /// That of the logs to be continued.
+    /// The stamp of the logs to continue.
     pub(crate) stamp: u64,
 }
 
@@ -234,7 +234,7 @@ pub(crate) struct Counters {
     pub keys: AtomicU64,
     /// Bytes of keys and values.
     pub used_bytes: AtomicU64,
-    /// Requests under way.
+    /// Requests in flight.
     pub under_way: AtomicU64,
     /// Turns of the loop.
     pub turns: AtomicU64,

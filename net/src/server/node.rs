@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_engine::control::core;
-use quorate_engine::control::state::Birth as Began;
+use quorate_engine::control::state::Birth as Layout;
 use quorate_engine::ids::{CpuId, NodeId};
 use thiserror::Error;
 
@@ -29,7 +29,7 @@ use crate::server::context::Shared;
 use crate::server::context::bell::Bell;
 use crate::server::context::conflict::marker_path;
 use crate::server::context::greeting::ListenerKind;
-use crate::server::context::sink_queue::{Outlet, Wish};
+use crate::server::context::sink_queue::{Job, Outlet};
 use crate::server::control::store::{Store, StoreError, Use, draw};
 use crate::server::control::{Control, FOUNDING_DELAY, LocalCore, Registration, store_of};
 use crate::server::cpu::{Cpu, Link};
@@ -178,7 +178,7 @@ impl Node {
         let dir = WalDir::new(&facts);
         let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
         let bells: Vec<Arc<Bell>> = cpus.iter().map(|_| Bell::new()).collect();
-        let (outlet, wished) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
+        let (outlet, receiver) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
         let shared = Arc::new(Shared::new(&facts, &bells, outlet));
         shared.security.load()?;
         // A joining node is about to copy state. Decide on huge pages first: the log memory is touched now and keeps
@@ -199,13 +199,8 @@ impl Node {
             source.map_err(|source| StartError::Unix { path: path.clone(), source })?;
         }
         let mut node = Self { facts, shared, bells, dir, threads: Vec::new(), control: None, sink: None, admin: None };
-        for (cpu, links) in cpus.into_iter().zip(links) {
-            if let Err(error) = node.start_cpu(cpu, links) {
-                node.shut_down(OnFailure::GiveUp);
-                return Err(error);
-            }
-        }
-        if let Err(error) = node.start_others(birth).and_then(|()| node.start_sink(wished)) {
+        let started = cpus.into_iter().zip(links).try_for_each(|(cpu, links)| node.start_cpu(cpu, links));
+        if let Err(error) = started.and_then(|()| node.start_others(birth)).and_then(|()| node.start_sink(receiver)) {
             node.shut_down(OnFailure::GiveUp);
             return Err(error);
         }
@@ -239,7 +234,7 @@ impl Node {
         Ok(())
     }
 
-    /// Has the CPUs load what the previous process has left, if anything, and then serve. The ports are bound, so that one is not about to save.
+    /// Makes the CPUs load any saved data and then serve. The ports are bound, so no earlier process is about to save.
     fn load(&mut self, birth: Birth) -> Result<Option<Found>, StartError> {
         let Some(mut found) = self.dir.find(&self.facts)? else { return Ok(None) };
         let creates = birth == Birth::Create && self.facts.settings.is_core() && !store_of(&self.facts).0.exists();
@@ -256,9 +251,9 @@ impl Node {
         Ok(Some(found))
     }
 
-    fn start_sink(&mut self, wished: Option<mpsc::Receiver<Wish>>) -> Result<(), StartError> {
-        if let Some((settings, wished)) = self.facts.settings.sink().zip(wished) {
-            let thread = sink::start(settings, self.facts.placement.slots(), Arc::clone(&self.shared), wished);
+    fn start_sink(&mut self, receiver: Option<mpsc::Receiver<Job>>) -> Result<(), StartError> {
+        if let Some((settings, receiver)) = self.facts.settings.sink().zip(receiver) {
+            let thread = sink::start(settings, self.facts.placement.slots(), Arc::clone(&self.shared), receiver);
             self.sink = Some(thread.map_err(StartError::Thread)?);
         }
         Ok(())
@@ -409,7 +404,7 @@ fn check_agreed(facts: &Facts, store: &Store) -> Result<(), StartError> {
     }
     let Some(birth) = core::known(store).map(|state| state.birth().clone()) else { return Ok(()) };
     let now = facts.birth();
-    let numbers = |birth: &Began| [birth.slots.group_count() as usize, birth.replicas, birth.write_quorum];
+    let numbers = |birth: &Layout| [birth.slots.group_count() as usize, birth.replicas, birth.write_quorum];
     let names = ["cluster.partitions", "cluster.replicas", "cluster.write_quorum"];
     let differs =
         names.into_iter().zip(numbers(&birth).into_iter().zip(numbers(&now))).find(|(_, (old, new))| old != new);
@@ -488,12 +483,12 @@ fn open_cpu(
     let _ = bell.waker.set(transport.waker());
     let _ = shared.io.set(choice);
     let mut state = Cpu::new(cpu, Arc::clone(&facts), Arc::clone(&shared), links, &settings);
-    for (door, kind, key, remote) in [
+    for (service, kind, key, remote) in [
         (Door::Resp, ListenerKind::Resp, "listen.resp", Remote::Client),
         (Door::Native, ListenerKind::Native, "listen.native", Remote::Client),
         (Door::Peer, ListenerKind::Peer, "listen.peer", Remote::Node),
     ] {
-        for (address, port) in doors_of(&facts, door, cpu) {
+        for (address, port) in addresses_of(&facts, service, cpu) {
             let options = ListenOptions { port, remote, ..ListenOptions::default() };
             let listener = transport.listen(&address, options);
             let listener =
@@ -505,19 +500,19 @@ fn open_cpu(
 }
 
 /// Returns where one CPU listens: its own port, and for clients the base port, shared with the other CPUs.
-fn doors_of(facts: &Facts, door: Door, cpu: CpuId) -> Vec<(Address, PortSharing)> {
+fn addresses_of(facts: &Facts, service: Door, cpu: CpuId) -> Vec<(Address, PortSharing)> {
     let listen = facts.settings.listen();
     let sharing = if facts.cpu_count == 1 { PortSharing::Exclusive } else { PortSharing::Shared };
     // The control thread owns the base peer port.
-    let base = (door != Door::Peer).then(|| (Address::Tcp(listen.base(door)), sharing));
+    let base = (service != Door::Peer).then(|| (Address::Tcp(listen.base(service)), sharing));
     // Sockets in the file system cannot be shared: the base one belongs to the first CPU.
     let has_base_socket = base.is_some() && cpu == CpuId(0);
-    let base_socket = listen.unix_socket(door, None).filter(|_| has_base_socket);
-    let mut doors: Vec<(Address, PortSharing)> = base.into_iter().collect();
-    doors.push((Address::Tcp(listen.of_cpu(door, cpu)), PortSharing::Exclusive));
-    doors.extend(base_socket.map(|path| (Address::Unix(path), PortSharing::Exclusive)));
-    doors.extend(listen.unix_socket(door, Some(cpu)).map(|path| (Address::Unix(path), PortSharing::Exclusive)));
-    doors
+    let base_socket = listen.unix_socket(service, None).filter(|_| has_base_socket);
+    let mut addresses: Vec<(Address, PortSharing)> = base.into_iter().collect();
+    addresses.push((Address::Tcp(listen.of_cpu(service, cpu)), PortSharing::Exclusive));
+    addresses.extend(base_socket.map(|path| (Address::Unix(path), PortSharing::Exclusive)));
+    addresses.extend(listen.unix_socket(service, Some(cpu)).map(|path| (Address::Unix(path), PortSharing::Exclusive)));
+    addresses
 }
 
 fn transport_settings(settings: &Settings) -> TransportSettings {

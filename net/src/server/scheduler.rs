@@ -1,6 +1,6 @@
-//! What the threads of CPUs ask of the kernel's scheduler.
+//! Thread affinity.
 
-/// Pins the calling thread to one processor; where that is not possible it stays where it is, and says so.
+/// Pins the calling thread to one processor, or logs why it cannot.
 pub(crate) fn pin(processor: u16) {
     #[cfg(target_os = "linux")]
     {

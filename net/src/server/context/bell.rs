@@ -20,7 +20,7 @@ impl Bell {
         Arc::new(Self { doorbell: Doorbell::new(), waker: std::sync::OnceLock::new() })
     }
 
-    /// Tells the CPU that `from` has put something into its mailbox; wakes it if it sleeps.
+    /// Signals a message from `from`, and wakes the CPU if it sleeps.
     pub(crate) fn ring(&self, from: CpuId) {
         if self.doorbell.ring(u32::from(from.0)) {
             self.wake();

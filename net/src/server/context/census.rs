@@ -81,8 +81,8 @@ pub(crate) enum Lead {
 }
 
 /// Formats incarnations as `node.incarnation`, separated by spaces.
-pub(crate) fn incarnation_names(runs: &[ReplicaId]) -> String {
-    let names: Vec<String> = runs.iter().map(|run| format!("{}.{}", run.node, run.incarnation)).collect();
+pub(crate) fn incarnation_names(replicas: &[ReplicaId]) -> String {
+    let names: Vec<String> = replicas.iter().map(|it| format!("{}.{}", it.node, it.incarnation)).collect();
     names.join(" ")
 }
 

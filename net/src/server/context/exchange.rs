@@ -37,29 +37,28 @@ use super::declines::Declines;
 use super::members::Members;
 use super::quorums::QuorumView;
 use super::sink_queue::Halt;
-use super::tally::{NodeIncarnation, Tally};
+use super::summary::{EventSummary, NodeIncarnation};
 use crate::io::transport::Waker;
 
 /// The mailboxes and cluster status that the control thread shares with the CPUs.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    cpus: Vec<CachePadded<Desk>>,
+    cpus: Vec<CachePadded<Mailbox>>,
     asks: Mutex<BTreeMap<GroupId, Ask>>,
-    /// What is operations of the core, in the order in which it came.
+    /// Core operations, in order of arrival.
     operations: Mutex<VecDeque<CoreRequest>>,
-    /// What has happened in the cluster, as far as it is known here.
+    /// This node's copy of the cluster's events.
     journal: Mutex<Journal>,
     /// A summary of the journal.
-    tally: Mutex<Tally>,
-    /// What has happened at this node and the core has not been told yet.
+    summary: Mutex<EventSummary>,
+    /// Local events that have not been reported to the core.
     reports: Mutex<Vec<Event>>,
     pub(crate) declines: Declines,
     pub(crate) quorums: QuorumView,
     /// Wakes the control thread, once it runs.
     pub(crate) waker: OnceLock<Waker>,
-    /// What this node has to do with the core, for those who ask.
     core: Mutex<CoreView>,
-    /// Set when the control thread is to end.
+    /// Set to stop the control thread.
     is_closed: AtomicBool,
 }
 
@@ -69,11 +68,11 @@ pub(crate) enum CorePart {
     /// Not a core node.
     #[default]
     None,
-    /// It waits for the other nodes of a core that has agreed on nothing yet.
+    /// Bootstrapping: it waits for the other core nodes.
     Meeting,
-    /// It has lost what it had promised, and waits to be taken back.
+    /// It has lost its store, and waits to be readmitted.
     Joining,
-    /// Most others have lost what they had promised: it waits until it can restore the core.
+    /// It waits to restore the core from its own store.
     Restoring,
     /// It cannot write its store, and does not vote until it can.
     Suspended,
@@ -82,7 +81,7 @@ pub(crate) enum CorePart {
 }
 
 impl CorePart {
-    /// Returns the word for it.
+    /// Returns the name used in status replies and metrics.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -95,48 +94,45 @@ impl CorePart {
     }
 }
 
-/// What a node sees of the consistent core.
+/// A node's view of the consistent core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CoreView {
     pub(crate) part: CorePart,
     /// Whether it is connected to a majority of the core nodes, counting itself if it votes.
     pub(crate) reaches_majority: bool,
-    /// Which of its nodes leads it, as far as this one knows.
     pub(crate) leader: Option<NodeId>,
-    /// What it takes part in, if it votes.
+    /// Present if it votes.
     pub(crate) log: Option<CoreLog>,
-    /// What it has said as a node of the core.
     pub(crate) sent: SentCounts,
 }
 
-/// How far a node of the consistent core is.
+/// The consensus progress of a core node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CoreLog {
-    /// The last round of the consensus that it has promised to take part in.
+    /// The last round that it has promised.
     pub(crate) round: u32,
-    /// How many entries of the log of this era it has applied.
+    /// Entries applied in this era.
     pub(crate) applied: u64,
-    /// Whether it hears more than half of the nodes of the core, itself included: without them nothing changes any more of what
-    /// it knows.
+    /// Whether a majority of core nodes, itself included, is responding. If not, its state may be stale.
     pub(crate) hears_majority: bool,
 }
 
 /// Counts of the messages that this process has sent as a core node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SentCounts {
-    /// To other nodes of the core, about what is in the log.
+    /// Log replication.
     pub(crate) log: u64,
-    /// To other nodes of the core, about who leads it: by the clock.
+    /// Leader election.
     pub(crate) election: u64,
-    /// To nodes, about what was decided.
+    /// Decisions.
     pub(crate) updates: u64,
-    /// To nodes, about what has happened: many events at once, by the clock.
+    /// Batches of events.
     pub(crate) events: u64,
 }
 
-/// What belongs to one CPU.
+/// The incoming messages and published status of one CPU.
 #[derive(Debug)]
-struct Desk {
+struct Mailbox {
     has_mail: AtomicBool,
     mail: Mutex<Mail>,
     /// Groups that are led here and have no quorum.
@@ -145,8 +141,14 @@ struct Desk {
     bell: Arc<Bell>,
 }
 
-impl Desk {
-    /// Has the CPU turn once, even if it sleeps.
+impl Mailbox {
+    fn post(&self, put: impl FnOnce(&mut Mail)) {
+        put(&mut self.mail.lock());
+        // Release: pairs with `has_mail`.
+        self.has_mail.store(true, Ordering::Release);
+    }
+
+    /// Makes the CPU run a turn, even if it sleeps.
     fn ring(&self) {
         if self.bell.doorbell.ring(CONTROL_BIT) {
             self.bell.wake();
@@ -157,21 +159,19 @@ impl Desk {
 /// The pending messages for one CPU.
 #[derive(Debug, Default)]
 pub(crate) struct Mail {
-    /// Which run of the node this is.
+    /// This node's incarnation.
     pub(crate) run: Option<ReplicaId>,
-    /// Who belongs to the cluster, if that has changed.
+    /// The cluster's members, if they have changed.
     pub(crate) members: Option<Arc<Members>>,
     /// N, R, W and zones, if they have changed.
     pub(crate) quorum_policy: Option<QuorumPolicy>,
-    /// What was said last of groups.
+    /// The latest configuration update of each group.
     pub(crate) groups: BTreeMap<GroupId, GroupNews>,
-    /// How operations of this CPU have ended.
+    /// The outcomes of this CPU's core operations.
     pub(crate) outcomes: Vec<(Token, Outcome)>,
-    /// What there is to know of the database.
     pub(crate) database: Vec<FromDatabase>,
-    /// Whether there are new events.
     pub(crate) has_events: bool,
-    /// Who wants to know how its groups are.
+    /// Requests for the status of its groups.
     pub(crate) census: Vec<oneshot::Sender<Census>>,
     /// Requests of in-process handles. Each blocks a thread, which bounds their number.
     pub(crate) calls: Vec<Call>,
@@ -189,17 +189,17 @@ pub(crate) struct Call {
 /// A message about the sink, for a CPU.
 #[derive(Clone, Debug)]
 pub(crate) enum FromDatabase {
-    /// It has answered a question of this CPU. `at`: the entry at which refused rows were read.
+    /// The reply to a request of this CPU. `at`: the entry at which refused rows were read.
     Answer { group: GroupId, number: u64, answer: Answer, refused: Vec<Refused>, at: LogIndex },
-    /// A row that it has refused is to be written again.
+    /// Retry a refused row.
     Again { group: GroupId, key: Vec<u8> },
-    /// What it has and the cluster has not may be overwritten.
+    /// Rows that only the database has may be overwritten.
     Overwrite,
-    /// What it has and the cluster has not is to be loaded.
+    /// Load the rows that only the database has.
     Load,
-    /// Rows of a group that is being loaded, none behind the last one; or why it is not loaded.
+    /// The next rows of a load, which are empty at its end, or why it has stopped.
     Rows { group: GroupId, rows: Result<Vec<Row>, Halt> },
-    /// Its records of the groups that were claimed on the current connection.
+    /// The database's records of the groups that were claimed on the current connection.
     Records(Arc<BTreeMap<GroupId, Kept>>),
 }
 
@@ -215,9 +215,9 @@ pub(crate) struct CoreRequest {
 /// The caller of a core operation.
 #[derive(Debug)]
 pub(crate) enum Caller {
-    /// The control thread itself, and it does not need to know how that has ended.
+    /// The control thread, which ignores the outcome.
     Control,
-    /// A CPU, and by what that knows the request.
+    /// A CPU, and its token for the request.
     Cpu(CpuId, Token),
     /// Another thread of the node, which waits.
     Thread(mpsc::Sender<Outcome>),
@@ -225,13 +225,12 @@ pub(crate) enum Caller {
 
 /// The bit of a CPU's doorbell that the control thread rings: above those of all CPUs.
 const CONTROL_BIT: u32 = 62;
-/// Most operations that wait for their turn.
 const OPERATIONS_MAX: usize = 256;
 
 impl Exchange {
     pub(crate) fn new(bells: &[Arc<Bell>]) -> Self {
-        let desk = |bell: &Arc<Bell>| {
-            CachePadded::new(Desk {
+        let mailbox = |bell: &Arc<Bell>| {
+            CachePadded::new(Mailbox {
                 has_mail: AtomicBool::new(false),
                 mail: Mutex::default(),
                 without_quorum: Mutex::default(),
@@ -240,11 +239,11 @@ impl Exchange {
             })
         };
         Self {
-            cpus: bells.iter().map(desk).collect(),
+            cpus: bells.iter().map(mailbox).collect(),
             asks: Mutex::default(),
             operations: Mutex::default(),
             journal: Mutex::default(),
-            tally: Mutex::default(),
+            summary: Mutex::default(),
             reports: Mutex::default(),
             declines: Declines::default(),
             quorums: QuorumView::default(),
@@ -254,41 +253,32 @@ impl Exchange {
         }
     }
 
-    // ---- the control thread ----
-
-    /// Tells all CPUs which run of the node this is.
-    pub(crate) fn post_incarnation(&self, run: ReplicaId) {
-        self.post(|mail| mail.run = Some(run));
+    pub(crate) fn post_incarnation(&self, replica: ReplicaId) {
+        self.post(|mail| mail.run = Some(replica));
     }
 
-    /// Tells all CPUs who belongs to the cluster.
     pub(crate) fn post_members(&self, members: &Arc<Members>) {
         self.post(|mail| mail.members = Some(Arc::clone(members)));
     }
 
-    /// Tells all CPUs of N, R, W and zones.
     pub(crate) fn post_quorum_policy(&self, policy: &QuorumPolicy) {
         self.post(|mail| mail.quorum_policy = Some(policy.clone()));
     }
 
-    /// Tells all CPUs what the core says about groups. The caller sees to it that news only get newer.
+    /// The caller must drop outdated updates.
     pub(crate) fn post_updates(&self, updates: &[GroupNews]) {
         self.post(|mail| mail.groups.extend(updates.iter().map(|update| (update.news.active.group, update.clone()))));
     }
 
     fn post(&self, put: impl Fn(&mut Mail)) {
-        for desk in &self.cpus {
-            put(&mut desk.mail.lock());
-            // Release: a CPU that sees the flag also sees the mail; the lock would ensure that too.
-            desk.has_mail.store(true, Ordering::Release);
-        }
+        self.cpus.iter().for_each(|mailbox| mailbox.post(&put));
         self.wake_cpus();
     }
 
-    /// Has every CPU turn once, one that sleeps included.
+    /// Makes every CPU run a turn.
     pub(crate) fn wake_cpus(&self) {
-        for desk in &self.cpus {
-            desk.ring();
+        for mailbox in &self.cpus {
+            mailbox.ring();
         }
     }
 
@@ -298,7 +288,7 @@ impl Exchange {
 
     /// Returns the last load of each CPU.
     pub(crate) fn load_report(&self) -> LoadReport {
-        self.cpus.iter().map(|desk| desk.load.lock().summarize()).collect()
+        self.cpus.iter().map(|mailbox| mailbox.load.lock().summarize()).collect()
     }
 
     pub(crate) fn take_asks(&self) -> BTreeMap<GroupId, Ask> {
@@ -317,13 +307,13 @@ impl Exchange {
     pub(crate) fn record<'a>(&self, events: impl Iterator<Item = &'a Recorded>) -> u64 {
         let mut journal = self.journal.lock();
         let before = journal.next();
-        let mut tally = self.tally.lock();
+        let mut summary = self.summary.lock();
         for recorded in events {
             if journal.copy(recorded) {
-                tally.add(recorded);
+                summary.add(recorded);
             }
         }
-        drop(tally);
+        drop(summary);
         let next = journal.next();
         drop(journal);
         if next > before {
@@ -332,103 +322,89 @@ impl Exchange {
         next
     }
 
-    /// Takes what is to be reported.
+    /// Takes as many unreported events as fit in one operation.
     pub(crate) fn take_reports(&self) -> Vec<Event> {
         let mut reports = self.reports.lock();
         let count = reports.len().min(REPORTS_MAX);
         reports.drain(..count).collect()
     }
 
-    /// Tells a CPU how an operation of it has ended.
     pub(crate) fn post_outcome(&self, cpu: CpuId, key: Token, outcome: Outcome) {
-        let desk = self.desk(cpu);
-        desk.mail.lock().outcomes.push((key, outcome));
-        desk.has_mail.store(true, Ordering::Release);
+        self.mailbox(cpu).post(|mail| mail.outcomes.push((key, outcome)));
         self.wake_cpus();
     }
 
-    /// Tells a CPU something of the database. The CPUs have to be woken then.
-    pub(crate) fn post_database(&self, cpu: CpuId, word: FromDatabase) {
-        let desk = self.desk(cpu);
-        desk.mail.lock().database.push(word);
-        // Release: as where news are posted.
-        desk.has_mail.store(true, Ordering::Release);
+    /// The caller must wake the CPU.
+    pub(crate) fn post_database(&self, cpu: CpuId, message: FromDatabase) {
+        self.mailbox(cpu).post(|mail| mail.database.push(message));
     }
 
     /// Returns the groups of all CPUs that are led here and have no quorum.
     pub(crate) fn without_quorum(&self) -> Vec<GroupId> {
-        self.cpus.iter().flat_map(|desk| desk.without_quorum.lock().clone()).collect()
+        self.cpus.iter().flat_map(|mailbox| mailbox.without_quorum.lock().clone()).collect()
     }
 
-    /// Says what this node sees of the core.
     pub(crate) fn set_core(&self, core: CoreView) {
         *self.core.lock() = core;
     }
 
-    /// Says which runs there are, and whether they are up, on a node that knows what the core has decided.
-    pub(crate) fn set_nodes(&self, runs: impl Iterator<Item = (ReplicaId, bool)>) {
-        self.tally.lock().set_nodes(runs);
+    /// Sets the current incarnations, and whether each is up, from the local core's state.
+    pub(crate) fn set_nodes(&self, replicas: impl Iterator<Item = (ReplicaId, bool)>) {
+        self.summary.lock().set_nodes(replicas);
     }
 
-    /// Whether the control thread is to end.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    // ---- others ----
-
-    /// Returns what this node sees of the core.
     pub(crate) fn core(&self) -> CoreView {
         *self.core.lock()
     }
 
-    /// Returns the nodes whose state is known here, as the core has said last.
+    /// Returns the last known state of each node.
     pub(crate) fn nodes(&self) -> BTreeMap<NodeId, NodeIncarnation> {
-        self.tally.lock().nodes().clone()
+        self.summary.lock().nodes().clone()
     }
 
-    /// Returns how many takeovers were heard of here, by why.
+    /// Returns the number of takeovers that this process has seen, by cause.
     pub(crate) fn takeovers(&self) -> [(&'static str, u64); 3] {
-        self.tally.lock().takeovers()
+        self.summary.lock().takeovers()
     }
 
-    /// Returns how many decisions of the balancer this process has heard of, by cause.
+    /// Returns the number of balancer decisions that this process has seen, by cause.
     pub(crate) fn decisions(&self) -> BTreeMap<Cause, u64> {
-        self.tally.lock().decisions().clone()
+        self.summary.lock().decisions().clone()
     }
 
-    /// Asks a CPU how its groups are.
+    /// Requests the status of a CPU's groups.
     pub(crate) fn ask_census(&self, cpu: CpuId) -> oneshot::Receiver<Census> {
-        let (asked, answer) = oneshot::channel();
-        let desk = self.desk(cpu);
-        let mut mail = desk.mail.lock();
-        mail.census.retain(|earlier| !earlier.is_closed());
-        mail.census.push(asked);
-        drop(mail);
-        // Release: as where news are posted.
-        desk.has_mail.store(true, Ordering::Release);
+        let (reply, answer) = oneshot::channel();
+        self.mailbox(cpu).post(|mail| {
+            mail.census.retain(|earlier| !earlier.is_closed());
+            mail.census.push(reply);
+        });
         self.wake_cpus();
         answer
     }
 
     /// Leaves a request for a CPU. Returns `false` if the node has stopped.
     pub(crate) fn post_call(&self, cpu: CpuId, call: Call) -> bool {
-        let desk = self.desk(cpu);
-        let mut mail = desk.mail.lock();
+        let mailbox = self.mailbox(cpu);
+        let mut mail = mailbox.mail.lock();
         // Under the lock: `end` drops every call that was posted before it.
         if self.is_closed.load(Ordering::Acquire) {
             return false;
         }
         mail.calls.push(call);
         drop(mail);
-        desk.has_mail.store(true, Ordering::Release);
-        desk.ring();
+        mailbox.has_mail.store(true, Ordering::Release);
+        mailbox.ring();
         true
     }
 
     /// Whether `node` is draining or drained.
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
-        self.tally.lock().is_draining(node)
+        self.summary.lock().is_draining(node)
     }
 
     /// Sets the groups that this node declines to lead; a change is sent to the core at once.
@@ -437,10 +413,10 @@ impl Exchange {
         self.wake_control();
     }
 
-    /// Has the control thread end.
+    /// Stops the control thread, and drops waiting calls.
     pub(crate) fn end(&self) {
         self.is_closed.store(true, Ordering::Release);
-        self.cpus.iter().for_each(|desk| desk.mail.lock().calls.clear());
+        self.cpus.iter().for_each(|mailbox| mailbox.mail.lock().calls.clear());
         self.wake_control();
     }
 
@@ -452,29 +428,27 @@ impl Exchange {
 
     /// Whether there is mail for a CPU. Cost: one load.
     pub(crate) fn has_mail(&self, cpu: CpuId) -> bool {
-        self.desk(cpu).has_mail.load(Ordering::Acquire)
+        self.mailbox(cpu).has_mail.load(Ordering::Acquire)
     }
 
-    /// Takes the mail of a CPU.
     pub(crate) fn take_mail(&self, cpu: CpuId) -> Mail {
-        let desk = self.desk(cpu);
-        // Before the mail is taken: what comes after it is found the next time.
-        desk.has_mail.store(false, Ordering::Release);
-        core::mem::take(&mut *desk.mail.lock())
+        let mailbox = self.mailbox(cpu);
+        // Clear the flag first, so that a later message sets it again.
+        mailbox.has_mail.store(false, Ordering::Release);
+        core::mem::take(&mut *mailbox.mail.lock())
     }
 
-    /// Passes on what an engine asks of the core.
+    /// Queues an engine's request to the core.
     pub(crate) fn ask(&self, group: GroupId, ask: Ask) {
         self.asks.lock().insert(group, ask);
         self.wake_control();
     }
 
-    /// Returns what has happened in the cluster, as far as it is known here.
     pub(crate) fn journal(&self) -> MutexGuard<'_, Journal> {
         self.journal.lock()
     }
 
-    /// Has something that happened here recorded by the core.
+    /// Queues a local event for the core's journal.
     pub(crate) fn report(&self, event: Event) {
         let mut reports = self.reports.lock();
         if reports.len() >= EVENTS_MAX {
@@ -486,15 +460,15 @@ impl Exchange {
         self.wake_control();
     }
 
-    /// Has the core do something for a request of a CPU; returns whether there was room for it.
+    /// Queues a CPU's core operation. Returns `false` if the queue is full.
     pub(crate) fn want(&self, cpu: CpuId, key: Token, operation: Operation, deadline: Instant) -> bool {
         self.enqueue(CoreRequest { caller: Caller::Cpu(cpu, key), operation, deadline })
     }
 
-    /// Has the core do something for a thread that waits for the outcome; nothing comes if there is no room, or no answer in time.
-    pub(crate) fn ask_core(&self, operation: Operation, deadline: Instant) -> mpsc::Receiver<Outcome> {
-        let (asked, outcome) = mpsc::channel();
-        self.enqueue(CoreRequest { caller: Caller::Thread(asked), operation, deadline });
+    /// Queues a thread's core operation. The channel closes if the queue is full or the operation times out.
+    pub(crate) fn call_core(&self, operation: Operation, deadline: Instant) -> mpsc::Receiver<Outcome> {
+        let (reply, outcome) = mpsc::channel();
+        self.enqueue(CoreRequest { caller: Caller::Thread(reply), operation, deadline });
         outcome
     }
 
@@ -509,17 +483,17 @@ impl Exchange {
         true
     }
 
-    /// Says which groups of a CPU are led here and have no quorum; it goes out with the next heartbeat.
+    /// Sets the groups that a CPU leads without a quorum, for the next heartbeat.
     pub(crate) fn set_unled(&self, cpu: CpuId, groups: Vec<GroupId>) {
-        *self.desk(cpu).without_quorum.lock() = groups;
+        *self.mailbox(cpu).without_quorum.lock() = groups;
     }
 
     /// Returns a CPU's load sample, unless the control thread is reading it.
     pub(crate) fn try_lock_load(&self, cpu: CpuId) -> Option<MutexGuard<'_, LoadSample>> {
-        self.desk(cpu).load.try_lock()
+        self.mailbox(cpu).load.try_lock()
     }
 
-    fn desk(&self, cpu: CpuId) -> &Desk {
+    fn mailbox(&self, cpu: CpuId) -> &Mailbox {
         &self.cpus[usize::from(cpu.0)]
     }
 }

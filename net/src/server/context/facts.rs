@@ -204,7 +204,7 @@ impl Facts {
     }
 
     /// Records the resolved address of a peer; returns whether it changed.
-    pub(crate) fn note_peer(&self, node: NodeId, address: SocketAddr) -> bool {
+    pub(crate) fn record_peer(&self, node: NodeId, address: SocketAddr) -> bool {
         // Read first: it hardly ever changes.
         self.peer_listeners.read().get(&node) != Some(&address)
             && self.peer_listeners.write().insert(node, address) != Some(address)

@@ -24,14 +24,14 @@ pub(crate) enum ListenerKind {
 /// A handshake rejection: the code, the remote and local values, and a readable message.
 pub(crate) type Objection = (RejectCode, [u64; 2], String);
 
-/// Returns the dialler's opening message. `run` is `None` until this process is registered.
-pub(crate) fn hello(facts: &Facts, role: Role, run: Option<ReplicaId>, cpu: CpuId) -> Hello<'_> {
+/// Returns the dialler's opening message. `replica` is `None` until this process is registered.
+pub(crate) fn hello(facts: &Facts, role: Role, replica: Option<ReplicaId>, cpu: CpuId) -> Hello<'_> {
     let placement = &facts.placement;
     Hello {
         cluster: &facts.settings.cluster().id,
         role,
         node: facts.node,
-        incarnation: run.map_or(Incarnation(0), |run| run.incarnation),
+        incarnation: replica.map_or(Incarnation(0), |replica| replica.incarnation),
         cpu,
         cpu_count: facts.cpu_count,
         partitions: placement.slots().partition_count(),
@@ -45,7 +45,7 @@ pub(crate) fn hello(facts: &Facts, role: Role, run: Option<ReplicaId>, cpu: CpuI
 /// Returns the reply to an accepted handshake.
 pub(crate) fn welcome<'a>(
     facts: &'a Facts,
-    run: Option<ReplicaId>,
+    replica: Option<ReplicaId>,
     cpu: CpuId,
     addresses: AddressList<'a>,
 ) -> Welcome<'a> {
@@ -53,7 +53,7 @@ pub(crate) fn welcome<'a>(
     Welcome {
         cluster: &facts.settings.cluster().id,
         node: facts.node,
-        incarnation: run.map_or(Incarnation(0), |run| run.incarnation),
+        incarnation: replica.map_or(Incarnation(0), |replica| replica.incarnation),
         cpu,
         cpu_count: facts.cpu_count,
         partitions: placement.slots().partition_count(),
@@ -65,7 +65,12 @@ pub(crate) fn welcome<'a>(
 }
 
 /// Returns the reason to reject `hello`, if any. On the control listener, the membership check is left to the core.
-pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, door: ListenerKind) -> Option<Objection> {
+pub(crate) fn objection(
+    facts: &Facts,
+    members: &Members,
+    hello: &Hello<'_>,
+    listener: ListenerKind,
+) -> Option<Objection> {
     let own = &facts.settings.cluster().id;
     let is_any_cluster = hello.cluster.is_empty() && hello.role == Role::Client;
     if hello.cluster != own && !is_any_cluster {
@@ -73,7 +78,7 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
         return Some((RejectCode::WrongCluster, [0; 2], text));
     }
     let listen = facts.settings.listen();
-    let wrong_door = match (hello.role, door) {
+    let wrong_listener = match (hello.role, listener) {
         (Role::Client, ListenerKind::Native | ListenerKind::Resp) => return None,
         (Role::Client, ListenerKind::Peer | ListenerKind::Control) => {
             Some(format!("clients connect to port {}", listen.native.port()))
@@ -93,14 +98,14 @@ pub(crate) fn objection(facts: &Facts, members: &Members, hello: &Hello<'_>, doo
         )),
         (Role::Peer, ListenerKind::Peer) | (Role::Control, ListenerKind::Control) => None,
     };
-    if let Some(text) = wrong_door {
+    if let Some(text) = wrong_listener {
         return Some((RejectCode::NoSuchDoor, [0; 2], text));
     }
     if hello.node == facts.node {
         let text = format!("this is node {} itself: two nodes have the same node.id", facts.node);
         return Some((RejectCode::OwnNode, [0; 2], text));
     }
-    if door == ListenerKind::Peer && !members.contains(hello.node) {
+    if listener == ListenerKind::Peer && !members.contains(hello.node) {
         let text = format!(
             "node {} is not in the member list of node {}: it is still joining or was removed",
             hello.node, facts.node

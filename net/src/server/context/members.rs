@@ -28,17 +28,17 @@ impl Members {
     }
 
     /// Merges the core's roster with the configuration.
-    pub(crate) fn from_roster(facts: &Facts, doors: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) -> Self {
+    pub(crate) fn from_roster(facts: &Facts, listeners: &BTreeMap<NodeId, Doors>, removed: &[NodeId]) -> Self {
         let mut members = Self::configured(facts);
-        for (node, doors) in doors.iter().filter(|(node, _)| !facts.addresses.contains_key(node)) {
+        for (node, listeners) in listeners.iter().filter(|(node, _)| !facts.addresses.contains_key(node)) {
             let addresses = NodeAddresses {
-                host: doors.resp.ip().to_string(),
-                resp_port: doors.resp.port(),
-                native_port: doors.native.port(),
-                peer_port: doors.peer.port(),
+                host: listeners.resp.ip().to_string(),
+                resp_port: listeners.resp.port(),
+                native_port: listeners.native.port(),
+                peer_port: listeners.peer.port(),
             };
             members.nodes.insert(*node, addresses);
-            members.peer_listeners.insert(*node, doors.peer);
+            members.peer_listeners.insert(*node, listeners.peer);
         }
         members.nodes.retain(|node, _| !removed.contains(node));
         members
@@ -86,14 +86,14 @@ mod tests {
         let text = "[node]\nid = 1\ndata_dir = '/nonexistent'\n[[peers]]\nid = 2\npeer = '127.0.0.1:7620'\n[[peers]]\nid = 3\npeer = '127.0.0.1:7640'\n";
         let settings = Config::from_text("node.toml", text).build().expect("a correct file");
         let facts = Facts::new(settings, Instant(0)).expect("they fit together");
-        let door = |ip: [u8; 4], port: u16| SocketAddr::from((ip, port));
-        let doors = |ip| Doors { resp: door(ip, 7400), native: door(ip, 7500), peer: door(ip, 7600) };
-        let from_roster = [(NodeId(2), doors([10, 0, 0, 2])), (NodeId(4), doors([10, 0, 0, 4]))].into();
-        let members = Members::from_roster(&facts, &from_roster, &[NodeId(3)]);
+        let address = |ip: [u8; 4], port: u16| SocketAddr::from((ip, port));
+        let listeners = |ip| Doors { resp: address(ip, 7400), native: address(ip, 7500), peer: address(ip, 7600) };
+        let roster = [(NodeId(2), listeners([10, 0, 0, 2])), (NodeId(4), listeners([10, 0, 0, 4]))].into();
+        let members = Members::from_roster(&facts, &roster, &[NodeId(3)]);
         assert!(members.nodes().map(|(node, _)| node.0).eq([1, 2, 4]));
         let of = |node, cpu| members.peer_door(&facts, NodeId(node), Some(CpuId(cpu)));
-        assert_eq!(of(4, 1), Some(Address::Tcp(door([10, 0, 0, 4], 7602))));
-        assert_eq!(of(2, 0), Some(Address::Tcp(door([127, 0, 0, 1], 7621))));
+        assert_eq!(of(4, 1), Some(Address::Tcp(address([10, 0, 0, 4], 7602))));
+        assert_eq!(of(2, 0), Some(Address::Tcp(address([127, 0, 0, 1], 7621))));
         assert_eq!(of(3, 0), None);
         assert_eq!(members.addresses(NodeId(4)).map(|at| (at.host.as_str(), at.resp_port)), Some(("10.0.0.4", 7400)));
     }

@@ -1,27 +1,36 @@
 //! The queue from the CPUs to the sink thread, and the status that both report.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::mpsc;
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
-use quorate_engine::sink::{Ask, Batch, Guard, LargeValues, Progress, Question, Row};
+use quorate_engine::sink::{self, Ask, Batch, Guard, LargeValues, Progress, Question, Row};
 use quorate_engine::slots::SlotRange;
 use quorate_engine::time::Instant;
+
+use crate::io::clock;
+
+/// The delays between automatic retries of a refused row.
+const RETRY_AFTER: [Duration; 4] =
+    [Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(16), Duration::from_secs(64)];
+/// Refused rows that are remembered, to be written again: some 20 MiB. If there are more, the oldest are forgotten.
+const REFUSED_MAX: usize = 64 << 10;
 
 /// The sink's request queue and shared status.
 #[derive(Debug)]
 pub(crate) struct Outlet {
-    wishes: mpsc::Sender<Wish>,
-    pub(crate) board: Mutex<Board>,
-    /// How far the groups of each CPU are, as it has said last.
-    pub(crate) progress: Vec<Mutex<CpuProgress>>,
+    jobs: mpsc::Sender<Job>,
+    board: Mutex<Board>,
+    /// The latest report of each CPU.
+    progress: Vec<Mutex<CpuProgress>>,
     /// Why loads have stopped since they were last started.
     halts: Mutex<BTreeMap<GroupId, Halt>>,
     /// How many groups were loaded from an unfinished copy.
-    pub(crate) partial: Mutex<u64>,
-    /// Rung when a pause is over, or the node ends.
-    pub(crate) changed: Condvar,
+    partial: Mutex<u64>,
+    /// Notified when a pause ends or the node stops.
+    changed: Condvar,
 }
 
 /// What one CPU reports about its groups.
@@ -50,12 +59,12 @@ impl Request {
     }
 }
 
-/// What a CPU wants of the database.
+/// Work for the sink thread.
 #[derive(Debug)]
-pub(crate) enum Wish {
+pub(crate) enum Job {
     /// Execute a claim or a batch.
     Ask(Request, LargeValues),
-    /// Rows of a group.
+    /// Read rows of a group.
     Read(CpuId, Page),
 }
 
@@ -64,35 +73,35 @@ pub(crate) enum Wish {
 pub(crate) struct Page {
     pub(crate) group: GroupId,
     pub(crate) slots: SlotRange,
-    /// The one behind which they begin; none for the first ones.
+    /// The last row of the previous page.
     pub(crate) after: Option<Row>,
-    /// Whether there are some that are older than the loss; if not, others are told so.
+    /// Whether the database has rows from before the loss. If not, the job only reports that to the other nodes.
     pub(crate) is_old: bool,
-    /// Who loads them, after which loss, and who holds the group now.
+    /// The loading node, the loss that it recovers from, and the group's members.
     pub(crate) node: NodeId,
     pub(crate) loss_gen: u64,
     pub(crate) members: Vec<NodeId>,
 }
 
 /// The status and counters of the sink.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Board {
     pub(crate) state: State,
     pub(crate) is_paused: bool,
-    pub(crate) is_over: bool,
+    is_closed: bool,
     /// Transactions that were committed, and rows written in them.
     pub(crate) transactions: u64,
     pub(crate) rows: u64,
-    /// How often it has failed.
     pub(crate) failures: u64,
     pub(crate) refused: VecDeque<Refused>,
     pub(crate) refused_count: u64,
 }
 
 /// Whether the database answers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Nothing was asked yet.
+    /// No request has been made yet.
+    #[default]
     Idle,
     Connected,
     Failing {
@@ -101,68 +110,47 @@ pub(crate) enum State {
     },
 }
 
-/// A row that the database does not take.
+/// A row that the database has refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     pub(crate) cpu: CpuId,
     pub(crate) group: GroupId,
     pub(crate) key: Vec<u8>,
-    /// In the words of the database.
+    /// The database's error message.
     pub(crate) why: String,
-    /// How often it was tried again, and when it is next: a row that it needs may have come since.
-    pub(crate) tries: usize,
-    pub(crate) again_at: Option<Instant>,
-    /// Whether it is being tried again just now.
-    pub(crate) is_tried: bool,
+    /// Retries so far. A row that it references may arrive later.
+    tries: usize,
+    retry_at: Option<Instant>,
+    is_retrying: bool,
 }
 
 impl Outlet {
-    /// Creates the outlet and the receiver for the sink thread.
-    pub(crate) fn new(cpu_count: u16) -> (Self, mpsc::Receiver<Wish>) {
-        let (wishes, wished) = mpsc::channel();
-        let board = Board {
-            state: State::Idle,
-            is_paused: false,
-            is_over: false,
-            transactions: 0,
-            rows: 0,
-            failures: 0,
-            refused: VecDeque::new(),
-            refused_count: 0,
-        };
+    /// Creates the queue and the receiver for the sink thread.
+    pub(crate) fn new(cpu_count: u16) -> (Self, mpsc::Receiver<Job>) {
+        let (jobs, receiver) = mpsc::channel();
         // A CPU that has not reported yet must not look finished.
         let unknown = |_| Mutex::new(CpuProgress { groups: Vec::new(), unrestored: 1, loaded: 0, rewritten: 0 });
-        let (progress, halts) = ((0..cpu_count).map(unknown).collect(), Mutex::default());
-        (
-            Self {
-                wishes,
-                board: Mutex::new(board),
-                progress,
-                halts,
-                partial: Mutex::default(),
-                changed: Condvar::new(),
-            },
-            wished,
-        )
+        let progress = (0..cpu_count).map(unknown).collect();
+        let (board, halts, partial, changed) = Default::default();
+        (Self { jobs, board, progress, halts, partial, changed }, receiver)
     }
 
     /// Queues a claim or a batch.
     pub(crate) fn ask(&self, cpu: CpuId, (ask, large): (Ask, LargeValues), guard: Guard) {
-        // The thread is there for as long as CPUs are.
-        let _ = self.wishes.send(Wish::Ask(Request { cpu, ask, guard }, large));
+        // The sink thread outlives the CPUs.
+        let _ = self.jobs.send(Job::Ask(Request { cpu, ask, guard }, large));
     }
 
     /// Queues a page read.
     pub(crate) fn read(&self, cpu: CpuId, page: Page) {
-        let _ = self.wishes.send(Wish::Read(cpu, page));
+        let _ = self.jobs.send(Job::Read(cpu, page));
     }
 
-    /// Returns the current status.
     pub(crate) fn board(&self) -> Board {
         self.board.lock().clone()
     }
 
-    /// Returns how far the database is with the groups that are written from this node, as of some milliseconds ago.
+    /// Returns the last reported progress of the groups that this node writes.
     pub(crate) fn progress(&self) -> Vec<Progress> {
         self.progress.iter().flat_map(|of_cpu| of_cpu.lock().groups.clone()).collect()
     }
@@ -191,7 +179,6 @@ impl Outlet {
         worst.map(|(group, halt)| (*group, halt.clone()))
     }
 
-    /// Says how far the groups of a CPU are.
     pub(crate) fn set_progress(&self, cpu: CpuId, progress: CpuProgress) {
         *self.progress[usize::from(cpu.0)].lock() = progress;
     }
@@ -202,14 +189,13 @@ impl Outlet {
         self.changed.notify_all();
     }
 
-    /// Takes the refused rows that are remembered.
     pub(crate) fn take_refused(&self) -> VecDeque<Refused> {
         core::mem::take(&mut self.board.lock().refused)
     }
 
     /// Ends the thread, as soon as its transaction is over.
     pub(crate) fn end(&self) {
-        self.board.lock().is_over = true;
+        self.board.lock().is_closed = true;
         self.changed.notify_all();
     }
 
@@ -219,7 +205,7 @@ impl Outlet {
         board.is_paused || matches!(board.state, State::Failing { .. })
     }
 
-    /// Returns why the database has not got something that waits for it.
+    /// Returns why a write has not reached the database.
     pub(crate) fn reason(&self) -> String {
         let board = self.board.lock();
         match &board.state {
@@ -230,6 +216,84 @@ impl Outlet {
     }
 }
 
+/// For the sink thread.
+impl Outlet {
+    pub(crate) fn is_closed(&self) -> bool {
+        self.board.lock().is_closed
+    }
+
+    /// Returns whether the node is still running.
+    pub(crate) fn wait_while_paused(&self) -> bool {
+        let mut board = self.board.lock();
+        self.changed.wait_while(&mut board, |board| board.is_paused && !board.is_closed);
+        !board.is_closed
+    }
+
+    /// Records a failure, and waits before the next attempt.
+    pub(crate) fn back_off(&self, why: String, wait: Duration) {
+        let mut board = self.board.lock();
+        board.failures += 1;
+        let since = if let State::Failing { since, .. } = board.state { since } else { clock::now() };
+        board.state = State::Failing { since, why };
+        if !board.is_closed {
+            self.changed.wait_for(&mut board, wait);
+        }
+    }
+
+    pub(crate) fn record_connected(&self) {
+        self.board.lock().state = State::Connected;
+    }
+
+    pub(crate) fn record_partial(&self) {
+        *self.partial.lock() += 1;
+    }
+
+    /// Counts a transaction and schedules retries. Returns the refused rows of each request.
+    pub(crate) fn record_commit(
+        &self,
+        requests: &[Request],
+        rows: u64,
+        rejected: Vec<RefusedRow>,
+    ) -> Vec<Vec<sink::Refused>> {
+        let mut refused: Vec<Vec<sink::Refused>> = requests.iter().map(|_| Vec::new()).collect();
+        let mut board = self.board.lock();
+        board.state = State::Connected;
+        board.transactions += 1;
+        board.rows += rows;
+        let mut known = forget_written(&mut board.refused, requests);
+        for (index, key, why) in rejected {
+            let tries = known.remove(&key).map_or(0, |tries| tries + 1);
+            if tries == 0 {
+                tracing::warn!(key = %key.escape_ascii(), why, "the database refused a row");
+                board.refused_count += 1;
+            }
+            if board.refused.len() == REFUSED_MAX
+                && let Some(forgotten) = board.refused.pop_front()
+            {
+                let key = forgotten.key.escape_ascii();
+                tracing::warn!(%key, "too many refused rows to retry; write this key again, or run SINK OVERWRITE");
+            }
+            refused[index].push(sink::Refused { key: key.clone(), why: why.clone() });
+            let retry_at = RETRY_AFTER.get(tries).map(|after| clock::now().saturating_add(*after));
+            let (cpu, group) = (requests[index].cpu, requests[index].ask.group);
+            board.refused.push_back(Refused { cpu, group, key, why, tries, retry_at, is_retrying: false });
+        }
+        refused
+    }
+
+    pub(crate) fn take_due_retries(&self, now: Instant) -> Vec<Refused> {
+        let mut due = Vec::new();
+        for row in self.board.lock().refused.iter_mut().filter(|row| row.retry_at.is_some_and(|at| at <= now)) {
+            (row.retry_at, row.is_retrying) = (None, true);
+            due.push(row.clone());
+        }
+        due
+    }
+}
+
+/// The index of the request, the key, and the database's reason.
+pub(crate) type RefusedRow = (usize, Vec<u8>, String);
+
 /// Why the load of a group has stopped. `SINK LOAD` starts it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Halt {
@@ -237,4 +301,22 @@ pub(crate) enum Halt {
     Retry(String),
     /// An operator has to act first.
     Failed(String),
+}
+
+/// Removes the refused rows that `requests` rewrite. Returns the retry counts of those that have not changed.
+fn forget_written(refused: &mut VecDeque<Refused>, requests: &[Request]) -> BTreeMap<Vec<u8>, usize> {
+    if refused.is_empty() {
+        return BTreeMap::new();
+    }
+    let batches = requests.iter().filter_map(Request::batch);
+    let written: BTreeSet<&[u8]> = batches.flat_map(|batch| &batch.rows).map(|row| &row.key[..]).collect();
+    let mut known = BTreeMap::new();
+    refused.retain(|row| {
+        let is_written = written.contains(&row.key[..]);
+        if is_written && row.is_retrying {
+            known.insert(row.key.clone(), row.tries);
+        }
+        !is_written
+    });
+    known
 }

@@ -4,7 +4,7 @@
 //! is detected only by timeout. A middlebox may also refuse connections, so a refusal counts only as this node's
 //! suspicion: a majority of core nodes must agree.
 //!
-//! A process that is dying may have lost the one connection, and still listen. A probe that races with the closing
+//! A dying process may have closed one connection and still listen. A probe that races with the closing
 //! listener is reset, before or after `connect` completes, or is dropped without a reset. So only a refusal is an answer:
 //! after any other result the probe is repeated.
 //!

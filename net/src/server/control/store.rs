@@ -195,23 +195,18 @@ impl Store {
         crate::io::private_file::open(&new).map_err(io)?;
         let database = redb::Builder::new().set_cache_size(CACHE_BYTES).create(&new);
         let database = database.map_err(|error| failed(path, error.into()))?;
-        let about = |table: &mut Table<&'static str, &'static [u8]>| -> Result<(), redb::Error> {
-            table.insert("format", &*encode(&FORMAT))?;
-            table.insert("cluster", &*encode(&identity.cluster))?;
-            table.insert("node", &*encode(&identity.node))?;
-            table.insert("number", &*encode(&number))?;
-            table.insert("founding", &*encode(&(usage == Use::Found)))?;
-            Ok(())
-        };
-        let write = || -> Result<(), redb::Error> {
-            let mut transaction = database.begin_write()?;
-            transaction.set_two_phase_commit(true);
-            about(&mut transaction.open_table(ABOUT)?)?;
+        let written = transact(&database, |transaction| {
+            let mut about = transaction.open_table(ABOUT)?;
+            about.insert("format", &*encode(&FORMAT))?;
+            about.insert("cluster", &*encode(&identity.cluster))?;
+            about.insert("node", &*encode(&identity.node))?;
+            about.insert("number", &*encode(&number))?;
+            about.insert("founding", &*encode(&(usage == Use::Found)))?;
             transaction.open_table(REGISTERS)?;
             transaction.open_table(LOG)?;
-            Ok(transaction.commit()?)
-        };
-        write().map_err(|error| failed(path, error))?;
+            Ok(())
+        });
+        written.map_err(|error| failed(path, error))?;
         database.close().map_err(|error| failed(path, error.into()))?;
         fs::rename(&new, path).map_err(io)?;
         let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -301,13 +296,10 @@ impl Store {
     }
 
     fn set_about(&self, key: &'static str, value: &impl Serialize) {
-        let write = || -> Result<(), redb::Error> {
-            let mut transaction = self.database.begin_write()?;
-            transaction.set_two_phase_commit(true);
+        self.must(transact(&self.database, |transaction| {
             transaction.open_table(ABOUT)?.insert(key, &*encode(value))?;
-            Ok(transaction.commit()?)
-        };
-        self.must(write());
+            Ok(())
+        }));
     }
 
     /// Checks that all values are readable and consistent.
@@ -341,8 +333,6 @@ impl Store {
             Ok(())
         }
     }
-
-    // ---- reading ----
 
     fn about<T: DeserializeOwned>(&self, key: &'static str) -> Result<T, Damage> {
         self.value(ABOUT, key)?.ok_or(Damage::Contradiction { what: "its identity record is missing" })
@@ -386,34 +376,27 @@ impl Store {
         read()?.iter().map(|(index, bytes)| decode(|| format!("entry {index}"), bytes)).collect()
     }
 
-    // ---- writing ----
-
     /// Writes all of it or nothing.
     fn write(&self, durability: Durability, ops: Vec<StorageOp<Entry>>) {
         let is_v2 = self.must(self.about::<u32>("format")) >= FORMAT_V2;
         let encoding = if is_v2 { Encoding::Strings } else { Encoding::Arrays };
-        let write = || -> Result<(), redb::Error> {
-            let mut transaction = self.database.begin_write()?;
-            transaction.set_durability(durability).map_err(redb::Error::from)?;
-            transaction.set_two_phase_commit(true);
-            {
-                let mut registers = transaction.open_table(REGISTERS)?;
-                let mut log = transaction.open_table(LOG)?;
-                for op in ops {
-                    if is_v2 && let StorageOp::SetSnapshot(image) = &op {
-                        registers.remove(IMAGE)?;
-                        transaction.delete_table(IMAGES)?;
-                        if let Some(image) = image {
-                            transaction.open_table(IMAGES)?.insert(IMAGE, &*encoding.encode(image))?;
-                        }
-                    } else {
-                        perform(op, encoding, &mut registers, &mut log)?;
+        self.must(transact(&self.database, |transaction| {
+            transaction.set_durability(durability)?;
+            let mut registers = transaction.open_table(REGISTERS)?;
+            let mut log = transaction.open_table(LOG)?;
+            for op in ops {
+                if is_v2 && let StorageOp::SetSnapshot(image) = &op {
+                    registers.remove(IMAGE)?;
+                    transaction.delete_table(IMAGES)?;
+                    if let Some(image) = image {
+                        transaction.open_table(IMAGES)?.insert(IMAGE, &*encoding.encode(image))?;
                     }
+                } else {
+                    perform(op, encoding, &mut registers, &mut log)?;
                 }
             }
-            Ok(transaction.commit()?)
-        };
-        self.must(write());
+            Ok(())
+        }));
     }
 
     /// A failed write may or may not be on disk, so the node must send nothing more. The next start checks the store.
@@ -442,23 +425,18 @@ impl EraStore for Store {
                 StorageOp::SetSnapshot(Some(Image::State(Box::new(start.clone())))),
             ]
         });
-        let write = || -> Result<(), redb::Error> {
-            let mut transaction = self.database.begin_write()?;
-            transaction.set_two_phase_commit(true);
-            {
-                let mut registers = transaction.open_table(REGISTERS)?;
-                let mut log = transaction.open_table(LOG)?;
-                transaction.delete_table(IMAGES)?;
-                registers.retain(|_, _| false)?;
-                log.retain(|_, _| false)?;
-                ops.into_iter().try_for_each(|op| perform(op, Encoding::Arrays, &mut registers, &mut log))?;
-                let mut about = transaction.open_table(ABOUT)?;
-                about.insert("era", &*encode(era))?;
-                about.remove("pledge")?;
-            }
-            Ok(transaction.commit()?)
-        };
-        self.must(write());
+        self.must(transact(&self.database, |transaction| {
+            let mut registers = transaction.open_table(REGISTERS)?;
+            let mut log = transaction.open_table(LOG)?;
+            transaction.delete_table(IMAGES)?;
+            registers.retain(|_, _| false)?;
+            log.retain(|_, _| false)?;
+            ops.into_iter().try_for_each(|op| perform(op, Encoding::Arrays, &mut registers, &mut log))?;
+            let mut about = transaction.open_table(ABOUT)?;
+            about.insert("era", &*encode(era))?;
+            about.remove("pledge")?;
+            Ok(())
+        }));
     }
 }
 
@@ -567,6 +545,17 @@ pub(crate) fn store_path(settings: &Settings) -> PathBuf {
 }
 
 type Values = TableDefinition<'static, &'static str, &'static [u8]>;
+
+/// Commits `write` in two phases.
+fn transact(
+    database: &Database,
+    write: impl FnOnce(&mut redb::WriteTransaction) -> Result<(), redb::Error>,
+) -> Result<(), redb::Error> {
+    let mut transaction = database.begin_write()?;
+    transaction.set_two_phase_commit(true);
+    write(&mut transaction)?;
+    Ok(transaction.commit()?)
+}
 
 fn perform(
     op: StorageOp<Entry>,

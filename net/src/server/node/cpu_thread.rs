@@ -25,7 +25,7 @@ pub(super) struct CpuThread {
 }
 
 impl CpuThread {
-    /// Returns when `open` has.
+    /// Waits for `open` to return.
     pub(super) fn start(
         cpu: CpuId,
         open: impl FnOnce() -> Result<Driver, StartError> + Send + 'static,
@@ -55,7 +55,7 @@ impl CpuThread {
         }
     }
 
-    /// Has it load its log, if there is one, and then serve.
+    /// Makes the thread load its log, if there is one, and then serve.
     pub(super) fn begin_serving(&mut self, found: Option<&Found>) {
         if let Some((load, found)) = self.load.take().zip(found) {
             let _ = load.send(found.clone());

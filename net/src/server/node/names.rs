@@ -18,9 +18,9 @@ use super::facts::Facts;
 use crate::config::{Endpoint, PeerSettings};
 
 /// Interval between lookups. DNS answers are cached for about this long anyway.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const RESOLVE_EVERY: Duration = Duration::from_secs(5);
 /// The interval while any name fails to resolve.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_EVERY: Duration = Duration::from_millis(500);
 
 /// Starts the resolver thread, if one is needed.
 ///
@@ -41,7 +41,7 @@ pub(super) fn follow(facts: &Arc<Facts>, shared: &Arc<Shared>) -> io::Result<()>
                 match resolve(&peer.peer, own) {
                     Ok(address) => {
                         unknown.remove(&peer.id);
-                        if facts.note_peer(peer.id, address) {
+                        if facts.record_peer(peer.id, address) {
                             tracing::info!(node = peer.id.0, name = %peer.peer, %address, "resolved peer address");
                         }
                     }
@@ -52,7 +52,7 @@ pub(super) fn follow(facts: &Arc<Facts>, shared: &Arc<Shared>) -> io::Result<()>
                     Err(_) => {}
                 }
             }
-            std::thread::sleep(if unknown.is_empty() { ASK_EVERY } else { ASK_AGAIN });
+            std::thread::sleep(if unknown.is_empty() { RESOLVE_EVERY } else { RETRY_EVERY });
         }
     };
     std::thread::Builder::new().name("names".to_owned()).spawn(run).map(drop)

@@ -76,7 +76,7 @@ impl Writer<'_> {
                     }
                     if rows.is_empty() && self.checked(database.is_partial(page.group, page.slots))? {
                         tracing::warn!(group = page.group.0, "loaded an unfinished copy; keys may be missing");
-                        *self.outlet().partial.lock() += 1;
+                        self.outlet().record_partial();
                     }
                     Ok(rows)
                 }
@@ -95,7 +95,7 @@ impl Writer<'_> {
     fn checked<T>(&mut self, result: Result<T, String>) -> Result<T, Halt> {
         result.map_err(|why| {
             if self.is_open {
-                self.note_failure(why.clone());
+                self.record_failure(why.clone());
             }
             Halt::Retry(why)
         })
@@ -125,7 +125,7 @@ impl Writer<'_> {
             }
             let value = serde_json::to_vec(&bundle).expect("plain data");
             let set = Operation::Set { key: key.to_owned(), value, version: Some(version) };
-            match self.ask_core(set).map_err(Halt::Retry)? {
+            match self.call_core(set).map_err(Halt::Retry)? {
                 Outcome::Refused(refusal) if refusal.to_string().starts_with("CONFLICT") => {}
                 Outcome::Refused(refusal) => return Err(Halt::Retry(refusal.to_string())),
                 _ => return Ok(bundle),

@@ -73,7 +73,7 @@ impl WalDir {
         &self.path
     }
 
-    /// Returns what the last process of this node has left. A cache holds no groups, and looks for nothing.
+    /// Returns the data of this node's previous process. A cache has none.
     pub(crate) fn find(&mut self, facts: &Facts) -> Result<Option<Found>, LoadError> {
         if !(self.path.is_dir() || facts.settings.wal_mode().is_some()) || !facts.settings.node().cache.is_empty() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The file that says what the logs beside it are. It is replaced atomically.
+//! The file that describes the logs beside it. It is replaced atomically.
 //!
 //! # Format
 //! A line of JSON, whose `format` is that of the logs, and a line with its CRC-32C in hexadecimal.

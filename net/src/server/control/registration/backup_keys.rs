@@ -1,9 +1,9 @@
-//! How a founder gives the core keys of a restored backup to the core.
+//! Sends the core keys of a restored backup to the core.
 
 use quorate_engine::control::operation::Operation;
 use quorate_engine::control::state::restore_operations;
 
-/// How far this process is with the keys in its manifest.
+/// Progress through the keys in the manifest.
 #[derive(Debug, Default)]
 pub(super) struct BackupKeys {
     pages: Option<std::vec::IntoIter<Operation>>,

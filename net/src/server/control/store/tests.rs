@@ -1,4 +1,4 @@
-//! With files on disk: what was written is there again, and what is damaged is said to be.
+//! Tests on real files: writes persist, and corruption is reported.
 
 use quorate_engine::control::state::{Birth, Command};
 use quorate_engine::slots::SlotMap;
@@ -113,7 +113,7 @@ fn a_store_that_is_opened_again_holds_what_was_written() {
     assert_eq!((content(&store), store.number()), (before, number));
 }
 
-/// Whoever is far behind gets an image beyond its own log.
+/// A node that is far behind gets a snapshot beyond its own log.
 #[test]
 fn an_image_takes_the_place_of_a_log_that_ends_before_it() {
     let folder = Folder::new("beyond");

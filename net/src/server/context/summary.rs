@@ -11,7 +11,7 @@ use quorate_engine::ids::{Incarnation, NodeId, ReplicaId};
 
 /// Node states, and counts of takeovers and balancer decisions.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct EventSummary {
     nodes: BTreeMap<NodeId, NodeIncarnation>,
     draining: BTreeSet<NodeId>,
     /// Takeovers started, by cause: leader gone, down, moved.
@@ -29,7 +29,7 @@ pub(crate) struct NodeIncarnation {
     pub(crate) is_up: bool,
 }
 
-impl Tally {
+impl EventSummary {
     /// Adds an event that was not added before.
     pub(crate) fn add(&mut self, recorded: &Recorded) {
         if recorded.index != self.next {
@@ -38,9 +38,9 @@ impl Tally {
         }
         self.next = recorded.index + 1;
         match &recorded.event {
-            Event::NodeUp { run } | Event::NodeBack { run } => self.see(*run, true),
-            Event::NodeDown { run } => self.see(*run, false),
-            Event::TakeoverBegan { reason, .. } => self.takeovers[place(*reason)] += 1,
+            Event::NodeUp { run } | Event::NodeBack { run } => self.record(*run, true),
+            Event::NodeDown { run } => self.record(*run, false),
+            Event::TakeoverBegan { reason, .. } => self.takeovers[index_of(*reason)] += 1,
             Event::DrainBegan { node } => drop(self.draining.insert(*node)),
             Event::DrainEnded { node } | Event::NodeRemoved { node } => drop(self.draining.remove(node)),
             _ => {}
@@ -50,14 +50,14 @@ impl Tally {
         }
     }
 
-    fn see(&mut self, run: ReplicaId, is_up: bool) {
+    fn record(&mut self, run: ReplicaId, is_up: bool) {
         self.nodes.insert(run.node, NodeIncarnation { incarnation: run.incarnation, is_up });
     }
 
     /// Replaces the node states with those of the local core.
-    pub(crate) fn set_nodes(&mut self, runs: impl Iterator<Item = (ReplicaId, bool)>) {
+    pub(crate) fn set_nodes(&mut self, replicas: impl Iterator<Item = (ReplicaId, bool)>) {
         self.nodes.clear();
-        runs.for_each(|(run, is_up)| self.see(run, is_up));
+        replicas.for_each(|(run, is_up)| self.record(run, is_up));
     }
 
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {
@@ -79,7 +79,7 @@ impl Tally {
     }
 }
 
-fn place(reason: Reason) -> usize {
+fn index_of(reason: Reason) -> usize {
     match reason {
         Reason::LeaderGone => 0,
         Reason::LeaderDown => 1,
@@ -97,16 +97,16 @@ mod tests {
 
     #[test]
     fn nodes_are_known_until_an_event_was_missed() {
-        let mut tally = Tally::default();
-        let mut add = |index, event| tally.add(&Recorded { index, at_ms: 0, event });
+        let mut summary = EventSummary::default();
+        let mut add = |index, event| summary.add(&Recorded { index, at_ms: 0, event });
         add(1, Event::NodeUp { run: run(1, 4) });
         add(2, Event::NodeUp { run: run(2, 5) });
         add(3, Event::NodeDown { run: run(1, 4) });
-        assert_eq!(tally.nodes()[&NodeId(1)], NodeIncarnation { incarnation: Incarnation(4), is_up: false });
-        assert!(tally.nodes()[&NodeId(2)].is_up);
-        tally.add(&Recorded { index: 4, at_ms: 0, event: Event::NodeBack { run: run(1, 4) } });
-        assert!(tally.nodes()[&NodeId(1)].is_up);
-        tally.add(&Recorded { index: 9, at_ms: 0, event: Event::NodeUp { run: run(2, 6) } });
-        assert_eq!(tally.nodes().len(), 1, "node 1 may have gone down meanwhile");
+        assert_eq!(summary.nodes()[&NodeId(1)], NodeIncarnation { incarnation: Incarnation(4), is_up: false });
+        assert!(summary.nodes()[&NodeId(2)].is_up);
+        summary.add(&Recorded { index: 4, at_ms: 0, event: Event::NodeBack { run: run(1, 4) } });
+        assert!(summary.nodes()[&NodeId(1)].is_up);
+        summary.add(&Recorded { index: 9, at_ms: 0, event: Event::NodeUp { run: run(2, 6) } });
+        assert_eq!(summary.nodes().len(), 1, "node 1 may have gone down meanwhile");
     }
 }
