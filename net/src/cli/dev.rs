@@ -208,7 +208,7 @@ pub fn own_name() -> String {
     std::env::args().next().unwrap_or_else(|| "quorate".to_owned())
 }
 
-/// Writes what runs: one line for each node.
+/// Returns one line for each node, and a warning if this is a development build.
 #[must_use]
 pub fn node_lines(cluster: &LocalCluster) -> String {
     let line = |node: &LocalNode| {
@@ -223,7 +223,11 @@ pub fn node_lines(cluster: &LocalCluster) -> String {
             node.admin_address()
         )
     };
-    cluster.nodes().iter().map(line).collect()
+    let mut lines: String = cluster.nodes().iter().map(line).collect();
+    if cfg!(debug_assertions) {
+        lines.push_str("  build      development, which is much slower; for real timings, build with --release\n");
+    }
+    lines
 }
 
 fn introduction(cluster: &LocalCluster, paint: Paint) -> String {

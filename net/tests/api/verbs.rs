@@ -357,6 +357,7 @@ fn the_trading_demo_passes_its_own_check() {
         assert!(ended.output.contains(refused), "{}", ended.output);
         assert!(ended.output.contains("PASSED: every one of 5,000 rows"), "{}", ended.output);
         assert!(!ended.output.contains('\x1b'), "control codes outside of a terminal: {:?}", ended.output);
+        assert_eq!(ended.output.contains("build      development"), cfg!(debug_assertions), "{}", ended.output);
         assert_eq!(ended.output.contains("transport  mio"), io == "mio", "{}", ended.output);
     }
 }
