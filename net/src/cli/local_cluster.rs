@@ -12,10 +12,11 @@
 //! overlapping ports.
 
 mod child;
-mod folder;
 mod ports;
 
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use quorate_engine::time::Instant;
+use tempfile::TempDir;
 use thiserror::Error;
 
 use crate::cli::cluster::status::ask_node;
@@ -32,12 +34,10 @@ use crate::io::clock;
 use crate::protocol::report::Report;
 use crate::server::node::Birth;
 use child::Child;
-use folder::Folder;
 use ports::{PortPlan, Taken};
 
 pub use child::{Ended, follow_parent};
-pub use folder::random_number;
-pub use ports::{BASE_DEFAULT, CPUS_MAX, NODES_MAX, PortBase};
+pub use ports::{BASE_DEFAULT, CPUS_MAX, NODES_MAX, PortBase, random_number};
 
 /// Options of a local cluster.
 #[derive(Clone, Debug)]
@@ -192,7 +192,7 @@ pub struct LocalCluster {
     /// The selected transport and the reason for it.
     io: String,
     /// Declared after `nodes`, so that it is dropped after them.
-    folder: Folder,
+    folder: TempDir,
     is_interrupted: Arc<AtomicBool>,
 }
 
@@ -372,16 +372,19 @@ impl LocalCluster {
             report.is_ok_and(|report| report.cluster == self.name)
         };
         let left: Vec<u16> = self.nodes.iter().filter(runs).map(LocalNode::id).collect();
-        if !left.is_empty() {
-            self.folder.keep();
-        }
+        self.folder.disable_cleanup(!left.is_empty());
         left
     }
 
     fn start_at(options: &LocalOptions, plan: &PortPlan, growth: Option<Growth>) -> Result<Self, LocalError> {
         let started = clock::now();
         let name = format!("local-{:08x}", random_number() & 0xFFFF_FFFF);
-        let folder = Folder::create(&name)?;
+        let folder = tempfile::Builder::new()
+            .prefix(&format!("quorate-{name}"))
+            .rand_bytes(0)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir()
+            .map_err(|error| LocalError::Folder { path: std::env::temp_dir(), error })?;
         let nodes = Vec::with_capacity(plan.nodes().len());
         let is_interrupted = Arc::clone(&options.is_interrupted);
         let mut cluster = Self {
@@ -396,7 +399,8 @@ impl LocalCluster {
         let last = plan.nodes().last().map_or(0, |(id, _)| *id);
         for (id, ports) in plan.nodes() {
             let config = cluster.folder.path().join(format!("node-{id}.toml"));
-            cluster.folder.write(&config, &plan.config(&cluster.name, *id, cluster.folder.path(), options, growth))?;
+            fs::write(&config, plan.config(&cluster.name, *id, cluster.folder.path(), options, growth))
+                .map_err(|error| LocalError::Folder { path: config, error })?;
             if growth.is_some_and(|growth| *id > growth.founders) {
                 cluster.waiting.push((*id, *ports));
             } else {

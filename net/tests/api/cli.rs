@@ -1,6 +1,5 @@
 //! The command line as a shell sees it: output, errors, exit codes.
 
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 struct Ended {
@@ -26,27 +25,12 @@ fn quorate(arguments: &[&str], variables: &[(&str, &str)]) -> Ended {
     Ended { code: ended.status.code(), output: text(ended.stdout), errors: text(ended.stderr) }
 }
 
-/// A file in a folder of its own that goes away with it.
-struct TemporaryFile(PathBuf);
-
-impl TemporaryFile {
-    fn new(test: &str, text: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("quorate-cli-{}-{test}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("a temporary folder");
-        std::fs::write(dir.join("node.toml"), text).expect("a temporary file");
-        Self(dir)
-    }
-
-    fn path(&self) -> String {
-        self.0.join("node.toml").display().to_string()
-    }
-}
-
-impl Drop for TemporaryFile {
-    fn drop(&mut self) {
-        // What is left in a temporary folder is no reason to fail.
-        drop(std::fs::remove_dir_all(&self.0));
-    }
+/// Returns a temporary file and its path.
+fn config_file(text: &str) -> (tempfile::NamedTempFile, String) {
+    let file = tempfile::NamedTempFile::with_suffix(".toml").expect("a temporary file");
+    std::fs::write(&file, text).expect("a temporary file");
+    let path = file.path().display().to_string();
+    (file, path)
 }
 
 const CORRECT: &str =
@@ -54,20 +38,16 @@ const CORRECT: &str =
 
 #[test]
 fn a_correct_file_is_confirmed() {
-    let file = TemporaryFile::new("correct", CORRECT.replace("8 MiB", "16 MiB").as_str());
-    let ended = quorate(&["config", "check", &file.path()], &[]);
+    let (_file, path) = config_file(CORRECT.replace("8 MiB", "16 MiB").as_str());
+    let ended = quorate(&["config", "check", &path], &[]);
     assert_eq!((ended.code, ended.errors.as_str()), (Some(0), ""));
-    assert_eq!(
-        ended.output,
-        format!("{}: correct: node 7 of cluster quorate, 1 replicas, write quorum 1\n", file.path())
-    );
+    assert_eq!(ended.output, format!("{path}: correct: node 7 of cluster quorate, 1 replicas, write quorum 1\n"));
 }
 
 #[test]
 fn a_wrong_file_shows_all_errors_with_their_lines_and_fails() {
-    let file = TemporaryFile::new("wrong", "[node]\nid = 1\nlog_memry = \"64 MiB\"\n\n[cluster]\nreplicas = 12\n");
-    let ended = quorate(&["config", "check", &file.path()], &[]);
-    let path = file.path();
+    let (_file, path) = config_file("[node]\nid = 1\nlog_memry = \"64 MiB\"\n\n[cluster]\nreplicas = 12\n");
+    let ended = quorate(&["config", "check", &path], &[]);
     assert_eq!((ended.code, ended.output.as_str()), (Some(1), ""));
     assert_eq!(
         ended.errors,
@@ -95,8 +75,8 @@ fn a_missing_file_is_named() {
 
 #[test]
 fn print_shows_values_with_their_origin() {
-    let file = TemporaryFile::new("print", CORRECT.replace("8 MiB", "16 MiB").as_str());
-    let variables = [("QUORATE_NODE__POLL", "park"), ("QUORATE_CONFIG", &file.path())];
+    let (_file, path) = config_file(CORRECT.replace("8 MiB", "16 MiB").as_str());
+    let variables = [("QUORATE_NODE__POLL", "park"), ("QUORATE_CONFIG", &path)];
     let ended = quorate(&["config", "print", "--origin", "--io", "mio", "--set", "limits.key_max=1 KiB"], &variables);
     assert_eq!((ended.code, ended.errors.as_str()), (Some(0), ""));
     let origin_of = |key: &str| {
@@ -106,7 +86,7 @@ fn print_shows_values_with_their_origin() {
     assert_eq!(origin_of("poll = \"park\"").as_deref(), Some("environment QUORATE_NODE__POLL"));
     assert_eq!(origin_of("io = \"mio\"").as_deref(), Some("flag --io"));
     assert_eq!(origin_of("key_max = \"1 KiB\"").as_deref(), Some("flag --set"));
-    assert_eq!(origin_of("log_memory = \"16 MiB\""), Some(format!("{}:6:14", file.path())));
+    assert_eq!(origin_of("log_memory = \"16 MiB\""), Some(format!("{path}:6:14")));
     assert_eq!(origin_of("write_quorum = 1").as_deref(), Some("default: a majority of cluster.replicas"));
 }
 

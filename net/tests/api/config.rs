@@ -386,9 +386,8 @@ fn an_unreadable_file_says_which_and_why() {
     );
     assert!(read(Path::new("/")).starts_with("/: cannot be read: Is a directory"));
 
-    let dir = std::env::temp_dir().join(format!("quorate-config-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a temporary folder");
-    let path = dir.join("node.toml");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let path = dir.path().join("node.toml");
     std::fs::write(&path, b"[node]\nid = \xff\n").expect("a temporary file");
     assert_eq!(read(&path), format!("{}:2:6: contains invalid UTF-8 at this position", path.display()));
     std::fs::write(&path, vec![b'\n'; (1 << 20) + 1]).expect("a temporary file");
@@ -396,7 +395,6 @@ fn an_unreadable_file_says_which_and_why() {
         read(&path),
         format!("{}: is larger than 1 MiB; check that this is the configuration file", path.display())
     );
-    std::fs::remove_dir_all(&dir).expect("our own folder");
 }
 
 #[test]
@@ -423,9 +421,8 @@ fn hostile_files_are_values_and_bounded() {
 
 #[test]
 fn later_layers_override_and_every_value_remembers_its_origin() {
-    let dir = std::env::temp_dir().join(format!("quorate-layers-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a temporary folder");
-    let path = dir.join("node.toml");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let path = dir.path().join("node.toml");
     std::fs::write(&path, EXAMPLE).expect("a temporary file");
     let config = Config::load(&Sources {
         file: Some(&path),
@@ -438,7 +435,6 @@ fn later_layers_override_and_every_value_remembers_its_origin() {
         flags: vec![flag("--io", KeyId::Io, "uring")],
     });
     let settings = config.build().expect("all layers are correct");
-    std::fs::remove_dir_all(&dir).expect("our own folder");
     assert_eq!(settings.node().cpus, CpuPlan::Count(2));
     assert_eq!(settings.node().io, Io::Uring);
 

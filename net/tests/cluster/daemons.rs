@@ -559,34 +559,25 @@ fn until_or<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T, Str
 
 /// A temporary folder that goes away with it.
 #[derive(Debug)]
-struct Folder(PathBuf);
+struct Folder(tempfile::TempDir);
 
 impl Folder {
     fn create(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("quorate-{name}"));
-        fs::create_dir(&path).expect("a folder of our own");
-        Self(path)
+        Self(tempfile::TempDir::with_prefix(format!("quorate-{name}-")).expect("a temporary folder"))
     }
 
     fn path(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 
     /// Returns where node `id` keeps its part of the core.
     fn data(&self, id: u16) -> PathBuf {
-        self.0.join(format!("data-{id}"))
+        self.path().join(format!("data-{id}"))
     }
 
     /// Returns where node `id` has its sockets.
     fn sockets(&self, id: u16) -> PathBuf {
-        self.0.join(format!("sockets-{id}"))
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        // What is left in a temporary folder is no reason to fail.
-        let _ = fs::remove_dir_all(&self.0);
+        self.path().join(format!("sockets-{id}"))
     }
 }
 

@@ -8,7 +8,6 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate::local_cluster::random_number;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use super::daemons::until;
@@ -17,7 +16,7 @@ use super::daemons::until;
 #[derive(Debug)]
 pub(crate) struct Database {
     programs: PathBuf,
-    folder: PathBuf,
+    folder: tempfile::TempDir,
     port: u16,
     /// Has the port, at another address, for as long as nobody else shall take it.
     _claim: TcpListener,
@@ -41,8 +40,7 @@ impl Database {
             eprintln!("SKIPPED: PostgreSQL is not installed");
             return None;
         };
-        let folder = std::env::temp_dir().join(format!("quorate-postgres-{:08x}", random_number() & 0xFFFF_FFFF));
-        fs::create_dir(&folder).expect("a folder of our own");
+        let folder = tempfile::tempdir().expect("a temporary folder");
         if nix::unistd::geteuid().is_root() {
             chown(&folder, Some(NOBODY), Some(NOBODY)).expect("root may");
         }
@@ -61,14 +59,14 @@ impl Database {
         let mut command = Command::new("openssl");
         command.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=quorate test"]);
         command.args(["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"]);
-        let [key, certificate] = ["server.key", "server.crt"].map(|name| self.folder.join("data").join(name));
+        let [key, certificate] = ["server.key", "server.crt"].map(|name| self.folder.path().join("data").join(name));
         let made = command.arg("-keyout").arg(&key).arg("-out").arg(&certificate).output().expect("it is installed");
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("a file of our own");
         if nix::unistd::geteuid().is_root() {
             chown(&key, Some(NOBODY), Some(NOBODY)).expect("root may");
         }
-        let settings = self.folder.join("data").join("postgresql.conf");
+        let settings = self.folder.path().join("data").join("postgresql.conf");
         let mut text = fs::read_to_string(&settings).expect("it was made");
         text.push_str("\nssl = on\n");
         fs::write(&settings, text).expect("a file of our own");
@@ -82,8 +80,11 @@ impl Database {
         // It is killed on purpose, and its disk never is.
         command.args(["-D", "data", "-p", &port, "-k", ".", "-c", "listen_addresses=127.0.0.1", "-c", "fsync=off"]);
         command.args(["-c", "max_prepared_transactions=1"]);
-        let log =
-            fs::File::options().create(true).append(true).open(self.folder.join("log")).expect("a file of our own");
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.folder.path().join("log"))
+            .expect("a file of our own");
         self.server = Some(command.stdout(Stdio::null()).stderr(log).spawn().expect("it is installed"));
         until("the database answers", || self.try_ask("SELECT 1").ok().map(drop));
     }
@@ -106,8 +107,8 @@ impl Database {
     /// Restarts the server from its base backup.
     pub(crate) fn restore(&mut self) {
         self.crash();
-        fs::remove_dir_all(self.folder.join("data")).expect("our folder");
-        fs::rename(self.folder.join("backup"), self.folder.join("data")).expect("a backup was taken");
+        fs::remove_dir_all(self.folder.path().join("data")).expect("our folder");
+        fs::rename(self.folder.path().join("backup"), self.folder.path().join("data")).expect("a backup was taken");
         self.run();
     }
 
@@ -125,7 +126,7 @@ impl Database {
              listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n",
             self.port
         );
-        fs::write(self.folder.join("pgbouncer.ini"), settings).expect("our file");
+        fs::write(self.folder.path().join("pgbouncer.ini"), settings).expect("our file");
         let pooler = self.command(PROGRAM).args(["-q", "pgbouncer.ini"]).spawn().expect("it is installed");
         self.pooler = Some((pooler, port, claim));
         until("the pooler answers", || self.try_ask("SELECT 1").ok());
@@ -187,8 +188,6 @@ impl Drop for Database {
         if self.server.is_some() {
             self.crash();
         }
-        // What is left in a temporary folder is no reason to fail.
-        let _ = fs::remove_dir_all(&self.folder);
     }
 }
 

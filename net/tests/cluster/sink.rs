@@ -475,11 +475,10 @@ fn wtc_4_in_sync_mode_nobody_sees_what_the_database_has_not_agreed_to() {
 #[test]
 fn what_all_nodes_have_lost_comes_back_from_the_database() {
     let Some(database) = Database::start() else { return };
-    let folder = std::env::temp_dir().join(format!("quorate-copy-{:08x}", random_number()));
-    std::fs::create_dir(&folder).expect("a folder of our own");
+    let folder = tempfile::tempdir().expect("a temporary folder");
     for nodes in [&[1, 2, 3][..], &[1]] {
         // With a file of its own, the one node there is has everything.
-        let file = format!("redb:{}", folder.join("keys.redb").display());
+        let file = format!("redb:{}", folder.path().join("keys.redb").display());
         let shape = if nodes.len() == 1 { Shape::one().set_text("sink", "database", &file) } else { beside(&database) };
         let mut cluster = Cluster::start(&shape);
         let mut client = cluster.connect(1);
@@ -519,7 +518,6 @@ fn what_all_nodes_have_lost_comes_back_from_the_database() {
         }
         assert_eq!(client.ask(&["SET", "stock:8", "9", "ACK", "SINK"]), Reply::ok(), "the database follows again");
     }
-    let _ = std::fs::remove_dir_all(&folder);
 }
 
 /// Each node has a copy of its own, and one of them is older: what was deleted since must not come back.

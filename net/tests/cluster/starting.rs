@@ -12,14 +12,12 @@ fn refused(config: &str) -> String {
 }
 
 fn refused_as(config: &str, flags: &[&str]) -> String {
-    let folder = std::env::temp_dir().join(format!("quorate-starting-{:x}", quorate::local_cluster::random_number()));
-    fs::create_dir(&folder).expect("a folder of our own");
-    let (path, data) = (folder.join("node.toml"), folder.join("data").display().to_string());
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (path, data) = (folder.path().join("node.toml"), folder.path().join("data").display().to_string());
     fs::write(&path, config).expect("a file of our own");
     let path = path.display().to_string();
     let arguments = [&["--config", &path, "--data-dir", &data][..], flags].concat();
     let said = refused_with(&arguments).replace(&path, "node.toml");
-    fs::remove_dir_all(&folder).expect("a folder of our own");
     said
 }
 

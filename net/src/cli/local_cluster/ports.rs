@@ -3,12 +3,12 @@
 //! Each listener has a base port, followed by its per-CPU ports. Listeners are 100 ports apart and nodes 20, as in a
 //! typical configuration file.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::str::FromStr;
 
-use super::folder::random_number;
 use super::{Growth, LocalError, LocalOptions};
 
 /// The RESP port of the first node, if it is free.
@@ -204,6 +204,12 @@ fn address(port: u16) -> SocketAddr {
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
 }
 
+/// Returns a random number for names, ports and seeds.
+#[must_use]
+pub fn random_number() -> u64 {
+    RandomState::new().hash_one(std::process::id())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -241,11 +247,7 @@ mod tests {
                     ..LocalOptions::default()
                 };
                 let text = plan.config("local-1", id, Path::new("/nowhere"), &options, None);
-                let folder = super::super::Folder::create(&format!("test-{:x}", random_number())).expect("a folder");
-                let path = folder.path().join("node.toml");
-                folder.write(&path, &text).expect("a file");
-                let sources = crate::config::Sources { file: Some(&path), ..Default::default() };
-                let built = crate::config::Config::load(&sources).build();
+                let built = crate::config::Config::from_text("node.toml", &text).build();
                 assert!(built.is_ok(), "{nodes} nodes with {cpus} CPUs: {:?}\n{text}", built.err());
             }
         }

@@ -68,7 +68,7 @@ impl Nats {
 
     fn copy_folder(&mut self, from: &str, to: &str) {
         self.0.stop();
-        let _ = std::fs::remove_dir_all(self.0.folder.join(to));
+        let _ = std::fs::remove_dir_all(self.0.folder.path().join(to));
         self.0.run(&format!("cp -r {from} {to}"));
         self.0.restart();
     }
@@ -219,7 +219,7 @@ fn tls_is_verified_and_never_dropped() {
     let Some(()) = nats.0.run(certify) else { return };
     let cluster = Cluster::start(&Shape::one());
     nats.publish(1..=1);
-    let [cert, key] = ["cert.pem", "key.pem"].map(|name| nats.0.folder.join(name).display().to_string());
+    let [cert, key] = ["cert.pem", "key.pem"].map(|name| nats.0.folder.path().join(name).display().to_string());
     let variables = [("NATS_CA", cert.as_str()), ("NATS_CERT", &cert), ("NATS_KEY", &key)];
     Ingest::start(&cluster, &nats.url("tls://")).exits(1, &["TLS"]);
     Ingest::start_with(&cluster, &nats.url("nats://"), &variables[..1]).exits(1, &["TLS"]);

@@ -8,7 +8,6 @@ use std::sync::mpsc;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate::local_cluster::random_number;
 
 use crate::daemons::{Cluster, quorate, until};
 
@@ -17,18 +16,21 @@ pub(super) struct Server {
     command: Command,
     process: Option<Process>,
     pub(super) port: u16,
-    pub(super) folder: PathBuf,
+    pub(super) folder: tempfile::TempDir,
 }
 
 impl Server {
     /// Returns `None`, loudly, if it is not installed.
     pub(super) fn start(name: &str, arguments: impl FnOnce(u16, &PathBuf) -> Vec<String>) -> Option<Self> {
         let mut command = program(name)?;
-        let folder = std::env::temp_dir().join(format!("quorate-{name}-{:08x}", random_number() & 0xFFFF_FFFF));
-        std::fs::create_dir(&folder).expect("a folder of our own");
+        let folder = tempfile::tempdir().expect("a temporary folder");
         let port =
             TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port").port();
-        command.args(arguments(port, &folder)).current_dir(&folder).stdout(Stdio::null()).stderr(Stdio::null());
+        command
+            .args(arguments(port, &folder.path().to_owned()))
+            .current_dir(&folder)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
         let mut server = Self { command, process: None, port, folder };
         server.restart();
         Some(server)
@@ -65,17 +67,10 @@ impl Server {
 
     /// Restarts the server with a change to its `config`.
     pub(super) fn reconfigure(&mut self, from: &str, to: &str) {
-        let path = self.folder.join("config");
+        let path = self.folder.path().join("config");
         let text = std::fs::read_to_string(&path).expect("it was written");
         std::fs::write(path, text.replace(from, to)).expect("a folder of our own");
         self.restart();
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.process = None;
-        let _ = std::fs::remove_dir_all(&self.folder);
     }
 }
 
