@@ -43,22 +43,17 @@ fn submit(handle: &mut Handle, command: Command<'_>) -> Ticket {
     }
 }
 
-fn next_random(state: &mut u64) -> u64 {
-    *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-    *state >> 33
-}
-
 /// Writes 50,000 times to keys of its own, reading some of them back at random.
 fn write_and_read_back(mut handle: Handle, name: &str, seed: u64) -> BTreeMap<String, String> {
-    let mut random = seed;
+    let mut random = fastrand::Rng::with_seed(seed);
     let mut written = BTreeMap::new();
     let mut under_way = Vec::new();
     for number in 0..50_000 {
-        let key = format!("{name}:{}", next_random(&mut random) % 500);
+        let key = format!("{name}:{}", random.u32(..500));
         let value = format!("{name}-{number}");
         under_way.push(submit(&mut handle, set(key.as_bytes(), value.as_bytes())));
         written.insert(key.clone(), value.clone());
-        if next_random(&mut random).is_multiple_of(64) {
+        if random.u8(..64) == 0 {
             let reply = end(submit(&mut handle, Command::new(Op::Get, key.as_bytes()))).expect("a read is answered");
             assert_eq!(reply.answer(), Answer::Bulk(value.as_bytes()), "a read sees the write before it");
         }

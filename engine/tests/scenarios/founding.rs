@@ -80,18 +80,18 @@ fn two_processes_that_both_were_accepted_do_not_both_serve() {
 fn at_most_one_process_ever_serves_whatever_is_heard_first() {
     let mut begun = 0;
     for seed in 0..SEEDS {
-        let mut random = Random(seed);
-        let (node_count, write_quorum) = SIZES[random.below(2 * SIZES.len()).saturating_sub(SIZES.len())];
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (node_count, write_quorum) = SIZES[random.usize(..2 * SIZES.len()).saturating_sub(SIZES.len())];
         let mut cluster = strangers(node_count, write_quorum);
         let members: Vec<NodeId> = (2..=node_count).map(NodeId).collect();
-        for _ in 0..40 + random.below(200) {
-            let (process, member) = ([A, TWIN][random.below(2)], members[random.below(members.len())]);
-            match random.below(16) {
+        for _ in 0..40 + random.usize(..200) {
+            let (process, member) = ([A, TWIN][random.usize(..2)], members[random.usize(..members.len())]);
+            match random.usize(..16) {
                 0..=4 => drop(cluster.deliver(process, member)),
                 5..=9 => drop(cluster.deliver(member, process)),
                 10..=13 => cluster.dial(process, member),
-                14 => cluster.run_for(if random.below(8) == 0 { 250 } else { 1 }),
-                _ if random.below(20) == 0 => cluster.restart(process),
+                14 => cluster.run_for(if random.usize(..8) == 0 { 250 } else { 1 }),
+                _ if random.usize(..20) == 0 => cluster.restart(process),
                 _ => cluster.end_turn(process),
             }
             let served = served(&cluster);
@@ -120,16 +120,3 @@ fn a_leader_that_restarts_before_it_has_begun_is_accepted() {
 const SEEDS: u64 = 1_000;
 /// Nodes and write quorum; the first comes as often as all together.
 const SIZES: [(u16, usize); 7] = [(3, 2), (3, 3), (4, 2), (4, 3), (5, 2), (5, 3), (5, 4)];
-
-/// Numbers that depend on a seed only (splitmix64).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        usize::try_from((bits ^ (bits >> 31)) % end as u64).expect("below a usize")
-    }
-}

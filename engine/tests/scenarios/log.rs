@@ -48,12 +48,8 @@ proptest! {
 #[test]
 fn model_reaches_every_corner() {
     // One seed, many operations: what the strategy above generates must meet everything that can happen.
-    let mut state = 0x5EED_u64;
-    let mut bytes = vec![7, 1];
-    for _ in 0..2_000 {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        bytes.push(state.to_le_bytes()[5]);
-    }
+    let mut random = fastrand::Rng::with_seed(0x5EED);
+    let bytes: Vec<u8> = [7, 1].into_iter().chain((0..2_000).map(|_| random.u8(..))).collect();
     let actions: Vec<Action> = bytes[2..].as_chunks().0.iter().map(|&four| Op::from_bytes(four).action).collect();
     let has = |wanted: fn(&Action) -> bool| assert!(actions.iter().any(wanted));
     has(|action| matches!(action, Action::Append { body_len: 1025.., .. }));

@@ -110,15 +110,12 @@ const FILLINGS: &[(&str, &[&str])] = &[
     ("pattern", &["*", "?", "{t}*", "[ab]", "h*h"]),
 ];
 
-/// A sequence of numbers that depends on its seed alone (SplitMix64).
-pub(crate) struct Random(pub(crate) u64);
+/// Draws commands from a seed.
+pub(crate) struct Random(pub(crate) fastrand::Rng);
 
 impl Random {
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("below a usize")
+        self.0.usize(..bound)
     }
 
     pub(crate) fn one_of(&mut self, list: &[&'static str]) -> &'static str {
@@ -164,7 +161,7 @@ fn random_sequences_are_answered_as_redis_answers_them() {
     let cluster = cluster();
     for (seed, port) in (1..).zip(ports(&cluster)) {
         for protocol in [2, 3] {
-            let mut random = Random(seed * 10 + protocol);
+            let mut random = Random(fastrand::Rng::with_seed(seed * 10 + protocol));
             let mut both = [Raw::connect(redis.port), Raw::connect(port)];
             for connection in &mut both {
                 connection.say(&format!("HELLO {protocol}"));

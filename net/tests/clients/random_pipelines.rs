@@ -87,7 +87,7 @@ fn command_in_slot(random: &mut Random, tag: &str) -> String {
 fn compare_with_redis(cluster: &LocalCluster, first_seed: u64) {
     let Some(redis) = RedisServer::start() else { return };
     for (seed, port) in (first_seed..first_seed + SEEDS).zip(ports(cluster).into_iter().cycle()) {
-        let pipeline = Pipeline::draw(&mut Random(seed));
+        let pipeline = Pipeline::draw(&mut Random(fastrand::Rng::with_seed(seed)));
         let [expected, got] = [redis.port, port].map(|port| {
             let mut connection = Raw::connect(port);
             connection.say(&format!("HELLO {}", 2 + seed % 2));

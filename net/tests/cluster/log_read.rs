@@ -217,7 +217,7 @@ fn smr_1_whoever_replays_the_log_comes_to_the_state_of_every_replica() {
     let cluster = Cluster::start(&Shape::three().set_text("node", "log_memory", "256 MiB"));
     let mut writing = third_version(&cluster.resp(1));
     let mut reading = third_version(&cluster.resp(2));
-    let (mut draw, mut replay) = (Draw(7), Replay::new());
+    let (mut draw, mut replay) = (Draw(fastrand::Rng::with_seed(7)), Replay::new());
     for batch in 0..COMMANDS / BATCH {
         let requests: Vec<String> = (0..BATCH).map(|_| draw.request()).collect();
         let replies = writing.pipeline(requests.iter().map(|request| request.split(' ').collect()));

@@ -31,14 +31,15 @@ struct Store {
     wall_step_ns: u64,
     parts: Parts,
     protocol: Protocol,
-    random: u64,
+    random: fastrand::Rng,
 }
 
 impl Store {
     fn new(group_count: u32, protocol: Protocol) -> Self {
         let map = SlotMap::new(group_count).expect("tests have 1 to 16384 groups");
         let groups = (0..group_count).map(|group| Kv::new(map.slots_of(GroupId(group)))).collect();
-        Self { map, groups, elapsed_ns: 0, wall_step_ns: 0, parts: Parts::default(), protocol, random: 0 }
+        let random = fastrand::Rng::with_seed(0);
+        Self { map, groups, elapsed_ns: 0, wall_step_ns: 0, parts: Parts::default(), protocol, random }
     }
 
     /// Executes the request in `bytes`; returns the reply.
@@ -55,8 +56,7 @@ impl Store {
                 return out;
             }
         };
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let context = Context { map: self.map, wall_now_ns: self.wall_now_ns(), random: self.random };
+        let context = Context { map: self.map, wall_now_ns: self.wall_now_ns(), random: self.random.u64(..) };
         let mut parts = std::mem::take(&mut self.parts);
         match plan(spec, args, &context, &mut parts) {
             Err(error) => encoder.error_args(format_args!("{error}")),

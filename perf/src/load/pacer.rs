@@ -20,7 +20,7 @@ impl Pacer {
         assert!(per_second > 0, "a rate is at least one request per second");
         let mut pacer = Self { start_ns, per_second, issued: 0, due_ns: start_ns, poisson: None };
         if let Spacing::Poisson { seed } = spacing {
-            let mut poisson = Poisson { random: SplitMix(seed), passed_ns: 0.0 };
+            let mut poisson = Poisson { random: fastrand::Rng::with_seed(seed), passed_ns: 0.0 };
             pacer.due_ns = start_ns + poisson.next_ns(per_second);
             pacer.poisson = Some(poisson);
         }
@@ -48,31 +48,15 @@ impl Pacer {
 
 /// Exponential gaps, summed.
 struct Poisson {
-    random: SplitMix,
+    random: fastrand::Rng,
     passed_ns: f64,
 }
 
 impl Poisson {
     fn next_ns(&mut self, per_second: u64) -> u64 {
-        let gap = -(1.0 - self.random.next_unit()).ln();
+        let gap = -(1.0 - self.random.f64()).ln();
         self.passed_ns += gap * 1e9 / per_second as f64;
         whole(self.passed_ns)
-    }
-}
-
-/// SplitMix64: a counter and a bijective mix; enough for gaps.
-/// Source: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014.
-struct SplitMix(u64);
-
-impl SplitMix {
-    /// Uniform in 0 (inclusive) to 1 (exclusive), 53 bits.
-    fn next_unit(&mut self) -> f64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut word = self.0;
-        word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        word ^= word >> 31;
-        (word >> 11) as f64 / (1_u64 << 53) as f64
     }
 }
 

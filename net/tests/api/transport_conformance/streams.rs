@@ -3,7 +3,7 @@
 use quorate::transport::{Address, TransportSettings};
 
 use super::on_both_transports;
-use super::party::{Manner, Pair, Party, Way, below, pattern, tiny};
+use super::party::{Manner, Pair, Party, Way, pattern, tiny};
 
 on_both_transports!(
     what_is_sent_comes_back,
@@ -33,10 +33,10 @@ fn what_is_sent_comes_back_over_a_unix_socket(way: Way) {
 fn echo_random_sizes(mut pair: Pair, total: usize) {
     let (conn, _) = pair.connect();
     let sent = pattern(7, total);
-    let mut random = 42;
+    let mut random = fastrand::Rng::with_seed(42);
     let mut next = 0;
     while next < sent.len() {
-        let size = (1 + below(&mut random, 5_000)).min(sent.len() - next);
+        let size = random.usize(1..=5_000).min(sent.len() - next);
         pair.client.app.outbox.send(conn, &sent[next..next + size]).unwrap();
         next += size;
         pair.client.turn(quorate::transport::Wait::No);
