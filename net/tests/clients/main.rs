@@ -18,6 +18,8 @@
 
 mod copies;
 mod cut;
+#[path = "../resp/framing.rs"]
+mod framing;
 mod fred_rs;
 mod handshakes;
 mod random_commands;

@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use crate::framing::reply_len;
 use crate::tools::DEADLINE;
 
 /// A RESP connection that does not decode replies.
@@ -75,26 +76,6 @@ pub(crate) fn request(args: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// Returns how long the first reply is, in RESP2 or RESP3. `None`: it is not whole.
-pub(crate) fn reply_len(bytes: &[u8]) -> Option<usize> {
-    let line = bytes.windows(2).position(|two| two == b"\r\n")? + 2;
-    match bytes[0] {
-        b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => Some(line),
-        b'$' | b'=' | b'!' => match header(bytes, line) {
-            -1 => Some(line),
-            len => {
-                let end = line + usize::try_from(len).expect("a length") + 2;
-                (bytes.len() >= end).then_some(end)
-            }
-        },
-        b'*' | b'~' | b'>' | b'%' => {
-            let count = header(bytes, line) * if bytes[0] == b'%' { 2 } else { 1 };
-            (0..count).try_fold(line, |at, _| Some(at + reply_len(&bytes[at..])?))
-        }
-        other => panic!("no reply starts with {:?}: {}", char::from(other), bytes.escape_ascii()),
-    }
-}
-
 /// Splits an array, a set or a map into its members.
 pub(crate) fn members(reply: &[u8]) -> Vec<&[u8]> {
     let mut at = reply.windows(2).position(|two| two == b"\r\n").expect("a whole reply has a line") + 2;
@@ -105,10 +86,4 @@ pub(crate) fn members(reply: &[u8]) -> Vec<&[u8]> {
         at += len;
     }
     members
-}
-
-/// Reads the number behind the first byte of a header.
-fn header(bytes: &[u8], line: usize) -> i64 {
-    let digits = std::str::from_utf8(&bytes[1..line - 2]).ok();
-    digits.and_then(|digits| digits.parse().ok()).unwrap_or_else(|| panic!("no number: {}", bytes.escape_ascii()))
 }

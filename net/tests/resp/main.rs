@@ -1,6 +1,7 @@
 //! Tests of the RESP layer without sockets. `session` installs a counting allocator for this binary.
 
 mod docs;
+mod framing;
 mod plan;
 mod schemas;
 mod session;

@@ -627,30 +627,6 @@ fn what_is_not_data_is_left_to_others() {
     );
 }
 
-/// Returns what stands behind the one whole reply at the front of `bytes`.
-fn behind_reply(bytes: &[u8]) -> Option<&[u8]> {
-    let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
-    let (line, mut rest) = (&bytes[..end], &bytes[end + 2..]);
-    let number = || std::str::from_utf8(&line[1..]).ok()?.parse::<i64>().ok();
-    match line.first()? {
-        b'+' | b'-' => Some(rest),
-        b':' => number().map(|_| rest),
-        b'_' => (line.len() == 1).then_some(rest),
-        b'$' => match usize::try_from(number()?) {
-            Ok(len) => rest.get(len..)?.strip_prefix(b"\r\n"),
-            Err(_) => Some(rest),
-        },
-        kind @ (b'*' | b'%') => {
-            let each = if *kind == b'%' { 2 } else { 1 };
-            for _ in 0..number()? * each {
-                rest = behind_reply(rest)?;
-            }
-            Some(rest)
-        }
-        _ => None,
-    }
-}
-
 const NAMES: &str = "GET SET SETNX SETEX PSETEX GETSET GETDEL GETEX GETRANGE SETRANGE STRLEN APPEND MGET MSET INCR DECR INCRBY \
     DECRBY INCRBYFLOAT DEL UNLINK EXISTS TOUCH TYPE EXPIRE PEXPIRE EXPIREAT PEXPIREAT EXPIRETIME PEXPIRETIME TTL PTTL PERSIST \
     KEYS SCAN RANDOMKEY HSET HSETNX HGET HMGET HGETALL HKEYS HVALS HSCAN HDEL HINCRBY HINCRBYFLOAT HLEN HEXISTS DBSIZE FLUSHALL";
@@ -678,7 +654,7 @@ proptest! {
             store.elapsed_ns += milliseconds * 1_000_000;
             let reply = store.run(format!("{name} {}\r\n", args.join(" ")).as_bytes());
             let text = reply.escape_ascii().to_string();
-            prop_assert_eq!(behind_reply(&reply), Some(&b""[..]), "{} {:?}: {}", name, args, text);
+            prop_assert_eq!(crate::framing::reply_len(&reply), Some(reply.len()), "{} {:?}: {}", name, args, text);
             prop_assert!(!text.starts_with("-ERR internal"), "{} {:?}", name, args);
         }
     }
