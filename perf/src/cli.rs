@@ -8,14 +8,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-use crate::benchmarks::coherence;
 use crate::benchmarks::core_commits::Trial;
 use crate::benchmarks::embed::EmbedRun;
-use crate::benchmarks::fanout;
-use crate::benchmarks::leases;
-use crate::benchmarks::rejoin;
-use crate::benchmarks::sink;
 use crate::benchmarks::sweep::{self, Sweep};
+use crate::benchmarks::{coherence, fanout, leases, quorum_reads, rejoin, sink, versions};
 use crate::clock::OsClock;
 use crate::faults::clients::Commands;
 use crate::faults::nodes::{Nodes, Shape};
@@ -222,9 +218,8 @@ struct FaultsArgs {
     /// Partitions [default: the daemon's default]
     #[arg(long, value_parser = clap::value_parser!(u32).range(4..=16_384))]
     partitions: Option<u32>,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
+    #[command(flatten)]
+    binary: Binary,
     /// Directory for the history and logs of a failed run
     #[arg(long, value_name = "DIR", default_value = "faults-found")]
     keep: PathBuf,
@@ -241,9 +236,8 @@ struct CoreArgs {
     /// Writes to each cluster in a round
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     writes: u32,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
+    #[command(flatten)]
+    binary: Binary,
 }
 
 #[derive(Debug, Args)]
@@ -257,9 +251,8 @@ struct RejoinArgs {
     /// Number of times to kill the node
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
+    #[command(flatten)]
+    binary: Binary,
 }
 
 #[derive(Debug, Args)]
@@ -270,12 +263,8 @@ struct LeasesArgs {
     /// Background leases that 100 holders renew while writes are measured
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     held: u32,
-    /// Rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 #[derive(Debug, Args)]
@@ -283,12 +272,8 @@ struct RoundsArgs {
     /// Sequential requests of each kind per round
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     requests: u32,
-    /// Rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 #[derive(Debug, Args)]
@@ -302,12 +287,8 @@ struct SinkArgs {
     /// Sequential writes of each kind per round
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     requests: u32,
-    /// Rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 #[derive(Debug, Args)]
@@ -318,12 +299,8 @@ struct FanoutArgs {
     /// Messages published per round
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     messages: u32,
-    /// Rounds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    rounds: u32,
-    /// The daemon's binary [default: quorate beside this program]
-    #[arg(long, value_name = "PATH")]
-    quorate: Option<PathBuf>,
+    #[command(flatten)]
+    repeat: Repeat,
 }
 
 #[derive(Debug, Args)]
@@ -337,6 +314,22 @@ struct PlotArgs {
     /// Title of the chart
     #[arg(long)]
     title: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct Repeat {
+    /// Rounds
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+    #[command(flatten)]
+    binary: Binary,
+}
+
+#[derive(Debug, Args)]
+struct Binary {
+    /// The daemon's binary [default: quorate beside this program]
+    #[arg(long, value_name = "PATH")]
+    quorate: Option<PathBuf>,
 }
 
 /// Size and sockets of the system.
@@ -372,21 +365,57 @@ pub fn run(cli: Cli) -> Result<bool> {
         Verb::Peers(arguments) => run_peers(&output, &arguments),
         Verb::Sweep(arguments) => run_sweep(&output, &arguments),
         Verb::Faults(arguments) => run_faults(&output, &arguments),
-        Verb::Core(arguments) => run_core(&output, &arguments),
-        Verb::Rejoin(arguments) => run_rejoin(&output, &arguments),
-        Verb::Leases(arguments) => run_leases(&output, &arguments),
+        Verb::Core(CoreArgs { nodes, rounds, writes, binary }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                Trial { nodes, rounds, writes, suspicion: None, harness, daemon }.run(report)
+            })
+        }
+        Verb::Rejoin(RejoinArgs { keys, rate, rounds, binary }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                rejoin::Trial { keys, rate, rounds, harness, daemon }.run(report)
+            })
+        }
+        Verb::Leases(LeasesArgs { leases, held, repeat: Repeat { rounds, binary } }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                leases::Trial { leases, held, rounds, harness, daemon }.run(report)
+            })
+        }
         Verb::Throughput(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::Workloads(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Verb::Moves(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::HotKey(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
         Verb::Latency(trial) => run_trial(&output, |harness, report| trial.run(harness, output.seed, report)),
         Verb::Durability(trial) => run_trial(&output, |harness, report| trial.run(harness, report)),
-        Verb::Events(trial) => run_events(&output, &trial),
-        Verb::QuorumReads(arguments) => run_quorum_reads(&output, &arguments),
-        Verb::Coherence(arguments) => run_coherence(&output, &arguments),
-        Verb::Sink(arguments) => run_sink(&output, &arguments),
-        Verb::Fanout(arguments) => run_fanout(&output, &arguments),
-        Verb::Versions(arguments) => run_versions(&output, &arguments),
+        Verb::Events(trial) => {
+            run_with(&output, &Binary { quorate: trial.quorate.clone() }, |harness, daemon, report| {
+                trial.run(&crate::systems::nodes::Nodes::start_ready(&harness, &daemon, None)?, report)
+            })
+        }
+        Verb::QuorumReads(RoundsArgs { requests, repeat: Repeat { rounds, binary } }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                quorum_reads::run(report, (&harness, &daemon), rounds, requests)
+            })
+        }
+        Verb::Coherence(RoundsArgs { requests, repeat: Repeat { rounds, binary } }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                coherence::Trial { requests, rounds, harness, daemon }.run(report)
+            })
+        }
+        Verb::Sink(SinkArgs { database, rows, requests, repeat: Repeat { rounds, binary } }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                sink::Trial { database, rows, requests, rounds, harness, daemon }.run(report)
+            })
+        }
+        Verb::Fanout(FanoutArgs { subscribers, messages, repeat: Repeat { rounds, binary } }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                fanout::Trial { subscribers, messages, rounds, harness, daemon }.run(report)
+            })
+        }
+        Verb::Versions(RoundsArgs { requests, repeat: Repeat { rounds, binary } }) => {
+            run_with(&output, &binary, |harness, daemon, report| {
+                versions::Trial { requests, rounds, harness, daemon }.run(report)
+            })
+        }
         Verb::Plot(arguments) => run_plot(&arguments),
         Verb::ExecChild { parent, program, arguments } => exec_child(parent, &program, &arguments).map(|()| true),
         Verb::FloorNode(FloorNode::Lead(options)) => lead(&options).map(|()| true),
@@ -451,7 +480,7 @@ fn run_sweep(output: &OutputArgs, arguments: &SweepArgs) -> Result<bool> {
 }
 
 fn run_faults(output: &OutputArgs, arguments: &FaultsArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
+    let (harness, daemon) = find_programs(arguments.binary.quorate.as_ref())?;
     let limit = match (arguments.minutes, arguments.rounds) {
         (Some(minutes), _) => Limit::Time(Duration::from_secs(60 * minutes)),
         (None, rounds) => Limit::Rounds(rounds.unwrap_or(1)),
@@ -487,87 +516,20 @@ fn run_faults(output: &OutputArgs, arguments: &FaultsArgs) -> Result<bool> {
     Ok(summary.violations == 0)
 }
 
-fn run_core(output: &OutputArgs, arguments: &CoreArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let CoreArgs { nodes, rounds, writes, .. } = *arguments;
-    let trial = Trial { nodes, rounds, writes, suspicion: None, harness, daemon };
-    let mut report = output.begin()?;
-    trial.run(&mut report)?;
-    report.finish()
-}
-
-fn run_rejoin(output: &OutputArgs, arguments: &RejoinArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let RejoinArgs { keys, rate, rounds, .. } = *arguments;
-    let trial = rejoin::Trial { keys, rate, rounds, harness, daemon };
-    let mut report = output.begin()?;
-    trial.run(&mut report)?;
-    report.finish()
-}
-
-fn run_versions(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let trial =
-        crate::benchmarks::versions::Trial { requests: arguments.requests, rounds: arguments.rounds, harness, daemon };
-    let mut report = output.begin()?;
-    trial.run(&mut report)?;
-    report.finish()
-}
-
-fn run_quorum_reads(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let mut report = output.begin()?;
-    crate::benchmarks::quorum_reads::run(&mut report, (&harness, &daemon), arguments.rounds, arguments.requests)?;
-    report.finish()
-}
-
-fn run_leases(output: &OutputArgs, arguments: &LeasesArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let LeasesArgs { leases, held, rounds, .. } = *arguments;
-    let trial = leases::Trial { leases, held, rounds, harness, daemon };
-    let mut report = output.begin()?;
-    trial.run(&mut report)?;
-    report.finish()
-}
-
 fn run_trial(output: &OutputArgs, run: impl FnOnce(&Path, &mut Report) -> Result<()>) -> Result<bool> {
     let mut report = output.begin()?;
     run(&find_harness()?, &mut report)?;
     report.finish()
 }
 
-fn run_events(output: &OutputArgs, trial: &crate::benchmarks::events::Trial) -> Result<bool> {
-    let (harness, daemon) = find_programs(trial.quorate.as_ref())?;
-    let mut report = output.begin()?;
-    trial.run(&crate::systems::nodes::Nodes::start_ready(&harness, &daemon, None)?, &mut report)?;
-    report.finish()
-}
-
-fn run_coherence(output: &OutputArgs, arguments: &RoundsArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let RoundsArgs { requests, rounds, .. } = *arguments;
-    let trial = coherence::Trial { requests, rounds, harness, daemon };
-    let mut report = output.begin()?;
-    trial.run(&mut report)?;
-    report.finish()
-}
-
-fn run_sink(output: &OutputArgs, arguments: &SinkArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let SinkArgs { rows, requests, rounds, .. } = *arguments;
-    let trial = sink::Trial { database: arguments.database.clone(), rows, requests, rounds, harness, daemon };
-    let mut report = output.begin()?;
-    trial.run(&mut report)?;
-    report.finish()
-}
-
-fn run_fanout(output: &OutputArgs, arguments: &FanoutArgs) -> Result<bool> {
-    let (harness, daemon) = find_programs(arguments.quorate.as_ref())?;
-    let FanoutArgs { subscribers, messages, rounds, .. } = *arguments;
-    let trial = fanout::Trial { subscribers, messages, rounds, harness, daemon };
-    let mut report = output.begin()?;
-    trial.run(&mut report)?;
-    report.finish()
+/// As [`run_trial`], with the paths of this program and of the daemon.
+fn run_with<T>(
+    output: &OutputArgs,
+    binary: &Binary,
+    run: impl FnOnce(PathBuf, PathBuf, &mut Report) -> Result<T>,
+) -> Result<bool> {
+    let (harness, daemon) = find_programs(binary.quorate.as_ref())?;
+    run_trial(output, |_, report| run(harness, daemon, report).map(drop))
 }
 
 /// Returns the paths of this program and of the daemon.

@@ -1,15 +1,12 @@
 //! Stories of state machines that users define.
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::automaton::{Chart, MachineVerb, Occurrence, Rule};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
+
 const NONE: Rule<'static> =
     Rule { from: b"running", event: b"", to: b"", action: b"", above: None, below: None, count: 0 };
 

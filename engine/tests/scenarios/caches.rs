@@ -1,20 +1,16 @@
 //! Stories of a node that keeps copies of keys that others hold, and of writes that it delays or does not.
 
-use quorate_engine::Level;
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, LogIndex, NodeId};
+use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Op, push_item};
 use quorate_engine::message::Message;
-use quorate_engine::output::Token;
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
+use crate::coherent_reads::{LEASE, read_at_leader, score};
+use crate::support::{A, B, G};
+
 /// The first three hold the only group, and A leads it.
 const CACHE: NodeId = NodeId(4);
-const G: GroupId = GroupId(0);
-/// How long a lease runs by default, in milliseconds.
-const LEASE: u64 = 100;
 
 /// The score is 1-0, and the cache knows it.
 fn three_and_a_cache() -> Cluster {
@@ -30,15 +26,6 @@ fn three_and_a_cache() -> Cluster {
     assert_eq!(cluster.read_through(CACHE, b"match"), "1-0");
     assert_eq!(cluster.read_at(CACHE, b"match").as_deref(), Some("1-0"));
     cluster
-}
-
-fn score(cluster: &mut Cluster, text: &str) -> Token {
-    let command = Command { value: text.as_bytes(), ..Command::new(Op::Set, b"match") };
-    cluster.submit_at(command, Level::Coherent, LogIndex(0))
-}
-
-fn read_at_leader(cluster: &mut Cluster) -> Token {
-    cluster.submit_at(Command::new(Op::Get, b"match"), Level::Coherent, LogIndex(0))
 }
 
 /// Delivers everything between those who hold the group, and nothing to the cache.

@@ -2,17 +2,13 @@
 
 use quorate_engine::changes::{ChangeId, State, Untold, Wanted};
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, LogIndex, NodeId, Slot};
+use quorate_engine::ids::{LogIndex, NodeId, Slot};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::message::Message;
 use quorate_engine::slots::slot_of;
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its leader is A.
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
 
 fn three(config: Config) -> Cluster {
     let mut cluster = Cluster::start_with_core(3, 1, 3, 2, config);

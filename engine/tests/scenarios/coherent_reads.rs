@@ -3,20 +3,17 @@
 use quorate_engine::Level;
 use quorate_engine::changes::{ChangeId, Wanted};
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, LogIndex, NodeId};
+use quorate_engine::ids::{LogIndex, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::output::Token;
 use quorate_engine::sync::lines::leased::LeasedReader;
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its leader is A.
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
+
 /// How long a lease runs by default, in milliseconds.
-const LEASE: u64 = 100;
+pub(crate) const LEASE: u64 = 100;
 
 /// The score is 1-0, and B and C may answer reads.
 fn three_who_read() -> Cluster {
@@ -37,12 +34,12 @@ fn three_with(config: Config) -> Cluster {
     cluster
 }
 
-fn score(cluster: &mut Cluster, text: &str) -> Token {
+pub(crate) fn score(cluster: &mut Cluster, text: &str) -> Token {
     let command = Command { value: text.as_bytes(), ..Command::new(Op::Set, b"match") };
     cluster.submit_at(command, Level::Coherent, LogIndex(0))
 }
 
-fn read_at_leader(cluster: &mut Cluster) -> Token {
+pub(crate) fn read_at_leader(cluster: &mut Cluster) -> Token {
     cluster.submit_at(Command::new(Op::Get, b"match"), Level::Coherent, LogIndex(0))
 }
 

@@ -16,10 +16,7 @@ use quorate_engine::time::Instant;
 
 use stage::{MS, SUSPICION_MS, Stage};
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const D: NodeId = NodeId(4);
+use crate::support::{A, B, C, D};
 
 fn settled(core_count: u16, node_count: u16) -> Stage {
     let mut stage = Stage::start(core_count, node_count, 7);

@@ -1,7 +1,7 @@
 //! Stories of replicas whose state is wrong: a byte has flipped, or a machine has not done what the others did.
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, LogIndex, NodeId};
+use quorate_engine::ids::{LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::kv::Damage;
 use quorate_engine::message::Message;
@@ -10,23 +10,8 @@ use quorate_engine::replication::comparison::Window;
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::{GroupState, Standing};
 
-use crate::takeover::write;
-
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its first leader is A.
-const G: GroupId = GroupId(0);
-
-fn config() -> Config {
-    Config {
-        log_bytes: 64 << 10,
-        segment_bytes: 1 << 10,
-        value_bytes_max: 1 << 10,
-        key_bytes_max: 256,
-        ..Config::default()
-    }
-}
+use crate::support::{A, B, C, G};
+use crate::takeover::{config, write};
 
 fn unrepaired() -> Config {
     Config { repair: false, ..config() }

@@ -6,9 +6,9 @@ use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::testing::cluster::Cluster;
 
-use crate::transactions::{get, increment, run, set};
+use crate::support::{G, get, set};
+use crate::transactions::{increment, run};
 
-const G: GroupId = GroupId(0);
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const SECOND: i64 = 1_000_000_000;
 

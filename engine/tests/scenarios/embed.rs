@@ -18,13 +18,11 @@ use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::output::Refusal;
 use quorate_engine::sync::lines::{LineWriter, Read};
 
+use crate::support::set;
+
 /// Far enough that only a lost wake-up reaches it.
 fn late() -> Instant {
     Instant::now() + Duration::from_secs(60)
-}
-
-fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Command<'a> {
-    Command { value, ..Command::new(Op::Set, key) }
 }
 
 fn end(mut ticket: Ticket) -> Ended {

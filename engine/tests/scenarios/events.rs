@@ -15,7 +15,8 @@ use quorate_engine::machine::extension::Encoded;
 use quorate_engine::output::Token;
 use quorate_engine::testing::cluster::{Cluster, End};
 
-use crate::transactions::{get, increment, run, three};
+use crate::support::get;
+use crate::transactions::{increment, run, three};
 
 const STREAM: &[u8] = b"shop";
 const BILL: &[u8] = b"{shop}:bill";

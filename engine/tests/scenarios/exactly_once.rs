@@ -1,16 +1,14 @@
 //! Stories of requests that are asked again: one effect, and the same answer.
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::output::Token;
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, G};
+
 const BALANCE: &[u8] = b"balance";
 
 fn three() -> Cluster {

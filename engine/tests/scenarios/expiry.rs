@@ -7,7 +7,8 @@ use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
 use quorate_engine::testing::cluster::Cluster;
 
-use crate::transactions::{get, increment, run, set, three};
+use crate::support::{get, set};
+use crate::transactions::{increment, run, three};
 
 const TTL_NS: i64 = 10_000_000;
 const EXPIRING: Command<'_> = Command { flags: Flags::TTL, time: TTL_NS, value: b"5", ..Command::new(Op::Set, b"z") };

@@ -3,17 +3,15 @@
 
 use quorate_engine::GroupState;
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::output::{Event, Refusal};
 use quorate_engine::testing::cluster::{Cluster, End};
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
+use crate::support::{A, B, C, G};
+
 /// Another process that says it is A.
 const TWIN: NodeId = NodeId(101);
-const G: GroupId = GroupId(0);
 
 fn tiny() -> Config {
     Config {

@@ -6,7 +6,7 @@ mod accounts;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId, Slot};
+use quorate_engine::ids::Slot;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::hosted::{Applied, Maker, StateMachine};
@@ -15,10 +15,8 @@ use quorate_engine::testing::cluster::Cluster;
 
 use accounts::Accounts;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
+
 const BOOK: &[u8] = b"book:1";
 
 fn with(machine: Maker) -> Cluster {

@@ -1,9 +1,7 @@
 //! Stories of leases: who may write, until when, and who is next.
 
-use core::time::Duration;
-
 use quorate_engine::config::Config;
-use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId};
+use quorate_engine::ids::{EntryId, Epoch, LogIndex};
 use quorate_engine::machine::automaton::{MachineVerb, Occurrence};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
@@ -13,21 +11,9 @@ use quorate_engine::machine::renewals::RENEWALS_MAX;
 use quorate_engine::output::{Refusal, Token};
 use quorate_engine::testing::cluster::{Cluster, End};
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G, ns, set, three};
+
 const PX: &[u8] = b"px:ACME";
-
-fn three() -> Cluster {
-    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
-    cluster.settle();
-    cluster
-}
-
-fn ns(ms: u64) -> i64 {
-    i64::try_from(Duration::from_millis(ms).as_nanos()).expect("short")
-}
 
 fn lease<'a>(verb: LeaseVerb, resource: &'a [u8]) -> Command<'a> {
     Command { flags: Flags(verb as u8), ..Command::new(Op::Lease, resource) }
@@ -57,10 +43,6 @@ fn with(cluster: &mut Cluster, fence: EntryId, command: Command<'_>) -> String {
     let token = cluster.submit(Carried { fence: Some(fence), request: None }.around(&bytes));
     cluster.settle();
     cluster.told(token)
-}
-
-fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Command<'a> {
-    Command { value, ..Command::new(Op::Set, key) }
 }
 
 fn write(cluster: &mut Cluster, key: &[u8], value: &[u8]) -> String {

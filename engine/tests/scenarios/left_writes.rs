@@ -1,23 +1,11 @@
 //! Stories of writes that are under way when their leader is deposed.
 
 use quorate_engine::GroupState;
-use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::output::{Event, Token};
 use quorate_engine::testing::cluster::{Cluster, End};
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its first leader is A.
-const G: GroupId = GroupId(0);
-
-fn three() -> Cluster {
-    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
-    cluster.settle();
-    cluster
-}
+use crate::support::{A, B, C, G, three};
 
 /// Has A append a write that it sends to nobody.
 fn append_alone(cluster: &mut Cluster, value: &[u8]) -> Token {

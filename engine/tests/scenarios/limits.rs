@@ -1,14 +1,13 @@
 //! Limits hold for requests that are under way together: what is not applied yet is counted as much as what is there.
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::ids::NodeId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::output::{Refusal, Token};
 use quorate_engine::testing::cluster::{Cluster, End};
 
-const A: NodeId = NodeId(1);
-const G: GroupId = GroupId(0);
+use crate::support::{A, G};
 
 const MEMORY_MAX: usize = 20_000;
 const VALUE_MAX: usize = 1 << 10;

@@ -29,6 +29,7 @@ mod sim;
 mod sink;
 mod snapshot_transfer;
 mod stops;
+mod support;
 mod takeover;
 mod timer_wheel;
 mod transactions;

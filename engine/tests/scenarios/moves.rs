@@ -1,13 +1,10 @@
 //! A replica that is moved away is freed, and copied anew if it returns.
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::ids::NodeId;
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
 
 #[test]
 fn a_removed_replica_is_freed_and_shows_the_sink_no_empty_state() {

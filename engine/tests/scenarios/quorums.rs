@@ -5,7 +5,7 @@ mod deposed;
 use quorate_engine::Level;
 use quorate_engine::config::Config;
 use quorate_engine::control::operation::{Outcome, Refusal};
-use quorate_engine::ids::{EntryId, GroupId, LogIndex, NodeId};
+use quorate_engine::ids::{EntryId, LogIndex, NodeId};
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 use quorate_engine::machine::proposed::ACCEPTED;
@@ -17,12 +17,7 @@ use quorate_engine::quorum::{
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::testing::sim::{Mode, QUORUM_SEEDS, run};
 
-const G: GroupId = GroupId(0);
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const D: NodeId = NodeId(4);
-const E: NodeId = NodeId(5);
+use crate::support::{A, B, C, D, E, G};
 
 /// Starts one group that A leads, with `k` set to `old` at index 2.
 fn start(nodes: u16, replicas: usize, write_quorum: usize) -> Cluster {

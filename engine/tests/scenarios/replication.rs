@@ -15,11 +15,7 @@ use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::time::Instant;
 use quorate_engine::{GroupState, Level, Request, Standing};
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its leader is A.
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
 
 /// A small log, so that every wrap and every snapshot happens.
 fn tiny() -> Config {

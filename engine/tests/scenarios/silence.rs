@@ -1,17 +1,14 @@
 //! Stories of leaders whose connections stand and that hear nothing: members that are paused or cut off.
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::ids::NodeId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::output::Refusal;
 use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::{GroupState, Standing};
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its leader is A.
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
+
 /// By default a leader is without a write quorum when it has heard none for so long; in milliseconds.
 const SILENCE: u64 = 150;
 

@@ -16,11 +16,7 @@ use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::testing::database::Database;
 use quorate_engine::time::Instant;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its leader is A.
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G};
 
 /// Three nodes, each of which writes to one database what it leads.
 struct Stage {

@@ -3,18 +3,14 @@
 use core::time::Duration;
 
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
+use quorate_engine::ids::NodeId;
 use quorate_engine::message::{ChunkAck, ChunkProgress, Message};
 use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::Cluster;
 use quorate_engine::{GroupState, Standing};
 
+use crate::support::{A, C, G};
 use crate::takeover::write;
-
-const A: NodeId = NodeId(1);
-const C: NodeId = NodeId(3);
-/// With one partition, its first leader is A.
-const G: GroupId = GroupId(0);
 
 /// How long the leader waits for the answer to a chunk: 15 times `probe_after`.
 const TIMEOUT_MS: u64 = 300;

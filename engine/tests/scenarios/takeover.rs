@@ -3,7 +3,7 @@
 use quorate_engine::config::{Config, GroupConfig, Member};
 use quorate_engine::control::record::{Ask, Record};
 use quorate_engine::engine::{Engine, Input};
-use quorate_engine::ids::{EntryId, Epoch, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use quorate_engine::ids::{EntryId, Epoch, Incarnation, LogIndex, NodeId, ReplicaId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::message::{Append, Envelope, Message, StreamId};
@@ -13,16 +13,12 @@ use quorate_engine::testing::cluster::{Cluster, End};
 use quorate_engine::time::Instant;
 use quorate_engine::{GroupState, Standing};
 
+use crate::support::{A, B, C, G, get};
+
 mod losses;
 mod snapshots;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-/// With one partition, its first leader is A.
-const G: GroupId = GroupId(0);
-
-fn config() -> Config {
+pub(crate) fn config() -> Config {
     Config {
         log_bytes: 64 << 10,
         segment_bytes: 1 << 10,
@@ -43,10 +39,6 @@ pub(crate) fn write(cluster: &mut Cluster, key: &[u8], value: &[u8]) {
     let token = cluster.set(key, value);
     cluster.settle();
     cluster.assert_done(token);
-}
-
-fn get(key: &[u8]) -> Command<'_> {
-    Command::new(Op::Get, key)
 }
 
 #[track_caller]

@@ -4,7 +4,7 @@ use quorate_engine::Level;
 use quorate_engine::changes::{ChangeId, Wanted};
 use quorate_engine::config::Config;
 use quorate_engine::feature::FeatureVersion;
-use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex, NodeId};
+use quorate_engine::ids::{EntryId, Epoch, LogIndex, NodeId};
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::Encoded;
@@ -13,7 +13,8 @@ use quorate_engine::machine::extension::transaction::Transaction;
 use quorate_engine::output::Refusal;
 use quorate_engine::testing::cluster::{Cluster, End};
 
-const G: GroupId = GroupId(0);
+use crate::support::{G, get, set};
+
 const X: &[u8] = b"{t}x";
 const Y: &[u8] = b"{t}y";
 
@@ -29,16 +30,8 @@ pub(crate) fn run(cluster: &mut Cluster, command: Command<'_>) -> String {
     cluster.told(token)
 }
 
-pub(crate) fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Command<'a> {
-    Command { value, ..Command::new(Op::Set, key) }
-}
-
 pub(crate) fn increment(key: &[u8]) -> Command<'_> {
     Command { number: 1, ..Command::new(Op::Increment, key) }
-}
-
-pub(crate) fn get(key: &[u8]) -> Command<'_> {
-    Command::new(Op::Get, key)
 }
 
 fn multi(commands: &[Command<'_>]) -> Encoded {

@@ -13,11 +13,9 @@ use quorate_engine::slots::{SlotMap, SlotRange};
 use quorate_engine::testing::versions::VersionedCluster;
 use quorate_engine::versions::{Acknowledge, Error, Request, Rule};
 
+use crate::support::{A, B, C};
+
 const NODES: [NodeId; 3] = [A, B, C];
-/// The first leader.
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
 const GROUP: GroupId = GroupId(0);
 const KEY: &[u8] = b"stock:1";
 const ONE: Acknowledge = Acknowledge::Copies(1);

@@ -1,29 +1,13 @@
 //! Stories of business requests that wait for others to confirm them.
 
-use core::time::Duration;
-
-use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Said, Terms, WAITING_PER_SLOT_MAX};
 use quorate_engine::output::Token;
 use quorate_engine::testing::cluster::Cluster;
 
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
-const G: GroupId = GroupId(0);
+use crate::support::{A, B, C, G, ns, three};
+
 const KEY: &[u8] = b"{T1}";
-
-fn three() -> Cluster {
-    let mut cluster = Cluster::start_with_core(3, 1, 3, 2, Config::default());
-    cluster.settle();
-    cluster
-}
-
-fn ns(ms: u64) -> i64 {
-    i64::try_from(Duration::from_millis(ms).as_nanos()).expect("short")
-}
 
 fn list(items: &str) -> Vec<u8> {
     let mut list = Vec::new();

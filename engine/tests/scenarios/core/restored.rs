@@ -11,8 +11,7 @@ use quorate_engine::ids::{Incarnation, NodeId};
 use super::replaced::{decides, quietly, replace};
 use super::stage::{Rules, Stage};
 use super::{A, B, C, D, fail_somewhere, settled, state};
-
-const E: NodeId = NodeId(5);
+use crate::support::E;
 
 /// An operator accepts, at one node, what is lost of all groups.
 fn accept_loss_at(stage: &mut Stage, at: NodeId) {

@@ -5,19 +5,14 @@ use std::time::Duration;
 use quorate_engine::GroupState;
 use quorate_engine::changes::{ChangeId, Wanted};
 use quorate_engine::config::Config;
-use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::events::reply::{EventState, Page, WriteResult};
 use quorate_engine::machine::events::{self, Heartbeat, List, NewEvent};
 use quorate_engine::machine::lease::LeaseVerb;
 
 use super::{BILL, HOUR, STREAM, Shop, event, sequenced};
-use crate::transactions::{get, increment, run, set};
-
-const G: GroupId = GroupId(0);
-const A: NodeId = NodeId(1);
-const B: NodeId = NodeId(2);
-const C: NodeId = NodeId(3);
+use crate::support::{A, B, C, G, get, set};
+use crate::transactions::{increment, run};
 
 /// Adds events in descending time order, each with an `INCR`.
 fn hold(shop: &mut Shop, count: u64) {

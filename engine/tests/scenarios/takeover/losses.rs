@@ -10,6 +10,7 @@ use quorate_engine::output::Event;
 use quorate_engine::testing::cluster::{Cluster, End};
 
 use super::{A, B, C, G, assert_leads, config, get, three, write};
+use crate::support::{D, E};
 
 #[test]
 fn who_is_left_goes_on_with_what_it_holds_once_the_loss_is_accepted() {
@@ -53,9 +54,6 @@ fn where_nobody_is_left_a_group_begins_anew_in_a_later_epoch() {
     write(&mut cluster, b"x", b"2");
     cluster.check();
 }
-
-const D: NodeId = NodeId(4);
-const E: NodeId = NodeId(5);
 
 /// Of five, D has missed what A, B, C and E hold: so many writes. E has restarted, copied them as a learner, and is one for
 /// good. A, B and C live.
