@@ -8,7 +8,12 @@ pub mod automaton;
 pub mod carried;
 pub mod command;
 pub(crate) mod copying;
+#[doc(hidden)]
+pub mod descriptor;
 pub mod events;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod example;
 pub mod extension;
 pub mod hosted;
 pub(crate) mod idempotency;
@@ -18,8 +23,9 @@ pub mod pending;
 pub mod proposed;
 
 pub(crate) mod growth;
+mod inspect;
 pub(crate) mod module;
-pub(crate) mod registry;
+mod registry;
 pub mod state;
 mod table;
 pub(crate) mod versions;

@@ -39,8 +39,9 @@ Each of these sources overrides the ones before it:
 #[test]
 fn command_reference_is_current() {
     let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
+    let shipped = CATALOG.all().filter(|spec| !spec.name.starts_with("example."));
     // A container that cannot be called alone is represented by its subcommands.
-    for spec in CATALOG.all().filter(|spec| spec.subcommands.is_empty() || spec.accepts(1)) {
+    for spec in shipped.filter(|spec| spec.subcommands.is_empty() || spec.accepts(1)) {
         let line = row(&[&format!("`{}`", spec.syntax()), &escape(spec.summary)]);
         groups.entry(spec.group.name()).or_default().insert(spec.name, line);
     }

@@ -8,7 +8,7 @@ use crate::group::changes::{ChangeId, Proof};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::events::{EventCounts, Streams};
-use crate::machine::extension::{Extension, for_each_plain};
+use crate::machine::extension::Extension;
 use crate::machine::keys::kv::{Damage, Garbage};
 use crate::machine::state::State;
 use crate::protocol::entry::{Entry, EntryKind};
@@ -41,13 +41,13 @@ impl Group {
             return;
         }
         let command = Command::decode(entry.body()).expect("entries hold checked commands").executed();
-        let Some(extension) = Extension::of(&command) else { return visit(&command) };
+        let Some(extension) = Extension::of(&command).filter(|_| !command.is_leaf()) else { return visit(&command) };
         if extension.is_aborted() || extension.defers() {
             return;
         }
         for (position, nested) in extension.commands().enumerate() {
             if nested.op.is_write() && !self.replica.effects.is_idle_write(index, position) {
-                for_each_plain(&nested, &mut visit);
+                nested.for_each_leaf(&mut visit);
             }
         }
     }

@@ -11,12 +11,16 @@
 //! # Bounds
 //! `RULES_MAX` rules, and `STEPS_MAX` transitions of history.
 
+mod module;
+
 use super::answer::AnswerSink;
-use super::command::{Command, Flags, Op, items, push_item};
+use super::command::{Command, Flags, items, push_item};
 use super::leases::lease::{At, shown};
 use super::table::{Record, Table, numbers};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
+
+pub(super) use module::{Automata, describe};
 
 /// Most rules of one machine.
 pub const RULES_MAX: usize = 256;
@@ -25,7 +29,7 @@ pub const STEPS_MAX: usize = 64;
 /// Longest name of a state or event, and longest action, in bytes: each step keeps four of them.
 pub const TEXT_BYTES_MAX: usize = 256;
 /// The most bytes by which a step makes a machine longer.
-pub(super) const STEP_BYTES_MAX: usize = 5 * (4 + TEXT_BYTES_MAX) + 32;
+const STEP_BYTES_MAX: usize = 5 * (4 + TEXT_BYTES_MAX) + 32;
 
 /// A state machine subcommand, stored in the command's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,10 +51,6 @@ const APPLY_STAMPED: Flags = Flags(3);
 #[must_use]
 pub fn stamped(apply: Command<'_>, received_ns: i64) -> Command<'_> {
     Command { flags: APPLY_STAMPED, time: received_ns, ..apply }
-}
-
-pub(super) fn is_stamped(command: &Command<'_>) -> bool {
-    command.op == Op::Machine && command.flags == APPLY_STAMPED
 }
 
 /// A transition rule.
@@ -259,18 +259,8 @@ impl Record for Automaton {
     }
 }
 
-/// Whether the arguments of a command about a machine are what they have to be.
-pub(super) fn is_valid(command: &Command<'_>) -> bool {
-    match command.flags.0 {
-        0 => Chart::read(command.value).is_some_and(|chart| chart.fault().is_none()),
-        1 | 3 => Occurrence::read(command.value).is_some(),
-        2 => command.value.is_empty(),
-        _ => false,
-    }
-}
-
 /// Applies a command. Returns the message to publish if there was a transition.
-pub(super) fn apply(
+fn apply(
     machines: &mut Table<Automaton>,
     at: At,
     command: &Command<'_>,
@@ -292,7 +282,7 @@ pub(super) fn apply(
         answer.error("ERR this is no event");
         return None;
     };
-    if is_stamped(command) {
+    if command.flags == APPLY_STAMPED {
         occurrence.at_ns = command.time;
     }
     machines.change(at.slot, command.key, |machine| match machine {
@@ -375,7 +365,7 @@ fn answer_state(state: &[u8], action: Option<&[u8]>, answer: &mut AnswerSink<'_>
 }
 
 /// Answers in which state a machine is, or, if the flags of the command say so, what it did from an entry on.
-pub(super) fn read(machines: &Table<Automaton>, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+fn read(machines: &Table<Automaton>, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let Some(machine) = machines.get(slot, command.key) else { return answer.nil() };
     if command.flags.0 == 0 {
         return answer.bulk(&machine.state);

@@ -25,23 +25,12 @@
 mod op;
 
 use core::ops::Range;
-use std::collections::BTreeSet;
 
 use rkyv::{Archive, Serialize};
 
-use super::automaton;
-use super::carried::Carried;
-use super::extension::{self, ENVELOPE, Extension, transaction};
-use super::leases::lease::{self, LeaseVerb};
-use super::module::Access;
-use super::proposed;
-use super::registry::{access_of, module_of};
-use crate::base::feature::FeatureVersion;
-use crate::base::ids::{LogIndex, Slot};
-use crate::base::slots::slot_of;
+use crate::base::ids::LogIndex;
 use crate::protocol::entry::{Entry, EntryKind};
 
-use op::ItemRule;
 pub use op::Op;
 
 /// What a command may change: see [`Command::changes`].
@@ -89,6 +78,9 @@ impl Flags {
         Self(self.0 | other.0)
     }
 }
+
+/// Marks an [extension envelope](super::extension). Must include neither [`Flags::TTL`] nor [`Flags::ABSOLUTE`].
+pub(super) const ENVELOPE: Flags = Flags(0x80);
 
 /// The archived head of a command.
 #[derive(Clone, Copy, Debug, Archive, Serialize)]
@@ -241,90 +233,16 @@ impl<'a> Command<'a> {
         Ok(command)
     }
 
-    /// Checks what the type does not: that the items are what the operation takes.
-    ///
-    /// # Errors
-    /// `Items`: they are not.
-    pub fn validate(&self) -> Result<(), CommandError> {
-        let is_valid = match self.op.item_rule() {
-            _ if self.is_extension() => Extension::of(self).is_some_and(|extension| extension.is_valid()),
-            ItemRule::Free => true,
-            ItemRule::Groups(size) => {
-                count_items(self.value).is_some_and(|count| count > 0 && count.is_multiple_of(size))
-            }
-            ItemRule::Exactly(size) => count_items(self.value) == Some(size),
-            ItemRule::Own => self.is_valid_record(),
-        };
-        if is_valid { Ok(()) } else { Err(CommandError::Items { op: self.op }) }
-    }
-
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only what has rules of its own comes here")]
-    fn is_valid_record(&self) -> bool {
-        match self.op {
-            Op::Carry => Carried::is_valid(self),
-            Op::Lease => lease::is_valid(self),
-            Op::LeaseRenew => (1..=lease::HOLDER_BYTES_MAX).contains(&self.value.len()),
-            Op::Machine => automaton::is_valid(self),
-            Op::Propose | Op::Settle => proposed::is_valid(self),
-            _ => module_of(self).is_some_and(|module| module.is_valid(self)),
-        }
-    }
-
     /// Whether it is a `SET` without options: the most frequent write, and valid with any key and value.
     #[inline]
     pub(crate) fn is_plain_set(&self) -> bool {
         self.op == Op::Set && self.flags == Flags(0)
     }
 
-    /// Whether it is an [extension envelope](extension).
+    /// Whether it is an [extension envelope](super::extension).
     #[inline]
     pub(crate) fn is_extension(&self) -> bool {
         self.flags == ENVELOPE && matches!(self.op, Op::Machine | Op::MachineInfo)
-    }
-
-    /// Whether a cluster at `version` must refuse it, because some node may not understand it.
-    #[inline]
-    #[must_use]
-    pub fn needs_upgrade(&self, version: FeatureVersion) -> bool {
-        version < FeatureVersion::LATEST && version < self.min_version()
-    }
-
-    /// Returns the oldest feature version that has this valid command and every command nested in it.
-    #[must_use]
-    pub fn min_version(&self) -> FeatureVersion {
-        if automaton::is_stamped(&self.executed()) {
-            return FeatureVersion::V3;
-        }
-        Extension::of(&self.executed()).map_or(FeatureVersion::V1, |extension| extension.min_version())
-    }
-
-    /// Whether only a leader may append the command, such as an expiry.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are for clients")]
-    #[must_use]
-    #[inline]
-    pub fn is_internal(&self) -> bool {
-        match self.op {
-            Op::Expired | Op::RequestForget | Op::Tick | Op::Propose | Op::Settle => true,
-            Op::Lease => LeaseVerb::of(self) == Some(LeaseVerb::End),
-            Op::Carry => self.inner().is_none_or(|inner| inner.is_internal()),
-            _ => access_of(self) == Some(Access::Internal),
-        }
-    }
-
-    /// Whether it, or what it carries, has an expiry in Unix time or needs the wall clock otherwise: see
-    /// [`resolve_absolute`].
-    #[must_use]
-    pub fn is_absolute(&self) -> bool {
-        let has_it = |command: &Self| match Extension::of(command) {
-            Some(extension) => command.lacks_wall_clock() || extension.commands().any(|nested| nested.is_absolute()),
-            None => command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
-        };
-        has_it(self) || self.inner().is_some_and(|inner| has_it(&inner))
-    }
-
-    /// Whether it is the command of a module that still needs the wall clock in its `time`.
-    pub(crate) fn lacks_wall_clock(&self) -> bool {
-        self.time == 0 && module_of(self).is_some_and(|module| module.needs_wall_clock(self))
     }
 
     /// Turns an absolute expiry into a time to live, given the wall clock in nanoseconds since the Unix epoch; see [`resolve_absolute`].
@@ -334,40 +252,28 @@ impl<'a> Command<'a> {
         Self { flags, number: self.time, time: self.time.saturating_sub(wall_now).max(0), ..self }
     }
 
-    /// Returns the timeout of a blocking command in nanoseconds, or 0 for any other.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others wait for the log only")]
+    /// Returns the module id of an envelope.
+    pub(super) fn module(&self) -> u8 {
+        self.number.to_le_bytes()[1]
+    }
+
+    /// Returns the subcommand id of an envelope.
+    pub(super) fn subcommand(&self) -> u8 {
+        self.number.to_le_bytes()[0]
+    }
+
+    /// Returns the first item of an envelope, or the `value` of any other command.
+    #[doc(hidden)]
+    #[inline]
     #[must_use]
-    pub fn patience_ns(&self) -> u64 {
-        let waits = match self.op {
-            Op::Lease => LeaseVerb::asks(self),
-            Op::Touched => true,
-            _ => access_of(self) == Some(Access::BlockingRead),
-        };
-        if waits { u64::try_from(self.time).unwrap_or(0) } else { 0 }
+    pub fn arguments(&self) -> &'a [u8] {
+        if self.is_extension() { items(self.value).next().unwrap_or_default() } else { self.value }
     }
 
-    /// Returns the command that this one wraps or settles.
-    pub(super) fn inner(&self) -> Option<Command<'a>> {
-        let is_settled = self.op == Op::Settle && self.flags.has(proposed::ACCEPTED);
-        let write = if is_settled { Self::decode(self.value).ok()? } else { *self };
-        if write.op == Op::Carry {
-            return Self::decode(write.value).ok().filter(|inner| inner.op != Op::Carry);
-        }
-        is_settled.then_some(write)
-    }
-
-    /// Returns the keys by name that it may change or watches, each once, in their order.
-    pub(crate) fn changed_keys(&self) -> Vec<&'a [u8]> {
-        let (mut keys, mut known) = (Vec::new(), BTreeSet::new());
-        self.changes(|change| {
-            if let Change::Key(key) = change
-                && known.insert(key)
-            {
-                keys.push(key);
-            }
-        });
-        keys.extend(transaction::watches(self).map(|(key, _)| key).filter(|key| known.insert(key)));
-        keys
+    /// Returns the commands nested in an envelope, in execution order.
+    #[doc(hidden)]
+    pub fn nested(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
+        items(if self.is_extension() { self.value } else { &[] }).skip(1).map_while(|bytes| Command::decode(bytes).ok())
     }
 
     /// Returns the `key` of an encoded command without checking the rest.
@@ -396,99 +302,6 @@ impl<'a> Command<'a> {
     #[must_use]
     pub fn asks_for_changes(bytes: &[u8]) -> bool {
         bytes.first() == Some(&(Op::Touched as u8))
-    }
-
-    /// Returns the command to execute, without its envelope.
-    #[must_use]
-    pub fn executed(&self) -> Self {
-        self.inner().unwrap_or(*self)
-    }
-
-    /// Returns the keys that a read names: none if it is about its whole group.
-    pub fn read_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let nested = extension::nested_in(if self.is_extension() { self.value } else { &[] });
-        self.own_keys().chain(nested.filter(|nested| !nested.op.is_write()).flat_map(|read| read.own_keys()))
-    }
-
-    fn own_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let is_listed = self.op.keys_are_items();
-        let single = (!is_listed && !self.is_extension() && !self.op.is_keyless()).then_some(self.key);
-        single.into_iter().chain(items(if is_listed { self.value } else { &[] }))
-    }
-
-    /// Returns the key of a read whose answer depends on what is kept under that key alone.
-    #[must_use]
-    pub fn only_key(&self) -> Option<&'a [u8]> {
-        let mut keys = self.own_keys();
-        keys.next().filter(|_| self.op.reads_keys() && keys.next().is_none())
-    }
-
-    /// Calls `visit` for each key, slot or group that the command may change.
-    pub fn changes(&self, mut visit: impl FnMut(Change<'a>)) {
-        if let Some(inner) = self.inner() {
-            return inner.changes(visit);
-        }
-        match Extension::of(self) {
-            None => self.own_changes(visit),
-            Some(extension) if extension.is_aborted() || extension.defers() => {}
-            Some(_) => extension::for_each_plain(self, &mut |plain| plain.own_changes(&mut visit)),
-        }
-    }
-
-    fn own_changes(&self, mut visit: impl FnMut(Change<'a>)) {
-        if self.op == Op::Flush {
-            visit(Change::Group);
-        } else if LeaseVerb::of(self) == Some(LeaseVerb::Release) && self.op == Op::Lease {
-            // What was staged takes effect.
-            visit(Change::Slot);
-        } else if self.op == Op::SetMany {
-            items(self.value).step_by(2).for_each(|key| visit(Change::Key(key)));
-        } else if self.op == Op::Delete {
-            items(self.value).for_each(|key| visit(Change::Key(key)));
-        } else if self.op.writes_keys() {
-            visit(Change::Key(self.key));
-        }
-    }
-
-    /// Whether the command changes keys of all slots of its group.
-    pub(crate) fn changes_all(&self) -> bool {
-        self.inner().map_or(self.op, |inner| inner.op) == Op::Flush
-    }
-
-    /// Whether all keys of the command, if it names any, lie in `slot`.
-    ///
-    /// Cost: a checksum of each key.
-    #[must_use]
-    pub fn lies_in(&self, slot: Slot) -> bool {
-        let is_keyless = self.inner().map_or(self.op, |inner| inner.op).is_keyless();
-        is_keyless || (slot_of(self.routing_key()) == slot && self.is_together())
-    }
-
-    /// Whether all keys of the command lie in one slot.
-    ///
-    /// Cost: a checksum of each key if it can name several, else nothing.
-    #[must_use]
-    pub fn is_together(&self) -> bool {
-        if let Some(inner) = self.inner() {
-            return inner.is_together();
-        }
-        if let Some(extension) = Extension::of(self) {
-            let slot = slot_of(self.key);
-            return extension.commands().all(|nested| nested.lies_in(slot))
-                && transaction::watches(self).all(|(key, _)| slot_of(key) == slot);
-        }
-        let step = if self.op == Op::SetMany { 2 } else { 1 };
-        let mut slots = items(self.value).step_by(step).map(slot_of);
-        !self.op.keys_are_items() || slots.next().is_none_or(|first| slots.all(|slot| slot == first))
-    }
-
-    /// Returns the key that decides the slot: `key`, or the first item.
-    #[must_use]
-    pub fn routing_key(&self) -> &'a [u8] {
-        if let Some(inner) = self.inner() {
-            return inner.routing_key();
-        }
-        if self.op.keys_are_items() { items(self.value).next().unwrap_or_default() } else { self.key }
     }
 }
 
@@ -564,13 +377,24 @@ pub fn resolve_absolute(mut bytes: &mut [u8], wall_now: i64) {
         // One level, as commands are checked to have.
         bytes = &mut bytes[at..];
     }
-    if Command::decode(bytes).is_ok_and(|command| command.lacks_wall_clock()) {
-        bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&wall_now.max(1).to_le_bytes());
+    edit_each(bytes, &mut |command| resolve_absolute_in(command, wall_now));
+}
+
+/// Calls `edit` for a checked, encoded command and for all that are nested in it, to change their heads in place.
+pub(super) fn edit_each(bytes: &mut [u8], edit: &mut dyn FnMut(&mut [u8])) {
+    edit(bytes);
+    let Some(envelope) = Command::decode(bytes).ok().filter(Command::is_extension) else { return };
+    let mut end = HEAD_BYTES + envelope.key.len() + size_of::<u32>() + envelope.arguments().len();
+    while let Some(len) = bytes.get(end..).and_then(|rest| items(rest).next()).map(<[u8]>::len) {
+        end += size_of::<u32>() + len;
+        edit_each(&mut bytes[end - len..end], edit);
     }
-    extension::edit_each_plain(bytes, &mut |plain| resolve_absolute_in(plain, wall_now));
 }
 
 fn resolve_absolute_in(bytes: &mut [u8], wall_now: i64) {
+    if Command::decode(bytes).is_ok_and(|command| command.lacks_wall_clock()) {
+        bytes[TIME_AT..HEAD_BYTES].copy_from_slice(&wall_now.max(1).to_le_bytes());
+    }
     let Some(flags) = bytes.get(FLAGS_AT).copied().map(Flags) else { return };
     if !flags.has(Flags::ABSOLUTE) {
         return;

@@ -45,10 +45,10 @@ mod stream;
 mod streams;
 mod valve;
 
-pub(super) use command::{Events, MODULE};
 pub use command::{
     Heartbeat, InvalidEvent, List, Logged, NewEvent, drop_stream, name_of, options, pending, read, watermark, why,
 };
+pub(super) use command::{MODULE, describe};
 pub use options::{LatePolicy, MissingPolicy, StreamOptions};
 pub use streams::EventCounts;
 pub(crate) use streams::Streams;

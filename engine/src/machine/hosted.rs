@@ -56,6 +56,7 @@ use std::sync::Arc;
 
 use super::answer::AnswerSink;
 use super::command::Command;
+use super::descriptor::{Descriptor, Fencing, Keys, Right};
 use super::keys::kv::digest_of_record;
 use super::leases::lease::At;
 use super::table::{AnyTable, Changed, Push};
@@ -230,3 +231,12 @@ impl fmt::Debug for Hosted {
 
 const NONE: &str =
     "ERR this node has no state machine of its host's own: it is given by the program that embeds the engine";
+
+pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    const APPLY: Descriptor = Descriptor {
+        right: Right::Both,
+        fencing: Fencing::Required,
+        ..Descriptor::write("sm.apply", Keys::Name, |_| 0)
+    };
+    Some(if command.op.is_write() { &APPLY } else { &const { Descriptor::read("sm.state", Keys::Name) } })
+}

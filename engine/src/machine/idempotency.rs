@@ -2,3 +2,111 @@
 
 pub mod request;
 pub mod source;
+
+use super::answer::{Answer, AnswerSink};
+use super::carried::Carried;
+use super::command::{Command, Op};
+use super::descriptor::{Descriptor, Fencing, INTERNAL, Keys};
+use super::growth::{growth_max, record_bytes};
+use super::leases::lease::At;
+use super::leases::staged;
+use super::table::{RECORD_OVERHEAD_BYTES, Table};
+use crate::util::lazy_box::LazyBox;
+
+use request::{ANSWER_BYTES_MAX, Answered, Verdict};
+use source::{SourceProgress, Turn, source_of};
+
+pub(super) const OPS: &[Op] = &[Op::Carry, Op::SessionTime, Op::RequestClose, Op::RequestForget, Op::RequestInfo];
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others belong to other families")]
+pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    const SESSION: Descriptor =
+        Descriptor { fencing: Fencing::Exempt, ..Descriptor::write("request.session", Keys::Name, |_| 0) };
+    Some(match command.op {
+        Op::Carry => &const { Descriptor { name: INTERNAL, is_valid: Some(Carried::is_valid), growth, ..SESSION } },
+        Op::SessionTime => &SESSION,
+        Op::RequestClose => &const { Descriptor { name: "request.close", growth: record_bytes, ..SESSION } },
+        Op::RequestForget => &const { Descriptor::internal(Keys::All) },
+        _ => &const { Descriptor::read("request.status", Keys::Name) },
+    })
+}
+
+/// Returns the growth of a write with a fencing token or a request id.
+fn growth(command: &Command<'_>) -> usize {
+    let Some((carried, inner)) = &Carried::read(command) else { return 0 };
+    let kept = carried.request.map_or(0, |id| RECORD_OVERHEAD_BYTES + id.len() + ANSWER_BYTES_MAX);
+    let growth = growth_max(inner);
+    // The write may be staged. One that only frees memory is always admitted, although staging it takes a little.
+    let is_kept = carried.fence.is_some() && growth > 0 && inner.is_deferrable();
+    growth + kept + if is_kept { RECORD_OVERHEAD_BYTES + staged::bytes_of(inner) } else { 0 }
+}
+
+/// The requests that one group has executed. Any write may consult them, so they are no [module](super::module).
+#[derive(Debug, Default, Hash)]
+pub(super) struct Requests {
+    pub(super) answered: LazyBox<Table<Answered>>,
+    pub(super) sources: LazyBox<Table<SourceProgress>>,
+}
+
+/// A write with a request id, at the entry that applies it.
+pub(super) struct Attempt<'a> {
+    pub(super) at: At,
+    pub(super) turn: Turn,
+    pub(super) id: &'a [u8],
+    pub(super) write: Command<'a>,
+}
+
+impl Requests {
+    pub(super) fn is_new(&self, &Attempt { at, turn, id, .. }: &Attempt<'_>) -> bool {
+        match source_of(id) {
+            Some(message) => !source::is_known(&self.sources, at.slot, message, turn),
+            None => matches!(request::verdict(&self.answered, at.slot, at.time, id), Verdict::New),
+        }
+    }
+
+    /// Returns whether the write is to be executed and then [recorded](Self::record). Otherwise answers it.
+    pub(super) fn admit(
+        &mut self,
+        &Attempt { at, turn, id, write }: &Attempt<'_>,
+        answer: &mut AnswerSink<'_>,
+    ) -> bool {
+        match source_of(id) {
+            Some(message) if source::is_known(&self.sources, at.slot, message, turn) => answer.word(source::DUPLICATE),
+            Some(_) if self.sources.is_full(at.slot) => request::refuse_full(answer),
+            Some(_) => return true,
+            None => match request::verdict(&self.answered, at.slot, at.time, id) {
+                Verdict::Known(answered) => answered.repeat(&write, answer),
+                Verdict::Over => request::refuse_over(answer),
+                Verdict::NoSession => request::refuse_unknown(answer),
+                Verdict::New if self.answered.is_full(at.slot) => {
+                    // A replica that installs a snapshot may hold shorter answers, and so have room for this one.
+                    self.answered.resend(at.slot, id);
+                    request::refuse_full(answer);
+                }
+                Verdict::New => return true,
+            },
+        }
+        false
+    }
+
+    pub(super) fn record(&mut self, &Attempt { at, turn, id, write }: &Attempt<'_>, answer: &[u8]) {
+        match source_of(id) {
+            Some(_) if matches!(Answer::read(answer), Some((Answer::Error(why), _)) if source::is_passing(why)) => {}
+            Some(message) => source::note(&mut self.sources, at.slot, message, turn),
+            None => request::keep(&mut self.answered, (at.slot, at.id), id, &write, answer),
+        }
+    }
+
+    pub(super) fn apply(&mut self, At { id, slot, time }: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if command.op == Op::RequestClose {
+            request::close(&mut self.answered, slot, (id, time), command.value, answer);
+        } else if command.op == Op::RequestForget {
+            request::forget(&mut self.answered, slot, command, answer);
+        } else {
+            // A session: the time says when it ends, and the index tells it from others of the same millisecond.
+            // The groups of a split partition count alike, so their leaders add the id of the group.
+            let group = if command.number == 0 { String::new() } else { format!(".{}", command.number) };
+            answer.bulk(format!("{}-{}{group}", time.0 / 1_000_000, id.index).as_bytes());
+        }
+    }
+}

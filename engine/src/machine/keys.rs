@@ -1,5 +1,6 @@
 //! The keyspace: strings, counters and hashes, with expiry.
 
+pub(super) mod commands;
 pub(super) mod hash;
 pub(super) mod history;
 pub(super) mod key;

@@ -1,12 +1,11 @@
 //! The interface of a command family that has replicated state of its own.
 //!
-//! A [`Module`] describes the family's commands; a [`ModuleState`] holds its records in one group. Digests, snapshots,
-//! scrubbing, the memory limit, request ids, timeouts and blocking reads then need no further code. To add a family,
-//! implement both and list it in [`registry`](super::registry).
+//! A [`ModuleState`] holds the family's records in one group. Digests, snapshots, scrubbing, the memory limit, request ids,
+//! timeouts and blocking reads then need no further code.
 //!
-//! Commands are [envelopes](super::extension). A write nested in an [`Access::Internal`] command runs with that entry.
-//! One nested in an [`Access::Write`] is only validated and stored: caches, sinks and change streams learn of a changed
-//! key from the entry's bytes, so the leader must later append an entry that names the write.
+//! A write nested in an internal command runs with that entry. One nested in a client's write is only validated and
+//! stored: caches, sinks and change streams learn of a changed key from the entry's bytes, so the leader must later append
+//! an entry that names the write.
 
 use core::any::Any;
 use core::fmt::Debug;
@@ -16,58 +15,12 @@ use super::answer::AnswerSink;
 use super::command::Command;
 use super::keys::key_clock::KeyClock;
 use super::keys::kv::{Garbage, Kv};
-use super::leases::lease::{self, At, Lease};
+use super::leases::lease::{self, At, Lease, LeaseNews};
 use super::table::{Changed, Divisible, Table, Totals};
-use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
-
-/// What can be told from the bytes of a family's commands.
-pub(super) trait Module: Sync {
-    /// Classifies a command; `None` if the family has no such command.
-    fn classify(&self, command: &Command<'_>) -> Option<Access>;
-
-    /// Returns the feature version that added an envelope's command, nested commands excluded.
-    fn min_version(&self, _command: &Command<'_>) -> FeatureVersion {
-        FeatureVersion::V2
-    }
-
-    /// Whether feature version 3 has [revised](super::extension) the rules of a write.
-    fn has_revision(&self, _command: &Command<'_>) -> bool {
-        false
-    }
-
-    /// Checks the arguments of an untrusted command, and which commands are nested in it.
-    fn is_valid(&self, command: &Command<'_>) -> bool;
-
-    /// Returns the most bytes by which applying a write can raise [`Totals::used_bytes`], nested writes excluded.
-    fn growth_max(&self, command: &Command<'_>) -> usize;
-
-    /// Returns the length and the limit of an argument that is too long.
-    fn oversized(&self, _command: &Command<'_>) -> Option<(usize, usize)> {
-        None
-    }
-
-    /// Whether the leader's host puts its wall clock into the command's `time`, unless that is set already.
-    fn needs_wall_clock(&self, _command: &Command<'_>) -> bool {
-        false
-    }
-
-    /// Creates the empty state of one group.
-    fn new_state(&self) -> Box<dyn ModuleState>;
-}
-
-/// How a command is executed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
-    Read,
-    /// A read that may wait for `Command::time` nanoseconds: see [`ModuleState::blocks_on`].
-    BlockingRead,
-    Write,
-    /// A write that only the leader appends; refused from clients.
-    Internal,
-}
+use crate::util::lazy_box::LazyBox;
 
 /// A family's records in one group.
 ///
@@ -114,15 +67,11 @@ pub(super) type Append<'a> = dyn FnMut(Slot, &Command<'_>) + 'a;
 /// The entry being applied, and what a module may do outside its own records.
 pub(super) struct Context<'a> {
     pub(super) at: At,
-    pub(super) keys: Keys<'a>,
-    pub(super) notices: &'a mut Vec<Notice>,
-}
-
-/// The keys of the group, guarded by their leases.
-pub(super) struct Keys<'a> {
     pub(super) kv: &'a mut Kv,
     pub(super) leases: &'a Table<Lease>,
     pub(super) clock: KeyClock,
+    pub(super) news: &'a mut LazyBox<Vec<News>>,
+    pub(super) notices: &'a mut Vec<Notice>,
 }
 
 impl Context<'_> {
@@ -131,8 +80,8 @@ impl Context<'_> {
     /// A replica that is installing a snapshot may get another answer. Its records are replaced afterwards, but until
     /// then the answer must not decide which other writes run.
     pub(super) fn write(&mut self, write: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        match lease::check(self.keys.leases, self.at, None, write) {
-            Ok(()) => self.keys.kv.apply_in(self.at.slot, self.keys.clock.moment(self.at.time), write, answer),
+        match lease::check(self.leases, self.at, None, write) {
+            Ok(()) => self.kv.apply_in(self.at.slot, self.clock.moment(self.at.time), write, answer),
             Err(fenced) => answer.error_with(|| fenced.to_string()),
         }
     }
@@ -156,4 +105,27 @@ pub(crate) enum Notice {
     Wake { key: Vec<u8>, topic: Option<Vec<u8>> },
     /// See [`Context::publish`].
     Publish { channel: Vec<u8>, payload: Vec<u8> },
+}
+
+/// A notification for blocked clients and subscribers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum News {
+    /// A lease changed.
+    Lease(LeaseNews),
+    /// A state machine has taken a step.
+    Moved {
+        /// Its name.
+        machine: Vec<u8>,
+        /// The transition: source state, target state, event and action.
+        step: Vec<u8>,
+    },
+    /// A business request has ended. Kept for compatibility: the engine does not produce it.
+    Ended {
+        /// The slot of its key.
+        slot: Slot,
+        /// Its key.
+        key: Vec<u8>,
+        /// Its id.
+        id: Vec<u8>,
+    },
 }

@@ -30,7 +30,7 @@ use super::table::{Record, Table, numbers};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
 
-pub(super) use module::WaitingList;
+pub(super) use module::{OPS, WaitingList, describe};
 
 /// Most requests that wait, or are kept, in one slot.
 pub const WAITING_PER_SLOT_MAX: usize = 100_000;
@@ -229,7 +229,7 @@ fn name_in(command: &Command<'_>) -> Option<Vec<u8>> {
 
 /// A request that waits, or has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Pending {
+pub(super) struct Pending {
     submitted: EntryId,
     /// When it expires, or, once it has ended, is forgotten.
     until: Option<LogTime>,

@@ -13,11 +13,12 @@ use core::ops::Bound;
 
 use super::answer::{Answer, AnswerSink};
 use super::command::{Command, Flags, Op};
+use super::descriptor::{Descriptor, Keys};
 use super::growth::growth_max;
 use super::keys::stored::Stored;
 use super::leases::lease::At;
-use super::leases::staged::{QUEUED, can_wait};
-use super::table::{Record, Table};
+use super::leases::staged::QUEUED;
+use super::table::{RECORD_OVERHEAD_BYTES, Record, Table};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::time::LogTime;
 
@@ -60,7 +61,11 @@ impl Record for Proposed {
 /// Whether a command is one that can be proposed: a write to keys, with or without a token and an id.
 #[must_use]
 pub fn is_apt(command: &Command<'_>) -> bool {
-    if command.op == Op::Carry { command.inner().is_some_and(|inner| can_wait(&inner)) } else { can_wait(command) }
+    if command.op == Op::Carry {
+        command.inner().is_some_and(|inner| inner.is_deferrable())
+    } else {
+        command.is_deferrable()
+    }
 }
 
 /// Whether an answer says that the write waits.
@@ -81,8 +86,21 @@ pub(crate) fn settling<'a>(id: EntryId, key: &'a [u8], outcome: Result<&'a [u8],
     Command { flags, number, time, value, ..Command::new(Op::Settle, key) }
 }
 
+pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    const SETTLE: Descriptor = Descriptor { is_valid: Some(is_valid), ..Descriptor::internal(Keys::Name) };
+    Some(if command.op == Op::Propose { &const { Descriptor { growth, ..SETTLE } } } else { &SETTLE })
+}
+
+/// Reserves for the settled write too. Writes that only free memory are admitted even when it is full.
+fn growth(command: &Command<'_>) -> usize {
+    match Command::decode(command.value).map_or(0, |write| growth_max(&write)) {
+        0 => 0,
+        growth => RECORD_OVERHEAD_BYTES + 16 + command.value.len() + growth,
+    }
+}
+
 /// Whether a command proposes or settles something as it should.
-pub(super) fn is_valid(command: &Command<'_>) -> bool {
+fn is_valid(command: &Command<'_>) -> bool {
     let is_write = || Command::check(command.value).is_ok_and(|write| is_apt(&write));
     (command.op == Op::Settle && !command.flags.has(ACCEPTED)) || is_write()
 }

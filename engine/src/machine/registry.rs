@@ -1,49 +1,141 @@
-//! The registry of [modules](super::module), and their states in one group.
+//! The registry of command families, and the states of their [modules](super::module). See `docs/extending.md`.
 
 use core::any::Any;
 use core::hash::{Hash, Hasher};
 
 use super::answer::AnswerSink;
 use super::command::{Command, Op};
-use super::extension::Extension;
-use super::module::{Access, Append, Context, Module, ModuleState};
+use super::descriptor::Descriptor;
+use super::extension::{conditional, decimal, quorum, routing, transaction};
+use super::module::{Append, Context, ModuleState};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
+use super::{automaton, events, hosted, idempotency, keys, leases, pending, proposed, versions};
+use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
 
-/// Each module with the id in its envelopes. The waiting list comes first: it has [`Op`]s of its own instead.
-static MODULES: &[(Option<u8>, &dyn Module)] = &[
-    // One line per module.
-    (None, &super::pending::WaitingList),
-    (Some(super::events::MODULE), &super::events::Events),
-    (Some(super::versions::MODULE), &super::versions::VersionVectors),
+const V2: FeatureVersion = FeatureVersion::V2;
+
+/// One line per family. The first gets all other operations. Snapshots hold the records of modules in this order.
+const FAMILIES: &[Family] = &[
+    Family::of_ops(&[], keys::commands::describe, Target::Keys),
+    Family::of_ops(&[Op::Flush, Op::Tick], keys::commands::describe, Target::Group),
+    Family::of_ops(&[Op::Propose, Op::Settle], proposed::describe, Target::Group),
+    Family::of_ops(&[Op::Hosted, Op::HostedInfo], hosted::describe, Target::Hosted),
+    Family::of_ops(leases::OPS, leases::describe, Target::Leases),
+    Family::of_ops(idempotency::OPS, idempotency::describe, Target::Requests),
+    Family::of_ops(pending::OPS, pending::describe, Target::module::<pending::WaitingList>()),
+    Family::of_envelopes(transaction::MODULE, V2, transaction::describe, Target::Keys),
+    Family::of_envelopes(conditional::MODULE, V2, conditional::describe, Target::Keys),
+    Family::of_envelopes(decimal::MODULE, V2, decimal::describe, Target::Keys),
+    Family::of_envelopes(quorum::MODULE, V2, quorum::describe, Target::Keys),
+    Family::of_envelopes(routing::MODULE, V2, routing::describe, Target::Keys),
+    Family::of_envelopes(events::MODULE, V2, events::describe, Target::module::<events::Streams>()),
+    Family::of_envelopes(versions::MODULE, V2, versions::describe, Target::module::<versions::store::Store>()),
+    Family::of_ops(&[Op::Machine, Op::MachineInfo], automaton::describe, Target::module::<automaton::Automata>()),
+    #[cfg(feature = "testing")]
+    Family::of_envelopes(super::example::MODULE, FeatureVersion::V3, super::example::describe, Target::Keys),
 ];
 
-#[inline]
-fn index_of(command: &Command<'_>) -> Option<usize> {
-    if matches!(command.op, Op::Pending | Op::PendingInfo | Op::PendingList) {
-        return Some(0);
+/// Indexes into [`FAMILIES`], by operation and by module id.
+static INDEXES: ([u8; 256], [u8; 256]) = {
+    let (mut by_op, mut by_module, mut index) = ([0; 256], [0; 256], 0);
+    while (index as usize) < FAMILIES.len() {
+        let Family { mut ops, module, .. } = FAMILIES[index as usize];
+        while let [op, rest @ ..] = ops {
+            by_op[*op as usize] = index;
+            ops = rest;
+        }
+        if let Some(module) = module {
+            assert!(by_module[module as usize] == 0, "two families have one module id");
+            by_module[module as usize] = index;
+        }
+        index += 1;
     }
-    let id = Extension::of(command)?.module();
-    MODULES.iter().position(|(known, _)| *known == Some(id))
+    (by_op, by_module)
+};
+
+pub(super) struct Family {
+    ops: &'static [Op],
+    /// The id in its envelopes, which is part of the log format.
+    module: Option<u8>,
+    pub(super) since: FeatureVersion,
+    /// Returns `None` for an unknown subcommand. The command may not be validated yet.
+    describe: Describe,
+    pub(super) target: Target,
 }
 
-/// Returns the module that a command belongs to.
+type Describe = fn(&Command<'_>) -> Option<&'static Descriptor>;
+
+impl Family {
+    /// A family from before envelopes. [`Op`] is closed, so there will be no more of these.
+    const fn of_ops(ops: &'static [Op], describe: Describe, target: Target) -> Self {
+        Self { ops, module: None, since: FeatureVersion::V1, describe, target }
+    }
+
+    const fn of_envelopes(module: u8, since: FeatureVersion, describe: Describe, target: Target) -> Self {
+        Self { ops: &[], module: Some(module), since, describe, target }
+    }
+}
+
+/// The part of a group's state that executes a family's commands. New families use the first two.
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    Keys,
+    /// Records of its own, created empty by this function.
+    Module(fn() -> Box<dyn ModuleState>),
+    Leases,
+    Requests,
+    Hosted,
+    /// Several parts at once.
+    Group,
+}
+
+impl Target {
+    const fn module<S: ModuleState + Default>() -> Self {
+        Self::Module(|| Box::<S>::default())
+    }
+}
+
+impl Command<'_> {
+    /// Returns the properties that its family declares for it.
+    #[doc(hidden)]
+    #[inline(always)]
+    #[must_use]
+    pub fn descriptor(&self) -> &'static Descriptor {
+        if self.op == Op::Get {
+            &keys::commands::GET
+        } else if self.is_plain_set() {
+            &keys::commands::SET
+        } else {
+            describe(self)
+        }
+    }
+}
+
+fn describe(command: &Command<'_>) -> &'static Descriptor {
+    (family_of(command).describe)(command).unwrap_or(&Descriptor::UNKNOWN)
+}
+
 #[inline]
-pub(super) fn module_of(command: &Command<'_>) -> Option<&'static dyn Module> {
-    index_of(command).map(|index| MODULES[index].1)
+fn index_of(command: &Command<'_>) -> usize {
+    usize::from(if command.is_extension() {
+        INDEXES.1[usize::from(command.module())]
+    } else {
+        INDEXES.0[command.op as usize]
+    })
 }
 
-/// Classifies the command of a module; `None` for all others.
 #[inline]
-pub(super) fn access_of(command: &Command<'_>) -> Option<Access> {
-    module_of(command)?.classify(command)
+pub(super) fn family_of(command: &Command<'_>) -> &'static Family {
+    &FAMILIES[index_of(command)]
 }
 
-/// Returns the length and the limit of an argument that is too long for the command's module.
-pub(crate) fn oversized(command: &Command<'_>) -> Option<(usize, usize)> {
-    module_of(command)?.oversized(command)
+/// Returns the position in [`Modules`] of the state that executes a command.
+fn state_of(command: &Command<'_>) -> Option<usize> {
+    let is_module = |family: &&Family| matches!(family.target, Target::Module(_));
+    is_module(&family_of(command)).then(|| FAMILIES[..index_of(command)].iter().filter(is_module).count())
 }
 
 /// The state of every module in one group.
@@ -58,7 +150,8 @@ pub(super) struct Modules {
 
 impl Default for Modules {
     fn default() -> Self {
-        let states = MODULES.iter().map(|(_, module)| module.new_state()).collect();
+        let state = |family: &Family| if let Target::Module(new) = family.target { Some(new()) } else { None };
+        let states = FAMILIES.iter().filter_map(state).collect();
         Self { states, totals: Totals::default(), scrubbed: 0 }
     }
 }
@@ -78,11 +171,11 @@ impl Modules {
     /// Returns the state of the module that a command belongs to.
     #[inline]
     pub(super) fn of(&self, command: &Command<'_>) -> Option<&dyn ModuleState> {
-        index_of(command).map(|index| &*self.states[index])
+        state_of(command).map(|index| &*self.states[index])
     }
 
     pub(super) fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let index = index_of(command).expect("only called for the commands of modules");
+        let index = state_of(command).expect("only called for the commands of modules");
         self.states[index].apply(context, command, answer);
         self.totals = self.sum();
     }
@@ -166,5 +259,32 @@ impl AnyTable for Modules {
 impl Hash for Modules {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.totals.digest, self.totals.used_bytes).hash(state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::command::{Flags, HEAD_BYTES};
+    use crate::machine::descriptor::{Access, Keys};
+
+    #[test]
+    fn descriptors_agree_with_the_predicates_of_operations() {
+        for number in 0..=Op::Touched as u8 {
+            let mut bytes = [0; HEAD_BYTES];
+            bytes[0] = number;
+            let command @ Command { op, .. } = Command::decode(&bytes).unwrap();
+            let with_flags = |flags| Command { flags: Flags(flags), ..command };
+            let known: Vec<_> =
+                (0..0x80).filter_map(|flags| (family_of(&command).describe)(&with_flags(flags))).collect();
+            assert!(!known.is_empty(), "{op:?}");
+            for Descriptor { keys, access, .. } in known {
+                assert_eq!(op.is_write(), *access != Access::Read, "{op:?}");
+                assert_eq!(op.is_keyless(), matches!(keys, Keys::All | Keys::None), "{op:?}");
+                assert_eq!(op.keys_are_items(), matches!(keys, Keys::Items | Keys::Pairs), "{op:?}");
+                assert_eq!(op.writes_keys() && op != Op::Flush, op.is_write() && keys.are_values(), "{op:?}");
+                assert!(!op.reads_keys() || keys.are_values(), "{op:?}");
+            }
+        }
     }
 }

@@ -18,27 +18,25 @@ use core::any::Any;
 use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
-use super::answer::{Answer, AnswerSink};
-use super::automaton::{self, Automaton};
+use super::answer::AnswerSink;
 use super::carried::Carried;
 use super::command::{Change, Command, Op};
 use super::copying::scrub::Scrubbed;
 use super::copying::snapshot::{Coverage, Damaged};
 use super::extension::transaction;
 use super::hosted::{Hosted, Maker};
-use super::idempotency::request::{self, Answered, Verdict};
-use super::idempotency::source::{self, SourceProgress, Turn};
-use super::keys::key::Key;
+use super::idempotency::source::{self, Turn};
+use super::idempotency::{Attempt, Requests, request};
 use super::keys::key_clock::KeyClock;
-use super::keys::kv::{CapturedEffect, Damage, Garbage, Kv, Moment};
+use super::keys::kv::{CapturedEffect, Damage, Garbage, Kv};
 use super::keys::stored::Stored;
 use super::keys::strings;
-use super::leases::lease::{self, At, Lease, LeaseChange, LeaseNews, LeaseVerb};
+use super::leases::lease::{self, At};
 use super::leases::renewals::Renewals;
-use super::leases::staged::{self, Staged};
-use super::module::{Context, Keys, Notice};
+use super::leases::{Leases, staged};
+use super::module::{Context, Notice};
 use super::proposed::{self, ACCEPTED, Proposed};
-use super::registry::Modules;
+use super::registry::{Modules, Target, family_of};
 use super::table::{AnyTable, Changed, Table};
 use crate::base::ids::{EntryId, Slot};
 use crate::base::slots::{SlotRange, slot_of};
@@ -46,11 +44,11 @@ use crate::base::time::{LogTime, earlier};
 use crate::util::lazy_box::LazyBox;
 use crate::util::sync::lines::{LineReader, LineWriter};
 
+pub use super::module::News;
 pub(crate) use access::key_end;
-use access::lease_end;
 
-/// So many tables there are beside the keys.
-const TABLES: usize = 8;
+/// The number of tables beside the keys.
+const TABLES: usize = 7;
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
 
 const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PREFIX lease; send the writes without \
@@ -61,14 +59,10 @@ const STAGED_TRANSACTION: &str = "ERR transactions are not supported under a PRE
 pub struct State {
     kv: Kv,
     key_clock: KeyClock,
-    leases: LazyBox<Table<Lease>>,
-    renewals: Renewals,
-    staged: LazyBox<Table<Staged>>,
+    leases: Leases,
+    requests: Requests,
     proposed: LazyBox<Table<Proposed>>,
-    brought: LazyBox<Table<SourceProgress>>,
-    answered: LazyBox<Table<Answered>>,
     modules: Modules,
-    machines: LazyBox<Table<Automaton>>,
     hosted: Hosted,
     /// So many tables the present pass of the scrub has gone through.
     scrubbed: usize,
@@ -78,29 +72,6 @@ pub struct State {
     news: LazyBox<Vec<News>>,
     notices: LazyBox<Vec<Notice>>,
     scratch: LazyBox<Vec<u8>>,
-}
-
-/// A notification for blocked clients and subscribers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
-    /// A lease changed.
-    Lease(LeaseNews),
-    /// A state machine has taken a step.
-    Moved {
-        /// Its name.
-        machine: Vec<u8>,
-        /// The transition: source state, target state, event and action.
-        step: Vec<u8>,
-    },
-    /// A business request has ended. Kept for compatibility: the engine does not produce it.
-    Ended {
-        /// The slot of its key.
-        slot: Slot,
-        /// Its key.
-        key: Vec<u8>,
-        /// Its id.
-        id: Vec<u8>,
-    },
 }
 
 impl State {
@@ -120,14 +91,10 @@ impl State {
         Self {
             kv,
             key_clock: KeyClock::default(),
-            leases: LazyBox::default(),
-            renewals: Renewals::default(),
-            staged: LazyBox::default(),
+            leases: Leases::default(),
+            requests: Requests::default(),
             proposed: LazyBox::default(),
-            brought: LazyBox::default(),
-            answered: LazyBox::default(),
             modules: Modules::default(),
-            machines: LazyBox::default(),
             hosted: Hosted::default(),
             scrubbed: 0,
             lines: None,
@@ -148,9 +115,9 @@ impl State {
     /// Returns the digest of the state: equal states have equal digests, on every build and machine.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        let Self { kv, leases, staged, proposed, brought, answered, modules, machines, hosted, .. } = self;
-        let records = [leases.digest(), staged.digest(), proposed.digest(), brought.digest(), answered.digest()];
-        let others = [kv.digest(), modules.totals().digest, machines.digest(), hosted.digest()];
+        let Self { kv, leases: Leases { table, staged, .. }, requests: Requests { answered, sources }, .. } = self;
+        let records = [table.digest(), staged.digest(), self.proposed.digest(), sources.digest(), answered.digest()];
+        let others = [kv.digest(), self.modules.totals().digest, self.hosted.digest()];
         records.into_iter().chain(others).fold(0, u64::wrapping_add)
     }
 
@@ -173,9 +140,9 @@ impl State {
     /// Returns the bytes counted against the limit on memory.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
-        let Self { kv, leases, staged, proposed, brought, answered, modules, machines, .. } = self;
-        let records = [leases.used_bytes(), staged.used_bytes(), proposed.used_bytes(), brought.used_bytes()];
-        let others = [kv.used_bytes(), answered.used_bytes(), modules.totals().used_bytes, machines.used_bytes()];
+        let Self { kv, leases: Leases { table, staged, .. }, requests: Requests { answered, sources }, .. } = self;
+        let records = [table.used_bytes(), staged.used_bytes(), self.proposed.used_bytes(), sources.used_bytes()];
+        let others = [kv.used_bytes(), answered.used_bytes(), self.modules.totals().used_bytes];
         records.into_iter().chain(others).sum()
     }
 
@@ -188,14 +155,14 @@ impl State {
     /// Returns the number of held leases.
     #[must_use]
     pub fn lease_count(&self) -> usize {
-        self.leases.running()
+        self.leases.table.running()
     }
 
     /// Returns when the next thing is due to end.
     #[must_use]
     #[inline]
     pub fn next_deadline(&self) -> Option<LogTime> {
-        let of_records = earlier(self.leases.next_due(), self.answered.next_due());
+        let of_records = earlier(self.leases.table.next_due(), self.requests.answered.next_due());
         let of_keys = self.kv.next_deadline().map(|deadline| self.key_clock.log_time(deadline));
         earlier(earlier(of_keys, self.modules.totals().next_due), of_records)
     }
@@ -213,15 +180,9 @@ impl State {
     /// Looks at up to `max` leases and as many of all else that are due at `time`, and calls `end` with slot and command for each whose
     /// time has come: those commands end them.
     pub fn ends_due(&mut self, time: LogTime, max: usize, mut end: impl FnMut(Slot, &Command<'_>)) {
-        let due = self.leases.due(time).take(max).map(|(_, slot, name)| (slot, Key::new(name)));
-        for (slot, name) in due.collect::<Vec<_>>() {
-            let due = (slot, name.as_bytes());
-            if let Some(until) = lease::check_expiry(&mut self.leases, &self.renewals, time, due) {
-                end(slot, &lease_end(name.as_bytes(), until));
-            }
-        }
+        self.leases.ends_due(time, max, &mut end);
         self.modules.due(time, max, &mut end);
-        if let Some((slot, forget)) = request::forget_due(&self.answered, time) {
+        if let Some((slot, forget)) = request::forget_due(&self.requests.answered, time) {
             end(slot, &forget);
         }
         self.kv.due(self.key_clock.key_time(time), max, |key, due| end(slot_of(key), &key_end(key, due)));
@@ -261,39 +222,42 @@ impl State {
 
     /// Returns whether the holder named in `command` already has the lease, or `None` if the lease is free.
     pub(crate) fn is_leased_to_requester(&self, slot: Slot, command: &Command<'_>) -> Option<bool> {
-        lease::is_held_by_requester(&self.leases, slot, command)
+        lease::is_held_by_requester(&self.leases.table, slot, command)
     }
 
     /// Refuses a lease to a client whose wait has ended without a grant.
     pub(crate) fn refuse_lease(&self, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        lease::refuse(&self.leases, slot, command.key, answer);
+        lease::refuse(&self.leases.table, slot, command.key, answer);
     }
 
     /// Returns what is known of renewals beside the log.
     pub(crate) fn renewals(&self) -> &Renewals {
-        &self.renewals
+        &self.leases.renewals
     }
 
     pub(crate) fn renewals_mut(&mut self) -> &mut Renewals {
-        &mut self.renewals
+        &mut self.leases.renewals
     }
 
     /// Notes that a holder was heard of at `time`; returns the number of that renewal and how many leases it concerns, or `None` if it has
     /// to be written to the log.
     pub(crate) fn renew(&mut self, time: LogTime, holder: &[u8]) -> Option<(u64, usize)> {
-        let is_any_due = self.leases.next_due().is_some_and(|due| due <= time);
-        let count = match self.renewals.count_of(holder) {
+        let is_any_due = self.leases.table.next_due().is_some_and(|due| due <= time);
+        let count = match self.leases.renewals.count_of(holder) {
             Some(count) if !is_any_due => count,
-            Some(_) | None => lease::count_of(&self.leases, &self.renewals, time, holder)?,
+            Some(_) | None => lease::count_of(&self.leases.table, &self.leases.renewals, time, holder)?,
         };
-        let number =
-            if count == 0 { self.renewals.record_without_leases() } else { self.renewals.note(holder, time, count)? };
+        let number = if count == 0 {
+            self.leases.renewals.record_without_leases()
+        } else {
+            self.leases.renewals.note(holder, time, count)?
+        };
         Some((number, count))
     }
 
     /// Drops the renewals of holders without leases. A holder's last lease may have ended during a renewal.
     pub(crate) fn forget_idle_holders(&mut self) {
-        self.renewals.retain(|holder| self.leases.owned_by(holder).next().is_some());
+        self.leases.renewals.retain(|holder| self.leases.table.owned_by(holder).next().is_some());
     }
 
     /// Returns the topic that a blocking read must wait for, or `None` to answer it now.
@@ -322,10 +286,10 @@ impl State {
         self.kv.history_mut().begin_entry(id.index);
         if command.op == Op::Flush {
             // Reset deduplication, so that replaying a feed restores its keys.
-            self.brought.existing_mut().into_iter().for_each(Table::flush);
+            self.requests.sources.existing_mut().into_iter().for_each(Table::flush);
         }
         // By far the most writes. Of keys that a snapshot has not reached yet, `kv` knows itself.
-        if command.op.writes_keys() && self.leases.is_empty() {
+        if command.op.writes_keys() && self.leases.table.is_empty() {
             self.kv.apply_in(slot, self.key_clock.moment(time), command, answer);
         } else if self.kv.coverage().reaches(slot) || matches!(command.op, Op::RequestForget | Op::Tick) {
             // These two concern other slots too.
@@ -363,160 +327,84 @@ impl State {
     }
 
     fn apply_covered(&mut self, at: At, turn: Turn, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let At { id, slot, time } = at;
         if command.op != Op::Carry {
             return self.execute(at, None, command, answer);
         }
         let Some((carried, inner)) = Carried::read(command) else {
             return answer.error("ERR the command that was brought is none");
         };
-        let Some(name) = carried.request else { return self.execute(at, carried.fence, &inner, answer) };
-        if let Some(message) = source::source_of(name) {
-            return self.execute_message((at, turn), (carried.fence, &inner), message, answer);
-        }
-        match request::verdict(&self.answered, slot, time, name) {
-            Verdict::Known(answered) => answered.repeat(&inner, answer),
-            Verdict::Over => request::refuse_over(answer),
-            Verdict::NoSession => request::refuse_unknown(answer),
-            Verdict::New if self.answered.is_full(slot) => {
-                // A replica that installs a snapshot may hold shorter answers, and so have room for this one.
-                self.answered.resend(slot, name);
-                request::refuse_full(answer);
-            }
-            Verdict::New => {
-                let mut given = core::mem::take(&mut *self.scratch);
-                given.clear();
-                self.execute(at, carried.fence, &inner, &mut AnswerSink::into(&mut given));
-                answer.whole(&given);
-                request::keep(&mut self.answered, (slot, id), name, &inner, &given);
-                // A transaction may have answered with megabytes.
-                given.clear();
-                given.shrink_to(SCRATCH_BYTES_MAX);
-                *self.scratch = given;
-            }
+        let Some(id) = carried.request else { return self.execute(at, carried.fence, &inner, answer) };
+        let attempt = Attempt { at, turn, id, write: inner };
+        if self.requests.admit(&attempt, answer) {
+            let mut given = core::mem::take(&mut *self.scratch);
+            self.execute(at, carried.fence, &inner, &mut AnswerSink::into(&mut given));
+            answer.whole(&given);
+            self.requests.record(&attempt, &given);
+            // A transaction may have answered with megabytes.
+            given.clear();
+            given.shrink_to(SCRATCH_BYTES_MAX);
+            *self.scratch = given;
         }
     }
 
-    /// Executes a numbered message from a source, unless it is a duplicate.
-    fn execute_message(
-        &mut self,
-        (at, turn): (At, Turn),
-        (fence, command): (Option<EntryId>, &Command<'_>),
-        message: (&[u8], u64),
-        answer: &mut AnswerSink<'_>,
-    ) {
-        if source::is_known(&self.brought, at.slot, message, turn) {
-            return answer.word(source::DUPLICATE);
-        }
-        if self.brought.is_full(at.slot) {
-            return request::refuse_full(answer);
-        }
-        let mut given = core::mem::take(&mut *self.scratch);
-        given.clear();
-        self.execute(at, fence, command, &mut AnswerSink::into(&mut given));
-        answer.whole(&given);
-        if !matches!(Answer::read(&given), Some((Answer::Error(why), _)) if source::is_passing(why)) {
-            source::note(&mut self.brought, at.slot, message, turn);
-        }
-        given.clear();
-        given.shrink_to(SCRATCH_BYTES_MAX);
-        *self.scratch = given;
-    }
-
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are about keys")]
+    /// Fences a write, and then stages it or passes it to its family.
     fn execute(&mut self, at: At, fence: Option<EntryId>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        if self.modules.of(command).is_some() {
-            return self.execute_in_module(at, fence, command, answer);
-        }
-        let At { id, slot, time } = at;
-        let is_fenced = match command.op {
-            Op::Lease
-            | Op::LeaseRenew
-            | Op::RequestClose
-            | Op::RequestForget
-            | Op::SessionTime
-            | Op::Flush
-            | Op::Propose
-            | Op::Settle
-            | Op::Tick => false,
-            _ => fence.is_some() || !self.leases.is_empty(),
-        };
-        if is_fenced && let Err(fenced) = lease::check(&self.leases, at, fence, command) {
+        if (fence.is_some() || !self.leases.table.is_empty())
+            && let Err(fenced) = lease::check(&self.leases.table, at, fence, command)
+        {
             return answer.error_with(|| fenced.to_string());
         }
         if fence.is_some()
-            && staged::can_wait(command)
-            && let Some(resource) = lease::staging(&self.leases, at, command)
+            && command.is_deferrable()
+            && let Some(resource) = lease::staging(&self.leases.table, at, command)
         {
             if transaction::within(command).is_some() {
                 return answer.error(STAGED_TRANSACTION);
             }
             // Its time to live runs from now, through any downtime.
-            let at = At { time: self.key_clock.key_time(time), ..at };
-            return staged::stage(&mut self.staged, at, resource, command, answer);
+            let at = At { time: self.key_clock.key_time(at.time), ..at };
+            return staged::stage(&mut self.leases.staged, at, resource, command, answer);
         }
+        // `Kv` refuses a read in the log.
+        match if command.op.is_write() { family_of(command).target } else { Target::Keys } {
+            Target::Keys => self.kv.apply_in(at.slot, self.key_clock.moment(at.time), command, answer),
+            Target::Module(_) => {
+                let Self { kv, leases, key_clock, news, notices, modules, .. } = self;
+                let mut context = Context { at, kv, leases: &leases.table, clock: *key_clock, news, notices };
+                modules.apply(&mut context, command, answer);
+            }
+            Target::Leases => {
+                self.news.extend(self.leases.apply(&mut self.kv, (at, fence), command, answer).map(News::Lease))
+            }
+            Target::Requests => self.requests.apply(at, command, answer),
+            Target::Hosted => self.hosted.apply(at, command, answer),
+            Target::Group => self.execute_in_group(at, command, answer),
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others belong to other families")]
+    fn execute_in_group(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         match command.op {
-            Op::Lease => {
-                let before = if self.renewals.is_empty() { None } else { self.leases.owner_of(slot, command.key) };
-                if let Some(mut news) = lease::apply(&mut self.leases, at, fence, command, answer) {
-                    self.end_staging(at, command, &mut news.what, answer);
-                    self.news.push(News::Lease(news));
-                }
-                if !self.renewals.is_empty() {
-                    self.note_owners(at, command.key, before);
-                }
-            }
-            Op::LeaseRenew => lease::renew(&mut self.leases, time, command.value, answer),
-            Op::RequestClose => request::close(&mut self.answered, slot, (id, time), command.value, answer),
-            Op::RequestForget => request::forget(&mut self.answered, slot, command, answer),
-            Op::Machine if !command.is_extension() => {
-                let step = automaton::apply(&mut self.machines, at, command, answer);
-                self.news.extend(step.map(|step| News::Moved { machine: command.key.to_vec(), step }));
-            }
-            Op::Flush if !self.leases.is_empty() => {
-                let leases = &self.leases;
+            Op::Flush if !self.leases.table.is_empty() => {
+                let leases = &self.leases.table;
                 match self.kv.delete_but(|slot, key| lease::protects(leases, At { slot, ..at }, key)) {
                     0 => answer.ok(),
                     _ => answer.error("LEASEREQUIRED keys that are leased or protected stay; all others were deleted"),
                 }
             }
-            Op::Hosted => self.hosted.apply(at, command, answer),
             Op::Tick => {
                 self.key_clock = KeyClock::of_tick(command).unwrap_or(self.key_clock);
                 answer.ok();
             }
             Op::Propose => self.propose(at, command, answer),
             Op::Settle => self.settle(at, command, answer),
-            // The time says when it ends, and the index tells it from others of the same millisecond.
-            // The groups of a split partition count alike, so their leaders add the id of the group.
-            Op::SessionTime => {
-                let group = if command.number == 0 { String::new() } else { format!(".{}", command.number) };
-                answer.bulk(format!("{}-{}{group}", time.0 / 1_000_000, id.index).as_bytes());
-            }
-            _ => self.kv.apply_in(slot, self.key_clock.moment(time), command, answer),
+            _ => self.kv.apply_in(at.slot, self.key_clock.moment(at.time), command, answer),
         }
-    }
-
-    /// A module's records need no lease, but a command that presents a token is refused unless that is current.
-    fn execute_in_module(
-        &mut self,
-        at: At,
-        fence: Option<EntryId>,
-        command: &Command<'_>,
-        answer: &mut AnswerSink<'_>,
-    ) {
-        if fence.is_some()
-            && let Err(fenced) = lease::check_key(&self.leases, at, fence, command.key)
-        {
-            return answer.error_with(|| fenced.to_string());
-        }
-        let keys = Keys { kv: &mut self.kv, leases: &self.leases, clock: self.key_clock };
-        self.modules.apply(&mut Context { at, keys, notices: &mut self.notices }, command, answer);
     }
 
     fn propose(&mut self, at: At, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
         let write = Command::decode(command.value).expect("checked before it was proposed");
-        source::catch_up(&mut self.brought, at.slot, &write, proposed::of_slot(&self.proposed, at.slot));
+        source::catch_up(&mut self.requests.sources, at.slot, &write, proposed::of_slot(&self.proposed, at.slot));
         proposed::propose(&mut self.proposed, at, command, answer);
     }
 
@@ -532,56 +420,6 @@ impl State {
         self.apply_covered(at, Turn::Settled, &write, answer);
     }
 
-    /// Updates the renewals after a change to a lease whose holder was `before`.
-    fn note_owners(&mut self, At { slot, time, .. }: At, resource: &[u8], before: Option<Vec<u8>>) {
-        let now = self.leases.owner_of(slot, resource);
-        [&before, &now].into_iter().flatten().for_each(|holder| self.renewals.forget_count(holder));
-        if let Some(holder) = before.filter(|holder| self.leases.owned_by(holder).next().is_none()) {
-            self.renewals.forget(&holder, time);
-        }
-    }
-
-    /// Applies a lease's staged writes on release, or drops them if it ended otherwise. Answers a release or discard.
-    fn end_staging(&mut self, at: At, command: &Command<'_>, what: &mut LeaseChange, answer: &mut AnswerSink<'_>) {
-        if let LeaseChange::Transferred(_) = what {
-            return;
-        }
-        let writes = staged::take(&mut self.staged, at.slot, command.key);
-        match what {
-            LeaseChange::Released { written, .. } if LeaseVerb::of(command) == Some(LeaseVerb::Release) => {
-                let refused = self.write_staged(at.slot, &writes);
-                *written = writes.len() - refused.as_ref().map_or(0, |(count, _)| *count);
-                match refused {
-                    // As for a lease under which nothing is staged.
-                    _ if writes.is_empty() => answer.int(1),
-                    None => answer.count(*written),
-                    Some((count, first)) => answer.error_with(|| {
-                        let (all, first) = (writes.len(), String::from_utf8_lossy(&first));
-                        format!("ERR {count} of {all} staged writes were refused, all others have taken effect; the first of them: {first}")
-                    }),
-                }
-            }
-            LeaseChange::Released { .. } => answer.count(writes.len()),
-            LeaseChange::Expired { dropped, .. } => *dropped = writes.len(),
-            LeaseChange::Granted(_) | LeaseChange::Transferred(_) => {}
-        }
-    }
-
-    /// Executes staged writes; returns how many were refused, and why the first of them was.
-    fn write_staged(&mut self, slot: Slot, writes: &[Staged]) -> Option<(usize, Vec<u8>)> {
-        let (mut refused, mut given) = (None, core::mem::take(&mut *self.scratch));
-        for write in writes {
-            given.clear();
-            let moment = Moment { time: write.time };
-            self.kv.apply_in(slot, moment, &write.command(), &mut AnswerSink::into(&mut given));
-            if let Some((Answer::Error(text), _)) = Answer::read(&given) {
-                refused.get_or_insert_with(|| (0, text.to_vec())).0 += 1;
-            }
-        }
-        *self.scratch = given;
-        refused
-    }
-
     /// As [`State::read`], for a command whose keys are in `slot`.
     #[inline]
     pub(crate) fn read_in(&self, slot: Slot, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
@@ -593,19 +431,15 @@ impl State {
     }
 
     /// Answers a read from the applied state.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others are about keys")]
     pub fn read(&self, time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        if let Some(module) = self.modules.of(command) {
-            return module.read(time, command, answer);
-        }
         let slot = || slot_of(command.key);
-        match command.op {
-            Op::LeaseInfo => lease::read((&self.leases, &self.renewals), slot(), time, command.key, answer),
-            Op::LeaseList => lease::list(&self.leases, &self.renewals, time, answer),
-            Op::RequestInfo => request::read(&self.answered, slot(), time, command.value, answer),
-            Op::MachineInfo if !command.is_extension() => automaton::read(&self.machines, slot(), command, answer),
-            Op::HostedInfo => self.hosted.ask(slot(), command.value, answer),
-            _ => self.kv.read(self.key_clock.moment(time), command, answer),
+        // `Kv` refuses a write.
+        match if command.op.is_write() { Target::Keys } else { family_of(command).target } {
+            Target::Keys | Target::Group => self.kv.read(self.key_clock.moment(time), command, answer),
+            Target::Module(_) => self.modules.of(command).expect("its family has one").read(time, command, answer),
+            Target::Leases => self.leases.read(time, command, answer),
+            Target::Requests => request::read(&self.requests.answered, slot(), time, command.value, answer),
+            Target::Hosted => self.hosted.ask(slot(), command.value, answer),
         }
     }
 
@@ -642,14 +476,11 @@ impl State {
         write.encode_into(&mut encoded);
         let carried = if write.op == Op::Carry { Carried::read(&write) } else { None };
         let (carried, inner) = carried.unwrap_or((Carried::default(), write));
-        let is_new = |name| match source::source_of(name) {
-            Some(message) => !source::is_known(&self.brought, slot, message, Turn::Settled),
-            None => matches!(request::verdict(&self.answered, slot, time, name), Verdict::New),
-        };
         let at = At { id, slot, time };
+        let is_new = |id| self.requests.is_new(&Attempt { at, turn: Turn::Settled, id, write: inner });
         let is_executed = carried.request.is_none_or(is_new)
-            && lease::check(&self.leases, at, carried.fence, &inner).is_ok()
-            && (carried.fence.is_none() || lease::staging(&self.leases, at, &inner).is_none());
+            && lease::check(&self.leases.table, at, carried.fence, &inner).is_ok()
+            && (carried.fence.is_none() || lease::staging(&self.leases.table, at, &inner).is_none());
         let effects = if is_executed { self.kv.effects(slot, (self.key_clock, time), &inner) } else { Vec::new() };
         Some((encoded, effects))
     }
@@ -666,29 +497,13 @@ impl State {
 
     /// Returns what stands beside the keys.
     fn tables(&self) -> [&dyn AnyTable; TABLES] {
-        [
-            &self.leases,
-            &self.staged,
-            &self.answered,
-            &self.modules,
-            &self.machines,
-            &self.hosted,
-            &self.proposed,
-            &self.brought,
-        ]
+        let Self { leases, requests: Requests { answered, sources }, modules, hosted, proposed, .. } = self;
+        [&leases.table, &leases.staged, answered, modules, hosted, proposed, sources]
     }
 
     fn tables_mut(&mut self) -> [&mut dyn AnyTable; TABLES] {
-        [
-            &mut self.leases,
-            &mut self.staged,
-            &mut self.answered,
-            &mut self.modules,
-            &mut self.machines,
-            &mut self.hosted,
-            &mut self.proposed,
-            &mut self.brought,
-        ]
+        let Self { leases, requests: Requests { answered, sources }, modules, hosted, proposed, .. } = self;
+        [&mut leases.table, &mut leases.staged, answered, modules, hosted, proposed, sources]
     }
 
     /// Whether a slot holds more than keys.
@@ -722,14 +537,14 @@ impl State {
     pub(crate) fn inherit(&mut self, source: &mut Self, delay_ns: u64) -> Result<(), Damaged> {
         let downtime_ns = self.key_clock.since(source.key_clock);
         self.kv.inherit(&mut source.kv, delay_ns.saturating_add(downtime_ns));
-        self.renewals.inherit(&source.renewals, delay_ns);
+        self.leases.renewals.inherit(&source.leases.renewals, delay_ns);
         self.modules.inherit(&mut source.modules, self.kv.slots(), delay_ns).map_err(|Changed| Damaged)?;
         let slots: Vec<Slot> = self.slots().slots().filter(|slot| source.slots().contains(*slot)).collect();
         if delay_ns > 0 || downtime_ns > 0 {
             // Delaying digests each record anew, which would hide damage.
             slots.iter().try_for_each(|slot| source.take_records(*slot, |_, _, _| {})).map_err(|Changed| Damaged)?;
             source.tables_mut().into_iter().for_each(|table| table.delay(delay_ns));
-            AnyTable::delay(&mut source.staged, downtime_ns);
+            AnyTable::delay(&mut source.leases.staged, downtime_ns);
         }
         let mut is_whole = true;
         for slot in slots {
@@ -785,8 +600,8 @@ impl State {
 
 impl Hash for State {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { kv, leases, renewals, staged, proposed, brought, answered, modules, machines, hosted, .. } = self;
-        (kv, leases, renewals, staged, proposed, brought, answered, modules, machines, hosted.digest()).hash(state);
+        let Self { kv, leases, requests, proposed, modules, hosted, .. } = self;
+        (kv, leases, requests, proposed, modules, hosted.digest()).hash(state);
         self.key_clock.hash(state);
     }
 }

@@ -13,12 +13,11 @@ pub(crate) mod write;
 use serde::Serialize;
 
 use super::command::Command;
-use super::extension::{Encoded, Extension};
-use super::module::{Access, Module, ModuleState};
+use super::descriptor::{Access, Descriptor, INTERNAL, Keys};
+use super::extension::{Encoded, open};
 use super::table::RECORD_OVERHEAD_BYTES;
 use crate::base::slots::slot_of;
 
-use store::Store;
 use write::Operation;
 
 pub(super) const MODULE: u8 = 5;
@@ -39,48 +38,47 @@ pub(crate) enum Kind {
 impl Kind {
     /// Returns the kind and the arguments of a command of this module.
     pub(crate) fn of<'a>(command: &Command<'a>) -> Option<(Self, &'a [u8])> {
-        let extension = Extension::of(command).filter(|extension| extension.module() == MODULE)?;
+        let (subcommand, arguments) = open(command, MODULE)?;
         let kinds = [Self::Read, Self::Write, Self::Operation, Self::Message];
-        Some((*kinds.get(usize::from(extension.subcommand()))?, extension.arguments()))
+        Some((*kinds.get(usize::from(subcommand))?, arguments))
     }
 
     pub(crate) fn encode(self, key: &[u8], arguments: &impl Serialize) -> Encoded {
-        Encoded::of_module(([MODULE, self as u8], self.access()), key, &codec::encode(arguments), None)
-    }
-
-    fn access(self) -> Access {
-        match self {
-            Self::Read | Self::Message => Access::Read,
-            Self::Write => Access::Write,
-            Self::Operation => Access::Internal,
-        }
+        Encoded::new([MODULE, self as u8], key, &codec::encode(arguments), None)
     }
 }
 
-pub(super) struct VersionVectors;
+/// A request begins with the variant indexes of its verb and its edit; decoding all of it would copy the value.
+pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    const READ: Descriptor = Descriptor { is_valid: Some(is_valid), ..Descriptor::read(INTERNAL, Keys::Name) };
+    const WRITE: Descriptor =
+        Descriptor { is_valid: Some(is_valid), ..Descriptor::write(INTERNAL, Keys::Name, growth) };
+    Some(match Kind::of(command)? {
+        (Kind::Read, [0, ..]) => &Descriptor { name: "vv.get", ..READ },
+        (Kind::Write, [1, 0, ..]) => &Descriptor { name: "vv.put", ..WRITE },
+        (Kind::Write, [1, 1, ..]) => &Descriptor { name: "vv.del", ..WRITE },
+        (Kind::Write, [1, 2, ..]) => &Descriptor { name: "vv.delta", ..WRITE },
+        (Kind::Read, [2, ..]) => &Descriptor { name: "vv.policy", ..READ },
+        (Kind::Write, [3, ..]) => &Descriptor { name: "vv.policy", ..WRITE },
+        (Kind::Read, [4, ..]) => &Descriptor { name: "vv|conflicts", keys: Keys::All, ..READ },
+        (Kind::Read, [5, ..]) => &Descriptor { name: "vv|sync", keys: Keys::None, ..READ },
+        // A pause holds up the versioned writes of all keys.
+        (Kind::Write, [6, ..]) => &Descriptor { name: "vv|sync", also_needs: Some("vv.put"), keys: Keys::All, ..WRITE },
+        (Kind::Read | Kind::Message, _) => &READ,
+        (Kind::Write, _) => &WRITE,
+        (Kind::Operation, _) => &Descriptor { access: Access::Internal, ..WRITE },
+    })
+}
 
-impl Module for VersionVectors {
-    fn classify(&self, command: &Command<'_>) -> Option<Access> {
-        Kind::of(command).map(|(kind, _)| kind.access())
-    }
+/// Requests and messages are checked when a replica decodes them, so that a client gets an error reply.
+fn is_valid(command: &Command<'_>) -> bool {
+    command.nested().next().is_none()
+        && (command.subcommand() != Kind::Operation as u8
+            || Operation::of(command).is_some_and(|operation| operation.is_valid(slot_of(command.key))))
+}
 
-    /// Requests and messages are checked when a replica decodes them, so that a client gets an error reply.
-    fn is_valid(&self, command: &Command<'_>) -> bool {
-        let has_nested = Extension::of(command).is_some_and(|extension| extension.commands().next().is_some());
-        !has_nested
-            && Kind::of(command).is_some_and(|(kind, _)| {
-                kind != Kind::Operation
-                    || Operation::of(command).is_some_and(|operation| operation.is_valid(slot_of(command.key)))
-            })
-    }
-
-    /// Writes were acknowledged before they reach the log, so only the replica that accepts one may refuse it.
-    fn growth_max(&self, command: &Command<'_>) -> usize {
-        let is_rule = Kind::of(command).is_some_and(|(_, arguments)| Operation::sets_rule(arguments));
-        if is_rule { RECORD_OVERHEAD_BYTES + command.key.len() + command.value.len() } else { 0 }
-    }
-
-    fn new_state(&self) -> Box<dyn ModuleState> {
-        Box::new(Store::default())
-    }
+/// Writes were acknowledged before they reach the log, so only the replica that accepts one may refuse it.
+fn growth(command: &Command<'_>) -> usize {
+    let is_rule = Operation::sets_rule(command.arguments());
+    if is_rule { RECORD_OVERHEAD_BYTES + command.key.len() + command.value.len() } else { 0 }
 }

@@ -3,6 +3,7 @@
 use quorate_engine::config::{Config, EXPIRIES_PER_TURN};
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Flags, Op};
+use quorate_engine::machine::example;
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
 use quorate_engine::testing::cluster::Cluster;
@@ -69,6 +70,19 @@ fn a_key_can_expire_before_its_write_is_committed() {
     assert_eq!(run(&mut cluster, increment(b"z")), "1");
     cluster.run_for(20);
     assert_eq!(run(&mut cluster, get(b"z")), "1");
+}
+
+#[test]
+fn a_leaf_envelope_sees_no_expired_key_and_its_own_deadline_counts_before_it_commits() {
+    example::enable();
+    assert_eq!(run(&mut overdue(EXPIRING), example::swap(b"z", b"new", 0).command()), "nil");
+    assert_eq!(run(&mut overdue(EXPIRING), example::count([&b"{z}other"[..], b"z"].into_iter()).command()), "0");
+
+    let mut cluster = three(Config::default());
+    cluster.submit(example::swap(b"z", b"5", TTL_NS).command());
+    cluster.tick(15);
+    assert_eq!(run(&mut cluster, increment(b"z")), "1");
+    cluster.check();
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use crate::machine::command::{Command, Flags, Op, items};
+use crate::machine::command::Command;
 
 /// One change of one key.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,69 +27,21 @@ impl Change<'_> {
 
 /// Returns the Redis keyspace event name for a command.
 #[must_use]
-#[expect(clippy::wildcard_enum_match_arm, reason = "all others change no keys")]
 pub fn event_of(command: &Command<'_>) -> &'static str {
-    let has_ttl = command.flags.has(Flags::TTL);
-    let is_over = has_ttl && command.time <= 0;
-    match command.op {
-        Op::Set | Op::GetExpire | Op::Expire if is_over => "del",
-        Op::Set | Op::SetMany => "set",
-        Op::SetRange => "setrange",
-        Op::Append => "append",
-        Op::Increment => "incrby",
-        Op::IncrementFloat => "incrbyfloat",
-        Op::GetDelete | Op::Delete => "del",
-        Op::Expire => "expire",
-        Op::GetExpire if has_ttl => "expire",
-        Op::GetExpire | Op::Persist => "persist",
-        Op::HashSet => "hset",
-        Op::HashDelete => "hdel",
-        Op::HashIncrement => "hincrby",
-        Op::HashIncrementFloat => "hincrbyfloat",
-        Op::Expired => "expired",
-        Op::Flush => "flushall",
-        // Writes that were held back have taken effect together.
-        Op::Lease => "released",
-        _ => "changed",
-    }
+    let descriptor = command.descriptor();
+    let default = if command.op.is_write() && descriptor.keys.are_values() { descriptor.name } else { "changed" };
+    descriptor.event.map_or(default, |event| event(command))
 }
 
 /// Calls `visit` for each change that a command has made.
-#[expect(clippy::wildcard_enum_match_arm, reason = "all others have no more to tell")]
 pub(in crate::group) fn visit_changes<'a>(command: &Command<'a>, mut visit: impl FnMut(Change<'a>)) {
-    let Command { op, key, value, number, time, flags } = *command;
     let event = event_of(command);
-    let text = |number: i64| Cow::Owned(number.to_string().into_bytes());
-    let mut emit = |key, details| visit(Change { event, key, details });
-    let ttl = (flags.has(Flags::TTL) && time > 0).then(|| ("px", text(time.div_euclid(1_000_000).max(1))));
-    let pairs = || items(value).step_by(2).zip(items(value).skip(1).step_by(2));
-    match op {
-        Op::Set if event == "del" => emit(Some(key), Vec::new()),
-        Op::Set => emit(Some(key), [("value", value.into())].into_iter().chain(ttl).collect()),
-        Op::SetMany => pairs().for_each(|(key, value)| emit(Some(key), vec![("value", value.into())])),
-        Op::SetRange => emit(Some(key), vec![("offset", text(number)), ("part", value.into())]),
-        Op::Append => emit(Some(key), vec![("part", value.into())]),
-        Op::Increment => emit(Some(key), vec![("by", text(number))]),
-        Op::IncrementFloat => emit(Some(key), vec![("by", value.into())]),
-        Op::Delete => items(value).for_each(|key| emit(Some(key), Vec::new())),
-        Op::Expire | Op::GetExpire => emit(Some(key), ttl.into_iter().collect()),
-        Op::HashSet => {
-            pairs().for_each(|(field, value)| emit(Some(key), vec![("field", field.into()), ("value", value.into())]))
-        }
-        Op::HashDelete => items(value).for_each(|field| emit(Some(key), vec![("field", field.into())])),
-        Op::HashIncrement => emit(Some(key), vec![("field", value.into()), ("by", text(number))]),
-        Op::HashIncrementFloat => {
-            pairs().for_each(|(field, by)| emit(Some(key), vec![("field", field.into()), ("by", by.into())]));
-        }
-        Op::Lease => emit(None, vec![("tag", key.into())]),
-        Op::Flush => emit(None, Vec::new()),
-        _ => emit(Some(key), Vec::new()),
-    }
+    (command.descriptor().records)(command, &mut |key, details| visit(Change { event, key, details }));
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::machine::command::push_item;
+    use crate::machine::command::{Flags, Op, push_item};
 
     use super::*;
 

@@ -13,9 +13,10 @@ use crate::config::Settings;
 use crate::group::output::{Bottleneck, Refusal};
 use crate::machine::carried::Carried;
 use crate::machine::command::{Command, Op, items};
-use crate::machine::extension::{Extension, transaction};
-use crate::machine::growth::{growth_max, range_end};
-use crate::machine::registry::oversized;
+use crate::machine::descriptor::Keys;
+use crate::machine::extension::transaction;
+use crate::machine::growth::growth_max;
+use crate::machine::keys::strings::range_end;
 use crate::machine::versions::Kind;
 use crate::protocol::entry::BODY_BYTES_MAX;
 
@@ -36,26 +37,31 @@ fn find_broken_limit(settings: &Settings, command: &Command<'_>) -> Option<Refus
     let (key_max, value_max) = (settings.key_bytes_max, settings.value_bytes_max);
     let key = |key: &[u8]| (key.len() > key_max).then_some(Refusal::KeyTooLong { len: key.len(), max: key_max });
     let value = |len: usize| (len > value_max).then_some(Refusal::ValueTooLarge { len, max: value_max });
-    let in_module = || oversized(command).map(|(len, max)| Refusal::ValueTooLarge { len, max });
-    let list = items(command.value);
-    match command.op {
+    let descriptor = command.descriptor();
+    let in_module = || (descriptor.oversized)(command).map(|(len, max)| Refusal::ValueTooLarge { len, max });
+    let list = items(command.arguments());
+    let refusal = match command.op {
         Op::Carry => Carried::read(command).and_then(|(_, inner)| broken_limit(settings, &inner)),
-        Op::Machine | Op::MachineInfo if command.is_extension() => {
-            let nested = Extension::of(command)?.commands().find_map(|nested| broken_limit(settings, &nested));
+        _ if !command.is_leaf() => {
+            let nested = command.nested().find_map(|nested| broken_limit(settings, &nested));
             let watched = || transaction::watches(command).find_map(|(watched, _)| key(watched));
-            nested.or_else(watched).or_else(|| key(command.key)).or_else(in_module)
+            nested.or_else(watched).or_else(|| key(command.key))
         }
-        Op::SetMany => list.enumerate().find_map(|(n, item)| if n % 2 == 0 { key(item) } else { value(item.len()) }),
-        Op::Delete | Op::GetMany | Op::Exists => list.map(key).find_map(|refusal| refusal),
+        _ if descriptor.keys == Keys::Pairs => {
+            list.enumerate().find_map(|(n, item)| if n % 2 == 0 { key(item) } else { value(item.len()) })
+        }
+        _ if descriptor.keys == Keys::Items => list.map(key).find_map(|refusal| refusal),
         // The write in it was looked at before.
         Op::Propose | Op::Settle => None,
-        Op::PendingInfo => in_module(),
+        // It has limits of its own.
+        Op::PendingInfo => None,
         Op::SetRange => key(command.key).or_else(|| range_end(command).and_then(value)),
-        Op::HashSet | Op::HashDelete | Op::HashIncrementFloat | Op::HashGetMany => {
+        _ if descriptor.group_len > 0 => {
             key(command.key).or_else(|| list.map(|item| value(item.len())).find_map(|refusal| refusal))
         }
-        _ => key(command.key).or_else(|| value(command.value.len())),
-    }
+        _ => key(command.key).or_else(|| value(command.arguments().len())),
+    };
+    refusal.or_else(in_module)
 }
 
 impl Leading<'_> {

@@ -144,14 +144,19 @@ pub enum Op {
 impl Op {
     /// Whether the command goes through the log.
     #[must_use]
+    #[inline]
     pub fn is_write(self) -> bool {
-        let number = self as u8;
-        self.writes_keys()
-            || (Self::Carry as u8..=Self::Pending as u8).contains(&number)
-            || matches!(
-                self,
-                Self::SessionTime | Self::Machine | Self::Tick | Self::Hosted | Self::Propose | Self::Settle
-            )
+        use Op::*;
+        match self {
+            Set | SetMany | SetRange | Append | Increment | IncrementFloat | GetDelete | GetExpire | Delete
+            | Expire | Persist | HashSet | HashDelete | HashIncrement | HashIncrementFloat | Flush | Expired
+            | Carry | Lease | LeaseRenew | RequestClose | RequestForget | Pending | SessionTime | Machine | Tick
+            | Hosted | Propose | Settle => true,
+            Get | GetMany | Exists | Length | GetRange | TimeToLive | Type | HashGet | HashGetMany | HashGetAll
+            | HashFields | HashValues | HashLength | HashExists | HashFieldLength | HashScan | Scan | Keys | Count
+            | RandomKey | WaitAcks | ExpireTime | LeaseInfo | LeaseList | RequestInfo | PendingInfo | PendingList
+            | MachineInfo | HostedInfo | Held | Touched => false,
+        }
     }
 
     /// Whether the command is a write that concerns keys only.
@@ -164,67 +169,6 @@ impl Op {
     #[must_use]
     pub fn reads_keys(self) -> bool {
         (Self::Get as u8..=Self::HashFieldLength as u8).contains(&(self as u8)) && self != Self::TimeToLive
-    }
-
-    /// Whether `value` must be a list of items, and how many go together.
-    pub(super) fn item_rule(self) -> ItemRule {
-        match self {
-            Self::SetMany | Self::HashSet => ItemRule::Groups(2),
-            Self::HashIncrementFloat => ItemRule::Exactly(2),
-            Self::Delete | Self::HashDelete | Self::GetMany | Self::Exists | Self::HashGetMany => ItemRule::Groups(1),
-            Self::Set
-            | Self::SetRange
-            | Self::Append
-            | Self::Increment
-            | Self::IncrementFloat
-            | Self::GetDelete
-            | Self::GetExpire
-            | Self::Expire
-            | Self::Persist
-            | Self::HashIncrement
-            | Self::Flush
-            | Self::Expired
-            | Self::Get
-            | Self::Length
-            | Self::GetRange
-            | Self::TimeToLive
-            | Self::Type
-            | Self::HashGet
-            | Self::HashGetAll
-            | Self::HashFields
-            | Self::HashValues
-            | Self::HashLength
-            | Self::HashExists
-            | Self::HashFieldLength
-            | Self::HashScan
-            | Self::Scan
-            | Self::Keys
-            | Self::Count
-            | Self::RandomKey
-            | Self::WaitAcks
-            | Self::ExpireTime
-            | Self::RequestClose
-            | Self::RequestForget
-            | Self::LeaseInfo
-            | Self::LeaseList
-            | Self::RequestInfo
-            | Self::SessionTime
-            | Self::PendingInfo
-            | Self::PendingList
-            | Self::MachineInfo
-            | Self::Hosted
-            | Self::HostedInfo
-            | Self::Held
-            | Self::Touched
-            | Self::Tick => ItemRule::Free,
-            Self::Carry
-            | Self::Lease
-            | Self::LeaseRenew
-            | Self::Pending
-            | Self::Machine
-            | Self::Propose
-            | Self::Settle => ItemRule::Own,
-        }
     }
 
     /// Whether the command names no key: it is about its whole group.
@@ -252,16 +196,4 @@ impl Op {
     pub fn keys_are_items(self) -> bool {
         matches!(self, Self::SetMany | Self::Delete | Self::GetMany | Self::Exists)
     }
-}
-
-/// What `value` of a command must look like.
-pub(super) enum ItemRule {
-    /// Any bytes.
-    Free,
-    /// One or more groups of so many items.
-    Groups(usize),
-    /// Exactly so many items.
-    Exactly(usize),
-    /// A format defined by the command's module.
-    Own,
 }

@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use super::event::INDEX_OVERHEAD_BYTES;
 use super::ledger::push_numbers;
-use super::streams::{STREAM_OVERHEAD_BYTES, Streams};
+use super::streams::STREAM_OVERHEAD_BYTES;
 use super::{
     DEPENDENCIES_MAX, EVENT_BYTES_MAX, ID_BYTES_MAX, PAGE_LEN_MAX, SEQUENCE_MAX, StreamOptions, TIMESTAMP_MAX,
 };
@@ -16,10 +16,10 @@ use crate::base::ids::LogIndex;
 use crate::base::slots::slot_of;
 use crate::base::time::nanos;
 use crate::machine::command::{Command, Flags, Items, count_items, items, push_item};
+use crate::machine::descriptor::{Descriptor, INTERNAL, Keys};
 use crate::machine::extension::transaction::Transaction;
-use crate::machine::extension::{Encoded, Extension};
+use crate::machine::extension::{Encoded, open};
 use crate::machine::leases::lease::NAME_BYTES_MAX;
-use crate::machine::module::{Access, Module, ModuleState};
 use crate::machine::table::numbers;
 
 pub(in crate::machine) const MODULE: u8 = 4;
@@ -320,12 +320,12 @@ pub(super) fn configure(stream: &[u8], arguments: &[u8]) -> Result<Encoded, Inva
 }
 
 pub(super) fn tick(stream: &[u8]) -> Encoded {
-    Encoded::of_module(([MODULE, TICK], Access::Internal), stream, &[], None)
+    Encoded::new([MODULE, TICK], stream, &[], None)
 }
 
 pub(super) fn release(stream: &[u8], created: LogIndex, position: u64, write: &Command<'_>) -> Encoded {
     let arguments = [created.0.to_le_bytes(), position.to_le_bytes()];
-    Encoded::of_module(([MODULE, RELEASE], Access::Internal), stream, arguments.as_flattened(), Some(write))
+    Encoded::new([MODULE, RELEASE], stream, arguments.as_flattened(), Some(write))
 }
 
 fn blocking(read: Encoded, timeout: Duration) -> Encoded {
@@ -343,35 +343,15 @@ fn build(
     write: Option<&Command<'_>>,
 ) -> Result<Encoded, InvalidEvent> {
     require(is_stream_name(stream), InvalidEvent("a stream name must be 1 to 1024 bytes"))?;
-    let access = access_of(subcommand).expect("a listed subcommand");
-    Ok(Encoded::of_module(([MODULE, subcommand], access), stream, arguments, write))
+    Ok(Encoded::new([MODULE, subcommand], stream, arguments, write))
 }
 
 /// Returns the RESP name of a client's command; `None` for commands of other modules.
 #[doc(hidden)]
 #[must_use]
 pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
-    Some(match Extension::of(command).filter(|extension| extension.module() == MODULE)?.subcommand() {
-        CONFIGURE | OPTIONS => "event.config",
-        ADD => "event.add",
-        HEARTBEAT | WATERMARK => "event.watermark",
-        DROP => "event.drop",
-        PENDING => "event.pending",
-        READ if matches!(Query::of(command)?, Query::Read { list: List::Side, .. }) => "event.late",
-        READ => "event.read",
-        WHY => "event.why",
-        _ => return None,
-    })
-}
-
-fn access_of(subcommand: u8) -> Option<Access> {
-    match subcommand {
-        CONFIGURE | ADD | HEARTBEAT | DROP => Some(Access::Write),
-        TICK | RELEASE => Some(Access::Internal),
-        WATERMARK | PENDING | OPTIONS => Some(Access::Read),
-        READ | WHY => Some(Access::BlockingRead),
-        _ => None,
-    }
+    open(command, MODULE)?;
+    describe(command).map(|descriptor| descriptor.name).filter(|name| *name != INTERNAL)
 }
 
 /// A decoded log entry of the delay buffer.
@@ -404,9 +384,9 @@ impl<'a> Logged<'a> {
     /// Decodes a write of the delay buffer; `None` for any other command.
     #[must_use]
     pub fn of(command: &Command<'a>) -> Option<Self> {
-        let extension = Extension::of(command).filter(|extension| extension.module() == MODULE)?;
-        let (arguments, write) = (extension.arguments(), extension.commands().next());
-        Some(match extension.subcommand() {
+        let (subcommand, arguments) = open(command, MODULE)?;
+        let write = command.nested().next();
+        Some(match subcommand {
             CONFIGURE => Self::Configure(StreamOptions::decode(arguments)?),
             ADD => {
                 let (origin, mut rest) = Heartbeat::decode(arguments)?;
@@ -443,10 +423,9 @@ pub(super) enum Query<'a> {
 
 impl<'a> Query<'a> {
     pub(super) fn of(command: &Command<'a>) -> Option<Self> {
-        let extension = Extension::of(command)?;
-        let arguments = extension.arguments();
+        let (subcommand, arguments) = open(command, MODULE)?;
         let count_of = |count| usize::try_from(count).ok().filter(|count| *count <= PAGE_LEN_MAX);
-        match extension.subcommand() {
+        match subcommand {
             OPTIONS => Some(Self::Options),
             WATERMARK => Some(Self::Watermark),
             PENDING => Some(Self::Pending { count: count_of(numbers::<1>(arguments)?.0[0])? }),
@@ -465,49 +444,41 @@ impl<'a> Query<'a> {
     }
 }
 
-pub(in crate::machine) struct Events;
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    const QUERY: Descriptor = Descriptor { is_valid: Some(is_valid), ..Descriptor::read("", Keys::Name) };
+    // Heartbeats and `DROP` reserve nothing, so that a full node can still drain its streams.
+    const WRITE: Descriptor = Descriptor { is_valid: Some(is_valid), ..Descriptor::write("", Keys::Name, |_| 0) };
+    const GROWING: Descriptor = Descriptor { growth, has_revision: true, ..WRITE };
+    let is_side = || matches!(Query::of(command), Some(Query::Read { list: List::Side, .. }));
+    Some(match command.subcommand() {
+        CONFIGURE => &Descriptor { name: "event.config", ..GROWING },
+        ADD => &Descriptor { name: "event.add", needs_wall_clock: true, ..GROWING },
+        HEARTBEAT => &Descriptor { name: "event.watermark", needs_wall_clock: true, ..WRITE },
+        DROP => &Descriptor { name: "event.drop", ..WRITE },
+        TICK | RELEASE => &const { Descriptor { is_valid: Some(is_valid), ..Descriptor::internal(Keys::Name) } },
+        WATERMARK => &Descriptor { name: "event.watermark", ..QUERY },
+        PENDING => &Descriptor { name: "event.pending", ..QUERY },
+        READ if is_side() => &Descriptor { name: "event.late", blocks: true, ..QUERY },
+        READ => &Descriptor { name: "event.read", blocks: true, ..QUERY },
+        WHY => &Descriptor { name: "event.why", blocks: true, ..QUERY },
+        OPTIONS => &Descriptor { name: "event.config", since: FeatureVersion::V3, ..QUERY },
+        _ => return None,
+    })
+}
 
-impl Module for Events {
-    fn classify(&self, command: &Command<'_>) -> Option<Access> {
-        access_of(Extension::of(command)?.subcommand())
-    }
+fn is_valid(command: &Command<'_>) -> bool {
+    let nested = command.nested().count();
+    let is_valid = match Logged::of(command) {
+        Some(Logged::Add(event)) => nested <= 1 && event.check(command.key).is_ok(),
+        Some(Logged::Release { write, .. }) => nested == 1 && is_releasable(&write),
+        Some(Logged::Heartbeat(heartbeat)) => nested == 0 && heartbeat.check().is_ok(),
+        Some(Logged::Configure(_) | Logged::Drop | Logged::Tick) => nested == 0,
+        None => nested == 0 && Query::of(command).is_some(),
+    };
+    is_valid && is_stream_name(command.key) && command.time >= 0
+}
 
-    fn min_version(&self, command: &Command<'_>) -> FeatureVersion {
-        if matches!(Query::of(command), Some(Query::Options)) { FeatureVersion::V3 } else { FeatureVersion::V2 }
-    }
-
-    fn has_revision(&self, command: &Command<'_>) -> bool {
-        Extension::of(command).is_some_and(|extension| matches!(extension.subcommand(), CONFIGURE | ADD))
-    }
-
-    fn is_valid(&self, command: &Command<'_>) -> bool {
-        let nested = Extension::of(command).map_or(0, |extension| extension.commands().count());
-        let is_valid = match Logged::of(command) {
-            Some(Logged::Add(event)) => nested <= 1 && event.check(command.key).is_ok(),
-            Some(Logged::Release { write, .. }) => nested == 1 && is_releasable(&write),
-            Some(Logged::Heartbeat(heartbeat)) => nested == 0 && heartbeat.check().is_ok(),
-            Some(Logged::Configure(_) | Logged::Drop | Logged::Tick) => nested == 0,
-            None => nested == 0 && Query::of(command).is_some(),
-        };
-        is_valid && is_stream_name(command.key) && command.time >= 0
-    }
-
-    /// Heartbeats and `DROP` count as nothing, so that a full node can still drain its streams.
-    fn growth_max(&self, command: &Command<'_>) -> usize {
-        match Extension::of(command).map(|extension| extension.subcommand()) {
-            Some(CONFIGURE | ADD) => {
-                let indexes = (3 + DEPENDENCIES_MAX) * INDEX_OVERHEAD_BYTES;
-                STREAM_OVERHEAD_BYTES + indexes + 2 * command.key.len() + 4 * command.value.len()
-            }
-            _ => 0,
-        }
-    }
-
-    fn needs_wall_clock(&self, command: &Command<'_>) -> bool {
-        Extension::of(command).is_some_and(|extension| matches!(extension.subcommand(), ADD | HEARTBEAT))
-    }
-
-    fn new_state(&self) -> Box<dyn ModuleState> {
-        Box::<Streams>::default()
-    }
+fn growth(command: &Command<'_>) -> usize {
+    let indexes = (3 + DEPENDENCIES_MAX) * INDEX_OVERHEAD_BYTES;
+    STREAM_OVERHEAD_BYTES + indexes + 2 * command.key.len() + 4 * command.value.len()
 }

@@ -15,7 +15,8 @@ use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::copying::precopy::Trackers;
-use crate::machine::extension::{Extension, UNKNOWN};
+use crate::machine::descriptor::UNKNOWN;
+use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Garbage, digest_of_record};
 use crate::machine::module::{Append, Context, ModuleState};
@@ -285,7 +286,7 @@ impl ModuleState for Streams {
         match Logged::of(command) {
             None => answer.error(UNKNOWN),
             Some(Logged::Drop) => {
-                let dropped = self.remove(&name).map(|row| row.stream.discard(context.keys.kv.garbage_mut()));
+                let dropped = self.remove(&name).map(|row| row.stream.discard(context.kv.garbage_mut()));
                 answer.int(dropped.is_some().into());
                 context.wake(command.key, None);
             }

@@ -1,13 +1,14 @@
 //! Compare-and-set and compare-and-delete on one string.
 
-use super::{Access, Encoded, Extension, UNKNOWN, Wrapper};
+use super::{Encoded, Extension, UNKNOWN, digest_with, only_nested, open};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items, push_item};
+use crate::machine::descriptor::{Descriptor, Keys, Right, Run};
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::keys::strings::{self, WRONG_TYPE};
 
-pub(super) const MODULE: u8 = 2;
+pub(in crate::machine) const MODULE: u8 = 2;
 const IF_EQUAL: u8 = 0;
 const IF_NOT_EQUAL: u8 = 1;
 
@@ -46,41 +47,38 @@ impl<'a> Condition<'a> {
     /// Returns the condition of a conditional write.
     #[must_use]
     pub fn of(extension: &Extension<'a>) -> Option<Self> {
-        match (extension.module, extension.subcommand) {
-            (MODULE, IF_EQUAL) => Some(Self::Equal(extension.arguments())),
-            (MODULE, IF_NOT_EQUAL) => Some(Self::NotEqual(extension.arguments())),
+        match open(&extension.command, MODULE)? {
+            (IF_EQUAL, value) => Some(Self::Equal(value)),
+            (IF_NOT_EQUAL, value) => Some(Self::NotEqual(value)),
             _ => None,
         }
     }
 }
 
-pub(super) struct Conditionals;
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    matches!(command.subcommand(), IF_EQUAL | IF_NOT_EQUAL).then_some(&WRITE)
+}
 
-impl Wrapper for Conditionals {
-    fn access(&self, subcommand: u8) -> Option<Access> {
-        matches!(subcommand, IF_EQUAL | IF_NOT_EQUAL).then_some(Access::Write)
-    }
+const WRITE: Descriptor = Descriptor {
+    right: Right::Both,
+    is_transactional: true,
+    request_digest: Some(|envelope| digest_with(envelope, envelope.arguments())),
+    ..Descriptor::wrapper("", Keys::Name, is_valid, Run::Write(apply))
+};
 
-    fn is_valid(&self, extension: &Extension<'_>) -> bool {
-        let write = extension.only_command();
-        write.is_some_and(|write| write.op == Op::Set || (write.op == Op::Delete && items(write.value).count() == 1))
-    }
+fn is_valid(envelope: &Command<'_>) -> bool {
+    let write = only_nested(envelope);
+    write.is_some_and(|write| write.op == Op::Set || (write.op == Op::Delete && items(write.value).count() == 1))
+}
 
-    fn apply(
-        &self,
-        kv: &mut Kv,
-        (slot, moment): (Slot, Moment),
-        extension: &Extension<'_>,
-        answer: &mut AnswerSink<'_>,
-    ) {
-        let Some(write) = extension.only_command() else { return answer.error(UNKNOWN) };
-        let item = kv.item(extension.command.key);
-        match strings::text_of(item).map(|text| text == Some(extension.arguments())) {
-            Err(()) => answer.error(WRONG_TYPE),
-            Ok(is_equal) if is_equal == (extension.subcommand == IF_EQUAL) => kv.apply_in(slot, moment, &write, answer),
-            Ok(_) if write.op == Op::Delete => answer.int(0),
-            Ok(_) if write.flags.has(Flags::GET) => strings::get(kv, &write, answer),
-            Ok(_) => answer.nil(),
-        }
+fn apply(kv: &mut Kv, (slot, moment): (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let Some(write) = only_nested(envelope) else { return answer.error(UNKNOWN) };
+    let item = kv.item(envelope.key);
+    match strings::text_of(item).map(|text| text == Some(envelope.arguments())) {
+        Err(()) => answer.error(WRONG_TYPE),
+        Ok(is_equal) if is_equal == (envelope.subcommand() == IF_EQUAL) => kv.apply_in(slot, moment, &write, answer),
+        Ok(_) if write.op == Op::Delete => answer.int(0),
+        Ok(_) if write.flags.has(Flags::GET) => strings::get(kv, &write, answer),
+        Ok(_) => answer.nil(),
     }
 }

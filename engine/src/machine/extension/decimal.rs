@@ -3,16 +3,16 @@
 //! # Bounds
 //! A sum is exact if it and both operands fit 38 digits at a common scale. Otherwise it is the 64-bit binary sum.
 
-use super::{Access, Encoded, Extension, UNKNOWN, Wrapper};
+use super::{Encoded, UNKNOWN, only_nested};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
-use crate::machine::idempotency::request;
+use crate::machine::descriptor::{Descriptor, Keys, Run};
 use crate::machine::keys::hash;
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::keys::strings::{self, FLOAT_TEXT_BYTES_MAX};
 
-pub(super) const MODULE: u8 = 3;
+pub(in crate::machine) const MODULE: u8 = 3;
 const INCREMENT: u8 = 0;
 
 /// Makes an [`Op::IncrementFloat`] or [`Op::HashIncrementFloat`] use decimal arithmetic.
@@ -21,29 +21,27 @@ pub fn exact(increment: &Command<'_>) -> Encoded {
     Encoded::around([MODULE, INCREMENT], b"", increment)
 }
 
-pub(super) struct Decimals;
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    (command.subcommand() == INCREMENT).then_some(&WRITE)
+}
 
-impl Wrapper for Decimals {
-    fn access(&self, subcommand: u8) -> Option<Access> {
-        (subcommand == INCREMENT).then_some(Access::Write)
-    }
+const WRITE: Descriptor = Descriptor {
+    is_transactional: true,
+    // That of the plain increment: a request may be sent before an upgrade is finalized and retried after it.
+    request_digest: Some(|envelope| only_nested(envelope).map_or(0, |command| command.request_digest())),
+    ..Descriptor::wrapper("", Keys::None, is_valid, Run::Write(apply))
+};
 
-    fn is_valid(&self, extension: &Extension<'_>) -> bool {
-        let op = extension.only_command().map(|command| command.op);
-        extension.arguments().is_empty() && matches!(op, Some(Op::IncrementFloat | Op::HashIncrementFloat))
-    }
+fn is_valid(envelope: &Command<'_>) -> bool {
+    let op = only_nested(envelope).map(|command| command.op);
+    envelope.arguments().is_empty() && matches!(op, Some(Op::IncrementFloat | Op::HashIncrementFloat))
+}
 
-    fn apply(&self, kv: &mut Kv, _: (Slot, Moment), extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
-        match extension.only_command() {
-            Some(command) if command.op == Op::IncrementFloat => strings::increment_float(kv, &command, sum, answer),
-            Some(command) => hash::increment_float(kv, &command, sum, answer),
-            None => answer.error(UNKNOWN),
-        }
-    }
-
-    /// That of the plain increment: a request may be sent before an upgrade is finalized and retried after it.
-    fn request_digest(&self, extension: &Extension<'_>) -> u64 {
-        extension.only_command().map_or(0, |command| request::digest_of(&command))
+fn apply(kv: &mut Kv, _: (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    match only_nested(envelope) {
+        Some(command) if command.op == Op::IncrementFloat => strings::increment_float(kv, &command, sum, answer),
+        Some(command) => hash::increment_float(kv, &command, sum, answer),
+        None => answer.error(UNKNOWN),
     }
 }
 

@@ -3,14 +3,15 @@
 //! A read or write wraps a plain `GET` or `SET` and executes like it; only the leader looks at the quorum. The other
 //! commands are for the daemon, which intercepts them before they reach a group.
 
-use super::{Access, Encoded, Extension, Wrapper};
+use super::{Encoded, digest_with, only_nested, open};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op};
+use crate::machine::descriptor::{Descriptor, Keys, Run};
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::protocol::quorum_config::{QuorumConfig, ReadOptions, ReadQuorum, WriteQuorum};
 
-pub(super) const MODULE: u8 = 6;
+pub(in crate::machine) const MODULE: u8 = 6;
 const GET: u8 = 0;
 const SET: u8 = 1;
 const STATUS: u8 = 2;
@@ -73,9 +74,9 @@ impl<'a> QuorumCommand<'a> {
                 };
                 Encoded::around([MODULE, SET], &arguments, &Command { value, ..Command::new(Op::Set, key) })
             }
-            Self::Status => Encoded::new([MODULE, STATUS], b"", b"", b""),
-            Self::Configure(config) => Encoded::new([MODULE, CONFIGURE], b"", &<[u8; 4]>::from(config), b""),
-            Self::Advise => Encoded::new([MODULE, ADVISE], b"", b"", b""),
+            Self::Status => Encoded::new([MODULE, STATUS], b"", b"", None),
+            Self::Configure(config) => Encoded::new([MODULE, CONFIGURE], b"", &<[u8; 4]>::from(config), None),
+            Self::Advise => Encoded::new([MODULE, ADVISE], b"", b"", None),
         }
     }
 
@@ -83,7 +84,7 @@ impl<'a> QuorumCommand<'a> {
     #[inline]
     #[must_use]
     pub fn of(command: &Command<'a>) -> Option<Self> {
-        Self::decode(&Extension::of(command).filter(|extension| extension.module == MODULE)?)
+        open(command, MODULE).and_then(|_| Self::decode(command))
     }
 
     /// As [`QuorumCommand::of`], for encoded bytes. Costs one comparison for a command that is no extension.
@@ -94,9 +95,9 @@ impl<'a> QuorumCommand<'a> {
         Self::of(&Command::decode(bytes).ok()?)
     }
 
-    fn decode(extension: &Extension<'a>) -> Option<Self> {
-        let nested = |op| extension.only_command().filter(|command| command.op == op && command.flags == Flags(0));
-        match (extension.subcommand, extension.arguments()) {
+    fn decode(envelope: &Command<'a>) -> Option<Self> {
+        let nested = |op| only_nested(envelope).filter(|command| command.op == op && command.flags == Flags(0));
+        match (envelope.subcommand(), envelope.arguments()) {
             (GET, &[kind, count, stale @ (0 | 1)]) => {
                 let quorum = match (kind, count) {
                     (0, 0) => ReadQuorum::Default,
@@ -119,7 +120,7 @@ impl<'a> QuorumCommand<'a> {
                 };
                 nested(Op::Set).map(|Command { key, value, .. }| Self::Set { key, value, quorum })
             }
-            _ if extension.commands().next().is_some() => None,
+            _ if envelope.nested().next().is_some() => None,
             (STATUS, []) => Some(Self::Status),
             (CONFIGURE, config) => QuorumConfig::decode(config).map(Self::Configure),
             (ADVISE, []) => Some(Self::Advise),
@@ -128,43 +129,37 @@ impl<'a> QuorumCommand<'a> {
     }
 }
 
-pub(super) struct Quorums;
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    COMMANDS.get(usize::from(command.subcommand()))
+}
 
-impl Wrapper for Quorums {
-    fn access(&self, subcommand: u8) -> Option<Access> {
-        match subcommand {
-            GET | STATUS | ADVISE => Some(Access::Read),
-            SET | CONFIGURE => Some(Access::Write),
-            _ => None,
-        }
+/// By subcommand.
+const COMMANDS: &[Descriptor] = &[
+    row("quorum.get", Keys::Name, Run::Read(read)),
+    row("quorum.set", Keys::Name, Run::Write(apply)),
+    row("quorum|config", Keys::None, Run::Read(read)),
+    row("quorum|config", Keys::None, Run::Write(apply)),
+    row("quorum|advise", Keys::None, Run::Read(read)),
+];
+
+const fn row(name: &'static str, keys: Keys, run: Run) -> Descriptor {
+    Descriptor {
+        // Leaves out W, so that a retry may wait for other replicas.
+        request_digest: Some(|envelope| digest_with(envelope, &[])),
+        ..Descriptor::wrapper(name, keys, |envelope| QuorumCommand::of(envelope).is_some(), run)
     }
+}
 
-    fn is_valid(&self, extension: &Extension<'_>) -> bool {
-        QuorumCommand::decode(extension).is_some()
+fn apply(kv: &mut Kv, (slot, moment): (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    match only_nested(envelope) {
+        Some(set) => kv.apply_in(slot, moment, &set, answer),
+        None => answer.error(NEEDS_DAEMON),
     }
+}
 
-    fn apply(
-        &self,
-        kv: &mut Kv,
-        (slot, moment): (Slot, Moment),
-        extension: &Extension<'_>,
-        answer: &mut AnswerSink<'_>,
-    ) {
-        match extension.only_command() {
-            Some(set) => kv.apply_in(slot, moment, &set, answer),
-            None => answer.error(NEEDS_DAEMON),
-        }
-    }
-
-    fn read(&self, kv: &Kv, moment: Moment, extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
-        match extension.only_command() {
-            Some(get) => kv.read(moment, &get, answer),
-            None => answer.error(NEEDS_DAEMON),
-        }
-    }
-
-    /// Leaves out W, so that a retry may wait for other replicas.
-    fn request_digest(&self, extension: &Extension<'_>) -> u64 {
-        extension.digest_with(&[])
+fn read(kv: &Kv, moment: Moment, envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    match only_nested(envelope) {
+        Some(get) => kv.read(moment, &get, answer),
+        None => answer.error(NEEDS_DAEMON),
     }
 }

@@ -1,12 +1,10 @@
 //! Commands that the [router](crate::shard::router) answers. They never reach a log or a state machine.
 
-use super::{Access, ENVELOPE, Extension, UNKNOWN, Wrapper};
-use crate::base::ids::Slot;
-use crate::machine::answer::AnswerSink;
+use super::{ENVELOPE, open};
 use crate::machine::command::{Command, Op};
-use crate::machine::keys::kv::{Kv, Moment};
+use crate::machine::descriptor::{Descriptor, INTERNAL, Keys};
 
-pub(super) const MODULE: u8 = 7;
+pub(in crate::machine) const MODULE: u8 = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -25,8 +23,8 @@ impl Kind {
     /// Returns the kind and the arguments of a routing command.
     #[inline]
     pub(crate) fn of<'a>(command: &Command<'a>) -> Option<(Self, &'a [u8])> {
-        let extension = Extension::of(command).filter(|extension| extension.module == MODULE)?;
-        Some((*KINDS.get(usize::from(extension.subcommand))?, extension.arguments()))
+        let (subcommand, arguments) = open(command, MODULE)?;
+        Some((*KINDS.get(usize::from(subcommand))?, arguments))
     }
 
     /// Returns the command. `value` is one item, the arguments.
@@ -36,18 +34,11 @@ impl Kind {
     }
 }
 
-pub(super) struct Routing;
-
-impl Wrapper for Routing {
-    fn access(&self, subcommand: u8) -> Option<Access> {
-        (usize::from(subcommand) < KINDS.len()).then_some(Access::Read)
-    }
-
-    fn is_valid(&self, extension: &Extension<'_>) -> bool {
-        extension.commands().next().is_none()
-    }
-
-    fn apply(&self, _: &mut Kv, _: (Slot, Moment), _: &Extension<'_>, answer: &mut AnswerSink<'_>) {
-        answer.error(UNKNOWN);
-    }
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    Kind::of(command).map(|_| &QUERY)
 }
+
+const QUERY: Descriptor = Descriptor {
+    is_valid: Some(|envelope| envelope.nested().next().is_none()),
+    ..Descriptor::read(INTERNAL, Keys::None)
+};

@@ -15,16 +15,16 @@
 //!  key        the first key written, whose lease decides about staging
 //! ```
 
-use super::{Access, Encoded, Extension, Wrapper, conditional, decimal, push_command, set_value_limit};
+use super::{Encoded, Extension, digest_with, push_command, set_value_limit};
 use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, HEAD_BYTES, Op, TIME_AT, count_items, items, push_item};
+use crate::machine::descriptor::{Descriptor, Keys, Run};
 use crate::machine::keys::kv::{Kv, Moment};
 use crate::machine::keys::strings::STRING_BYTES_MAX;
-use crate::machine::leases::staged::can_wait;
 use crate::machine::table::numbers;
 
-pub(super) const MODULE: u8 = 1;
+pub(in crate::machine) const MODULE: u8 = 1;
 const EXECUTE: u8 = 0;
 const READ: u8 = 1;
 const ABORTED: i64 = -1;
@@ -59,12 +59,7 @@ impl Transaction {
     /// Whether a transaction may contain `command`: a read or write of named strings or hashes.
     #[must_use]
     pub fn accepts(command: &Command<'_>) -> bool {
-        if let Some(extension) = Extension::of(command) {
-            return matches!(extension.module, conditional::MODULE | decimal::MODULE);
-        }
-        can_wait(command)
-            || command.op.reads_keys()
-            || matches!(command.op, Op::TimeToLive | Op::ExpireTime | Op::HashScan)
+        command.descriptor().is_transactional
     }
 
     /// Aborts the transaction if `key` has changed after entry `seen`, the position in the reply to a read of it.
@@ -83,7 +78,7 @@ impl Transaction {
         let commands = || items(&self.commands).filter_map(|bytes| Command::decode(bytes).ok());
         let logged = first_written(commands()).or_else(|| watches_in(&self.watches).next().map(|(key, _)| key));
         let key = logged.or_else(|| commands().next().map(|read| read.routing_key())).unwrap_or_default();
-        Encoded::new([MODULE, if logged.is_some() { EXECUTE } else { READ }], key, &self.watches, &self.commands)
+        Encoded::with_list([MODULE, if logged.is_some() { EXECUTE } else { READ }], key, &self.watches, &self.commands)
     }
 }
 
@@ -100,7 +95,7 @@ impl Extension<'_> {
     /// Whether this is a transaction.
     #[must_use]
     pub fn is_transaction(&self) -> bool {
-        self.module == MODULE
+        self.command.module() == MODULE
     }
 
     /// Whether this is a transaction that the leader has aborted: it has no effect.
@@ -117,7 +112,7 @@ pub(crate) fn within<'a>(command: &Command<'a>) -> Option<Extension<'a>> {
 
 /// Returns the keys that a command watches, each with the entry at which it was read.
 pub fn watches<'a>(command: &Command<'a>) -> impl Iterator<Item = (&'a [u8], EntryId)> + use<'a> {
-    watches_in(within(command).map_or(&[], |transaction| transaction.arguments()))
+    watches_in(within(command).map_or(&[], |transaction| transaction.command.arguments()))
 }
 
 /// What the leader has found out about the watched keys.
@@ -148,55 +143,54 @@ pub(crate) fn decided(command: &Command<'_>, verdict: Verdict, limits: Limits) -
     bytes
 }
 
-pub(super) struct Transactions;
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    COMMANDS.get(usize::from(command.subcommand()))
+}
 
-impl Wrapper for Transactions {
-    fn access(&self, subcommand: u8) -> Option<Access> {
-        match subcommand {
-            EXECUTE => Some(Access::Write),
-            READ => Some(Access::Read),
-            _ => None,
-        }
-    }
+/// By subcommand.
+const COMMANDS: &[Descriptor] = &[row(Run::Write(apply)), row(Run::Read(read))];
 
-    fn is_valid(&self, extension: &Extension<'_>) -> bool {
-        let (watched, written) = (watches_in(extension.arguments()).count(), first_written(extension.commands()));
-        count_items(extension.arguments()) == Some(watched)
-            && watched.max(extension.commands().count()) <= COMMANDS_MAX
-            && extension.commands().all(|command| Transaction::accepts(&command))
-            && extension.commands().filter(|command| command.op == Op::HashScan).count() <= SCANS_MAX
-            && written.is_none_or(|key| key == extension.command.key)
-            && (extension.subcommand == EXECUTE) == (watched > 0 || written.is_some())
-    }
-
-    fn apply(&self, kv: &mut Kv, at: (Slot, Moment), extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
-        if extension.is_aborted() {
-            return answer.nil();
-        }
-        let bytes_max = usize::try_from(extension.command.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
-        if !answer.try_within(bytes_max, |answer| kv.batch(|kv| execute(kv, at, extension, answer))) {
-            answer.error(REPLY_DROPPED);
-        }
-    }
-
-    fn read(&self, kv: &Kv, moment: Moment, extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
-        answer.array(extension.commands().count());
-        for command in extension.commands() {
-            if answer.has_room() {
-                kv.read(moment, &command, answer);
-            }
-        }
-    }
-
-    /// Leaves out the watches: a retry on a new connection cannot repeat them.
-    fn request_digest(&self, extension: &Extension<'_>) -> u64 {
-        extension.digest_with(b"")
+const fn row(run: Run) -> Descriptor {
+    Descriptor {
+        has_revision: true,
+        // Leaves out the watches: a retry on a new connection cannot repeat them.
+        request_digest: Some(|envelope| digest_with(envelope, b"")),
+        ..Descriptor::wrapper("exec", Keys::None, is_valid, run)
     }
 }
 
-fn execute(kv: &mut Kv, (slot, moment): (Slot, Moment), extension: &Extension<'_>, answer: &mut AnswerSink<'_>) {
-    answer.array(extension.commands().count());
-    for (position, command) in extension.commands().enumerate() {
+fn is_valid(envelope: &Command<'_>) -> bool {
+    let (watched, written) = (watches_in(envelope.arguments()).count(), first_written(envelope.nested()));
+    count_items(envelope.arguments()) == Some(watched)
+        && watched.max(envelope.nested().count()) <= COMMANDS_MAX
+        && envelope.nested().all(|command| Transaction::accepts(&command))
+        && envelope.nested().filter(|command| command.op == Op::HashScan).count() <= SCANS_MAX
+        && written.is_none_or(|key| key == envelope.key)
+        && (envelope.subcommand() == EXECUTE) == (watched > 0 || written.is_some())
+}
+
+fn apply(kv: &mut Kv, at: (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    if envelope.time == ABORTED {
+        return answer.nil();
+    }
+    let bytes_max = usize::try_from(envelope.time).ok().filter(|max| *max > 0).unwrap_or(STRING_BYTES_MAX);
+    if !answer.try_within(bytes_max, |answer| kv.batch(|kv| execute(kv, at, envelope, answer))) {
+        answer.error(REPLY_DROPPED);
+    }
+}
+
+fn read(kv: &Kv, moment: Moment, envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer.array(envelope.nested().count());
+    for command in envelope.nested() {
+        if answer.has_room() {
+            kv.read(moment, &command, answer);
+        }
+    }
+}
+
+fn execute(kv: &mut Kv, (slot, moment): (Slot, Moment), envelope: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    answer.array(envelope.nested().count());
+    for (position, command) in envelope.nested().enumerate() {
         if command.op.is_write() {
             let before = kv.change_count();
             kv.apply_in(slot, moment, &command, answer);

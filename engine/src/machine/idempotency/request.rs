@@ -24,10 +24,8 @@ use crate::base::ids::{EntryId, Epoch, LogIndex, Slot};
 use crate::base::planted;
 use crate::base::time::LogTime;
 use crate::machine::answer::{Answer, AnswerSink};
-use crate::machine::automaton::{MachineVerb, is_stamped};
-use crate::machine::command::{Command, Flags, Op};
+use crate::machine::command::{Command, Op};
 use crate::machine::extension::{Extension, transaction};
-use crate::machine::keys::kv::digest_of_record;
 use crate::machine::table::{Record, SLOT_BYTES_MAX, Table, numbers};
 
 /// How long a session lasts, in nanoseconds of logged time.
@@ -128,12 +126,7 @@ pub(in crate::machine) enum Verdict<'a> {
 }
 
 /// Returns what is known of a request that comes at `time`.
-pub(in crate::machine) fn verdict<'a>(
-    answered: &'a Table<Answered>,
-    slot: Slot,
-    time: LogTime,
-    name: &[u8],
-) -> Verdict<'a> {
+pub(super) fn verdict<'a>(answered: &'a Table<Answered>, slot: Slot, time: LogTime, name: &[u8]) -> Verdict<'a> {
     let Some(session_ms) = session_of(name) else { return Verdict::NoSession };
     if session_ms.saturating_mul(1_000_000) > time.0 {
         return Verdict::NoSession;
@@ -145,7 +138,7 @@ pub(in crate::machine) fn verdict<'a>(
 }
 
 /// Stores the reply to an executed request, unless it is a retryable `OVERLOAD`.
-pub(in crate::machine) fn keep(
+pub(super) fn keep(
     answered: &mut Table<Answered>,
     at: (Slot, EntryId),
     name: &[u8],
@@ -162,7 +155,7 @@ pub(in crate::machine) fn keep(
         _ if answer.len() > ANSWER_BYTES_MAX => Kept::TooLong,
         _ => Kept::Answer(answer.into()),
     };
-    put(answered, at, name, digest_of(command), kept);
+    put(answered, at, name, command.request_digest(), kept);
 }
 
 fn put(answered: &mut Table<Answered>, (slot, id): (Slot, EntryId), name: &[u8], command: u64, kept: Kept) {
@@ -175,23 +168,10 @@ fn refusal(answer: &[u8]) -> Option<&[u8]> {
     if let Some((Answer::Error(text), _)) = Answer::read(answer) { Some(text) } else { None }
 }
 
-/// Digests a command without the fields that nodes fill in on each attempt: the deadline and the value size limit.
-pub(in crate::machine) fn digest_of(command: &Command<'_>) -> u64 {
-    if let Some(extension) = Extension::of(command) {
-        return extension.request_digest();
-    }
-    let ends = matches!(command.op, Op::Set | Op::GetExpire | Op::Expire) && command.flags.has(Flags::TTL);
-    let number = if ends || command.op == Op::Append { 0 } else { command.number };
-    // A retry may be stamped although the first attempt, before an upgrade, was not.
-    let flags = if is_stamped(command) { MachineVerb::Apply as u8 } else { command.flags.0 };
-    let content = digest_of_record(flags, command.key, command.value);
-    digest_of_record(command.op as u8, &number.to_le_bytes(), &content.to_le_bytes())
-}
-
 impl Answered {
     /// Answers a request again.
-    pub(in crate::machine) fn repeat(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-        let is_same = self.command == digest_of(command);
+    pub(super) fn repeat(&self, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        let is_same = self.command == command.request_digest();
         match &self.kept {
             Kept::Answer(_) | Kept::TooLong | Kept::Aborted if !is_same => answer.error_with(|| {
                 format!("DUPLICATE this id was used for another command, in entry {}; nothing was done now", self.id)
@@ -212,7 +192,7 @@ impl Answered {
 }
 
 /// Refuses a request whose answer there would be no room for.
-pub(in crate::machine) fn refuse_full(answer: &mut AnswerSink<'_>) {
+pub(super) fn refuse_full(answer: &mut AnswerSink<'_>) {
     answer.error_with(|| {
         format!(
             "OVERLOAD 1000000 retry after so many microseconds: {} MiB of answers are kept for requests under the tag of this key",
@@ -222,7 +202,7 @@ pub(in crate::machine) fn refuse_full(answer: &mut AnswerSink<'_>) {
 }
 
 /// Refuses a request whose session has expired.
-pub(in crate::machine) fn refuse_over(answer: &mut AnswerSink<'_>) {
+pub(super) fn refuse_over(answer: &mut AnswerSink<'_>) {
     answer.error(
         "FORGOTTEN the session of this request is over: it may have been executed, and is not any more; open another one \
          (REQUEST.SESSION) for what is to be done now",
@@ -230,7 +210,7 @@ pub(in crate::machine) fn refuse_over(answer: &mut AnswerSink<'_>) {
 }
 
 /// Refuses a request whose id has no valid session.
-pub(in crate::machine) fn refuse_unknown(answer: &mut AnswerSink<'_>) {
+pub(super) fn refuse_unknown(answer: &mut AnswerSink<'_>) {
     answer.error(
         "NOSESSION nothing was done: the id of a request is SESSION-NAME, with a session that REQUEST.SESSION has opened for the \
          same slot",
@@ -238,7 +218,7 @@ pub(in crate::machine) fn refuse_unknown(answer: &mut AnswerSink<'_>) {
 }
 
 /// Prevents a request from executing, unless it already has, and answers its status.
-pub(in crate::machine) fn close(
+pub(super) fn close(
     answered: &mut Table<Answered>,
     slot: Slot,
     (id, time): (EntryId, LogTime),
@@ -261,12 +241,7 @@ pub(in crate::machine) fn forget_due(answered: &Table<Answered>, time: LogTime) 
 /// Forgets all answers up to the one that a command of the leader names, in the order of time, slot and name.
 ///
 /// A count would not be deterministic, because a replica that is installing a snapshot lacks some of them.
-pub(in crate::machine) fn forget(
-    answered: &mut Table<Answered>,
-    slot: Slot,
-    command: &Command<'_>,
-    answer: &mut AnswerSink<'_>,
-) {
+pub(super) fn forget(answered: &mut Table<Answered>, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
     let last = (LogTime(u64::try_from(command.time).unwrap_or(0)), slot, command.value);
     let due = answered.due(last.0).filter(|due| *due <= last);
     let due: Vec<(Slot, Vec<u8>)> = due.map(|(_, slot, name)| (slot, name.to_vec())).collect();

@@ -76,13 +76,13 @@ impl Record for SourceProgress {
 }
 
 /// Whether a message is a duplicate.
-pub(in crate::machine) fn is_known(
-    brought: &Table<SourceProgress>,
+pub(super) fn is_known(
+    sources: &Table<SourceProgress>,
     slot: Slot,
     (source, number): (&[u8], u64),
     turn: Turn,
 ) -> bool {
-    brought.get(slot, source).is_some_and(|last| match turn {
+    sources.get(slot, source).is_some_and(|last| match turn {
         Turn::InOrder | Turn::Ahead => number <= last.number,
         Turn::Settled => Some(number) <= last.in_order,
     })
@@ -97,13 +97,8 @@ pub fn is_passing(why: &[u8]) -> bool {
 }
 
 /// Notes a message that has had its effect.
-pub(in crate::machine) fn note(
-    brought: &mut Table<SourceProgress>,
-    slot: Slot,
-    (source, number): (&[u8], u64),
-    turn: Turn,
-) {
-    brought.change(slot, source, |last| {
+pub(super) fn note(sources: &mut Table<SourceProgress>, slot: Slot, (source, number): (&[u8], u64), turn: Turn) {
+    sources.change(slot, source, |last| {
         let last = last.get_or_insert(SourceProgress { number, in_order: None });
         last.number = last.number.max(number);
         if turn != Turn::Ahead {
@@ -115,17 +110,17 @@ pub(in crate::machine) fn note(
 /// Called when `write` is queued behind `waiting`. If none of those shares its source, everything applied from that
 /// source precedes it and now counts as in order.
 pub(in crate::machine) fn catch_up<'a>(
-    brought: &mut Table<SourceProgress>,
+    sources: &mut Table<SourceProgress>,
     slot: Slot,
     write: &Command<'_>,
     mut waiting: impl Iterator<Item = Command<'a>>,
 ) {
     let Some(source) = source_in(write) else { return };
-    let ahead = brought.get(slot, source).filter(|last| last.in_order != Some(last.number)).map(|last| last.number);
+    let ahead = sources.get(slot, source).filter(|last| last.in_order != Some(last.number)).map(|last| last.number);
     if let Some(number) = ahead
         && !waiting.any(|other| source_in(&other) == Some(source))
     {
-        note(brought, slot, (source, number), Turn::InOrder);
+        note(sources, slot, (source, number), Turn::InOrder);
     }
 }
 

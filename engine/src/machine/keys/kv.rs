@@ -49,7 +49,7 @@ use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items};
 use crate::machine::copying::scrub::ScrubCursor;
 use crate::machine::copying::snapshot::Coverage;
-use crate::machine::extension::Extension;
+use crate::machine::descriptor::{Run, UNKNOWN};
 
 pub(crate) use captured::{Captured, CapturedEffect};
 pub(crate) use fields::{Fields, OwnedFields};
@@ -254,8 +254,8 @@ impl Kv {
             Op::Flush => self.flush(answer),
             Op::Expired => self.expired(command, answer),
             _ => {
-                if let Some(extension) = Extension::of(command).filter(|_| command.op.is_write()) {
-                    return extension.apply(self, (slot, moment), answer);
+                if let Some(Run::Write(apply)) = command.descriptor().run {
+                    return apply(self, (slot, moment), command, answer);
                 }
                 // A checked write is the only thing the leader appends; an entry that is none changes nothing, on all
                 // replicas alike.
@@ -293,9 +293,10 @@ impl Kv {
             Op::Keys => self.keys(moment, answer),
             Op::Count => answer.count(self.live_count(moment)),
             Op::RandomKey => self.random_key(moment, command.number, answer),
-            _ => match Extension::of(command).filter(|_| !command.op.is_write()) {
-                Some(extension) => extension.read(self, moment, answer),
-                None => answer.error("ERR not a read"),
+            _ => match command.descriptor().run {
+                Some(Run::Read(read)) => read(self, moment, command, answer),
+                _ if command.is_extension() && !command.op.is_write() => answer.error(UNKNOWN),
+                _ => answer.error("ERR not a read"),
             },
         }
     }

@@ -6,7 +6,6 @@ use super::kv::{Item, Kv, Moment, OwnedValue, Value, deadline_after};
 use crate::base::ids::Slot;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, items};
-use crate::machine::growth::range_end;
 
 /// Largest string the state machine makes, in bytes: the same on every replica, whatever limits a node is configured
 /// with. Leaders refuse earlier.
@@ -295,6 +294,12 @@ pub(in crate::machine) fn get_expire(kv: &mut Kv, moment: Moment, command: &Comm
     } else if is_string {
         kv.put_deadline(command.key, None);
     }
+}
+
+/// Returns how long a string is at least after a [`Op::SetRange`]; `None` if that writes nothing.
+pub(crate) fn range_end(command: &Command<'_>) -> Option<usize> {
+    let offset = usize::try_from(command.number).ok()?;
+    (!command.value.is_empty()).then_some(offset.saturating_add(command.value.len()))
 }
 
 #[cfg(test)]

@@ -30,8 +30,8 @@ use crate::base::planted;
 use crate::base::slots::hash_tag;
 use crate::base::time::{LogTime, nanos};
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Command, Op, items};
-use crate::machine::extension::Extension;
+use crate::machine::command::{Command, Op};
+use crate::machine::descriptor::Fencing;
 use crate::machine::keys::key::Key;
 use crate::machine::table::{Record, Table, numbers};
 
@@ -277,27 +277,16 @@ pub(in crate::machine) fn check(
     fence: Option<EntryId>,
     command: &Command<'_>,
 ) -> Result<(), Fenced> {
-    // A key's expiry was authorized when it was set.
-    if command.op == Op::Expired {
-        return Ok(());
+    let descriptor = command.descriptor();
+    match descriptor.fencing {
+        Fencing::Required => descriptor.keys.of(command).try_for_each(|key| check_key(leases, at, fence, key)),
+        Fencing::Optional if fence.is_some() => check_key(leases, at, fence, command.key),
+        Fencing::Nested => command.nested().try_for_each(|nested| check(leases, at, fence, &nested)),
+        Fencing::Optional | Fencing::Exempt => Ok(()),
     }
-    if let Some(extension) = Extension::of(command) {
-        let mut writes = extension.commands().filter(|nested| nested.op.is_write());
-        return writes.try_for_each(|write| check(leases, at, fence, &write));
-    }
-    if !command.op.keys_are_items() {
-        return check_key(leases, at, fence, command.key);
-    }
-    let step = if command.op == Op::SetMany { 2 } else { 1 };
-    items(command.value).step_by(step).try_for_each(|key| check_key(leases, at, fence, key))
 }
 
-pub(in crate::machine) fn check_key(
-    leases: &Table<Lease>,
-    at: At,
-    fence: Option<EntryId>,
-    key: &[u8],
-) -> Result<(), Fenced> {
+fn check_key(leases: &Table<Lease>, at: At, fence: Option<EntryId>, key: &[u8]) -> Result<(), Fenced> {
     let tag = hash_tag(key);
     let lease = leases.get(at.slot, tag);
     match held_of(lease) {
@@ -354,7 +343,7 @@ pub(in crate::machine) fn is_held_by_requester(
 }
 
 /// Whether the arguments of a command about a lease are within their bounds.
-pub(in crate::machine) fn is_valid(command: &Command<'_>) -> bool {
+pub(super) fn is_valid(command: &Command<'_>) -> bool {
     let ttl_range = nanos(LEASE_TTL_MIN)..=nanos(LEASE_TTL_MAX);
     let is_ttl = u64::try_from(command.number).is_ok_and(|ttl| ttl_range.contains(&ttl));
     let is_holder = (1..=HOLDER_BYTES_MAX).contains(&command.value.len());
@@ -393,7 +382,7 @@ pub(in crate::machine) fn refuse(leases: &Table<Lease>, slot: Slot, resource: &[
 
 /// Applies a lease command and returns the notification to publish, if any. After a release, the caller handles the
 /// staged writes and writes the reply.
-pub(in crate::machine) fn apply(
+pub(super) fn apply(
     leases: &mut Table<Lease>,
     at: At,
     fence: Option<EntryId>,
@@ -501,7 +490,7 @@ fn end(lease: &mut Option<Lease>) -> Option<EntryId> {
 /// Renews all leases of a holder by an entry; answers how many.
 ///
 /// Cost: as changing each of them.
-pub(in crate::machine) fn renew(leases: &mut Table<Lease>, time: LogTime, holder: &[u8], answer: &mut AnswerSink<'_>) {
+pub(super) fn renew(leases: &mut Table<Lease>, time: LogTime, holder: &[u8], answer: &mut AnswerSink<'_>) {
     let his: Vec<(Slot, Key)> = leases.owned_by(holder).map(|(slot, name, _)| (slot, Key::new(name))).collect();
     for (slot, name) in &his {
         leases.change(*slot, name.as_bytes(), |lease| {
@@ -529,7 +518,7 @@ pub(in crate::machine) fn count_of(
 }
 
 /// Returns a due lease's logged deadline if it has expired at `time`, counting renewals. Otherwise postpones the check.
-pub(in crate::machine) fn check_expiry(
+pub(super) fn check_expiry(
     leases: &mut Table<Lease>,
     renewals: &Renewals,
     time: LogTime,
@@ -554,7 +543,7 @@ pub(in crate::machine) fn overdue(
 }
 
 /// Answers a resource's lease status, or nil if it is neither leased nor protected.
-pub(in crate::machine) fn read(
+pub(super) fn read(
     (leases, renewals): (&Table<Lease>, &Renewals),
     slot: Slot,
     time: LogTime,
@@ -578,7 +567,7 @@ pub(in crate::machine) fn read(
 }
 
 /// Answers all held leases with their resources.
-pub(in crate::machine) fn list(leases: &Table<Lease>, renewals: &Renewals, time: LogTime, answer: &mut AnswerSink<'_>) {
+pub(super) fn list(leases: &Table<Lease>, renewals: &Renewals, time: LogTime, answer: &mut AnswerSink<'_>) {
     let held = || leases.iter().filter_map(|(_, name, lease)| Some((name, lease.held.as_ref()?)));
     let held = || held().filter(|(_, held)| !held.is_over(renewals, time));
     answer.array(held().count());

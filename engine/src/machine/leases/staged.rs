@@ -18,7 +18,6 @@ use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, push_item};
 use crate::machine::growth::growth_max;
-use crate::machine::registry::module_of;
 use crate::machine::table::{AnyTable as _, Record, Table, numbers};
 
 /// Most writes that are staged under one lease.
@@ -54,7 +53,7 @@ impl Record for Staged {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let ([time], command) = numbers(bytes)?;
-        let is_one = Command::check(command).is_ok_and(|command| can_wait(&command));
+        let is_one = Command::check(command).is_ok_and(|command| command.is_deferrable());
         is_one.then(|| Self { time: LogTime(time), command: command.into() })
     }
 
@@ -65,13 +64,6 @@ impl Record for Staged {
     fn reserved_bytes(&self) -> usize {
         growth_max(&self.command())
     }
-}
-
-/// Whether a command can be deferred: a client's write to named keys.
-pub(in crate::machine) fn can_wait(command: &Command<'_>) -> bool {
-    let is_wrapped = || command.is_extension() && command.op.is_write() && module_of(command).is_none();
-    let writes_keys = command.op.writes_keys() || is_wrapped();
-    writes_keys && !command.op.is_keyless() && !command.is_internal()
 }
 
 /// Keeps a write aside that is under the lease of `resource`.

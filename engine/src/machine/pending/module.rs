@@ -1,4 +1,4 @@
-//! The waiting list as a [`Module`].
+//! The descriptors of the waiting list, and its module.
 
 use super::{PENDING_ID_BYTES_MAX, Pending, PendingQuestion, PendingVerb};
 use crate::base::ids::Slot;
@@ -6,44 +6,50 @@ use crate::base::slots::slot_of;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items};
-use crate::machine::keys::kv::KEY_OVERHEAD_BYTES;
+use crate::machine::descriptor::{Access, Descriptor, INTERNAL, Keys, Right};
+use crate::machine::growth::record_bytes;
 use crate::machine::leases::lease::NAME_BYTES_MAX;
-use crate::machine::module::{Access, Append, Context, Module, ModuleState};
-use crate::machine::table::{Divisible, RECORD_OVERHEAD_BYTES, Record as _, Table, Totals};
+use crate::machine::module::{Append, Context, ModuleState};
+use crate::machine::table::{Divisible, Record as _, Table, Totals};
 
-pub(in crate::machine) struct WaitingList;
+pub(in crate::machine) type WaitingList = Table<Pending>;
 
-impl Module for WaitingList {
-    fn classify(&self, command: &Command<'_>) -> Option<Access> {
-        Some(if command.op == Op::Pending {
-            if PendingVerb::of(command) == Some(PendingVerb::End) { Access::Internal } else { Access::Write }
-        } else if command.op == Op::PendingInfo && command.flags.0 == PendingQuestion::Await as u8 {
-            Access::BlockingRead
-        } else {
-            Access::Read
-        })
-    }
+pub(in crate::machine) const OPS: &[Op] = &[Op::Pending, Op::PendingInfo, Op::PendingList];
 
-    fn is_valid(&self, command: &Command<'_>) -> bool {
-        command.op != Op::Pending || super::is_valid(command)
-    }
-
-    fn growth_max(&self, command: &Command<'_>) -> usize {
-        RECORD_OVERHEAD_BYTES + KEY_OVERHEAD_BYTES + command.key.len() + 2 * command.value.len()
-    }
-
-    /// A blocked read keeps its key and id in memory.
-    fn oversized(&self, command: &Command<'_>) -> Option<(usize, usize)> {
-        let lengths = [(command.value.len(), PENDING_ID_BYTES_MAX), (command.key.len(), NAME_BYTES_MAX)];
-        lengths.into_iter().find(|(len, max)| command.op == Op::PendingInfo && len > max)
-    }
-
-    fn new_state(&self) -> Box<dyn ModuleState> {
-        Box::<Table<Pending>>::default()
-    }
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others belong to other families")]
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    let asks = |question: PendingQuestion| command.flags.0 == question as u8;
+    Some(match command.op {
+        Op::PendingList => &const { Descriptor::read("waitlist|list", Keys::All) },
+        Op::PendingInfo if asks(PendingQuestion::Why) => &Descriptor { name: "waitlist.why", ..GET },
+        Op::PendingInfo if asks(PendingQuestion::Await) => &Descriptor { name: "waitlist.await", blocks: true, ..GET },
+        Op::PendingInfo => &GET,
+        _ => match PendingVerb::of(command)? {
+            PendingVerb::Submit => &SUBMIT,
+            PendingVerb::Confirm => &Descriptor { name: "waitlist.confirm", ..SUBMIT },
+            PendingVerb::Cancel => &Descriptor { name: "waitlist.cancel", ..SUBMIT },
+            PendingVerb::End => &Descriptor { name: INTERNAL, access: Access::Internal, ..SUBMIT },
+        },
+    })
 }
 
-impl ModuleState for Table<Pending> {
+const SUBMIT: Descriptor = Descriptor {
+    right: Right::Both,
+    is_valid: Some(super::is_valid),
+    ..Descriptor::write("waitlist.submit", Keys::Name, record_bytes)
+};
+
+const GET: Descriptor = Descriptor {
+    // A blocked read keeps its key and id in memory.
+    oversized: |get| {
+        [(get.value.len(), PENDING_ID_BYTES_MAX), (get.key.len(), NAME_BYTES_MAX)]
+            .into_iter()
+            .find(|(len, max)| len > max)
+    },
+    ..Descriptor::read("waitlist.get", Keys::Name)
+};
+
+impl ModuleState for WaitingList {
     fn table(&self) -> &dyn Divisible {
         self
     }

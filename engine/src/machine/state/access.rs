@@ -5,17 +5,18 @@ use crate::base::ids::{EntryId, LogIndex, Slot};
 use crate::base::slots::hash_tag;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
-use crate::machine::command::{Change, Command, Flags, Op};
-use crate::machine::extension::{for_each_plain, transaction};
+use crate::machine::command::{Command, Op};
+use crate::machine::extension::transaction;
 use crate::machine::keys::kv::{Moment, deadline_after};
 use crate::machine::leases::lease::{self, LeaseVerb};
+use crate::machine::leases::lease_end;
 use crate::machine::leases::staged::{self, Staged};
 use crate::machine::proposed;
 
 impl State {
     /// Ends every lease as if it had expired.
     pub(crate) fn end_leases(&mut self, id: EntryId, time: LogTime) {
-        let held = self.leases.due(LogTime(u64::MAX)).map(|(due, slot, resource)| (due, slot, resource.to_vec()));
+        let held = self.leases.table.due(LogTime(u64::MAX)).map(|(due, slot, resource)| (due, slot, resource.to_vec()));
         for (due, slot, resource) in held.collect::<Vec<_>>() {
             self.apply(id, slot, time, &lease_end(&resource, due), &mut AnswerSink::discard());
         }
@@ -52,26 +53,22 @@ impl State {
     /// Returns the staged writes that take effect if `command` succeeds.
     fn released_by(&self, slot: Slot, command: &Command<'_>) -> impl Iterator<Item = &Staged> + use<'_> {
         let releases = command.op == Op::Lease && LeaseVerb::of(command) == Some(LeaseVerb::Release);
-        let writes = (releases && !self.staged.is_empty()).then(|| staged::of(&self.staged, slot, command.key));
+        let writes =
+            (releases && !self.leases.staged.is_empty()).then(|| staged::of(&self.leases.staged, slot, command.key));
         writes.into_iter().flatten().map(|(_, write)| write)
     }
 
     /// Calls `visit` for each key that an [executed](Command::executed) command reads, writes or watches.
     pub(crate) fn visit_keys(&self, slot: Slot, command: &Command<'_>, mut visit: impl FnMut(&[u8])) {
         transaction::watches(command).for_each(|(key, _)| visit(key));
-        let mut visit_plain = |plain: &Command<'_>| {
-            if plain.op.is_write() {
-                plain.changes(|change| {
-                    if let Change::Key(key) = change {
-                        visit(key);
-                    }
-                });
-            } else if transaction::Transaction::accepts(plain) {
-                plain.read_keys().for_each(&mut visit);
+        let mut visit_leaf = |leaf: &Command<'_>| {
+            let keys = leaf.descriptor().keys;
+            if keys.are_values() {
+                keys.of(leaf).for_each(&mut visit);
             }
         };
-        for_each_plain(command, &mut visit_plain);
-        self.released_by(slot, command).for_each(|write| for_each_plain(&write.command(), &mut visit_plain));
+        command.for_each_leaf(&mut visit_leaf);
+        self.released_by(slot, command).for_each(|write| write.command().for_each_leaf(&mut visit_leaf));
     }
 
     /// Calls `visit` for each deadline that an executed command, logged at key time `time`, may give to a key.
@@ -83,9 +80,10 @@ impl State {
     ) {
         let staged = self.released_by(slot, command).map(|write| (write.time, write.command()));
         for (time, write) in staged.chain([(time, *command)]) {
-            for_each_plain(&write, &mut |plain| {
-                if (plain.op == Op::Expire || plain.flags.has(Flags::TTL)) && plain.time > 0 {
-                    visit(plain.key, deadline_after(Moment { time }, plain.time));
+            write.for_each_leaf(&mut |leaf| {
+                let descriptor = leaf.descriptor();
+                if let Some(ttl @ 1..) = (descriptor.ttl)(leaf) {
+                    descriptor.keys.of(leaf).for_each(|key| visit(key, deadline_after(Moment { time }, ttl)));
                 }
             });
         }
@@ -98,14 +96,14 @@ impl State {
         command: &Command<'_>,
         mut end: impl FnMut(Slot, &Command<'_>),
     ) {
-        if self.leases.next_due().is_some_and(|due| due <= time) {
+        if self.leases.table.next_due().is_some_and(|due| due <= time) {
             let mut end_lease = |slot, resource: &[u8]| {
-                if let Some(until) = lease::overdue(&self.leases, &self.renewals, time, (slot, resource)) {
+                if let Some(until) = lease::overdue(&self.leases.table, &self.leases.renewals, time, (slot, resource)) {
                     end(slot, &lease_end(resource, until));
                 }
             };
             if command.op == Op::LeaseRenew {
-                self.leases.owned_by(command.value).for_each(|(slot, resource, _)| end_lease(slot, resource));
+                self.leases.table.owned_by(command.value).for_each(|(slot, resource, _)| end_lease(slot, resource));
             } else if command.op == Op::LeaseInfo || (command.op.is_write() && !command.op.is_keyless()) {
                 end_lease(slot, hash_tag(command.routing_key()));
                 self.visit_keys(slot, command, |key| end_lease(slot, hash_tag(key)));
@@ -117,15 +115,7 @@ impl State {
     }
 }
 
-fn ending(op: Op, key: &[u8], due: LogTime) -> Command<'_> {
-    Command { time: i64::try_from(due.0).unwrap_or(i64::MAX), ..Command::new(op, key) }
-}
-
 /// Returns the command that removes `key` unless its deadline has moved past `due`.
 pub(crate) fn key_end(key: &[u8], due: LogTime) -> Command<'_> {
-    ending(Op::Expired, key, due)
-}
-
-pub(super) fn lease_end(resource: &[u8], due: LogTime) -> Command<'_> {
-    Command { flags: Flags(LeaseVerb::End as u8), ..ending(Op::Lease, resource, due) }
+    Command { time: i64::try_from(due.0).unwrap_or(i64::MAX), ..Command::new(Op::Expired, key) }
 }

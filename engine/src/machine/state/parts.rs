@@ -3,21 +3,27 @@
 use super::State;
 use crate::base::ids::Slot;
 use crate::machine::copying::precopy::{Precopy, Step};
+use crate::machine::idempotency::Requests;
 use crate::machine::table::{AnyTable as _, Changed, Divisible, Part, Push};
 
 impl State {
     /// Iterates over all tables but that of the host's machine, which gives out a slot only as a whole.
     pub(in crate::machine) fn divisible_tables(&self) -> impl Iterator<Item = &dyn Divisible> {
-        let own: [&dyn Divisible; DIVISIBLE] =
-            [&*self.leases, &*self.staged, &*self.answered, &*self.machines, &*self.proposed, &*self.brought];
+        let own: [&dyn Divisible; DIVISIBLE] = [
+            &*self.leases.table,
+            &*self.leases.staged,
+            &*self.requests.answered,
+            &*self.proposed,
+            &*self.requests.sources,
+        ];
         own.into_iter().chain(self.modules.tables())
     }
 
     fn edit_divisible_tables<R>(&mut self, edit: impl FnOnce(&mut [&mut dyn Divisible]) -> R) -> R {
-        let Self { leases, staged, answered, machines, proposed, brought, modules, .. } = self;
+        let Self { leases, requests: Requests { answered, sources }, proposed, modules, .. } = self;
         modules.edit(|states| {
             let own: [&mut dyn Divisible; DIVISIBLE] =
-                [&mut **leases, &mut **staged, &mut **answered, &mut **machines, &mut **proposed, &mut **brought];
+                [&mut *leases.table, &mut *leases.staged, &mut **answered, &mut **proposed, &mut **sources];
             let mut tables = Vec::from(own);
             for state in states {
                 tables.push(state.table_mut());

@@ -36,15 +36,7 @@ impl Request {
     #[doc(hidden)]
     #[must_use]
     pub fn name_of(command: &Command<'_>) -> Option<&'static str> {
-        Some(match Verb::of(command)? {
-            Verb::Get => "vv.get",
-            Verb::Write(Edit::Put(_), ..) => "vv.put",
-            Verb::Write(Edit::Delete, ..) => "vv.del",
-            Verb::Write(Edit::Delta(_), ..) => "vv.delta",
-            Verb::Rule | Verb::SetRule(_) => "vv.policy",
-            Verb::Conflicts(_) => "vv|conflicts",
-            Verb::Sync | Verb::SetPaused(_) => "vv|sync",
-        })
+        Verb::of(command).map(|_| command.descriptor().name)
     }
 
     /// Reads a key. Answers a map of `value`, `siblings`, `vector`, `conflicts` and `context`.
@@ -138,5 +130,29 @@ impl Verb {
             Self::Write(..) | Self::SetRule(_) | Self::SetPaused(_) => Kind::Write,
         };
         (kind == expected).then_some(verb)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Slot;
+
+    #[test]
+    fn each_request_has_the_descriptor_of_its_command() {
+        let (group, level) = (SlotRange { first: Slot(0), last: Slot(0) }, Acknowledge::Commit);
+        for (request, name) in [
+            (Request::get(b"k"), "vv.get"),
+            (Request::put(b"k", b"v", None, level), "vv.put"),
+            (Request::delete(b"k", None, level), "vv.del"),
+            (Request::delta(b"k", 1, level), "vv.delta"),
+            (Request::rule(b"k"), "vv.policy"),
+            (Request::set_rule(b"k", Rule::Siblings), "vv.policy"),
+            (Request::conflicts(group, 1), "vv|conflicts"),
+            (Request::sync(group), "vv|sync"),
+            (Request::pause(group), "vv|sync"),
+        ] {
+            assert_eq!(Request::name_of(&request.command()), Some(name));
+        }
     }
 }

@@ -46,6 +46,8 @@ static FAMILIES: &[&dyn Family] = &[
     // One line per family.
     &backup::Backup,
     &data::automata::Automata,
+    #[cfg(test)]
+    &data::example::Example,
     &data::keys::Hashes,
     &data::keys::Keys,
     &data::keys::Strings,

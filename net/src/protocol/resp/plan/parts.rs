@@ -151,6 +151,9 @@ impl Parts {
         if command.encoded_len() > EXTENSION_BYTES_MAX || command.validate().is_err() {
             return Err(PlanError::TooLarge);
         }
+        if !command.is_together() {
+            return Err(PlanError::CrossSlot);
+        }
         self.push(slot_of(command.key), &command);
         Ok(())
     }

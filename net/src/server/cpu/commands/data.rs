@@ -1,6 +1,8 @@
 //! The families of commands on replicated data.
 
 pub(super) mod automata;
+#[cfg(test)]
+pub(super) mod example;
 pub(super) mod keys;
 pub(super) mod leases;
 pub(super) mod requests;

@@ -1,0 +1,70 @@
+//! The descriptors of the state machine commands, and their module.
+
+use super::{Automaton, Chart, MachineVerb, Occurrence, STEP_BYTES_MAX};
+use crate::base::feature::FeatureVersion;
+use crate::base::slots::slot_of;
+use crate::base::time::LogTime;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, Flags};
+use crate::machine::descriptor::{Descriptor, Fencing, Keys, Right};
+use crate::machine::growth::record_bytes;
+use crate::machine::module::{Context, ModuleState, News};
+use crate::machine::table::{Divisible, Table, Totals};
+
+pub(in crate::machine) type Automata = Table<Automaton>;
+
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+    match (command.op.is_write(), command.flags.0) {
+        (true, verb) => WRITES.get(usize::from(verb)),
+        (false, 0) => Some(&const { Descriptor::read("sm.state", Keys::Name) }),
+        (false, _) => Some(&const { Descriptor::read("sm.history", Keys::Name) }),
+    }
+}
+
+/// By [`MachineVerb`], followed by the [stamped](super::stamped) `Apply`.
+const WRITES: &[Descriptor] = &[
+    Descriptor {
+        name: "sm.define",
+        is_valid: Some(|define| Chart::read(define.value).is_some_and(|chart| chart.fault().is_none())),
+        ..APPLY
+    },
+    APPLY,
+    Descriptor { name: "sm.delete", is_valid: Some(|delete| delete.value.is_empty()), ..APPLY },
+    Descriptor {
+        since: FeatureVersion::V3,
+        // A retry may be stamped although the first attempt, before an upgrade, was not.
+        request_digest: Some(|apply| Command { flags: Flags(MachineVerb::Apply as u8), ..*apply }.request_digest()),
+        ..APPLY
+    },
+];
+
+const APPLY: Descriptor = Descriptor {
+    right: Right::Both,
+    fencing: Fencing::Required,
+    is_valid: Some(|apply| Occurrence::read(apply.value).is_some()),
+    ..Descriptor::write("sm.apply", Keys::Name, |apply| record_bytes(apply) + STEP_BYTES_MAX)
+};
+
+impl ModuleState for Automata {
+    fn table(&self) -> &dyn Divisible {
+        self
+    }
+
+    fn table_mut(&mut self) -> &mut dyn Divisible {
+        self
+    }
+
+    fn totals(&self) -> Totals {
+        Self::totals(self)
+    }
+
+    fn apply(&mut self, context: &mut Context<'_>, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        if let Some(step) = super::apply(self, context.at, command, answer) {
+            context.news.push(News::Moved { machine: command.key.to_vec(), step });
+        }
+    }
+
+    fn read(&self, _time: LogTime, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+        super::read(self, slot_of(command.key), command, answer);
+    }
+}

@@ -1,0 +1,196 @@
+//! What the rest of the system needs to know about a command, declared once by its family. Not a stable API.
+//!
+//! Validation, size limits, permissions, fencing, expiry, invalidation, memory reservation, transactions, change streams and
+//! the feature gate all read [`Command::descriptor`]. A descriptor covers only the command itself: those that are nested in
+//! it have their own.
+
+use std::borrow::Cow;
+
+use super::answer::AnswerSink;
+use super::command::{Command, items};
+use super::keys::kv::{Kv, Moment};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::Slot;
+
+/// The properties of a command. Start from a constructor, and override fields with `..`.
+#[derive(Clone, Copy, Debug)]
+pub struct Descriptor {
+    /// The RESP command whose permission it needs; empty for a wrapper that needs none of its own.
+    pub name: &'static str,
+    /// A second command whose permission it needs.
+    pub also_needs: Option<&'static str>,
+    /// Where its keys are.
+    pub keys: Keys,
+    /// The permission that it needs for them.
+    pub right: Right,
+    pub(super) access: Access,
+    pub(super) fencing: Fencing,
+    /// The feature version that added it, if that is later than its family's.
+    pub(super) since: FeatureVersion,
+    /// The arguments are one or more groups of this many items; 0 if they are no list.
+    pub(crate) group_len: usize,
+    /// Checks untrusted arguments, and which commands are nested. It must bound their depth, as they are validated next.
+    pub(super) is_valid: Option<Property<bool>>,
+    /// The length and the limit of an argument that is too long.
+    pub(crate) oversized: Property<Option<(usize, usize)>>,
+    /// The most bytes that applying it can add, whatever the keys hold. With 0 it is admitted when memory is full.
+    pub(super) growth: Property<usize>,
+    /// The time to live that it may give its keys, in nanoseconds.
+    pub(super) ttl: Property<Option<i64>>,
+    /// Its keyspace event, if that is not its name.
+    pub(crate) event: Option<Property<&'static str>>,
+    /// Emits its records for change streams. The default is one per key, without details.
+    pub(crate) records: for<'a> fn(&Command<'a>, &mut Emit<'a, '_>),
+    /// Replaces [`Command::request_digest`], to leave out what may differ between retries.
+    pub(super) request_digest: Option<Property<u64>>,
+    /// Whether it may wait for `Command::time` nanoseconds.
+    pub(super) blocks: bool,
+    /// Whether a transaction may contain it.
+    pub(super) is_transactional: bool,
+    /// Whether feature version 3 has [revised](super::extension) its rules.
+    pub(super) has_revision: bool,
+    /// Whether the leader's host puts its wall clock into `Command::time`, unless that is set.
+    pub(super) needs_wall_clock: bool,
+    /// Executes an envelope on the keys. Plain operations are dispatched statically, and records by their family.
+    pub(super) run: Option<Run>,
+}
+
+impl Descriptor {
+    /// Of an unknown command, which is invalid.
+    pub(super) const UNKNOWN: Self = Self { is_valid: Some(|_| false), ..Self::read(INTERNAL, Keys::Name) };
+
+    pub(super) const fn read(name: &'static str, keys: Keys) -> Self {
+        Self {
+            name,
+            also_needs: None,
+            keys,
+            right: Right::Read,
+            access: Access::Read,
+            fencing: Fencing::Exempt,
+            since: FeatureVersion::V1,
+            group_len: match keys {
+                Keys::Items => 1,
+                Keys::Pairs => 2,
+                Keys::One | Keys::Name | Keys::All | Keys::None => 0,
+            },
+            is_valid: None,
+            oversized: |_| None,
+            growth: |_| 0,
+            ttl: |_| None,
+            event: None,
+            records: |command, emit| command.descriptor().keys.of(command).for_each(|key| emit(Some(key), Vec::new())),
+            request_digest: None,
+            blocks: false,
+            is_transactional: keys.are_values(),
+            has_revision: false,
+            needs_wall_clock: false,
+            run: None,
+        }
+    }
+
+    pub(super) const fn write(name: &'static str, keys: Keys, growth: Property<usize>) -> Self {
+        let fencing = match keys {
+            Keys::One | Keys::Items | Keys::Pairs => Fencing::Required,
+            Keys::Name => Fencing::Optional,
+            Keys::All | Keys::None => Fencing::Exempt,
+        };
+        Self { right: Right::Write, access: Access::Write, fencing, growth, ..Self::read(name, keys) }
+    }
+
+    /// A write that only the leader appends.
+    pub(super) const fn internal(keys: Keys) -> Self {
+        Self {
+            access: Access::Internal,
+            fencing: Fencing::Exempt,
+            is_transactional: false,
+            ..Self::write(INTERNAL, keys, |_| 0)
+        }
+    }
+
+    /// An envelope that adds a rule to the commands nested in it.
+    pub(super) const fn wrapper(name: &'static str, keys: Keys, is_valid: Property<bool>, run: Run) -> Self {
+        let base = if let Run::Read(_) = run { Self::read(name, keys) } else { Self::write(name, keys, |_| 0) };
+        Self { fencing: Fencing::Nested, is_valid: Some(is_valid), run: Some(run), ..base }
+    }
+}
+
+/// Where the keys of a command are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Keys {
+    /// It accesses the value of `Command::key`.
+    One,
+    /// It accesses the values of all items of its arguments.
+    Items,
+    /// It accesses the values of every other item of its arguments.
+    Pairs,
+    /// It needs permission for `Command::key` but leaves its value alone, as a lease does.
+    Name,
+    /// It concerns the whole group, and needs permission for all keys.
+    All,
+    /// It needs permission for no key.
+    None,
+}
+
+impl Keys {
+    /// Iterates over the keys that `command` names.
+    #[inline]
+    pub fn of<'a>(self, command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let single = matches!(self, Self::One | Self::Name).then_some(command.key);
+        let list = if matches!(self, Self::Items | Self::Pairs) { command.arguments() } else { &[] };
+        single.into_iter().chain(items(list).step_by(if self == Self::Pairs { 2 } else { 1 }))
+    }
+
+    pub(crate) const fn are_values(self) -> bool {
+        matches!(self, Self::One | Self::Items | Self::Pairs)
+    }
+}
+
+/// A permission for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Right {
+    /// To read it.
+    Read,
+    /// To write it.
+    Write,
+    /// For a write whose reply shows something of the value.
+    Both,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    Write,
+    /// A write that is refused from clients.
+    Internal,
+}
+
+/// How a write is checked against the leases of its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fencing {
+    /// A leased or protected key needs the current token.
+    Required,
+    /// It needs no token, but one that it presents must be current.
+    Optional,
+    /// The writes nested in it are checked.
+    Nested,
+    Exempt,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Run {
+    Read(fn(&Kv, Moment, &Command<'_>, &mut AnswerSink<'_>)),
+    /// Its effect on a key must not depend on any other key: a replica that is installing a snapshot holds only some.
+    Write(fn(&mut Kv, (Slot, Moment), &Command<'_>, &mut AnswerSink<'_>)),
+}
+
+type Property<T> = fn(&Command<'_>) -> T;
+
+/// Takes the key of a change, or `None` for any key, and its named details.
+pub(crate) type Emit<'a, 'f> = dyn FnMut(Option<&'a [u8]>, Vec<(&'static str, Cow<'a, [u8]>)>) + 'f;
+
+/// No RESP command has this name, so no user has the permission.
+pub(super) const INTERNAL: &str = "internal";
+
+pub(super) const UNKNOWN: &str = "ERR unknown extension command";

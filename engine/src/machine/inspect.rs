@@ -1,0 +1,217 @@
+//! Properties of a whole command, derived from its [descriptor](super::descriptor) and those of the commands in it.
+
+use std::collections::BTreeSet;
+
+use super::command::{Change, Command, CommandError, Flags, Op, count_items, items};
+use super::descriptor::{Access, Keys};
+use super::extension::{Extension, transaction};
+use super::keys::kv::digest_of_record;
+use super::leases::lease::LeaseVerb;
+use super::proposed;
+use super::registry::family_of;
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::Slot;
+use crate::base::slots::slot_of;
+
+impl<'a> Command<'a> {
+    /// Checks what the type does not: that the items are what the operation takes.
+    ///
+    /// # Errors
+    /// `Items`: they are not.
+    pub fn validate(&self) -> Result<(), CommandError> {
+        let descriptor = self.descriptor();
+        let is_list = |count: usize| count > 0 && count.is_multiple_of(descriptor.group_len);
+        let is_valid = (descriptor.group_len == 0 || count_items(self.arguments()).is_some_and(is_list))
+            && descriptor.is_valid.is_none_or(|is_valid| is_valid(self))
+            && Extension::of(self).is_none_or(|extension| extension.is_valid(descriptor));
+        if is_valid { Ok(()) } else { Err(CommandError::Items { op: self.op }) }
+    }
+
+    /// Whether a cluster at `version` must refuse it, because some node may not understand it.
+    #[inline]
+    #[must_use]
+    pub fn needs_upgrade(&self, version: FeatureVersion) -> bool {
+        version < FeatureVersion::LATEST && version < self.min_version()
+    }
+
+    /// Returns the oldest feature version that has this valid command and every command nested in it.
+    #[must_use]
+    pub fn min_version(&self) -> FeatureVersion {
+        let command = self.executed();
+        let is_revised = Extension::of(&command).is_some_and(|extension| extension.is_revised());
+        let own = command.descriptor().since.max(family_of(&command).since);
+        let own = if is_revised { own.max(FeatureVersion::V3) } else { own };
+        command.nested().map(|nested| nested.min_version()).fold(own, Ord::max)
+    }
+
+    /// Whether only a leader may append the command, such as an expiry.
+    #[must_use]
+    #[inline]
+    pub fn is_internal(&self) -> bool {
+        if self.op == Op::Carry {
+            return self.inner().is_none_or(|inner| inner.descriptor().access == Access::Internal);
+        }
+        self.descriptor().access == Access::Internal
+    }
+
+    /// Whether it, or what it carries, has an expiry in Unix time or needs the wall clock otherwise: see
+    /// [`resolve_absolute`](super::command::resolve_absolute).
+    #[must_use]
+    pub fn is_absolute(&self) -> bool {
+        let has_it = |command: &Self| match Extension::of(command) {
+            Some(extension) => command.lacks_wall_clock() || extension.commands().any(|nested| nested.is_absolute()),
+            None => command.op != Op::Carry && command.flags.has(Flags::ABSOLUTE),
+        };
+        has_it(self) || self.inner().is_some_and(|inner| has_it(&inner))
+    }
+
+    /// Whether it still needs the wall clock in its `time`.
+    pub(crate) fn lacks_wall_clock(&self) -> bool {
+        self.time == 0 && self.descriptor().needs_wall_clock
+    }
+
+    /// Returns the timeout of a blocking command in nanoseconds, or 0 for any other.
+    #[must_use]
+    pub fn patience_ns(&self) -> u64 {
+        if self.descriptor().blocks { u64::try_from(self.time).unwrap_or(0) } else { 0 }
+    }
+
+    /// Returns the command that this one wraps or settles.
+    pub(super) fn inner(&self) -> Option<Command<'a>> {
+        let is_settled = self.op == Op::Settle && self.flags.has(proposed::ACCEPTED);
+        let write = if is_settled { Self::decode(self.value).ok()? } else { *self };
+        if write.op == Op::Carry {
+            return Self::decode(write.value).ok().filter(|inner| inner.op != Op::Carry);
+        }
+        is_settled.then_some(write)
+    }
+
+    /// Returns the keys by name that it may change or watches, each once, in their order.
+    pub(crate) fn changed_keys(&self) -> Vec<&'a [u8]> {
+        let (mut keys, mut known) = (Vec::new(), BTreeSet::new());
+        self.changes(|change| {
+            if let Change::Key(key) = change
+                && known.insert(key)
+            {
+                keys.push(key);
+            }
+        });
+        keys.extend(transaction::watches(self).map(|(key, _)| key).filter(|key| known.insert(key)));
+        keys
+    }
+
+    /// Returns the command to execute, without its envelope.
+    #[must_use]
+    pub fn executed(&self) -> Self {
+        self.inner().unwrap_or(*self)
+    }
+
+    /// Returns the keys that a read names: none if it is about its whole group.
+    pub fn read_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.own_keys().chain(self.nested().filter(|nested| !nested.op.is_write()).flat_map(|read| read.own_keys()))
+    }
+
+    fn own_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        if self.is_leaf() { self.descriptor().keys } else { Keys::None }.of(self)
+    }
+
+    /// Returns the key of a read whose answer depends on what is kept under that key alone.
+    #[must_use]
+    pub fn only_key(&self) -> Option<&'a [u8]> {
+        let mut keys = self.own_keys();
+        keys.next().filter(|_| self.op.reads_keys() && keys.next().is_none())
+    }
+
+    /// Calls `visit` for each key, slot or group that the command may change.
+    pub fn changes(&self, mut visit: impl FnMut(Change<'a>)) {
+        let command = self.executed();
+        if command.is_leaf() {
+            command.own_changes(&mut visit);
+        } else if Extension::of(&command).is_some_and(|extension| !extension.is_aborted() && !extension.defers()) {
+            command.for_each_leaf(&mut |leaf| leaf.own_changes(&mut visit));
+        }
+    }
+
+    fn own_changes(&self, visit: &mut impl FnMut(Change<'a>)) {
+        let keys = self.descriptor().keys;
+        if keys.are_values() && self.op.is_write() {
+            keys.of(self).for_each(|key| visit(Change::Key(key)));
+        } else if self.op == Op::Flush {
+            visit(Change::Group);
+        } else if self.op == Op::Lease && LeaseVerb::of(self) == Some(LeaseVerb::Release) {
+            // Staged writes take effect.
+            visit(Change::Slot);
+        }
+    }
+
+    /// Whether the command changes keys of all slots of its group.
+    pub(crate) fn changes_all(&self) -> bool {
+        self.inner().map_or(self.op, |inner| inner.op) == Op::Flush
+    }
+
+    /// Whether all keys of the command, if it names any, lie in `slot`.
+    ///
+    /// Cost: a checksum of each key.
+    #[must_use]
+    pub fn lies_in(&self, slot: Slot) -> bool {
+        let is_keyless = self.inner().map_or(self.op, |inner| inner.op).is_keyless();
+        is_keyless || (slot_of(self.routing_key()) == slot && self.is_together())
+    }
+
+    /// Whether all keys of the command lie in one slot.
+    ///
+    /// Cost: a checksum of each key if it can name several, else nothing.
+    #[must_use]
+    pub fn is_together(&self) -> bool {
+        let command = self.executed();
+        if !command.is_extension() && !command.op.keys_are_items() {
+            return true;
+        }
+        let (slot, watched) = (slot_of(command.routing_key()), transaction::watches(&command).map(|(key, _)| key));
+        // The first key is the routing key.
+        command.own_keys().skip(1).chain(watched).all(|key| slot_of(key) == slot)
+            && command.nested().all(|nested| nested.lies_in(slot))
+    }
+
+    /// Returns the key that decides the slot: `key`, or the first item.
+    #[must_use]
+    pub fn routing_key(&self) -> &'a [u8] {
+        if let Some(inner) = self.inner() {
+            return inner.routing_key();
+        }
+        if self.op.keys_are_items() { items(self.value).next().unwrap_or_default() } else { self.key }
+    }
+
+    /// Whether it is a plain operation, or an envelope that accesses values itself and so has no nested commands.
+    #[inline]
+    pub(crate) fn is_leaf(&self) -> bool {
+        !self.is_extension() || self.descriptor().keys.are_values()
+    }
+
+    /// Calls `visit` for the command if it is a leaf, and otherwise for the leaves in it.
+    pub(crate) fn for_each_leaf(&self, visit: &mut dyn FnMut(&Self)) {
+        if self.is_leaf() { visit(self) } else { self.nested().for_each(|nested| nested.for_each_leaf(visit)) }
+    }
+
+    /// Whether it can be staged or proposed: a client's write to named keys.
+    pub(super) fn is_deferrable(&self) -> bool {
+        let descriptor = self.descriptor();
+        descriptor.access == Access::Write && (descriptor.keys.are_values() || descriptor.run.is_some())
+    }
+
+    /// Returns a digest that is equal for a request and its retries. It is stored, so it must never change.
+    pub(super) fn request_digest(&self) -> u64 {
+        if let Some(digest) = self.descriptor().request_digest {
+            return digest(self);
+        }
+        if self.is_extension() {
+            let digest = super::extension::digest_with(self, self.arguments());
+            return digest_of_record(self.module(), self.key, &digest.to_le_bytes());
+        }
+        // Nodes fill in the deadline and the value size limit on each attempt.
+        let ends = matches!(self.op, Op::Set | Op::GetExpire | Op::Expire) && self.flags.has(Flags::TTL);
+        let number = if ends || self.op == Op::Append { 0 } else { self.number };
+        let content = digest_of_record(self.flags.0, self.key, self.value);
+        digest_of_record(self.op as u8, &number.to_le_bytes(), &content.to_le_bytes())
+    }
+}
