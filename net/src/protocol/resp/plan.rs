@@ -136,93 +136,16 @@ pub(crate) type Planner = fn(&Request<'_>, &mut Parts) -> Result<Plan, PlanError
 
 /// Returns the planner of a command, or `None` if it is not a data command.
 fn planner_of(id: CommandId) -> Option<Planner> {
-    let planner: Planner = match id {
-        CommandId::Get => strings::get,
-        CommandId::Set => strings::set,
-        CommandId::Setnx => strings::set_if_absent,
-        CommandId::Setex => strings::set_for_seconds,
-        CommandId::Psetex => strings::set_for_milliseconds,
-        CommandId::Getset => strings::get_set,
-        CommandId::Getdel => strings::get_delete,
-        CommandId::Getex => strings::get_expire,
-        CommandId::Getrange => strings::get_range,
-        CommandId::Setrange => strings::set_range,
-        CommandId::Strlen => strings::length,
-        CommandId::Append => strings::append,
-        CommandId::Mget => strings::get_many,
-        CommandId::Mset => strings::set_many,
-        CommandId::Incr => strings::increment,
-        CommandId::Decr => strings::decrement,
-        CommandId::Incrby => strings::increment_by,
-        CommandId::Decrby => strings::decrement_by,
-        CommandId::Incrbyfloat => strings::increment_by_float,
-        CommandId::Del => keys::delete,
-        CommandId::Unlink => keys::unlink,
-        CommandId::Exists | CommandId::Touch => keys::exists,
-        CommandId::Type => keys::type_name,
-        CommandId::CachePeek => keys::held,
-        CommandId::Expire => keys::expire,
-        CommandId::Pexpire => keys::expire_milliseconds,
-        CommandId::Expireat => keys::expire_at,
-        CommandId::Pexpireat => keys::expire_at_milliseconds,
-        CommandId::Ttl => keys::remaining_seconds,
-        CommandId::Pttl => keys::remaining_milliseconds,
-        CommandId::Expiretime => keys::deadline_seconds,
-        CommandId::Pexpiretime => keys::deadline_milliseconds,
-        CommandId::Persist => keys::persist,
-        CommandId::Randomkey => keys::random_key,
-        CommandId::Dbsize => keys::count,
-        CommandId::Flushdb | CommandId::Flushall => keys::flush,
-        CommandId::Keys => scan::keys,
-        CommandId::Scan => scan::scan,
-        CommandId::Hscan => scan::hash_scan,
-        CommandId::Hset => hashes::set,
-        CommandId::Hmset => hashes::set_many,
-        CommandId::Hsetnx => hashes::set_if_absent,
-        CommandId::Hget => hashes::get,
-        CommandId::Hmget => hashes::get_many,
-        CommandId::Hgetall => hashes::get_all,
-        CommandId::Hkeys => hashes::fields,
-        CommandId::Hvals => hashes::values,
-        CommandId::Hlen => hashes::length,
-        CommandId::Hexists => hashes::exists,
-        CommandId::Hdel => hashes::delete,
-        CommandId::Hincrby => hashes::increment,
-        CommandId::Hincrbyfloat => hashes::increment_float,
-        _ => return planner_of_records(id),
-    };
-    Some(planner)
-}
-
-/// Returns the planner of a command on records such as leases, request ids and state machines.
-fn planner_of_records(id: CommandId) -> Option<Planner> {
-    let planner: Planner = match id {
-        CommandId::LeaseGrant => leases::grant,
-        CommandId::LeaseKeepalive => leases::keep_alive,
-        CommandId::LeaseRelease => leases::release,
-        CommandId::LeaseTransfer => leases::transfer,
-        CommandId::LeaseProtect => leases::protect,
-        CommandId::LeaseTtl => leases::time_left,
-        CommandId::LeaseList => leases::list,
-        CommandId::LeaseKeepaliveAll => leases::keep_all_alive,
-        CommandId::RequestSession => requests::session,
-        CommandId::RequestStatus => requests::status,
-        CommandId::RequestClose => requests::close,
-        CommandId::SmDefine => machines::define,
-        CommandId::SmApply => machines::apply,
-        CommandId::SmDelete => machines::delete,
-        CommandId::SmState => machines::state,
-        CommandId::SmHistory => machines::history,
-        CommandId::WaitlistSubmit => waitlist::submit,
-        CommandId::WaitlistCancel => waitlist::cancel,
-        CommandId::WaitlistConfirm => waitlist::confirm,
-        CommandId::WaitlistGet => waitlist::get,
-        CommandId::WaitlistWhy => waitlist::why,
-        CommandId::WaitlistAwait => waitlist::wait_for_end,
-        CommandId::WaitlistList => waitlist::list,
-        _ => return None,
-    };
-    Some(planner)
+    let others = [
+        keys::planner,
+        scan::planner,
+        hashes::planner,
+        leases::planner,
+        requests::planner,
+        machines::planner,
+        waitlist::planner,
+    ];
+    strings::planner(id).or_else(|| others.iter().find_map(|planner| planner(id)))
 }
 
 /// A request being planned.
@@ -265,6 +188,11 @@ impl<'a> Request<'a> {
     pub(crate) fn one(&self, command: Command<'_>, shape: Shape, parts: &mut Parts) -> Result<Plan, PlanError> {
         parts.push(slot_of(command.key), &command);
         Ok(commit(shape))
+    }
+
+    /// Plans an operation that takes only the key of the request, and whose answer is the reply.
+    fn plain(&self, op: Op, parts: &mut Parts) -> Result<Plan, PlanError> {
+        self.one(self.command(op), Shape::Reply, parts)
     }
 
     /// Plans a command on the key of the request, with items behind it.

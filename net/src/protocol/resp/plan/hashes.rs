@@ -3,10 +3,33 @@
 use quorate_engine::machine::command::{Command, Flags, Op, push_item};
 
 use super::number::{check_float, integer};
-use super::{Parts, Plan, PlanError, Request, commit};
+use super::{CommandId, Parts, Plan, PlanError, Planner, Request, commit};
 use crate::protocol::resp::render::Shape;
 
-pub(super) fn set(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+pub(super) fn planner(id: CommandId) -> Option<Planner> {
+    Some(match id {
+        CommandId::Hset => set,
+        CommandId::Hmset => set_many,
+        CommandId::Hsetnx => set_if_absent,
+        CommandId::Hget => |request, parts| on_field(request, Op::HashGet, parts),
+        CommandId::Hmget => |request, parts| {
+            request.one_with_items(request.command(Op::HashGetMany), request.args.skip(2).iter(), parts)
+        },
+        CommandId::Hgetall => |request, parts| request.plain(Op::HashGetAll, parts),
+        CommandId::Hkeys => |request, parts| request.plain(Op::HashFields, parts),
+        CommandId::Hvals => |request, parts| request.plain(Op::HashValues, parts),
+        CommandId::Hlen => |request, parts| request.plain(Op::HashLength, parts),
+        CommandId::Hexists => |request, parts| on_field(request, Op::HashExists, parts),
+        CommandId::Hdel => {
+            |request, parts| request.one_with_items(request.command(Op::HashDelete), request.args.skip(2).iter(), parts)
+        }
+        CommandId::Hincrby => increment,
+        CommandId::Hincrbyfloat => increment_float,
+        _ => return None,
+    })
+}
+
+fn set(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     if !request.args.len().is_multiple_of(2) {
         return Err(request.arity());
     }
@@ -14,54 +37,22 @@ pub(super) fn set(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Plan
 }
 
 /// As [`set`], and answers OK.
-pub(super) fn set_many(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn set_many(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     set(request, parts).map(|_| commit(Shape::Done))
 }
 
-pub(super) fn set_if_absent(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn set_if_absent(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let command = Command { flags: Flags::IF_ABSENT, ..request.command(Op::HashSet) };
     request.one_with_items(command, request.args.skip(2).iter(), parts)
 }
 
-pub(super) fn get(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    on_field(request, Op::HashGet, parts)
-}
-
-pub(super) fn get_many(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one_with_items(request.command(Op::HashGetMany), request.args.skip(2).iter(), parts)
-}
-
-pub(super) fn get_all(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::HashGetAll), Shape::Reply, parts)
-}
-
-pub(super) fn fields(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::HashFields), Shape::Reply, parts)
-}
-
-pub(super) fn values(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::HashValues), Shape::Reply, parts)
-}
-
-pub(super) fn length(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::HashLength), Shape::Reply, parts)
-}
-
-pub(super) fn exists(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    on_field(request, Op::HashExists, parts)
-}
-
-pub(super) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one_with_items(request.command(Op::HashDelete), request.args.skip(2).iter(), parts)
-}
-
-pub(super) fn increment(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn increment(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let number = integer(request.arg(3))?;
     let command = Command { number, value: request.arg(2), ..request.command(Op::HashIncrement) };
     request.one(command, Shape::Reply, parts)
 }
 
-pub(super) fn increment_float(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn increment_float(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     check_float(request.arg(3), PlanError::FieldNotFinite)?;
     let mut value = Vec::new();
     request.args.skip(2).iter().for_each(|item| push_item(&mut value, item));

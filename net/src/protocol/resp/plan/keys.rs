@@ -9,18 +9,49 @@ use quorate_engine::slots::SLOT_COUNT;
 use super::error::RejectedWord;
 use super::expiry::TimeForm;
 use super::words::Word;
-use super::{Parts, Plan, PlanError, Request, commit};
+use super::{CommandId, Parts, Plan, PlanError, Planner, Request, commit};
 use crate::protocol::resp::render::{Shape, TimeUnit};
 use crate::protocol::resp::table::split_trailing_ack;
 
-pub(super) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+pub(super) fn planner(id: CommandId) -> Option<Planner> {
+    Some(match id {
+        CommandId::Del => delete,
+        CommandId::Unlink => unlink,
+        CommandId::Exists | CommandId::Touch => exists,
+        CommandId::Type => |request, parts| request.plain(Op::Type, parts),
+        CommandId::CachePeek => |request, parts| request.plain(Op::Held, parts),
+        CommandId::Expire => |request, parts| expire_in(TimeForm::SECONDS, request, parts),
+        CommandId::Pexpire => |request, parts| expire_in(TimeForm::MILLISECONDS, request, parts),
+        CommandId::Expireat => |request, parts| expire_in(TimeForm::UNIX_SECONDS, request, parts),
+        CommandId::Pexpireat => |request, parts| expire_in(TimeForm::UNIX_MILLISECONDS, request, parts),
+        CommandId::Ttl => {
+            |request, parts| request.one(request.command(Op::ExpireTime), Shape::Remaining(TimeUnit::Seconds), parts)
+        }
+        CommandId::Pttl => |request, parts| {
+            request.one(request.command(Op::ExpireTime), Shape::Remaining(TimeUnit::Milliseconds), parts)
+        },
+        CommandId::Expiretime => {
+            |request, parts| request.one(request.command(Op::ExpireTime), Shape::Deadline(TimeUnit::Seconds), parts)
+        }
+        CommandId::Pexpiretime => |request, parts| {
+            request.one(request.command(Op::ExpireTime), Shape::Deadline(TimeUnit::Milliseconds), parts)
+        },
+        CommandId::Persist => |request, parts| request.plain(Op::Persist, parts),
+        CommandId::Randomkey => random_key,
+        CommandId::Dbsize => |request, parts| request.every_group(Command::new(Op::Count, &[]), Shape::Sum, parts),
+        CommandId::Flushdb | CommandId::Flushall => flush,
+        _ => return None,
+    })
+}
+
+fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let (args, level) = split_trailing_ack(request.args);
     let level = level.map_or(Ok(Level::Commit), super::strings::acknowledgement)?;
     request.many(Op::Delete, args, parts);
     Ok(Plan::Parts { level, shape: Shape::Sum })
 }
 
-pub(super) fn unlink(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn unlink(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     request.many(Op::Delete, request.args, parts);
     Ok(commit(Shape::Sum))
 }
@@ -42,33 +73,9 @@ pub(crate) fn delete_if(request: &Request<'_>, parts: &mut Parts) -> Result<Plan
     Ok(commit(Shape::Reply))
 }
 
-pub(super) fn exists(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn exists(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     request.many(Op::Exists, request.args, parts);
     Ok(commit(Shape::Sum))
-}
-
-pub(super) fn type_name(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::Type), Shape::Reply, parts)
-}
-
-pub(super) fn held(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::Held), Shape::Reply, parts)
-}
-
-pub(super) fn expire(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    expire_in(TimeForm::SECONDS, request, parts)
-}
-
-pub(super) fn expire_milliseconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    expire_in(TimeForm::MILLISECONDS, request, parts)
-}
-
-pub(super) fn expire_at(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    expire_in(TimeForm::UNIX_SECONDS, request, parts)
-}
-
-pub(super) fn expire_at_milliseconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    expire_in(TimeForm::UNIX_MILLISECONDS, request, parts)
 }
 
 /// A time that has passed deletes the key; the engine does that.
@@ -98,28 +105,8 @@ fn expire_conditions(request: &Request<'_>) -> Result<Flags, PlanError> {
     if is_later && is_earlier { Err(PlanError::ExpireDirections) } else { Ok(flags) }
 }
 
-pub(super) fn remaining_seconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::ExpireTime), Shape::Remaining(TimeUnit::Seconds), parts)
-}
-
-pub(super) fn remaining_milliseconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::ExpireTime), Shape::Remaining(TimeUnit::Milliseconds), parts)
-}
-
-pub(super) fn deadline_seconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::ExpireTime), Shape::Deadline(TimeUnit::Seconds), parts)
-}
-
-pub(super) fn deadline_milliseconds(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::ExpireTime), Shape::Deadline(TimeUnit::Milliseconds), parts)
-}
-
-pub(super) fn persist(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::Persist), Shape::Reply, parts)
-}
-
 /// Begins at a random slot, so that every group is the first one in proportion to its slots.
-pub(super) fn random_key(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn random_key(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let random = request.context.random;
     let slot = u16::try_from(random % u64::from(SLOT_COUNT)).expect("the remainder is below 16384");
     let number = i64::try_from(random / u64::from(SLOT_COUNT)).expect("64 bits less 14 fit 63");
@@ -127,12 +114,8 @@ pub(super) fn random_key(request: &Request<'_>, parts: &mut Parts) -> Result<Pla
     Ok(Plan::AnyGroup { shape: Shape::Reply })
 }
 
-pub(super) fn count(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.every_group(Command::new(Op::Count, &[]), Shape::Sum, parts)
-}
-
 /// Both ways of flushing are the same here: the memory is given back before the reply.
-pub(super) fn flush(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn flush(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     match request.args.get(1).map(Word::new) {
         None => {}
         Some(word) if request.args.len() == 2 && matches!(word.as_bytes(), b"ASYNC" | b"SYNC") => {}

@@ -8,10 +8,26 @@ use super::error::RejectedWord;
 use super::expiry::TimeForm;
 use super::number::{integer, token};
 use super::words::Word;
-use super::{Parts, Plan, PlanError, Request};
+use super::{CommandId, Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 
-pub(super) fn grant(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+pub(super) fn planner(id: CommandId) -> Option<Planner> {
+    Some(match id {
+        CommandId::LeaseGrant => grant,
+        CommandId::LeaseKeepalive => keep_alive,
+        CommandId::LeaseRelease => release,
+        CommandId::LeaseTransfer => transfer,
+        CommandId::LeaseProtect => protect,
+        CommandId::LeaseTtl => |request, parts| request.plain(Op::LeaseInfo, parts),
+        CommandId::LeaseList => {
+            |request, parts| request.every_group(Command::new(Op::LeaseList, &[]), Shape::List, parts)
+        }
+        CommandId::LeaseKeepaliveAll => keep_all_alive,
+        _ => return None,
+    })
+}
+
+fn grant(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let options = Options::read(request, 3)?;
     if options.ttl == 0 || options.holder.is_some() || options.is_discarding {
         let fault = "missing duration; use LEASE.GRANT resource holder PX milliseconds [WAIT milliseconds] [PREFIX]";
@@ -23,7 +39,7 @@ pub(super) fn grant(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
     plan(command, &options, request, parts)
 }
 
-pub(super) fn keep_alive(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn keep_alive(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let options = Options::read(request, 2)?;
     if options.wait > 0 || options.holder.is_some() || options.is_staging || options.is_discarding {
         return Err(PlanError::Terms { fault: "LEASE.KEEPALIVE takes PX or EX, and FENCE" });
@@ -31,7 +47,7 @@ pub(super) fn keep_alive(request: &Request<'_>, parts: &mut Parts) -> Result<Pla
     plan(Command { number: options.ttl, ..lease(request, LeaseVerb::KeepAlive) }, &options, request, parts)
 }
 
-pub(super) fn release(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn release(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let options = Options::read(request, 2)?;
     if options.wait > 0 || options.ttl > 0 || options.holder.is_some() || options.is_staging {
         return Err(PlanError::Terms { fault: "LEASE.RELEASE takes FENCE and DISCARD, and nothing else" });
@@ -40,7 +56,7 @@ pub(super) fn release(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, 
     plan(lease(request, verb), &options, request, parts)
 }
 
-pub(super) fn transfer(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn transfer(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let options = Options::read(request, 2)?;
     let is_plain = options.wait == 0 && options.ttl == 0 && !options.is_staging && !options.is_discarding;
     let holder = options.holder.filter(|holder| !holder.is_empty() && is_plain);
@@ -49,7 +65,7 @@ pub(super) fn transfer(request: &Request<'_>, parts: &mut Parts) -> Result<Plan,
     plan(Command { value, ..lease(request, LeaseVerb::Transfer) }, &options, request, parts)
 }
 
-pub(super) fn protect(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn protect(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let verb = match Word::new(request.arg(2)).as_bytes() {
         b"ON" => {
             check_resource(request.key())?;
@@ -61,15 +77,7 @@ pub(super) fn protect(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, 
     request.one(lease(request, verb), Shape::Reply, parts)
 }
 
-pub(super) fn time_left(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::LeaseInfo), Shape::Reply, parts)
-}
-
-pub(super) fn list(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.every_group(Command::new(Op::LeaseList, &[]), Shape::List, parts)
-}
-
-pub(super) fn keep_all_alive(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn keep_all_alive(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let value = request.arg(2);
     if !(1..=HOLDER_BYTES_MAX).contains(&value.len()) {
         return Err(PlanError::LeaseHolder);

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::error::RejectedWord;
 use super::number::{check_float, integer};
 use super::words::Word;
-use super::{Parts, Plan, PlanError, Request};
+use super::{CommandId, Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 
 /// A table as users write it.
@@ -33,7 +33,20 @@ struct Row {
     count: u32,
 }
 
-pub(super) fn define(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+pub(super) fn planner(id: CommandId) -> Option<Planner> {
+    Some(match id {
+        CommandId::SmDefine => define,
+        CommandId::SmApply => apply,
+        CommandId::SmDelete => {
+            |request, parts| request.one(on_machine(request, MachineVerb::Delete, b""), Shape::Reply, parts)
+        }
+        CommandId::SmState => |request, parts| request.plain(Op::MachineInfo, parts),
+        CommandId::SmHistory => history,
+        _ => return None,
+    })
+}
+
+fn define(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let text = std::str::from_utf8(request.arg(2))
         .map_err(|_| PlanError::Table { fault: "the definition is not UTF-8".to_owned() })?;
     let table: Table =
@@ -52,11 +65,7 @@ pub(super) fn define(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
     request.one(on_machine(request, MachineVerb::Define, &value), Shape::Reply, parts)
 }
 
-pub(super) fn delete(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(on_machine(request, MachineVerb::Delete, b""), Shape::Reply, parts)
-}
-
-pub(super) fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let mut occurrence = Occurrence { event: request.arg(2), value: None, at_ns: 0 };
     let (mut args, mut has_time) = (request.args.skip(3).iter(), false);
     while let Some(word) = args.next() {
@@ -83,11 +92,7 @@ pub(super) fn apply(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, Pl
     request.one(if has_time || !parts.allows(&stamped) { command } else { stamped }, Shape::Reply, parts)
 }
 
-pub(super) fn state(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::MachineInfo), Shape::Reply, parts)
-}
-
-pub(super) fn history(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn history(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let number = match (request.args.len(), request.args.get(2).map(Word::new)) {
         (2, _) => 0,
         (4, Some(word)) if word.as_bytes() == b"FROM" => integer(request.arg(3))?,

@@ -3,19 +3,16 @@
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::request::session_of;
 
-use super::{Parts, Plan, PlanError, Request};
+use super::{CommandId, Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 
-pub(super) fn session(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.one(request.command(Op::SessionTime), Shape::Reply, parts)
-}
-
-pub(super) fn status(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    about(Op::RequestInfo, request, parts)
-}
-
-pub(super) fn close(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    about(Op::RequestClose, request, parts)
+pub(super) fn planner(id: CommandId) -> Option<Planner> {
+    Some(match id {
+        CommandId::RequestSession => |request, parts| request.plain(Op::SessionTime, parts),
+        CommandId::RequestStatus => |request, parts| about(Op::RequestInfo, request, parts),
+        CommandId::RequestClose => |request, parts| about(Op::RequestClose, request, parts),
+        _ => return None,
+    })
 }
 
 fn about(op: Op, request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {

@@ -8,10 +8,25 @@ use super::error::RejectedWord;
 use super::leases::wait;
 use super::number::integer;
 use super::words::Word;
-use super::{Parts, Plan, PlanError, Request};
+use super::{CommandId, Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 
-pub(super) fn submit(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+pub(super) fn planner(id: CommandId) -> Option<Planner> {
+    Some(match id {
+        CommandId::WaitlistSubmit => submit,
+        CommandId::WaitlistCancel => cancel,
+        CommandId::WaitlistConfirm => confirm,
+        CommandId::WaitlistGet => |request, parts| ask(PendingQuestion::Get, 0, request, parts),
+        CommandId::WaitlistWhy => |request, parts| ask(PendingQuestion::Why, 0, request, parts),
+        CommandId::WaitlistAwait => wait_for_end,
+        CommandId::WaitlistList => {
+            |request, parts| request.every_group(Command::new(Op::PendingList, &[]), Shape::List, parts)
+        }
+        _ => return None,
+    })
+}
+
+fn submit(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let options = Submitted::read(request)?;
     let party_count = u32::try_from(options.party_count).unwrap_or(u32::MAX);
     let need = match options.need {
@@ -48,7 +63,7 @@ pub(super) fn submit(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
     )
 }
 
-pub(super) fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let (mut refusal, mut fields) = (None, Vec::new());
     let mut args = request.args.skip(4).iter();
     while let Some(word) = args.next() {
@@ -71,7 +86,7 @@ pub(super) fn confirm(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, 
     request.one(command, Shape::Reply, parts)
 }
 
-pub(super) fn cancel(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn cancel(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let flags = Flags(PendingVerb::Cancel as u8);
     let command = Command { flags, value: request.arg(2), ..request.command(Op::Pending) };
     if command.validate().is_err() {
@@ -80,25 +95,13 @@ pub(super) fn cancel(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, P
     request.one(command, Shape::Reply, parts)
 }
 
-pub(super) fn get(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    ask(PendingQuestion::Get, 0, request, parts)
-}
-
-pub(super) fn why(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    ask(PendingQuestion::Why, 0, request, parts)
-}
-
-pub(super) fn wait_for_end(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
+fn wait_for_end(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     let time = match (request.args.len(), request.args.get(3).map(Word::new)) {
         (3, _) => AWAIT_NS,
         (5, Some(word)) if word.as_bytes() == b"PX" => wait(request.arg(4))?,
         _ => return Err(PlanError::Terms { fault: "WAITLIST.AWAIT takes PX milliseconds, and nothing else" }),
     };
     ask(PendingQuestion::Await, time, request, parts)
-}
-
-pub(super) fn list(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
-    request.every_group(Command::new(Op::PendingList, &[]), Shape::List, parts)
 }
 
 fn ask(question: PendingQuestion, time: i64, request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
