@@ -20,6 +20,7 @@ pub(crate) mod idempotency;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub mod pending;
+mod precopy;
 pub mod proposed;
 
 pub(crate) mod growth;
@@ -30,7 +31,7 @@ pub mod state;
 mod table;
 pub(crate) mod versions;
 
-pub use copying::{scrub, snapshot};
+pub use copying::snapshot;
 pub use idempotency::{request, source};
-pub use keys::{kv, stats, stored, strings};
+pub use keys::{kv, scrub, stats, stored, strings};
 pub use leases::{lease, renewals, staged};

@@ -1,5 +1,5 @@
 //! Incremental passes over the state: snapshots and the scrub.
 
-pub(super) mod precopy;
-pub mod scrub;
 pub mod snapshot;
+
+pub(crate) use super::keys::scrub;

@@ -1,11 +1,13 @@
 //! The keyspace: strings, counters and hashes, with expiry.
 
 pub(super) mod commands;
+pub(super) mod coverage;
 pub(super) mod hash;
 pub(super) mod history;
 pub(super) mod key;
 pub(crate) mod key_clock;
 pub mod kv;
+pub mod scrub;
 pub mod stats;
 pub mod stored;
 pub mod strings;

@@ -23,14 +23,15 @@ use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::DefaultHasher;
 
-use super::copying::precopy::Trackers;
 use super::keys::key::Key;
 use super::keys::kv::digest_of_record;
+use super::precopy::Trackers;
 use crate::base::ids::Slot;
 use crate::base::time::LogTime;
 use crate::util::lazy_box::{Empty, LazyBox};
 use crate::util::slab::Slab;
 
+pub(super) use super::precopy::Changed;
 pub(super) use parts::{Divisible, Part, SlotRecords};
 
 /// Bytes counted for each record beside the bytes of its name and its own: its share of the table.
@@ -534,7 +535,3 @@ impl<R> Hash for Table<R> {
         (self.digest, self.used_bytes).hash(state);
     }
 }
-
-/// Memory is damaged: a record is not what it was written to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Changed;

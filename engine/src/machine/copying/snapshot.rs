@@ -22,49 +22,20 @@
 
 mod sender;
 
-use super::precopy::{Step, split_item};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
+use crate::machine::keys::coverage::{Coverage, Position};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::{Item, Kv, OwnedFields, OwnedValue};
+use crate::machine::precopy::{Step, split_item};
 use crate::machine::state::State;
 use crate::machine::table::numbers;
 
+pub use crate::machine::keys::stored::Damaged;
 pub(crate) use sender::SnapshotSender;
-
-/// Which keys of a group are installed.
-#[derive(Clone, Debug, Hash)]
-pub(crate) enum Coverage {
-    /// All of them: the normal state.
-    All,
-    /// Those up to and with this position; `None` for none.
-    Through(Option<Position>),
-}
-
-/// A position in (slot, key) order: a key, or the end of a slot.
-pub(crate) type Position = (Slot, Option<Key>);
-
-impl Coverage {
-    /// Whether anything of a slot is installed. What is done to the records of others is part of what will be.
-    pub(crate) fn reaches(&self, slot: Slot) -> bool {
-        match self {
-            Self::All => true,
-            Self::Through(through) => through.as_ref().is_some_and(|(last, _)| slot <= *last),
-        }
-    }
-
-    pub(crate) fn includes(&self, slot: Slot, key: &[u8]) -> bool {
-        match self {
-            Self::All => true,
-            Self::Through(None) => false,
-            Self::Through(Some((last_slot, None))) => slot <= *last_slot,
-            Self::Through(Some((last_slot, Some(last_key)))) => (slot, key) <= (*last_slot, last_key.as_bytes()),
-        }
-    }
-}
 
 /// Where the next chunk starts.
 #[derive(Clone, Debug, Hash)]
@@ -84,11 +55,6 @@ pub enum InstallError {
     #[error("a key of the chunk is out of order or of another group")]
     OutOfOrder,
 }
-
-/// Memory is damaged: the bytes of a key do not have the digest that was kept of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a key does not have its digest any more")]
-pub struct Damaged;
 
 /// The key clock begins every chunk, once it is set.
 const KEY_CLOCK: u8 = 16;

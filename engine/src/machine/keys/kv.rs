@@ -37,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline, rapidhash_v3_seeded};
 
+use super::coverage::Coverage;
 use super::hash;
 use super::history::History;
 use super::key::Key;
@@ -47,9 +48,8 @@ use crate::base::slots::{SlotRange, slot_of};
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Flags, Op, items};
-use crate::machine::copying::scrub::ScrubCursor;
-use crate::machine::copying::snapshot::Coverage;
 use crate::machine::descriptor::{Run, UNKNOWN};
+use crate::machine::keys::scrub::ScrubCursor;
 
 pub(crate) use captured::{Captured, CapturedEffect};
 pub(crate) use fields::{Fields, OwnedFields};

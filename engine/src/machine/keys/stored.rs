@@ -8,7 +8,6 @@ use super::kv::{Item, Kv, Value};
 use super::strings::text_of;
 use crate::base::ids::{EntryId, Slot};
 use crate::base::slots::slot_of;
-use crate::machine::copying::snapshot::Damaged;
 use crate::util::sync::lines::LineWriter;
 
 /// An owned copy of a key's value and deadline.
@@ -84,3 +83,8 @@ impl Kv {
         self.table(slot).sorted_after(after).take(max).map(Item::key).map(Box::from).collect()
     }
 }
+
+/// Memory is damaged: the bytes of a key do not have the digest that was kept of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a key does not have its digest any more")]
+pub struct Damaged;

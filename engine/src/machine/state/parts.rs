@@ -2,8 +2,8 @@
 
 use super::State;
 use crate::base::ids::Slot;
-use crate::machine::copying::precopy::{Precopy, Step};
 use crate::machine::idempotency::Requests;
+use crate::machine::precopy::{Precopy, Step};
 use crate::machine::table::{AnyTable as _, Changed, Divisible, Part, Push};
 
 impl State {

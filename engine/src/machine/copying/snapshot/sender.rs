@@ -7,9 +7,9 @@ use super::{
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::machine::command::push_item;
-use crate::machine::copying::precopy::{Collection, Precopy};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Item, Kv, Value};
+use crate::machine::precopy::{Collection, Precopy};
 use crate::machine::state::State;
 use crate::machine::table::{Changed, Part, SlotRecords};
 

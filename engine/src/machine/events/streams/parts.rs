@@ -5,9 +5,9 @@ use core::ops::Bound::{Excluded, Unbounded};
 use super::{KIND, Name, Row, Streams, Summary};
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
-use crate::machine::copying::precopy::Precopy;
 use crate::machine::events::ledger::Fields;
 use crate::machine::events::stream::Stream;
+use crate::machine::precopy::Precopy;
 use crate::machine::table::{Changed, Divisible, Part};
 
 /// A stream that is being received. Its parts are of different moments until all are there.

@@ -9,9 +9,8 @@ use crate::base::slots::SlotRange;
 use crate::base::time::LogTime;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
-use crate::machine::copying::snapshot::Damaged;
 use crate::machine::keys::key_clock::KeyClock;
-use crate::machine::keys::stored::Stored;
+use crate::machine::keys::stored::{Damaged, Stored};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Captured {

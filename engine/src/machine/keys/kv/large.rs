@@ -2,8 +2,8 @@
 
 use super::{Item, Kv, OwnedFields, OwnedValue, Paged, Value};
 use crate::base::time::LogTime;
-use crate::machine::copying::precopy::{Precopy, Step};
 use crate::machine::keys::key::Key;
+use crate::machine::precopy::{Precopy, Step};
 
 /// The value that is being received.
 #[derive(Debug)]

@@ -1,13 +1,12 @@
-//! A large hash as the source and the target of a [pre-copy](crate::machine::copying::precopy).
+//! A large hash as the source and the target of a [pre-copy](crate::machine::precopy).
 
 use core::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::Paged;
 use super::page::pairs;
 use crate::machine::command::{count_items, push_item};
-use crate::machine::copying::precopy::{Collection, Precopy, Step};
 use crate::machine::keys::key::Key;
-use crate::machine::table::Changed;
+use crate::machine::precopy::{Changed, Collection, Precopy, Step};
 
 impl Paged {
     pub(in crate::machine) fn track(&mut self, copy: &Precopy<Key>) {

@@ -20,7 +20,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::machine::command::items;
-use crate::machine::table::Changed;
 
 /// The lookup of a changed element, in bytes that take as long to copy.
 const LOOKUP_BYTES: usize = 128;
@@ -30,7 +29,7 @@ const FRAMING_BYTES_MAX: usize = 32;
 const CATCH_UP_STEPS: usize = 64;
 
 /// Named elements in an order. Reading fails with [`Changed`] if memory is damaged.
-pub(in crate::machine) trait Collection {
+pub(super) trait Collection {
     type Name: Ord;
 
     fn encode_name(name: &Self::Name, out: &mut Vec<u8>);
@@ -50,7 +49,7 @@ pub(in crate::machine) trait Collection {
 
 /// The sender's side of one copy. Dropping it ends the tracking.
 #[derive(Debug)]
-pub(in crate::machine) struct Precopy<N>(Arc<Mutex<Progress<N>>>);
+pub(super) struct Precopy<N>(Arc<Mutex<Progress<N>>>);
 
 #[derive(Debug, Hash)]
 struct Progress<N> {
@@ -68,24 +67,24 @@ enum Scanned<N> {
 
 /// The result of [`Precopy::step`].
 #[derive(Clone, Copy, Debug)]
-pub(in crate::machine) struct Stepped {
+pub(super) struct Stepped {
     /// Whether the receiver has the whole collection as it is now.
-    pub(in crate::machine) is_current: bool,
+    pub(super) is_current: bool,
     /// How many of the appended bytes were paid with credit.
-    pub(in crate::machine) credited_bytes: usize,
+    pub(super) credited_bytes: usize,
 }
 
 impl<N: Ord> Precopy<N> {
-    pub(in crate::machine) fn new(credit: usize) -> Self {
+    pub(super) fn new(credit: usize) -> Self {
         Self(Arc::new(Mutex::new(Progress { scanned: Scanned::Through(None), stale: BTreeSet::new(), credit })))
     }
 
-    pub(in crate::machine) fn credit(&self) -> usize {
+    pub(super) fn credit(&self) -> usize {
         lock(&self.0).credit
     }
 
     /// Appends a [`Step`]. Changes come in the order of their names, and the scan continues only when none is left.
-    pub(in crate::machine) fn step<C: Collection<Name = N>>(
+    pub(super) fn step<C: Collection<Name = N>>(
         &self,
         collection: &C,
         budget: usize,
@@ -127,32 +126,32 @@ impl<N: Hash> Hash for Precopy<N> {
 
 /// The copies in progress of a collection. A container of several collections tells them apart by a scope `S`.
 #[derive(Debug)]
-pub(in crate::machine) struct Trackers<N, S = ()>(Vec<(S, Weak<Mutex<Progress<N>>>)>);
+pub(super) struct Trackers<N, S = ()>(Vec<(S, Weak<Mutex<Progress<N>>>)>);
 
 impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
-    pub(in crate::machine) const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self(Vec::new())
     }
 
     /// Reports changes to `copy` from now on. Idempotent.
-    pub(in crate::machine) fn add(&mut self, scope: S, copy: &Precopy<N>) {
+    pub(super) fn add(&mut self, scope: S, copy: &Precopy<N>) {
         if !self.has(copy) {
             self.0.retain(|(_, progress)| progress.strong_count() > 0);
             self.0.push((scope, Arc::downgrade(&copy.0)));
         }
     }
 
-    pub(in crate::machine) fn has(&self, copy: &Precopy<N>) -> bool {
+    pub(super) fn has(&self, copy: &Precopy<N>) -> bool {
         self.0.iter().any(|(_, progress)| progress.as_ptr() == Arc::as_ptr(&copy.0))
     }
 
-    pub(in crate::machine) fn is_tracking(&self, scope: S) -> bool {
+    pub(super) fn is_tracking(&self, scope: S) -> bool {
         self.0.iter().any(|(tracked, _)| *tracked == scope)
     }
 
     /// Records that an element was written or removed. `bytes`: of its name and its new value.
     #[inline]
-    pub(in crate::machine) fn record(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
+    pub(super) fn record(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
         self.0.retain(|(tracked, progress)| {
             let Some(progress) = progress.upgrade() else { return false };
             if *tracked == scope {
@@ -188,25 +187,22 @@ impl<N: Ord> Progress<N> {
 
 /// One step, as the receiver reads it.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::machine) struct Step<'a> {
+pub(super) struct Step<'a> {
     changes: &'a [u8],
     /// Names and values as items. They follow all elements received before.
-    pub(in crate::machine) scanned: &'a [u8],
+    pub(super) scanned: &'a [u8],
 }
 
 impl<'a> Step<'a> {
     /// Reads the step at the front of `bytes`, and returns the rest too.
-    pub(in crate::machine) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (changes, rest) = split_item(bytes)?;
         let (scanned, rest) = split_item(rest)?;
         Some((Self { changes, scanned }, rest))
     }
 
     /// Calls `install` with each changed element, whose value is `None` if it was removed. `None` if one is malformed.
-    pub(in crate::machine) fn try_each_change(
-        self,
-        mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>,
-    ) -> Option<()> {
+    pub(super) fn try_each_change(self, mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>) -> Option<()> {
         let mut rest = self.changes;
         while !rest.is_empty() {
             let (name, after_name) = split_item(rest)?;
@@ -218,10 +214,7 @@ impl<'a> Step<'a> {
     }
 
     /// As [`Step::try_each_change`], and then with each scanned element.
-    pub(in crate::machine) fn try_each(
-        self,
-        mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>,
-    ) -> Option<()> {
+    pub(super) fn try_each(self, mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>) -> Option<()> {
         self.try_each_change(&mut install)?;
         let mut rest = self.scanned;
         while !rest.is_empty() {
@@ -235,7 +228,7 @@ impl<'a> Step<'a> {
 }
 
 /// Appends what `write` appends as one item.
-pub(in crate::machine) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+pub(super) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let (at, start) = (out.len(), out.len() + size_of::<u32>());
     out.resize(start, 0);
     let result = write(out);
@@ -244,7 +237,7 @@ pub(in crate::machine) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnc
     result
 }
 
-pub(in crate::machine) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let item = items(bytes).next()?;
     Some((item, &bytes[size_of::<u32>() + item.len()..]))
 }
@@ -252,3 +245,7 @@ pub(in crate::machine) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+/// Memory is damaged: a record is not what it was written to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Changed;
