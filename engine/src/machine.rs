@@ -7,7 +7,6 @@ pub mod answer;
 pub mod automaton;
 pub mod carried;
 pub mod command;
-pub(crate) mod copying;
 #[doc(hidden)]
 pub mod descriptor;
 pub mod events;
@@ -22,6 +21,7 @@ pub(crate) mod leases;
 pub mod pending;
 mod precopy;
 pub mod proposed;
+pub mod snapshot;
 
 pub(crate) mod growth;
 mod inspect;
@@ -31,7 +31,6 @@ pub mod state;
 mod table;
 pub(crate) mod versions;
 
-pub use copying::snapshot;
 pub use idempotency::{request, source};
 pub use keys::{kv, scrub, stats, stored, strings};
 pub use leases::{lease, renewals, staged};

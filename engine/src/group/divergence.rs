@@ -1,6 +1,6 @@
 //! Isolates and repairs a replica whose state has diverged.
 //!
-//! A replica has diverged if the scrub finds corruption ([`crate::machine::copying::scrub`]) or a majority of members agree on a
+//! A replica has diverged if the scrub finds corruption ([`crate::machine::keys::scrub`]) or a majority of members agree on a
 //! different state ([`crate::protocol::comparison`]). From then on it:
 //!
 //! - acknowledges nothing, so no commit or lease depends on it;
@@ -40,7 +40,7 @@ use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::{Event, Refusal, SmallMessage, Stuck};
 use crate::group::replication::progress::Progress;
-use crate::machine::copying::scrub::Scrubbed;
+use crate::machine::keys::scrub::Scrubbed;
 use crate::protocol::comparison::{Right, Votes, Window};
 use crate::protocol::message::{Ack, Envelope};
 use crate::storage::log::LogFull;

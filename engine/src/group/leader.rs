@@ -36,7 +36,7 @@ use crate::group::replication::founding::{Founding, Verdict, view_quorum};
 use crate::group::replication::links::Links;
 use crate::group::replication::progress::{Peer, Progress, SnapshotSend, Tally};
 use crate::group::waiting::{WaitingList, earliest};
-use crate::machine::copying::snapshot::SnapshotSender;
+use crate::machine::snapshot::SnapshotSender;
 use crate::protocol::message::{Ack, ChunkAck, ChunkProgress, Envelope, Message, Mismatch, Refused, StreamId};
 use crate::protocol::quorum::nth_largest;
 use crate::storage::log::LogFull;

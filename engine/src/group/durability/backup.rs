@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::ids::{EntryId, Epoch, GroupId, LogIndex};
 use crate::base::time::Instant;
 use crate::group::{Group, SavedGroup, Shared, Source};
-use crate::machine::copying::snapshot::{SnapshotCursor, SnapshotSender};
+use crate::machine::snapshot::{SnapshotCursor, SnapshotSender};
 use crate::storage::wal::Batch;
 use crate::storage::wal::backup::PageError;
 use crate::storage::wal::record::{Beginning, Head, entry_id};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{Epoch, GroupId};
 use crate::base::time::Instant;
-use crate::machine::copying::snapshot::SnapshotSender;
+use crate::machine::snapshot::SnapshotSender;
 
 const SENDERS_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(30);

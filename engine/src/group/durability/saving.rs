@@ -16,7 +16,7 @@ use crate::control::record::News;
 use crate::group::follower::Follower;
 use crate::group::leader::Synced;
 use crate::group::{Group, Role, Shared, Tenure};
-use crate::machine::copying::snapshot::{Damaged, SnapshotSender};
+use crate::machine::snapshot::{Damaged, SnapshotSender};
 use crate::storage::wal::backup::Floors;
 use crate::storage::wal::record::{Beginning, Head};
 use crate::storage::wal::replay::Replayed;

@@ -8,7 +8,7 @@ use crate::base::planted;
 use crate::base::time::Instant;
 use crate::group::output::{AppendFrame, ChunkHead};
 use crate::group::replication::progress::{Peer, Progress};
-use crate::machine::copying::snapshot::Damaged;
+use crate::machine::snapshot::Damaged;
 use crate::protocol::message::StreamId;
 
 use super::Status;

@@ -19,7 +19,7 @@ use core::time::Duration;
 use crate::base::ids::{Incarnation, LogIndex, NodeId, ReplicaId};
 use crate::base::planted::{self, coherence, rule};
 use crate::base::time::Instant;
-use crate::machine::copying::snapshot::SnapshotSender;
+use crate::machine::snapshot::SnapshotSender;
 use crate::protocol::comparison::Compared;
 use crate::protocol::message::{Ack, StreamId};
 use crate::util::inline_queue::InlineQueue;

@@ -10,9 +10,9 @@ use crate::base::ids::{Epoch, GroupId, LogIndex};
 use crate::base::slots::{SlotMap, hash_tag};
 use crate::base::time::nanos;
 use crate::machine::answer::Answer;
-use crate::machine::copying::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
 use crate::machine::idempotency::request::SESSION_NS;
 use crate::machine::leases::lease::{LEASE_TTL_MIN, LeaseVerb};
+use crate::machine::snapshot::{Damaged, SnapshotCursor, SnapshotSender};
 
 fn empty() -> State {
     State::new(SlotMap::new(1).expect("one partition").slots_of(GroupId(0)))

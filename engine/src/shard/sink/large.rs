@@ -1,9 +1,9 @@
 //! The large values of a batch, which the database's thread copies so that the engine's does not have to.
 
 use super::{Ask, Question};
-use crate::machine::copying::snapshot::Damaged;
 use crate::machine::keys::kv::Captured;
 use crate::machine::keys::stored::Stored;
+use crate::machine::snapshot::Damaged;
 
 /// Values as of their batch's entry, each with the index of its row.
 #[derive(Debug, Default)]

@@ -16,7 +16,7 @@ use crate::base::slots::SlotRange;
 use crate::config::GroupConfig;
 use crate::control::record::News;
 use crate::group::SavedGroup;
-use crate::machine::copying::snapshot::SnapshotCursor;
+use crate::machine::snapshot::SnapshotCursor;
 use crate::protocol::quorum::seal_quorum;
 use crate::storage::wal::record::{Beginning, Head};
 

@@ -4,8 +4,8 @@ use crate::base::ids::GroupId;
 use crate::base::time::Instant;
 use crate::group::output::Withheld;
 use crate::group::{Group, Marks, Shared};
-use crate::machine::copying::snapshot::SnapshotSender;
 use crate::machine::leases::renewals;
+use crate::machine::snapshot::SnapshotSender;
 use crate::storage::wal::Batch;
 use crate::storage::wal::record::Head;
 
