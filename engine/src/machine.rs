@@ -10,21 +10,16 @@ pub mod command;
 #[doc(hidden)]
 pub mod descriptor;
 pub mod events;
-#[cfg(feature = "testing")]
-#[doc(hidden)]
-pub mod example;
 pub mod extension;
 pub mod hosted;
 pub(crate) mod idempotency;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub mod pending;
-mod precopy;
 pub mod proposed;
 pub mod snapshot;
 
 pub(crate) mod growth;
-mod inspect;
 pub(crate) mod module;
 mod registry;
 pub mod state;

@@ -21,6 +21,9 @@
 
 pub mod conditional;
 pub mod decimal;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod example;
 pub mod quorum;
 pub(crate) mod routing;
 pub mod transaction;

@@ -7,6 +7,7 @@ pub(super) mod history;
 pub(super) mod key;
 pub(crate) mod key_clock;
 pub mod kv;
+pub(super) mod precopy;
 pub mod scrub;
 pub mod stats;
 pub mod stored;

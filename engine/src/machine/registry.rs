@@ -1,11 +1,15 @@
 //! The registry of command families, and the states of their [modules](super::module). See `docs/extending.md`.
 
+mod inspect;
+
 use core::any::Any;
 use core::hash::{Hash, Hasher};
 
 use super::answer::AnswerSink;
 use super::command::{Command, Op};
 use super::descriptor::Descriptor;
+#[cfg(feature = "testing")]
+use super::extension::example;
 use super::extension::{conditional, decimal, quorum, routing, transaction};
 use super::module::{Append, Context, ModuleState};
 use super::table::{AnyTable, Changed, Divisible, Push, Totals};
@@ -35,7 +39,7 @@ const FAMILIES: &[Family] = &[
     Family::of_envelopes(versions::MODULE, V2, versions::describe, Target::module::<versions::store::Store>()),
     Family::of_ops(&[Op::Machine, Op::MachineInfo], automaton::describe, Target::module::<automaton::Automata>()),
     #[cfg(feature = "testing")]
-    Family::of_envelopes(super::example::MODULE, FeatureVersion::V3, super::example::describe, Target::Keys),
+    Family::of_envelopes(example::MODULE, FeatureVersion::V3, example::describe, Target::Keys),
 ];
 
 /// Indexes into [`FAMILIES`], by operation and by module id.

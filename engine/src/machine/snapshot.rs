@@ -30,7 +30,7 @@ use crate::machine::keys::coverage::{Coverage, Position};
 use crate::machine::keys::key::Key;
 use crate::machine::keys::key_clock::KeyClock;
 use crate::machine::keys::kv::{Item, Kv, OwnedFields, OwnedValue};
-use crate::machine::precopy::{Step, split_item};
+use crate::machine::keys::precopy::{Step, split_item};
 use crate::machine::state::State;
 use crate::machine::table::numbers;
 

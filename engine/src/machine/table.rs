@@ -25,13 +25,13 @@ use std::hash::DefaultHasher;
 
 use super::keys::key::Key;
 use super::keys::kv::digest_of_record;
-use super::precopy::Trackers;
+use super::keys::precopy::Trackers;
 use crate::base::ids::Slot;
 use crate::base::time::LogTime;
 use crate::util::lazy_box::{Empty, LazyBox};
 use crate::util::slab::Slab;
 
-pub(super) use super::precopy::Changed;
+pub(super) use super::keys::precopy::Changed;
 pub(super) use parts::{Divisible, Part, SlotRecords};
 
 /// Bytes counted for each record beside the bytes of its name and its own: its share of the table.

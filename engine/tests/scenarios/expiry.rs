@@ -3,7 +3,7 @@
 use quorate_engine::config::{Config, EXPIRIES_PER_TURN};
 use quorate_engine::ids::NodeId;
 use quorate_engine::machine::command::{Command, Flags, Op};
-use quorate_engine::machine::example;
+use quorate_engine::machine::extension::example;
 use quorate_engine::machine::lease::LeaseVerb;
 use quorate_engine::machine::pending::{PendingQuestion, PendingVerb, Terms};
 use quorate_engine::testing::cluster::Cluster;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::machine::command::push_item;
 use crate::machine::keys::kv::{Discarded, digest_of_record};
-use crate::machine::precopy::split_item;
+use crate::machine::keys::precopy::split_item;
 use crate::machine::table::{Changed, numbers};
 
 const NUMBERS: usize = 7;

@@ -18,8 +18,8 @@ use crate::machine::descriptor::UNKNOWN;
 use crate::machine::extension::Extension;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Garbage, digest_of_record};
+use crate::machine::keys::precopy::Trackers;
 use crate::machine::module::{Append, Context, ModuleState};
-use crate::machine::precopy::Trackers;
 use crate::machine::table::{AnyTable, Changed, Divisible, Part, Push, SLOT_BYTES_MAX, Totals};
 
 const KIND: u8 = 16;

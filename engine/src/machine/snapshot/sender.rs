@@ -9,7 +9,7 @@ use crate::base::ids::Slot;
 use crate::machine::command::push_item;
 use crate::machine::keys::key::Key;
 use crate::machine::keys::kv::{Item, Kv, Value};
-use crate::machine::precopy::{Collection, Precopy};
+use crate::machine::keys::precopy::{Collection, Precopy};
 use crate::machine::state::State;
 use crate::machine::table::{Changed, Part, SlotRecords};
 

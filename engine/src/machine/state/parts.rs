@@ -3,7 +3,7 @@
 use super::State;
 use crate::base::ids::Slot;
 use crate::machine::idempotency::Requests;
-use crate::machine::precopy::{Precopy, Step};
+use crate::machine::keys::precopy::{Precopy, Step};
 use crate::machine::table::{AnyTable as _, Changed, Divisible, Part, Push};
 
 impl State {

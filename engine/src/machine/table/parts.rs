@@ -1,4 +1,4 @@
-//! The records of a slot as one collection, for a [pre-copy](crate::machine::precopy).
+//! The records of a slot as one collection, for a [pre-copy](crate::machine::keys::precopy).
 
 use core::cmp::Ordering;
 use core::ops::Bound::{Excluded, Unbounded};
@@ -6,7 +6,7 @@ use core::ops::Bound::{Excluded, Unbounded};
 use super::{AnyTable, Changed, Record, Table};
 use crate::base::ids::Slot;
 use crate::machine::keys::key::Key;
-use crate::machine::precopy::{Collection, Precopy, push_item_with};
+use crate::machine::keys::precopy::{Collection, Precopy, push_item_with};
 
 /// Names a record, or an element of a large one. A record's elements follow it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -7,7 +7,7 @@ use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
 use crate::machine::events::ledger::Fields;
 use crate::machine::events::stream::Stream;
-use crate::machine::precopy::Precopy;
+use crate::machine::keys::precopy::Precopy;
 use crate::machine::table::{Changed, Divisible, Part};
 
 /// A stream that is being received. Its parts are of different moments until all are there.

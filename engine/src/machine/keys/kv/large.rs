@@ -3,7 +3,7 @@
 use super::{Item, Kv, OwnedFields, OwnedValue, Paged, Value};
 use crate::base::time::LogTime;
 use crate::machine::keys::key::Key;
-use crate::machine::precopy::{Precopy, Step};
+use crate::machine::keys::precopy::{Precopy, Step};
 
 /// The value that is being received.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use super::garbage::Discarded;
 use super::scan::Buckets;
 use crate::machine::keys::key::Key;
-use crate::machine::precopy::Trackers;
+use crate::machine::keys::precopy::Trackers;
 use page::{BucketSet, Page, encoded_len, pairs};
 
 const PAGE_BYTES_MAX: usize = 1024;

@@ -1,4 +1,4 @@
-//! A large hash as the source and the target of a [pre-copy](crate::machine::precopy).
+//! A large hash as the source and the target of a [pre-copy](crate::machine::keys::precopy).
 
 use core::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -6,7 +6,7 @@ use super::Paged;
 use super::page::pairs;
 use crate::machine::command::{count_items, push_item};
 use crate::machine::keys::key::Key;
-use crate::machine::precopy::{Changed, Collection, Precopy, Step};
+use crate::machine::keys::precopy::{Changed, Collection, Precopy, Step};
 
 impl Paged {
     pub(in crate::machine) fn track(&mut self, copy: &Precopy<Key>) {

@@ -2,7 +2,7 @@
 
 use quorate_engine::Level;
 use quorate_engine::machine::command::Command;
-use quorate_engine::machine::example;
+use quorate_engine::machine::extension::example;
 
 use crate::protocol::resp::Args;
 use crate::protocol::resp::plan::{Plan, PlanError, Planner, unsigned};

@@ -29,7 +29,7 @@ const FRAMING_BYTES_MAX: usize = 32;
 const CATCH_UP_STEPS: usize = 64;
 
 /// Named elements in an order. Reading fails with [`Changed`] if memory is damaged.
-pub(super) trait Collection {
+pub(in crate::machine) trait Collection {
     type Name: Ord;
 
     fn encode_name(name: &Self::Name, out: &mut Vec<u8>);
@@ -49,7 +49,7 @@ pub(super) trait Collection {
 
 /// The sender's side of one copy. Dropping it ends the tracking.
 #[derive(Debug)]
-pub(super) struct Precopy<N>(Arc<Mutex<Progress<N>>>);
+pub(in crate::machine) struct Precopy<N>(Arc<Mutex<Progress<N>>>);
 
 #[derive(Debug, Hash)]
 struct Progress<N> {
@@ -67,24 +67,24 @@ enum Scanned<N> {
 
 /// The result of [`Precopy::step`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stepped {
+pub(in crate::machine) struct Stepped {
     /// Whether the receiver has the whole collection as it is now.
-    pub(super) is_current: bool,
+    pub(in crate::machine) is_current: bool,
     /// How many of the appended bytes were paid with credit.
-    pub(super) credited_bytes: usize,
+    pub(in crate::machine) credited_bytes: usize,
 }
 
 impl<N: Ord> Precopy<N> {
-    pub(super) fn new(credit: usize) -> Self {
+    pub(in crate::machine) fn new(credit: usize) -> Self {
         Self(Arc::new(Mutex::new(Progress { scanned: Scanned::Through(None), stale: BTreeSet::new(), credit })))
     }
 
-    pub(super) fn credit(&self) -> usize {
+    pub(in crate::machine) fn credit(&self) -> usize {
         lock(&self.0).credit
     }
 
     /// Appends a [`Step`]. Changes come in the order of their names, and the scan continues only when none is left.
-    pub(super) fn step<C: Collection<Name = N>>(
+    pub(in crate::machine) fn step<C: Collection<Name = N>>(
         &self,
         collection: &C,
         budget: usize,
@@ -126,32 +126,32 @@ impl<N: Hash> Hash for Precopy<N> {
 
 /// The copies in progress of a collection. A container of several collections tells them apart by a scope `S`.
 #[derive(Debug)]
-pub(super) struct Trackers<N, S = ()>(Vec<(S, Weak<Mutex<Progress<N>>>)>);
+pub(in crate::machine) struct Trackers<N, S = ()>(Vec<(S, Weak<Mutex<Progress<N>>>)>);
 
 impl<N: Ord, S: Copy + Eq> Trackers<N, S> {
-    pub(super) const fn new() -> Self {
+    pub(in crate::machine) const fn new() -> Self {
         Self(Vec::new())
     }
 
     /// Reports changes to `copy` from now on. Idempotent.
-    pub(super) fn add(&mut self, scope: S, copy: &Precopy<N>) {
+    pub(in crate::machine) fn add(&mut self, scope: S, copy: &Precopy<N>) {
         if !self.has(copy) {
             self.0.retain(|(_, progress)| progress.strong_count() > 0);
             self.0.push((scope, Arc::downgrade(&copy.0)));
         }
     }
 
-    pub(super) fn has(&self, copy: &Precopy<N>) -> bool {
+    pub(in crate::machine) fn has(&self, copy: &Precopy<N>) -> bool {
         self.0.iter().any(|(_, progress)| progress.as_ptr() == Arc::as_ptr(&copy.0))
     }
 
-    pub(super) fn is_tracking(&self, scope: S) -> bool {
+    pub(in crate::machine) fn is_tracking(&self, scope: S) -> bool {
         self.0.iter().any(|(tracked, _)| *tracked == scope)
     }
 
     /// Records that an element was written or removed. `bytes`: of its name and its new value.
     #[inline]
-    pub(super) fn record(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
+    pub(in crate::machine) fn record(&mut self, scope: S, bytes: usize, name: impl Fn() -> N) {
         self.0.retain(|(tracked, progress)| {
             let Some(progress) = progress.upgrade() else { return false };
             if *tracked == scope {
@@ -187,22 +187,25 @@ impl<N: Ord> Progress<N> {
 
 /// One step, as the receiver reads it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Step<'a> {
+pub(in crate::machine) struct Step<'a> {
     changes: &'a [u8],
     /// Names and values as items. They follow all elements received before.
-    pub(super) scanned: &'a [u8],
+    pub(in crate::machine) scanned: &'a [u8],
 }
 
 impl<'a> Step<'a> {
     /// Reads the step at the front of `bytes`, and returns the rest too.
-    pub(super) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    pub(in crate::machine) fn split(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (changes, rest) = split_item(bytes)?;
         let (scanned, rest) = split_item(rest)?;
         Some((Self { changes, scanned }, rest))
     }
 
     /// Calls `install` with each changed element, whose value is `None` if it was removed. `None` if one is malformed.
-    pub(super) fn try_each_change(self, mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>) -> Option<()> {
+    pub(in crate::machine) fn try_each_change(
+        self,
+        mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>,
+    ) -> Option<()> {
         let mut rest = self.changes;
         while !rest.is_empty() {
             let (name, after_name) = split_item(rest)?;
@@ -214,7 +217,10 @@ impl<'a> Step<'a> {
     }
 
     /// As [`Step::try_each_change`], and then with each scanned element.
-    pub(super) fn try_each(self, mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>) -> Option<()> {
+    pub(in crate::machine) fn try_each(
+        self,
+        mut install: impl FnMut(&[u8], Option<&[u8]>) -> Option<()>,
+    ) -> Option<()> {
         self.try_each_change(&mut install)?;
         let mut rest = self.scanned;
         while !rest.is_empty() {
@@ -228,7 +234,7 @@ impl<'a> Step<'a> {
 }
 
 /// Appends what `write` appends as one item.
-pub(super) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+pub(in crate::machine) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R) -> R {
     let (at, start) = (out.len(), out.len() + size_of::<u32>());
     out.resize(start, 0);
     let result = write(out);
@@ -237,7 +243,7 @@ pub(super) fn push_item_with<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u
     result
 }
 
-pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(in crate::machine) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let item = items(bytes).next()?;
     Some((item, &bytes[size_of::<u32>() + item.len()..]))
 }
@@ -248,4 +254,4 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Memory is damaged: a record is not what it was written to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Changed;
+pub(in crate::machine) struct Changed;

@@ -1,17 +1,17 @@
-//! Properties of a whole command, derived from its [descriptor](super::descriptor) and those of the commands in it.
+//! Properties of a whole command, derived from its [descriptor](crate::machine::descriptor) and those of the commands in it.
 
 use std::collections::BTreeSet;
 
-use super::command::{Change, Command, CommandError, Flags, Op, count_items, items};
-use super::descriptor::{Access, Keys};
-use super::extension::{Extension, transaction};
-use super::keys::kv::digest_of_record;
-use super::leases::lease::LeaseVerb;
-use super::proposed;
-use super::registry::family_of;
+use super::family_of;
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::Slot;
 use crate::base::slots::slot_of;
+use crate::machine::command::{Change, Command, CommandError, Flags, Op, count_items, items};
+use crate::machine::descriptor::{Access, Keys};
+use crate::machine::extension::{Extension, transaction};
+use crate::machine::keys::kv::digest_of_record;
+use crate::machine::leases::lease::LeaseVerb;
+use crate::machine::proposed;
 
 impl<'a> Command<'a> {
     /// Checks what the type does not: that the items are what the operation takes.
@@ -55,7 +55,7 @@ impl<'a> Command<'a> {
     }
 
     /// Whether it, or what it carries, has an expiry in Unix time or needs the wall clock otherwise: see
-    /// [`resolve_absolute`](super::command::resolve_absolute).
+    /// [`resolve_absolute`](crate::machine::command::resolve_absolute).
     #[must_use]
     pub fn is_absolute(&self) -> bool {
         let has_it = |command: &Self| match Extension::of(command) {
@@ -77,7 +77,7 @@ impl<'a> Command<'a> {
     }
 
     /// Returns the command that this one wraps or settles.
-    pub(super) fn inner(&self) -> Option<Command<'a>> {
+    pub(in crate::machine) fn inner(&self) -> Option<Command<'a>> {
         let is_settled = self.op == Op::Settle && self.flags.has(proposed::ACCEPTED);
         let write = if is_settled { Self::decode(self.value).ok()? } else { *self };
         if write.op == Op::Carry {
@@ -194,18 +194,18 @@ impl<'a> Command<'a> {
     }
 
     /// Whether it can be staged or proposed: a client's write to named keys.
-    pub(super) fn is_deferrable(&self) -> bool {
+    pub(in crate::machine) fn is_deferrable(&self) -> bool {
         let descriptor = self.descriptor();
         descriptor.access == Access::Write && (descriptor.keys.are_values() || descriptor.run.is_some())
     }
 
     /// Returns a digest that is equal for a request and its retries. It is stored, so it must never change.
-    pub(super) fn request_digest(&self) -> u64 {
+    pub(in crate::machine) fn request_digest(&self) -> u64 {
         if let Some(digest) = self.descriptor().request_digest {
             return digest(self);
         }
         if self.is_extension() {
-            let digest = super::extension::digest_with(self, self.arguments());
+            let digest = crate::machine::extension::digest_with(self, self.arguments());
             return digest_of_record(self.module(), self.key, &digest.to_le_bytes());
         }
         // Nodes fill in the deadline and the value size limit on each attempt.

@@ -2,16 +2,16 @@
 
 use core::sync::atomic::{AtomicBool, Ordering};
 
-use super::answer::AnswerSink;
-use super::command::{Command, items, push_item};
-use super::descriptor::{Descriptor, Keys, Right, Run};
-use super::extension::Encoded;
-use super::keys::commands::text_bytes;
-use super::keys::kv::{Kv, Moment, deadline_after};
-use super::keys::strings::{WRONG_TYPE, text_of};
+use super::Encoded;
 use crate::base::ids::Slot;
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Command, items, push_item};
+use crate::machine::descriptor::{Descriptor, Keys, Right, Run};
+use crate::machine::keys::commands::text_bytes;
+use crate::machine::keys::kv::{Kv, Moment, deadline_after};
+use crate::machine::keys::strings::{WRONG_TYPE, text_of};
 
-pub(super) const MODULE: u8 = u8::MAX;
+pub(in crate::machine) const MODULE: u8 = u8::MAX;
 
 /// By subcommand.
 const COMMANDS: &[Descriptor] = &[
@@ -34,7 +34,7 @@ pub fn enable() {
     IS_ENABLED.store(true, Ordering::Relaxed);
 }
 
-pub(super) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
+pub(in crate::machine) fn describe(command: &Command<'_>) -> Option<&'static Descriptor> {
     COMMANDS.get(usize::from(command.subcommand())).filter(|_| IS_ENABLED.load(Ordering::Relaxed))
 }
 
