@@ -380,6 +380,21 @@ impl Engine {
         position.map_or(Ok(()), |position| self.groups[position].refuse_if_stuck())
     }
 
+    #[inline]
+    pub(crate) fn replica_id(&self) -> ReplicaId {
+        self.shared.me
+    }
+
+    #[inline]
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    #[inline]
+    pub(crate) fn feature_version(&self) -> FeatureVersion {
+        self.shared.feature_version
+    }
+
     /// Whether `group` lives here.
     #[must_use]
     pub fn has_group(&self, group: GroupId) -> bool {

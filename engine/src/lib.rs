@@ -83,6 +83,16 @@ pub use shard::router;
 #[doc(hidden)]
 pub use shard::wal;
 pub use shard::{sink, versions};
+
+/// The request path that the daemon and the simulator share. Not a stable API.
+#[doc(hidden)]
+pub mod serving {
+    pub use crate::shard::{
+        Arrival, Changed, Code, Failed, Host, Invalidation, KeyRules, NO_DATABASE, Order, Position, Response, Shard,
+        SinkMode, Source, Tracker, incarnation_names,
+    };
+}
+
 pub use storage::log;
 pub use util::{sync, wheel};
 

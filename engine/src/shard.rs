@@ -1,8 +1,425 @@
-//! What runs beside the engine on each CPU: request routing, database sinks and version vectors.
+//! The request path of one CPU, without I/O. The daemon and the simulator both drive it. This module is not a stable API.
+//!
+//! ```text
+//! shard.submit(host, origin, &task)      // requests
+//! shard.handle(host, input)              // messages and connection events
+//! shard.end_turn(host, is_idle)          // timers, batched sends, deferred requests
+//! shard.flush(host)                      // read index queries, and the next batch for the disk
+//! sleep until an input arrives, or shard.wake_at()
+//! ```
+//!
+//! A [`Shard`] decides where a request runs, at which level, when it is retried and when it is answered. Its [`Host`] supplies
+//! the time and moves bytes. Outputs borrow the log, so they are passed to the host instead of being queued.
 
+mod change_scan;
+mod dispatch;
+mod failures;
+mod gathers;
+mod held;
+mod host;
+mod levels;
+mod long_polls;
+mod ordering;
+mod orphans;
+mod pending;
+mod polls;
+mod response;
 #[doc(hidden)]
 pub mod router;
 pub mod sink;
+mod tracking;
 pub mod versions;
 #[doc(hidden)]
 pub mod wal;
+
+use core::cell::RefCell;
+use core::time::Duration;
+use std::io;
+
+use crate::base::ids::{GroupId, LogIndex, NodeId, ReplicaId};
+use crate::base::slots::SlotMap;
+use crate::base::time::Instant;
+use crate::control::update::GroupNews;
+use crate::engine::{Engine, Input};
+use crate::group::Level;
+use crate::group::output::Output;
+use crate::machine::command::Command;
+use change_scan::ChangeScan;
+use long_polls::LongPolls;
+use pending::{Pending, Requester};
+use router::{Effect, Failure, Router, RoutingTable, Task};
+use sink::{Refused, Settled, Sink};
+use versions::Versions;
+use wal::{Batch, Disk, End, Heir, Limits, Log, Mode, Recorder, Recovery, Writer};
+
+pub use change_scan::Changed;
+pub use failures::incarnation_names;
+pub use host::{Host, Source};
+pub use levels::{KeyRules, NO_DATABASE, SinkMode};
+pub use ordering::{Arrival, Order};
+pub use response::{Code, Failed, Position, Response};
+pub use tracking::{Invalidation, Tracker};
+
+/// How often parked requests are retried and late ones are timed out.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The groups of one CPU and their requests in flight. `O` is the host's name for a requester.
+#[derive(Debug)]
+pub struct Shard<O> {
+    engine: Engine,
+    versions: Versions,
+    recorder: Option<Recorder>,
+    pending: Pending<O>,
+    rules: KeyRules,
+    long_polls: LongPolls<Requester<O>>,
+    /// `None` while no client of the node follows changes.
+    scan: Option<ChangeScan>,
+    /// The groups that may have committed something in the last turn.
+    followed: Vec<GroupId>,
+    retry_at: Instant,
+    is_stopping: bool,
+    /// A rewritten command, or the answer to a local read.
+    scratch: Vec<u8>,
+}
+
+impl<O: Copy> Shard<O> {
+    /// Creates a shard around a new engine.
+    #[must_use]
+    pub fn new(mut engine: Engine, versions: Versions, slots: SlotMap, rules: KeyRules) -> Self {
+        if rules.has_sink() {
+            engine.follow(true);
+            engine.defer_handovers();
+        }
+        Self {
+            pending: Pending::new(&engine, slots, &rules),
+            engine,
+            versions,
+            recorder: None,
+            rules,
+            long_polls: LongPolls::new(),
+            scan: None,
+            followed: Vec::new(),
+            retry_at: Instant(0),
+            is_stopping: false,
+            scratch: Vec::new(),
+        }
+    }
+
+    /// Sets the incarnation that the core has assigned. The groups known so far must then be [reconfigured](Self::reconfigure).
+    pub fn register(&mut self, own: ReplicaId) {
+        self.engine.register(own);
+        self.pending.register(own);
+    }
+
+    /// Handles a replication message or a change of connections.
+    #[inline]
+    pub fn handle(&mut self, host: &mut impl Host<O>, input: Input<'_>) {
+        self.pending.perform(self.engine.handle(host.now(), input), host);
+        if let Input::PeerLost(peer) = input {
+            let failed = self.pending.router.handle_lost(host.now(), peer.node);
+            self.pending.fail_all(host, failed);
+        }
+    }
+
+    /// Handles a message of another shard's version vectors.
+    #[inline(never)]
+    pub fn receive_versions(&mut self, host: &mut impl Host<O>, from: (ReplicaId, GroupId), message: &Command<'_>) {
+        self.versions.receive(&mut self.engine, host.now(), from, message);
+        self.pending.perform_versions(&mut self.versions, host);
+    }
+
+    /// Handles a read index query or its reply; see [`Router::receive`].
+    pub fn receive_read_index(&mut self, now: Instant, message: &Command<'_>) -> Option<Command<'_>> {
+        self.pending.router.receive(&mut self.engine, now, message)
+    }
+
+    /// Enters a configuration update in the routing table. Returns the groups that it retires.
+    pub fn update_route(&mut self, now: Instant, group: GroupId, update: GroupNews) -> Vec<GroupId> {
+        self.pending.router.update(now, group, update, self.pending.own())
+    }
+
+    /// Passes the latest configuration of a group to its replica. [`Shard::retry_parked`] should follow.
+    pub fn reconfigure(&mut self, host: &mut impl Host<O>, group: GroupId) {
+        if let Some(update) = self.pending.router.table().get(group) {
+            let outputs = self.engine.handle_group_news(host.now(), group, update);
+            self.pending.perform(outputs, host);
+        }
+    }
+
+    /// Tells the version vectors that configurations, members or connections have changed.
+    pub fn review_nodes(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.versions.set_nodes(nodes);
+        self.versions.review();
+    }
+
+    /// Starts or stops reporting changes to [`Host::changed`].
+    pub fn follow_changes(&mut self, is_wanted: bool) {
+        self.engine.follow(is_wanted || self.rules.has_sink());
+        self.scan = is_wanted.then(|| ChangeScan::new(&self.engine, self.table()));
+    }
+
+    /// Refuses blocked requests from now on, so that they do not delay a shutdown. Clients can retry on another node.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Ends a turn, which `is_idle` if it had no input. Returns whether there was work, not counting the background scrub.
+    #[inline]
+    pub fn end_turn(&mut self, host: &mut impl Host<O>, is_idle: bool) -> bool {
+        let now = host.now();
+        if self.is_stopping {
+            self.engine.refuse_lines();
+            let blocking = self.pending.router.cancel_blocking();
+            self.pending.fail_all(host, blocking);
+        }
+        if now >= self.retry_at {
+            self.retry_at = now.saturating_add(RETRY_INTERVAL);
+            self.retry_parked(host);
+            let late = self.pending.router.expire(now);
+            self.pending.fail_all(host, late);
+        }
+        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
+        let (alarm_at, wake_at) = self.engine.wakes_at();
+        let has_work = self.has_work() || is_due(alarm_at);
+        if has_work || is_due(wake_at) {
+            self.engine.set_idle(is_idle);
+            self.pending.perform(self.engine.end_turn(now), host);
+        }
+        if self.versions.wake_at().is_some() {
+            if self.is_stopping {
+                self.versions.resume();
+            }
+            self.versions.end_turn(&mut self.engine, now);
+            self.pending.perform_versions(&mut self.versions, host);
+        }
+        self.followed = self.engine.take_followed();
+        let replaced = self.pending.take_replaced_logs();
+        if let Some(scan) = &mut self.scan {
+            replaced.into_iter().for_each(|group| scan.restart(group));
+            for group in &self.followed {
+                scan.advance(&self.engine, self.pending.router.table(), *group, &mut |changed| host.changed(changed));
+            }
+        }
+        if self.pending.has_due() || !self.long_polls.is_empty() {
+            self.resume_requests(host);
+        }
+        has_work
+    }
+
+    /// Sends the read index queries of this turn. Returns the next batch for the write-ahead log, if one is due.
+    #[inline]
+    pub fn flush(&mut self, host: &mut impl Host<O>) -> Option<Batch> {
+        let host = RefCell::new(host);
+        let link_to = |leader, group| host.borrow().link_to(leader, group);
+        if self.pending.router.send_queries(link_to, |link, query| host.borrow_mut().send_query(link, query)) {
+            host.borrow_mut().retry_reads();
+        }
+        self.recorder.as_mut()?.end_turn(&mut self.engine, &mut self.versions, host.into_inner().now())
+    }
+
+    /// Whether [`Shard::end_turn`] has work now.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.engine.has_work() || self.pending.has_due()
+    }
+
+    /// Returns when the next turn is due, if no input arrives.
+    pub fn wake_at(&mut self) -> Option<Instant> {
+        let router = &mut self.pending.router;
+        let deadlines = [
+            self.engine.wake_at(),
+            self.versions.wake_at(),
+            self.recorder.as_ref().and_then(|recorder| recorder.wake_at(&self.versions)),
+            router.next_deadline().map(|at| at.max(self.retry_at)),
+            router.has_parked().then_some(self.retry_at),
+            self.pending.held.next_deadline(),
+            self.long_polls.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Whether a request waits for other replicas or for the database.
+    #[must_use]
+    pub fn has_waiters(&self) -> bool {
+        self.engine.has_waiters() || self.pending.held.len() > 0
+    }
+
+    /// Whether nothing is in flight, and the followers know the final commit index.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        let has_requests = self.in_flight_len() > 0 || self.pending.router.has_parked() || self.pending.has_due();
+        !has_requests && !self.has_waiters() && self.versions.is_idle() && !self.engine.owes_notices()
+    }
+
+    /// Returns how many requests are in flight.
+    #[must_use]
+    pub fn in_flight_len(&self) -> usize {
+        self.pending.router.in_flight_len()
+    }
+
+    /// Returns how many of them load other nodes and CPUs.
+    #[inline]
+    #[must_use]
+    pub fn remote_len(&self) -> usize {
+        self.pending.router.remote_len()
+    }
+
+    /// Whether changes are reported to the host.
+    #[must_use]
+    pub fn is_following(&self) -> bool {
+        self.scan.is_some()
+    }
+
+    /// Whether this shard receives all changes of one of its groups. It must reach a write quorum as well as the leader, since a
+    /// node that is partitioned together with the leader would miss a failover.
+    #[must_use]
+    pub fn receives_changes(&self, host: &impl Host<O>, group: GroupId) -> bool {
+        let Some(config) = self.table().active(group) else { return false };
+        let is_reached = |node| node == self.pending.node() || host.link_to(node, group).is_some();
+        let reached = config.members.iter().filter(|member| is_reached(member.node)).count();
+        self.holds(group) && is_reached(config.leader) && reached >= config.write_quorum && self.engine.hears(group)
+    }
+
+    /// Whether this node is a member or learner of a group, or is about to become one.
+    #[must_use]
+    pub fn holds(&self, group: GroupId) -> bool {
+        self.table().holders(group).any(|node| node == self.pending.node())
+    }
+
+    /// Checks that this node can tell whether a group exists, and which nodes hold it.
+    ///
+    /// # Errors
+    /// It has not registered, or has not received the group's configuration.
+    pub fn check_informed(&self, group: GroupId) -> Result<(), Failed> {
+        self.pending.own().ok_or_else(Failed::starting)?;
+        let table = self.table();
+        let mut relevant =
+            table.groups_of(group).map(|(live, _)| live).filter(|live| *live == group || table.is_unknown(group));
+        relevant.find(|live| table.get(*live).is_none()).map_or(Ok(()), |live| Err(self.unreachable(live)))
+    }
+
+    /// Returns the error for a group that has no reachable leader.
+    #[must_use]
+    pub fn unreachable(&self, group: GroupId) -> Failed {
+        self.pending.explain((group, Effect::None), Failure::Unreachable)
+    }
+
+    /// Takes the number of stale reads that were answered since the last call.
+    pub fn take_stale_reads(&mut self) -> u64 {
+        self.pending.polls.take_served()
+    }
+
+    /// Returns the routing table.
+    #[inline]
+    #[must_use]
+    pub fn table(&self) -> &RoutingTable {
+        self.pending.router.table()
+    }
+
+    /// Returns the engine.
+    #[inline]
+    #[must_use]
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// Returns the engine, for settings, statistics and backups. Inputs must go through the shard.
+    #[inline]
+    pub fn engine_mut(&mut self) -> &mut Engine {
+        &mut self.engine
+    }
+
+    /// Returns the version vectors.
+    #[must_use]
+    pub fn versions(&self) -> &Versions {
+        &self.versions
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn versions_mut(&mut self) -> (&mut Versions, &mut Engine) {
+        (&mut self.versions, &mut self.engine)
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn router(&self) -> &Router<impl Copy> {
+        &self.pending.router
+    }
+}
+
+/// The write-ahead log.
+impl<O: Copy> Shard<O> {
+    /// Installs the state that was read from the log.
+    pub fn resume(&mut self, now: Instant, recovery: Recovery, heir: Heir) {
+        recovery.resume(&mut self.engine, &mut self.versions, now, heir);
+    }
+
+    /// Continues a log: [`Shard::flush`] returns batches from now on.
+    pub fn start_recording(&mut self, mode: Mode, limits: Limits, log: Log) {
+        self.recorder = Some(Recorder::start((&mut self.engine, &mut self.versions), (mode, limits), log));
+    }
+
+    /// Takes back a batch that is on disk.
+    pub fn handle_synced(&mut self, now: Instant, batch: Batch) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.on_synced(&mut self.engine, &mut self.versions, now, batch);
+        }
+    }
+
+    /// Finishes the log that `writer` has open, or else writes a new one with all data.
+    ///
+    /// # Errors
+    /// Those of the disk.
+    pub fn save(&mut self, now: Instant, writer: Option<&mut Writer>, disk: &mut impl Disk) -> io::Result<End> {
+        match self.recorder.take().zip(writer) {
+            Some((recorder, writer)) => recorder.close(&mut self.engine, &mut self.versions, now, (writer, disk)),
+            None => Recorder::save(&mut self.engine, &mut self.versions, now, disk),
+        }
+    }
+}
+
+/// Replies that wait for a database.
+impl<O: Copy> Shard<O> {
+    /// Returns the groups that may have committed something in the last turn.
+    #[must_use]
+    pub fn followed(&self) -> &[GroupId] {
+        &self.followed
+    }
+
+    /// Releases the replies, cutovers and handovers that have waited for `sink`, and logs the database's decisions.
+    pub fn follow_sink(&mut self, host: &mut impl Host<O>, sink: &mut Sink) {
+        for held in self.pending.held.release(sink, self.engine.settings().waiters_max) {
+            self.pending.finish(host, held.request, &held.response());
+        }
+        for (group, ask) in self.pending.held.take_activations(host.now(), &self.engine, sink) {
+            host.perform(Output::Ask { group, ask });
+        }
+        let outputs = self.engine.hand_over(host.now(), |group| !self.pending.held.has(group));
+        self.pending.perform(outputs, host);
+        for Settled { group, slot, id, command } in sink.take_settled() {
+            // The client may have requested a coherent write.
+            let task = Task { level: Level::Coherent, ..Task::new(group, slot, &command) };
+            self.write_internal(host, Requester::Settlement(group, id.index), &task);
+        }
+    }
+
+    /// Fails the held writes, through entry `at`, to a row that the database has refused.
+    pub fn refuse_held(&mut self, host: &mut impl Host<O>, (group, at): (GroupId, LogIndex), row: &Refused) {
+        for held in self.pending.held.take_writers(group, at, &row.key) {
+            let text = format!("SINKREFUSED the write has taken effect, but the database refused it: {}", row.why);
+            self.pending.finish(host, held.request, &Failed::unknown(Code::Unavailable, text).into());
+        }
+    }
+
+    /// Fails the held replies that have timed out, and all of the group that this node has `left`.
+    pub fn expire_held(&mut self, host: &mut impl Host<O>, left: Option<GroupId>, reason: impl Fn() -> String) {
+        for (request, failed) in self.pending.held.take_late(host.now(), left, reason) {
+            self.pending.finish(host, request, &failed.into());
+        }
+    }
+
+    /// Whether a reply of this group waits for the database.
+    #[must_use]
+    pub fn has_held(&self, group: GroupId) -> bool {
+        self.pending.held.has(group)
+    }
+}

@@ -99,10 +99,14 @@ const QUORUM_STORIES: [(u32, fn()); 2] = [
     (quorum::NEXT_MEMBERS, deposed::old_members_confirm_nothing_while_an_activation_is_unanswered),
 ];
 
-const ROUTER: [(u32, u64); 3] = [
+const ROUTER: [(u32, u64); 7] = [
     (router::WRITE_RESENT, 6_000_001),
     (router::READ_IGNORES_WRITES, 6_000_000),
     (router::READ_INDEX_IGNORED, 6_000_000),
+    (router::WRITE_NOT_COHERENT, 6_000_000),
+    (router::CHANGE_DURING_READ_IGNORED, 6_000_000),
+    (router::ORPHAN_KEPT, 7_000_000),
+    (router::WRITE_OVERTAKES_READ, 6_000_000),
 ];
 
 const MOVES: [(u32, u64); 3] =

@@ -248,8 +248,24 @@ pub mod router {
     /// A follower answers before it has applied the read index.
     pub const READ_INDEX_IGNORED: u32 = 703;
 
+    /// A write to a key that any node may read does not wait for those nodes.
+    pub const WRITE_NOT_COHERENT: u32 = 704;
+    /// A change does not invalidate the answer of a read that is in flight.
+    pub const CHANGE_DURING_READ_IGNORED: u32 = 705;
+    /// A lease stays with a client that has left.
+    pub const ORPHAN_KEPT: u32 = 706;
+    /// A write does not wait for its connection's reads of the same slot.
+    pub const WRITE_OVERTAKES_READ: u32 = 707;
     /// All of them.
-    pub const ALL: &[u32] = &[WRITE_RESENT, READ_IGNORES_WRITES, READ_INDEX_IGNORED];
+    pub const ALL: &[u32] = &[
+        WRITE_RESENT,
+        READ_IGNORES_WRITES,
+        READ_INDEX_IGNORED,
+        WRITE_NOT_COHERENT,
+        CHANGE_DURING_READ_IGNORED,
+        ORPHAN_KEPT,
+        WRITE_OVERTAKES_READ,
+    ];
 }
 
 /// Bugs of moves between nodes. The simulator finds each (`tests/planted.rs`).

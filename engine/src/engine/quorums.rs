@@ -2,11 +2,19 @@
 
 use super::Engine;
 use crate::base::ids::{EntryId, GroupId};
+use crate::config::GroupConfig;
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::{Command, Op};
-use crate::quorum::{QuorumCounts, QuorumPolicy, Round};
+use crate::protocol::quorum_config::ReadPlan;
+use crate::quorum::{QuorumCounts, QuorumPolicy, ReadOptions, Round};
 
 impl Engine {
+    /// Returns how many members a read polls, if it is a stale one.
+    pub(crate) fn poll_quorum(&self, group: &GroupConfig, options: ReadOptions) -> Option<usize> {
+        let plan = self.shared.quorums.policy.as_ref()?.config().plan_read(group, options);
+        if let Ok(ReadPlan::Poll(need)) = plan { Some(need) } else { None }
+    }
+
     /// Sets the cluster's N, R and zones. Without a policy, N is the size of each group and no node has a zone.
     pub fn set_quorum_policy(&mut self, policy: QuorumPolicy) {
         self.shared.quorums.policy = Some(policy);

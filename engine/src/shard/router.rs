@@ -1,7 +1,6 @@
-//! The request path of one CPU, without I/O: where a request runs, when it waits, and when it may be sent again.
+//! Routing: where a request runs, when it waits, and when it may be sent again.
 //!
-//! The daemon and the simulator both drive it. They name requesters by a type `O` of their own, and move the bytes.
-//! This module is not a stable API.
+//! A shard drives it, and names requesters by the type `O`. This module is not a stable API.
 //!
 //! ```text
 //!  connection ─▶ Session ─┬──────────────▶ Router::route ─┬▶ the local engine
@@ -18,6 +17,7 @@
 //! The node's monotonic clock.
 
 mod barrier;
+mod claims;
 mod cutover;
 mod gather;
 mod lanes;
@@ -34,13 +34,12 @@ mod written;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
 use crate::base::planted;
 use crate::base::slots::SlotMap;
 use crate::base::time::Instant;
 use crate::group::output::Token;
 use crate::machine::command::Op;
-
 use parked::{Parked, ParkedTask, Resend};
 use read_index::ReadIndexes;
 use requests::Requests;
@@ -209,16 +208,6 @@ impl<O: Copy> Router<O> {
                 (!self.parked.insert(task.group, parked)).then_some(Action::Fail(failure))
             }
         }
-    }
-
-    /// Starts loading what routing a request for `slot` touches. Returns its group, and whether that is led on this node.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub fn prefetch(&self, slot: Slot) -> (GroupId, bool) {
-        let group = self.table.group_of(slot);
-        self.requests.lanes().prefetch(group);
-        (group, self.table.leader(group) == Some(self.node))
     }
 
     #[inline]
@@ -393,6 +382,12 @@ impl<O: Copy> Router<O> {
     #[must_use]
     pub fn has_parked(&self) -> bool {
         !self.parked.is_empty() || !self.held.is_empty()
+    }
+
+    /// Whether requests wait for the end of a cutover.
+    #[cfg(feature = "testing")]
+    pub(crate) fn has_held(&self) -> bool {
+        !self.held.is_empty()
     }
 
     /// Returns how many requests are in flight.

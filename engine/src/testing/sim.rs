@@ -8,7 +8,7 @@
 //!           └─────────┘           └─────────┘
 //! ```
 //!
-//! It runs the production engine unchanged. Each node handles its inputs in turns, using its own clock, and may pause
+//! It runs the production shard and engine unchanged. Each node handles its inputs in turns, using its own clock, and may pause
 //! or drift.
 //!
 //! A run first injects the planned faults (*chaos*), then heals them all. Every group whose leader kept its memory must
@@ -24,6 +24,7 @@
 //! # Bounds
 //! A run ends 20 s after its chaos at the latest.
 
+mod caches;
 mod client;
 mod control;
 mod coverage;
@@ -483,7 +484,7 @@ impl Sim {
     }
 
     fn connect(&mut self, one: NodeId, two: NodeId) {
-        if self.nodes[&one].engine.is_none() || self.nodes[&two].engine.is_none() {
+        if self.nodes[&one].shard.is_none() || self.nodes[&two].shard.is_none() {
             return;
         }
         if !self.links.is_free(one, two, self.now) {
@@ -571,7 +572,7 @@ impl Sim {
             // The connection that it came over was closed.
             return;
         }
-        if self.nodes[&node].engine.is_some() {
+        if self.nodes[&node].shard.is_some() {
             return match self.read_line(node, &request) {
                 Some(reply) => self.dispatch(reply),
                 None => self.deliver(node, Inbound::Request(request)),

@@ -67,6 +67,27 @@ fn long_read_pipelines_get_every_value() {
 }
 
 #[test]
+fn large_reads_beside_blocked_commands_get_every_value() {
+    let cluster = Cluster::start(&Shape::three().partitions(3));
+    let (mut resp, large, mut requests) = (cluster.connect(1), "x".repeat(1 << 20), Vec::new());
+    let keys = ["a", "b", "c", "d", "e", "f"];
+    keys.iter().for_each(|key| assert_eq!(resp.ask(&["SET", key, &large]), Reply::ok()));
+    assert!(!resp.ask(&["LEASE.GRANT", "lock", "first", "PX", "1000"]).is_error(""));
+
+    push_request(&mut requests, &["LEASE.GRANT", "lock", "second", "PX", "1000", "WAIT", "10000"]);
+    (0..60).for_each(|_| push_request(&mut requests, &["GET", "a"]));
+    push_request(&mut requests, &[&["MGET"], &keys[..]].concat());
+    push_request(&mut requests, &["XREAD", "BLOCK", "0", "STREAMS", "log:0:never", "$"]);
+    resp.send_bytes(&requests);
+
+    assert!(!resp.receive().is_error(""));
+    for expected in [vec![Reply::bulk(&large); 60], vec![Reply::Array(vec![Reply::bulk(&large); 6])]].concat() {
+        let reply = resp.receive();
+        assert!(reply == expected, "{}", shown(&reply));
+    }
+}
+
+#[test]
 fn keys_is_limited_by_what_matches_and_keeps_its_place_in_a_pipeline() {
     let shape = Shape::three().cpus(&[2, 1, 1]).partitions(2);
     let cluster = Cluster::start(&shape.set_text("limits", "output_max", "2 MiB"));

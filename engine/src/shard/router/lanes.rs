@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use crate::base::ids::{GroupId, NodeId};
 use crate::base::time::Instant;
 use crate::protocol::partition::ByGroup;
-use crate::util::sync::hardware::prefetch_all;
 
 /// The lanes of one CPU, indexed by group.
 #[derive(Debug)]
@@ -48,12 +47,6 @@ pub(super) struct Ticket {
 impl Lanes {
     pub(super) fn new(partition_count: u32) -> Self {
         Self(ByGroup::new(partition_count))
-    }
-
-    /// Starts loading a lane.
-    #[inline]
-    pub(super) fn prefetch(&self, group: GroupId) {
-        self.0.get(group).inspect(|lane| prefetch_all(*lane));
     }
 
     /// Whether no answer is awaited.

@@ -10,10 +10,9 @@ use std::collections::VecDeque;
 
 use super::read_index::{ReadIndexes, Round, Status};
 use super::{Router, Task};
-use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, Slot};
+use crate::base::ids::{EntryId, GroupId, NodeId, Slot};
 use crate::base::time::Instant;
 use crate::engine::Engine;
-use crate::group::Level;
 use crate::machine::command::Command;
 use crate::machine::extension::routing::Kind;
 
@@ -22,12 +21,17 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(100);
 const COMMAND_BYTES_MAX: usize = 1024;
 /// A connection keeps this much of its buffer between pipelines.
 const KEPT_BYTES_MAX: usize = 16 << 10;
+const QUEUED_BYTES_MAX: usize = 1 << 20;
+/// A longer queue is taken to hold every slot.
+const SEARCHED_MAX: usize = 256;
 const PREFETCH_LEN: usize = 32;
 
 /// The queued reads of one connection.
 #[derive(Debug)]
 pub struct ReadQueue<O> {
     reads: VecDeque<Queued<O>>,
+    /// A request for several slots has one read for each.
+    requests_len: usize,
     /// Their commands, from `start` on.
     bytes: Vec<u8>,
     start: usize,
@@ -40,6 +44,7 @@ pub struct ReadQueue<O> {
 #[derive(Clone, Copy, Debug)]
 struct Queued<O> {
     origin: O,
+    sequence: u64,
     group: GroupId,
     slot: Slot,
     len: usize,
@@ -59,27 +64,43 @@ pub enum Read<'a, O> {
 
 impl<O> Default for ReadQueue<O> {
     fn default() -> Self {
-        Self { reads: VecDeque::new(), bytes: Vec::new(), start: 0, prefetched: 0, forwarded: 0 }
+        Self { reads: VecDeque::new(), requests_len: 0, bytes: Vec::new(), start: 0, prefetched: 0, forwarded: 0 }
     }
 }
 
 impl<O> ReadQueue<O> {
-    /// Whether a task may be queued. Any other request for a group must wait until the queue is empty.
+    /// Whether a command is short enough to be queued.
     #[inline]
-    #[must_use]
-    pub fn takes(task: &Task<'_>) -> bool {
-        task.command.op.reads_keys()
-            && (task.level, task.after) == (Level::Commit, LogIndex(0))
-            && task.bytes.len() <= COMMAND_BYTES_MAX
+    pub(crate) fn takes(command: &[u8]) -> bool {
+        command.len() <= COMMAND_BYTES_MAX
     }
 
-    /// Returns how many reads wait.
+    #[inline]
+    pub(crate) fn has_room(&self) -> bool {
+        self.bytes.len() - self.start < QUEUED_BYTES_MAX
+    }
+
+    /// Whether a read of one of these slots may be queued; `None` for any.
+    #[inline]
+    pub(crate) fn may_hold(&self, slots: Option<impl Iterator<Item = Slot>>) -> bool {
+        let has = |slot| self.reads.len() > SEARCHED_MAX || self.reads.iter().any(|read| read.slot == slot);
+        !self.is_empty() && slots.is_none_or(|mut slots| slots.any(has))
+    }
+
+    /// Returns how many requests wait.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.reads.len()
+        self.requests_len
     }
 
-    /// Whether none does.
+    /// Returns the sequence number of the first.
+    #[inline]
+    #[must_use]
+    pub fn first(&self) -> Option<u64> {
+        self.reads.front().map(|read| read.sequence)
+    }
+
+    /// Whether none waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.reads.is_empty()
@@ -109,10 +130,17 @@ impl<O: Copy> Router<O> {
         (self.read_indexes.is_wanted(group) || !self.requests.lanes().is_idle(group)) && self.table.is_member(group)
     }
 
-    /// Queues a read that [`ReadQueue::takes`]. `may_ask`: every node understands read index queries.
+    /// Queues a read of the request with this sequence number. `may_ask`: every node understands read index queries.
     #[inline]
-    pub fn queue_read(&mut self, now: Instant, queue: &mut ReadQueue<O>, origin: O, task: &Task<'_>, may_ask: bool) {
-        let Task { group, slot, bytes, .. } = *task;
+    pub fn queue_read<Q>(
+        &mut self,
+        now: Instant,
+        queue: &mut ReadQueue<Q>,
+        (origin, sequence): (Q, u64),
+        (slot, bytes): (Slot, &[u8]),
+        may_ask: bool,
+    ) {
+        let group = self.table.group_of(slot);
         if queue.is_empty() || queue.start > KEPT_BYTES_MAX.max(queue.bytes.len() / 2) {
             queue.bytes.drain(..core::mem::take(&mut queue.start));
             queue.bytes.shrink_to(KEPT_BYTES_MAX);
@@ -121,20 +149,21 @@ impl<O: Copy> Router<O> {
         let round = (follows && may_ask).then(|| self.read_indexes.want(group));
         let deadline = now.saturating_add(READ_INDEX_TIMEOUT);
         queue.bytes.extend_from_slice(bytes);
-        queue.reads.push_back(Queued { origin, group, slot, len: bytes.len(), round, deadline });
+        queue.requests_len += usize::from(queue.reads.back().is_none_or(|last| last.sequence != sequence));
+        queue.reads.push_back(Queued { origin, sequence, group, slot, len: bytes.len(), round, deadline });
     }
 
     /// Takes the first read of a queue, unless it has to wait. An answer replaces the content of `answer`. `may_route`:
     /// the session's read window has room.
     #[inline]
-    pub fn next_read<'a>(
+    pub fn next_read<'a, Q: Copy>(
         &mut self,
         (engine, now): (&mut Engine, Instant),
-        queue: &'a mut ReadQueue<O>,
+        queue: &'a mut ReadQueue<Q>,
         may_route: bool,
         answer: &mut Vec<u8>,
-    ) -> Option<Read<'a, O>> {
-        let Queued { origin, group, slot, len, round, deadline } = *queue.reads.front()?;
+    ) -> Option<Read<'a, Q>> {
+        let Queued { origin, sequence, group, slot, len, round, deadline } = *queue.reads.front()?;
         let index = match round.map(|round| self.read_indexes.status(group, round, queue.forwarded)) {
             _ if self.parked.first(group).is_some() || self.is_between_groups(group) => None,
             None => engine.read_index(now, group),
@@ -156,6 +185,7 @@ impl<O: Copy> Router<O> {
             None => return None,
         };
         queue.reads.pop_front();
+        queue.requests_len -= usize::from(queue.reads.front().is_none_or(|next| next.sequence != sequence));
         (queue.start, queue.prefetched) = (queue.start + len, queue.prefetched - 1);
         Some(read)
     }

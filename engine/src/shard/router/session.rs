@@ -1,6 +1,6 @@
 //! The order of one connection's requests.
 //!
-//! Pipelined requests for different groups run concurrently. Within a group, a read sees the connection's earlier writes
+//! Pipelined requests for different slots run concurrently. Within a slot, a read sees the connection's earlier writes
 //! and none of its later ones.
 //!
 //! # Bounds
@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use super::claims::Claims;
 use super::table::RoutingTable;
 use super::task::{EVERYTHING, Effect};
 use super::written::{Writes, Written};
-use crate::base::ids::{EntryId, GroupId, LogIndex};
+use crate::base::ids::{EntryId, GroupId, LogIndex, Slot};
 use crate::base::planted;
 
 const READ_BYTES_MAX: usize = 2 << 20;
@@ -24,8 +25,10 @@ const READ_WINDOW_MIN: usize = 8;
 /// What a connection has in flight, and what it has written and seen.
 #[derive(Debug, Default)]
 pub struct Session {
-    reads_len: usize,
-    writes_len: usize,
+    reads: Claims,
+    writes: Claims,
+    /// The sequence number after the last read that waits for all that its leader has appended.
+    waiting_reads_end: u64,
     written: Writes,
     /// Whether a write was acknowledged before it was committed.
     has_accepted: bool,
@@ -53,19 +56,20 @@ impl Session {
     /// Records that a request has begun.
     #[inline]
     pub fn begin(&mut self, effect: Effect) {
-        *self.count_of(effect) += 1;
+        self.claims_of(effect).begin();
     }
 
     /// Records that it has its answer.
     #[inline]
     pub fn end(&mut self, effect: Effect) {
-        *self.count_of(effect) -= 1;
+        self.claims_of(effect).end();
     }
 
-    fn count_of(&mut self, effect: Effect) -> &mut usize {
+    #[inline]
+    fn claims_of(&mut self, effect: Effect) -> &mut Claims {
         match effect {
-            Effect::None => &mut self.reads_len,
-            Effect::Write => &mut self.writes_len,
+            Effect::None => &mut self.reads,
+            Effect::Write => &mut self.writes,
         }
     }
 
@@ -100,7 +104,7 @@ impl Session {
     /// Whether a write is in flight.
     #[must_use]
     pub fn has_writes(&self) -> bool {
-        self.writes_len > 0
+        self.writes.in_flight() > 0
     }
 
     /// Returns the group of the write that was sent last, and the connection's last entry in it.
@@ -109,27 +113,49 @@ impl Session {
         self.written.last().map(|(group, written)| (group, written.index))
     }
 
-    /// Whether a request must wait for those in flight. `defers_writes`: writes take effect later than at their entry.
-    #[inline]
+    /// Whether a read is in flight.
     #[must_use]
-    pub fn must_wait(&self, effect: Effect, defers_writes: bool) -> bool {
-        match effect {
-            Effect::None => defers_writes && self.has_writes(),
-            Effect::Write => self.reads_len > 0,
-        }
+    pub fn has_reads(&self) -> bool {
+        self.reads.in_flight() > 0
+    }
+
+    /// Has later writes wait for a request that is not about keys.
+    pub fn claim_all(&mut self, sequence: u64) {
+        self.claim(sequence, Effect::None, None::<core::iter::Empty<Slot>>);
+    }
+
+    /// Records the slots of a request that is about to begin; `None` for all.
+    #[inline]
+    pub(crate) fn claim(&mut self, sequence: u64, effect: Effect, slots: Option<impl Iterator<Item = Slot>>) {
+        self.claims_of(effect).add(sequence, slots);
+    }
+
+    /// Whether a request may share a slot with one of the opposite kind, from sequence number `oldest` on.
+    #[inline]
+    pub(crate) fn conflicts(&mut self, oldest: u64, effect: Effect, slots: Option<impl Iterator<Item = Slot>>) -> bool {
+        self.reads.release(oldest);
+        self.writes.release(oldest);
+        if effect == Effect::Write { self.reads.overlap(slots) } else { self.writes.overlap(slots) }
+    }
+
+    /// Whether a read may share a slot with an earlier one that will see entries that are not committed yet.
+    #[inline]
+    pub(crate) fn follows_waiting_read(&self, oldest: u64, slots: Option<impl Iterator<Item = Slot>>) -> bool {
+        oldest < self.waiting_reads_end && self.reads.overlap(slots)
+    }
+
+    /// Records a read with [`Floor::InFlight`].
+    pub(crate) fn record_waiting_read(&mut self, sequence: u64) {
+        self.waiting_reads_end = sequence + 1;
     }
 
     /// Returns how many reads have been dispatched and not answered, given how many are still `queued`.
-    #[must_use]
-    pub fn dispatched_reads(&self, queued: usize) -> usize {
-        self.reads_len - queued
-    }
 
-    /// Whether another read may be dispatched. The window grows with every answer, and shrinks with large ones.
+    /// Whether another read may be dispatched, given how many are still `queued`. The window grows with every answer, and shrinks with large ones.
     #[inline]
     #[must_use]
     pub fn has_read_window(&self, queued: usize) -> bool {
-        let dispatched = self.dispatched_reads(queued);
+        let dispatched = self.reads.in_flight() - queued;
         dispatched < self.answered_len.saturating_add(READ_WINDOW_MIN)
             && dispatched.saturating_mul(self.answer_bytes) <= READ_BYTES_MAX
     }
@@ -138,21 +164,21 @@ impl Session {
     #[inline]
     #[must_use]
     pub fn has_write_window(&self, bytes: usize) -> bool {
-        self.writes_len.saturating_mul(bytes) < WRITE_BYTES_MAX
+        self.writes.in_flight().saturating_mul(bytes) < WRITE_BYTES_MAX
     }
 
-    /// Returns the floor of a request that has not begun. `is_local`: a replica may answer it without asking the leader.
-    /// `has_earlier`: it would overtake something that the leader still has to answer.
+    /// Returns the floor of a read that has not begun. `follows_write`: it conflicts with a write in flight. `is_local`: a replica
+    /// may answer it without asking the leader. `has_earlier`: it would overtake something that the leader still has to answer.
     #[inline]
-    #[must_use]
-    pub fn floor(&self, effect: Effect, is_local: bool, has_earlier: bool) -> Floor {
-        let has_writes = self.has_writes() && !planted::is(planted::router::READ_IGNORES_WRITES);
-        match effect {
-            Effect::Write => Floor::None,
-            Effect::None if has_writes || (is_local && has_earlier) => Floor::InFlight,
-            Effect::None if is_local => Floor::Seen,
-            Effect::None if self.has_accepted => Floor::Written,
-            Effect::None => Floor::None,
+    pub(crate) fn floor(&self, follows_write: bool, is_local: bool, has_earlier: bool) -> Floor {
+        if (follows_write && !planted::is(planted::router::READ_IGNORES_WRITES)) || (is_local && has_earlier) {
+            Floor::InFlight
+        } else if is_local {
+            Floor::Seen
+        } else if self.has_accepted {
+            Floor::Written
+        } else {
+            Floor::None
         }
     }
 
@@ -199,11 +225,11 @@ mod tests {
     use super::*;
 
     fn window(session: &mut Session) -> usize {
-        session.reads_len = 0;
+        session.reads = Claims::default();
         while session.has_read_window(0) {
             session.begin(Effect::None);
         }
-        session.reads_len
+        session.reads.in_flight()
     }
 
     #[test]

@@ -7,8 +7,9 @@ use crate::base::ids::{GroupId, NodeId, ReplicaId, Slot};
 use crate::base::slots::{SlotMap, SlotRange};
 use crate::config::GroupConfig;
 use crate::control::record::News;
-pub use crate::control::update::GroupNews;
 use crate::protocol::partition::{ByGroup, PartitionMap, Successor, first_group};
+
+pub use crate::control::update::GroupNews;
 
 /// Who executes requests for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,6 +232,15 @@ impl RoutingTable {
     /// Returns the configurations of a group.
     pub fn news(&self, group: GroupId) -> Option<&Arc<News>> {
         self.get(group).map(|known| &known.news)
+    }
+
+    /// Iterates over the nodes that are members or learners of a group, or are about to become members. Some may repeat.
+    pub fn holders(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
+        self.news(group).into_iter().flat_map(|update| {
+            let configs = update.pending.iter().map(|change| &change.config).chain([&update.active]);
+            let members = configs.flat_map(|config| &config.members).map(|member| member.node);
+            members.chain(update.learners.iter().map(|learner| learner.node))
+        })
     }
 
     /// Returns the configuration that is active.

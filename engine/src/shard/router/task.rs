@@ -80,7 +80,7 @@ impl<'a> Task<'a> {
 }
 
 /// A copy of a task, to be sent later or again.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct StoredTask {
     group: GroupId,
     slot: Slot,
@@ -94,7 +94,7 @@ impl StoredTask {
     pub(super) const EMPTY: Self =
         Self { group: GroupId(0), slot: Slot(0), bytes: Vec::new(), level: Level::Commit, after: LogIndex(0), hops: 0 };
 
-    pub(super) fn of(task: &Task<'_>) -> Self {
+    pub(crate) fn of(task: &Task<'_>) -> Self {
         let mut stored = Self::EMPTY;
         stored.set(task);
         stored

@@ -227,7 +227,7 @@ impl Sim {
     pub(super) fn beat(&mut self, run: ReplicaId, number: u64) {
         let now = self.clock(run.node);
         let node = &self.nodes[&run.node];
-        let Some(engine) = node.engine.as_ref().filter(|_| node.incarnation == run.incarnation) else { return };
+        let Some(engine) = node.engine().filter(|_| node.incarnation == run.incarnation) else { return };
         let without_quorum = engine.unled(now).collect();
         let is_still = node.paused_until > self.now;
         self.schedule(self.now + self.plan.suspicion_ns / 4 + 1, Event::Beat(run, number + 1));
@@ -260,7 +260,7 @@ impl Sim {
         let Some(core) = &mut self.core else { return };
         core.detector.gone(run, now);
         let node = &self.nodes[&run.node];
-        let lives = node.engine.is_some() && node.incarnation == run.incarnation;
+        let lives = node.shard.is_some() && node.incarnation == run.incarnation;
         self.note(if lives { "a live incarnation was declared dead" } else { "an incarnation was declared dead" });
     }
 

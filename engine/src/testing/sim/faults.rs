@@ -162,13 +162,13 @@ impl Sim {
     /// it is there, no other node may lose what it holds.
     fn flip(&mut self, id: NodeId) {
         let group = GroupId(self.rng.u32(..self.plan.partitions));
-        let is_up = |node: NodeId| self.nodes[&node].engine.is_some();
+        let is_up = |node: NodeId| self.nodes[&node].shard.is_some();
         let is_bearable = self.core.as_ref().is_some_and(|core| core.can_lose(id, is_up));
         if self.is_damaged() || !is_up(id) || !is_bearable {
             return;
         }
         let key = self.group_key("flip", group);
-        let engine = self.nodes.get_mut(&id).and_then(|node| node.engine.as_mut()).expect("it is up");
+        let engine = self.nodes.get_mut(&id).and_then(|node| node.engine_mut()).expect("it is up");
         if engine.corrupt(group, key.as_bytes(), Damage::Byte) {
             self.damaged = Some((id, group));
             self.note("a byte flipped");
@@ -179,7 +179,7 @@ impl Sim {
     pub(super) fn is_damaged(&self) -> bool {
         self.damaged.is_some_and(|(id, group)| {
             // It is not stopped before it is whole again.
-            self.nodes[&id].engine.as_ref().is_some_and(|engine| !engine.is_sound(group))
+            self.nodes[&id].engine().is_some_and(|engine| !engine.is_sound(group))
         })
     }
 
@@ -214,10 +214,10 @@ impl Sim {
     pub(super) fn crash(&mut self, id: NodeId, length: u64) {
         let bearable = usize::from(self.plan.nodes) - self.plan.write_quorum;
         let is_bearable = match &self.core {
-            Some(core) => core.can_lose(id, |node| self.nodes[&node].engine.is_some()),
+            Some(core) => core.can_lose(id, |node| self.nodes[&node].shard.is_some()),
             None => self.amnesiacs.contains(&id) || self.amnesiacs.len() < bearable,
         };
-        if self.nodes[&id].engine.is_some() && is_bearable && !self.is_damaged() {
+        if self.nodes[&id].shard.is_some() && is_bearable && !self.is_damaged() {
             self.amnesiacs.insert(id);
             self.nodes.entry(id).and_modify(|node| node.wal = None);
             self.end(id, length);

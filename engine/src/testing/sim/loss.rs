@@ -33,13 +33,13 @@ impl Sim {
             gone.push(config.leader);
         }
         for node in gone {
-            if self.nodes[&node].engine.is_some() {
+            if self.nodes[&node].shard.is_some() {
                 let length = self.rng.u64(..=length);
                 self.end(node, length);
             }
         }
         // Whoever is left may seem to be gone as well.
-        let left: Vec<NodeId> = self.nodes.keys().copied().filter(|node| self.nodes[node].engine.is_some()).collect();
+        let left: Vec<NodeId> = self.nodes.keys().copied().filter(|node| self.nodes[node].shard.is_some()).collect();
         let Some(node) = self.rng.choice(left).filter(|_| self.rng.bool()) else { return };
         if let Some(core) = &mut self.core {
             core.cut_off(node, self.now + 2 * length, false);
@@ -78,7 +78,7 @@ impl Sim {
     /// A node hears that this is its latest name, which nobody has: if its process has an earlier one, it ends.
     pub(super) fn hear_buried(&mut self, latest: ReplicaId) {
         let node = &self.nodes[&latest.node];
-        if node.engine.is_some() && node.incarnation < latest.incarnation {
+        if node.shard.is_some() && node.incarnation < latest.incarnation {
             let length = self.rng.u64(..100 * MS);
             self.end(latest.node, length);
         }
@@ -87,7 +87,7 @@ impl Sim {
     /// Whether a member's process is there.
     fn lives(&self, member: &Member) -> bool {
         let node = &self.nodes[&member.node];
-        node.engine.is_some() && member.incarnation == Some(node.incarnation)
+        node.shard.is_some() && member.incarnation == Some(node.incarnation)
     }
 
     fn is_led(&self, config: &GroupConfig) -> bool {

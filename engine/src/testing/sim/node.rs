@@ -8,7 +8,7 @@ use super::client::{Client, Request};
 use super::control::Told;
 use super::judge::History;
 use super::network::{Links, Parcel};
-use super::routing::{self, Host, ROUTED, Turn};
+use super::routing::{self, Connections, Origin};
 use super::{End, Event, LossGen, Sim};
 use crate::base::feature::FeatureVersion;
 use crate::base::ids::{EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
@@ -17,14 +17,17 @@ use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Placement};
 use crate::control::record::Ask;
 use crate::engine::{Engine, Input};
-use crate::group::output::{Event as Notice, Outcome, Output, Outputs, Token};
+use crate::group::output::{Event as Notice, Outcome, Output, Token};
 use crate::group::{self, Level};
 use crate::machine::answer::AnswerSink;
 use crate::machine::command::Command;
 use crate::machine::proposed;
 use crate::protocol::message::Message;
 use crate::shard::router::Barrier;
-use crate::shard::sink::Settled;
+use crate::shard::sink::{Settled, Wanted};
+use crate::shard::versions::Versions;
+use crate::shard::{KeyRules, Shard};
+use crate::storage::wal::Batch;
 use crate::util::sync::lines::leased::LeasedReader;
 
 pub(super) struct Node {
@@ -32,7 +35,7 @@ pub(super) struct Node {
     /// What its process has registered with, at feature version 2.
     pub(super) nonce: u64,
     /// `None`: it is down.
-    pub(super) engine: Option<Engine>,
+    pub(super) shard: Option<Shard<Origin>>,
     pub(super) inbox: VecDeque<Inbound>,
     /// When its next turn is, if one is due.
     pub(super) turn_at: Option<u64>,
@@ -43,7 +46,7 @@ pub(super) struct Node {
     passed_on: BTreeMap<Token, Request>,
     /// What its other threads read.
     lines: BTreeMap<GroupId, LeasedReader>,
-    host: Option<Host>,
+    connections: Connections,
     pub(super) wal: Option<super::workloads::wal::Wal>,
 }
 
@@ -64,7 +67,7 @@ impl Node {
         Self {
             incarnation: Incarnation(0),
             nonce: 0,
-            engine: None,
+            shard: None,
             inbox: VecDeque::new(),
             turn_at: None,
             paused_until: 0,
@@ -72,9 +75,17 @@ impl Node {
             deciding: Deciding::default(),
             passed_on: BTreeMap::new(),
             lines: BTreeMap::new(),
-            host: None,
+            connections: Connections::default(),
             wal: None,
         }
+    }
+
+    pub(super) fn engine(&self) -> Option<&Engine> {
+        self.shard.as_ref().map(Shard::engine)
+    }
+
+    pub(super) fn engine_mut(&mut self) -> Option<&mut Engine> {
+        self.shard.as_mut().map(Shard::engine_mut)
     }
 }
 
@@ -116,15 +127,17 @@ impl Sim {
         }
         node.turn_at = None;
         let replica = ReplicaId { node: id, incarnation: node.incarnation };
-        let Some(engine) = &mut node.engine else { return };
+        let Some(shard) = &mut node.shard else { return };
         if node.paused_until > self.now {
             node.turn_at = Some(node.paused_until);
             let at = node.paused_until;
             return self.schedule(at, Event::Turn(id));
         }
         let count = rng.usize(..=node.inbox.len()).max(1).min(node.inbox.len());
-        engine.set_idle(count == 0);
-        let mut sent = Vec::new();
+        if self.versions.is_some() {
+            shard.review_nodes(self.core.iter().flat_map(|core| core.state.runs()).map(|replica| replica.node));
+        }
+        let (mut sent, mut notices) = (Vec::new(), Vec::new());
         let mut performer = Performer {
             links: &mut self.links,
             clients: &self.clients,
@@ -135,11 +148,12 @@ impl Sim {
             now: self.now,
             from: replica,
             sent: &mut sent,
-            routed: Vec::new(),
+            notices: &mut notices,
+            connections: &mut node.connections,
+            clock,
         };
-        let mut notices = Vec::new();
-        let inbox = node.inbox.drain(..count);
-        performer.run_turn((engine, node.host.as_mut()), (clock, rng.bool()), &self.placement, inbox, &mut notices);
+        node.inbox.drain(..count).for_each(|inbound| performer.handle(shard, &self.placement, &inbound));
+        let batch = performer.end_turn(shard, count == 0, rng.bool());
         for notice in &notices {
             if let Notice::Forgotten { group, .. } = notice {
                 self.judge.forget(replica, *group);
@@ -154,12 +168,14 @@ impl Sim {
             })
         };
         let may_release = |group| core.is_some_and(|core| core.may_release(replica, group));
-        self.judge.look(replica, engine, history_of, may_release, is_damaged);
-        let wants_turn = !node.inbox.is_empty() || engine.has_work();
-        let wake_at = earlier(engine.wake_at(), node.host.as_mut().and_then(|host| host.wake_at(clock)));
+        self.judge.look(replica, shard.engine(), history_of, may_release, is_damaged);
+        let wants_turn = !node.inbox.is_empty() || shard.has_work();
+        let wake_at = earlier(shard.wake_at(), node.connections.wake_at(clock));
         self.watch(id);
-        self.turn_versions(id);
-        self.turn_wal(id);
+        self.observe_versions(id);
+        if let Some(batch) = batch {
+            self.begin_sync(id, batch);
+        }
         self.trace(1, u64::from(id.0) << 32 | count as u64, clock.0);
         for sent in sent {
             self.dispatch(sent);
@@ -188,6 +204,7 @@ impl Sim {
             }
             Sent::Frame(at, carried) => self.schedule(at, Event::Frame(carried)),
             Sent::Note(what) => self.note(what),
+            Sent::Versions(from, output) => _ = self.perform_versioned(from, output),
             Sent::Outcome { client, sequence, outcome } => {
                 let is_served = matches!(outcome, routing::Outcome::Done(..) | routing::Outcome::Accepted(_));
                 assert!(is_served || !self.plan.is_faultless(), "a move alone caused {outcome:?} at {}", self.now);
@@ -237,7 +254,7 @@ impl Sim {
 
     pub(super) fn deliver(&mut self, id: NodeId, inbound: Inbound) {
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        if node.engine.is_none() {
+        if node.shard.is_none() {
             return;
         }
         node.inbox.push_back(inbound);
@@ -275,20 +292,20 @@ impl Sim {
             engine.defer_applying();
         }
         let lines = self.plan.lines_len.into_iter().flat_map(|len| engine.begin_offers(len)).collect();
-        let loaded = self.resume(me, &mut engine, number);
+        let rules =
+            KeyRules { read_anywhere: self.plan.pipelines_read_anywhere().then(Wanted::all), ..KeyRules::default() };
+        let mut shard = Shard::new(engine, Versions::new("simulated"), slots, rules);
+        let loaded = self.resume(me, &mut shard, number);
         let nonce = FeatureVersion::LATEST.nonce(number);
-        let host = (self.plan.pipelines > 0).then(|| Host::new(id, slots, &self.plan));
-        self.nodes
-            .insert(id, Node { incarnation: me.incarnation, nonce, engine: Some(engine), lines, host, ..Node::down() });
+
+        self.nodes.insert(id, Node { incarnation: me.incarnation, nonce, shard: Some(shard), lines, ..Node::down() });
         self.spread_quorum_policy();
         for other in self.other_nodes(id) {
             self.schedule_connect(id, other);
         }
         self.want_turn(id, self.now);
         self.begin_sink(me);
-        if resumed.is_none() {
-            self.start_versions(me);
-        }
+        self.start_versions(me);
         self.open_wal(id, loaded);
     }
 
@@ -324,6 +341,7 @@ pub(super) enum Sent {
     },
     /// A coverage point was reached.
     Note(&'static str),
+    Versions(ReplicaId, crate::shard::versions::Output),
     /// That is what the leader says.
     Answered(Request, End),
     Ask {
@@ -333,7 +351,7 @@ pub(super) enum Sent {
     },
 }
 
-/// Hands inputs to an engine and performs its outputs.
+/// Hands inputs to a shard and performs its outputs.
 pub(super) struct Performer<'a> {
     pub(super) links: &'a mut Links,
     clients: &'a [Client],
@@ -345,53 +363,40 @@ pub(super) struct Performer<'a> {
     pub(super) now: u64,
     pub(super) from: ReplicaId,
     pub(super) sent: &'a mut Vec<Sent>,
-    /// The engine's replies to the router.
-    pub(super) routed: Vec<(Token, End)>,
+    notices: &'a mut Vec<Notice>,
+    pub(super) connections: &'a mut Connections,
+    /// The node's own clock.
+    pub(super) clock: Instant,
 }
 
 impl Performer<'_> {
-    fn run_turn(
-        &mut self,
-        (engine, mut host): (&mut Engine, Option<&mut Host>),
-        (now, flushes): (Instant, bool),
-        placement: &Placement,
-        inbox: impl Iterator<Item = Inbound>,
-        notices: &mut Vec<Notice>,
-    ) {
-        for inbound in inbox {
-            self.handle(engine, now, placement, &inbound, notices);
-            if let Some(host) = &mut host {
-                Turn { host, engine, now, performer: self, notices }.handle(&inbound);
-            }
+    fn end_turn(&mut self, shard: &mut Shard<Origin>, is_idle: bool, acknowledges_early: bool) -> Option<Batch> {
+        self.serve_all(shard);
+        if acknowledges_early {
+            shard.engine_mut().flush().for_each(|output| self.perform_output(output));
         }
-        if let Some(host) = &mut host {
-            Turn { host, engine, now, performer: self, notices }.end();
-        }
-        if flushes {
-            self.perform(engine.flush(), notices);
-        }
-        self.perform(engine.end_turn(now), notices);
-        if engine.is_receiving_value() {
+        shard.end_turn(self, is_idle);
+        self.review_caches(shard);
+        if shard.engine().is_receiving_value() {
             self.sent.push(Sent::Note(super::workloads::transactions::PRECOPIED));
         }
-        if let Some(host) = host {
-            Turn { host, engine, now, performer: self, notices }.collect_replies();
-        }
+        shard.flush(self)
     }
 
-    fn handle(
-        &mut self,
-        engine: &mut Engine,
-        clock: Instant,
-        placement: &Placement,
-        inbound: &Inbound,
-        notices: &mut Vec<Notice>,
-    ) {
+    fn handle(&mut self, shard: &mut Shard<Origin>, placement: &Placement, inbound: &Inbound) {
+        let (engine, clock) = (shard.engine_mut(), self.clock);
         let input = match inbound {
             Inbound::Message(parcel) => Input::Message(parcel.envelope()),
-            Inbound::Operations(_) | Inbound::Frame(..) => return,
-            Inbound::Connected(peer) => Input::PeerConnected(*peer),
-            Inbound::Lost(peer) => Input::PeerLost(*peer),
+            Inbound::Operations(operations) => return self.receive_operations(shard, operations),
+            Inbound::Frame(from, frame) => return self.receive_frame(shard, *from, frame),
+            Inbound::Connected(peer) => {
+                self.connections.open(*peer);
+                Input::PeerConnected(*peer)
+            }
+            Inbound::Lost(peer) => {
+                self.connections.close(peer.node);
+                Input::PeerLost(*peer)
+            }
             Inbound::Busy(peer) => {
                 self.links.unclog(self.from.node, peer.node);
                 Input::PeerBusy(*peer)
@@ -403,7 +408,9 @@ impl Performer<'_> {
                 let pending = news.pending.as_ref().map_or(active, |change| change.config.loss_gen);
                 let heard = self.heard.entry(*group).or_default();
                 *heard = (*heard).max(Heard { version: news.version, active, pending });
-                return self.perform(engine.handle_group_news(clock, *group, update), notices);
+                shard.update_route(clock, *group, update.clone());
+                shard.reconfigure(self, *group);
+                return shard.retry_parked(self);
             }
             Inbound::Answered(request, end) => {
                 let Request { token, key, .. } = request;
@@ -438,7 +445,7 @@ impl Performer<'_> {
                 let level = if is_decided { Level::Decided } else { level };
                 self.deciding.groups.retain(|other, _| client_of(*other) != client_of(token));
                 self.deciding.groups.insert(token, group);
-                Input::Request(group::Request { token, group, slot, command, level, after })
+                Input::Request(group::Request { token: Token(token.0 | DIRECT), group, slot, command, level, after })
             }
             Inbound::Settled(Settled { group, slot, id, command }) => {
                 self.deciding.last += 1;
@@ -448,41 +455,33 @@ impl Performer<'_> {
                 Input::Request(group::Request { token, group, slot, command, level, after: LogIndex(0) })
             }
         };
-        self.perform(engine.handle(clock, input), notices);
+        shard.handle(self, input);
     }
 
-    pub(super) fn perform(&mut self, outputs: Outputs<'_>, notices: &mut Vec<Notice>) {
-        for output in outputs {
-            match output {
-                Output::Send { to, group, epoch, message } => {
-                    let sent = self.links.send(self.now, self.from, to, (group, epoch), &message);
-                    self.sent.push(sent.map_or(Sent::Lost, |(parcel, arrivals)| Sent::Parcel { parcel, arrivals }));
-                }
-                Output::Reply { token, outcome } => {
-                    let is_routed = token.0 & (SETTLES | ROUTED) == ROUTED;
-                    let Some(token) = (if is_routed { Some(token) } else { self.asker(token, &outcome) }) else {
-                        continue;
-                    };
-                    let heard = if is_routed { Heard::default() } else { self.heard(token) };
-                    let end = match outcome {
-                        Outcome::Done { id, answer } => End::Done(id, answer.to_vec(), heard.active),
-                        Outcome::Accepted { id } => End::Accepted(id, heard.pending),
-                        Outcome::Refused(refusal) => End::Refused(refusal),
-                        Outcome::Unknown { id } => End::Unknown(id, heard.pending),
-                    };
-                    if is_routed {
-                        self.routed.push((token, end));
-                        continue;
-                    }
-                    self.sent.push(match self.passed_on.remove(&token) {
-                        Some(request) => Sent::Answered(request, end),
-                        None => Sent::Reply { token, end, read_by: None },
-                    });
-                }
-                Output::Ask { group, ask } => self.sent.push(Sent::Ask { from: self.from, group, ask }),
-                Output::Publish { .. } => {}
-                Output::Notify(notice) => notices.push(notice),
+    pub(super) fn perform_output(&mut self, output: Output<'_>) {
+        match output {
+            Output::Send { to, group, epoch, message } => {
+                let sent = self.links.send(self.now, self.from, to, (group, epoch), &message);
+                self.sent.push(sent.map_or(Sent::Lost, |(parcel, arrivals)| Sent::Parcel { parcel, arrivals }));
             }
+            Output::Reply { token, outcome } => {
+                let Some(token) = self.asker(Token(token.0 & !DIRECT), &outcome) else { return };
+                let heard = self.heard(token);
+                let end = match outcome {
+                    Outcome::Done { id, answer } => End::Done(id, answer.to_vec(), heard.active),
+                    Outcome::Accepted { id } => End::Accepted(id, heard.pending),
+                    Outcome::Refused(refusal) => End::Refused(refusal),
+                    Outcome::Unknown { id } => End::Unknown(id, heard.pending),
+                };
+
+                self.sent.push(match self.passed_on.remove(&token) {
+                    Some(request) => Sent::Answered(request, end),
+                    None => Sent::Reply { token, end, read_by: None },
+                });
+            }
+            Output::Ask { group, ask } => self.sent.push(Sent::Ask { from: self.from, group, ask }),
+            Output::Publish { .. } => {}
+            Output::Notify(notice) => self.notices.push(notice),
         }
     }
 
@@ -523,6 +522,8 @@ impl Performer<'_> {
 
 /// Marks the numbers of requests that settle writes.
 const SETTLES: u64 = 1 << 63;
+/// Marks the requests of clients that choose a leader themselves and go straight to its engine.
+const DIRECT: u64 = 1 << 62;
 
 /// Returns which client has sent a request.
 pub(super) fn client_of(token: Token) -> usize {

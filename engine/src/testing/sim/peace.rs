@@ -33,7 +33,7 @@ impl Sim {
         if self.clients.iter().any(|client| !client.is_idle()) || !self.pipelines.is_idle() {
             return false;
         }
-        if self.nodes.values().any(|node| node.engine.is_none() || !node.inbox.is_empty()) {
+        if self.nodes.values().any(|node| node.shard.is_none() || !node.inbox.is_empty()) {
             return false;
         }
         if !self.do_errand() {
@@ -52,7 +52,7 @@ impl Sim {
         }
         let mut applied: BTreeMap<GroupId, BTreeSet<_>> = BTreeMap::new();
         for (id, node) in &self.nodes {
-            let Some(engine) = &node.engine else { continue };
+            let Some(engine) = node.engine() else { continue };
             for status in engine.status() {
                 if self.is_orphan(status.group) || !self.is_holder(*id, status.group) {
                     continue;
@@ -107,7 +107,7 @@ impl Sim {
     pub(super) fn finish(mut self) -> Report {
         assert!(self.is_healed, "the queue ran dry before the chaos was over");
         for node in self.nodes.values() {
-            node.engine.as_ref().expect("all nodes are up").check();
+            node.engine().expect("all nodes are up").check();
         }
         self.check_database();
         self.check_watchers();
@@ -129,7 +129,7 @@ impl Sim {
     pub(super) fn give_up(&self, why: &str) -> ! {
         let mut lines = Vec::new();
         for (id, node) in &self.nodes {
-            let groups = node.engine.as_ref().map(Engine::status).unwrap_or_default();
+            let groups = node.engine().map(Engine::status).unwrap_or_default();
             lines.push(format!("node {id}: inbox {}, clock {:?}", node.inbox.len(), self.clock(*id)));
             for group::GroupStatus { group, state, last, commit, applied, members, waiter_count, .. } in groups {
                 let members = members.iter().map(|member| {
@@ -148,7 +148,8 @@ impl Sim {
         lines.extend(
             self.core.iter().map(|core| format!("{:?}", core.balancer.progress(&core.state, Instant(self.now)))),
         );
-        lines.extend(self.versions.iter().flat_map(super::workloads::versions::Workload::describe));
+        let shards = self.nodes.values().flat_map(|node| &node.shard).filter(|_| self.versions.is_some());
+        lines.extend(shards.map(|shard| format!("{:?}", shard.versions())));
         let busy = self.clients.iter().filter(|client| !client.is_idle());
         lines.extend(busy.map(|client| format!("{client:?}")));
         panic!(

@@ -1,25 +1,24 @@
-//! The simulator's host of the [router](crate::shard::router): it serves [pipelines](super::workloads::pipelines) at any node, as the daemon
-//! serves RESP connections, and carries forwarded requests over the simulated connections.
+//! The simulator's [`Host`]: it serves [pipelines](super::workloads::pipelines) at any node, as the daemon serves RESP
+//! connections, and carries forwarded requests over the simulated connections.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::node::{Inbound, Performer, Sent};
-use super::plan::Plan;
-use super::{End, Sim};
-use crate::base::ids::{EntryId, GroupId, LogIndex, NodeId, ReplicaId, Slot};
-use crate::base::slots::{SlotMap, slot_of};
-use crate::base::time::Instant;
-use crate::engine::{Engine, Input};
+use super::caches::Caches;
+use super::node::{Performer, Sent};
+use crate::base::ids::{GroupId, NodeId, ReplicaId};
+use crate::base::slots::slot_of;
+use crate::base::time::{Instant, earlier};
 use crate::group::Level;
-use crate::group::output::{Event as Notice, Refusal, Token};
+use crate::group::output::{Output, Token};
 use crate::machine::command::Command;
-use crate::shard::router::{
-    Action, Admission, Effect, Executor, Failure, InFlight, Path, Read, ReadQueue, Retry, Router, Session, Task,
-};
+use crate::shard::router::{Effect, ReadQueue, Retry, Session, StoredTask, Task};
+use crate::shard::{Arrival, Changed, Failed, Host, Order, Position, Response, Shard, Source, versions};
+use crate::testing::sim::Sim;
+use crate::testing::sim::node::Inbound;
 
-/// Marks the tokens that the router has given to the engine.
-pub(super) const ROUTED: u64 = 1 << 62;
+/// How often a node looks at requests that wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A request of a pipeline.
 #[derive(Clone, Debug)]
@@ -28,30 +27,40 @@ pub(super) struct Operation {
     pub(super) sequence: u64,
     pub(super) bytes: Vec<u8>,
     pub(super) level: Level,
+    /// Whether the client caches the answer.
+    pub(super) is_tracked: bool,
 }
 
+/// A [`Response`] that borrows nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    Done(EntryId, Vec<u8>),
-    Accepted(EntryId),
-    NotLeader,
-    /// With the reason.
-    Refused(String),
-    Unknown,
+    Done(Position, Vec<u8>),
+    Accepted(Position),
+    Failed(Failed),
 }
 
-/// What routers send each other.
+/// What shards send each other.
 #[derive(Clone, Debug)]
 pub(super) enum Frame {
-    Request { token: Token, target: (GroupId, Slot), bytes: Vec<u8>, level: Level, after: LogIndex },
+    Request(Token, StoredTask),
     Reply(Token, Outcome),
     Message(Vec<u8>),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Origin {
+pub(super) enum Origin {
     Client(usize, u64),
-    Peer(ReplicaId, Token),
+    /// With the number of its connection: a process that resumes uses its tokens again.
+    Peer((ReplicaId, u64), Token),
+}
+
+/// The connections of one node.
+#[derive(Default)]
+pub(super) struct Connections {
+    clients: BTreeMap<usize, Connection>,
+    peers: BTreeMap<NodeId, (ReplicaId, u64)>,
+    opened: u64,
+    caches: Caches,
 }
 
 #[derive(Default)]
@@ -59,293 +68,140 @@ struct Connection {
     session: Session,
     reads: ReadQueue<Origin>,
     input: VecDeque<Operation>,
-    in_flight: BTreeMap<u64, (GroupId, Effect)>,
+    in_flight: BTreeMap<u64, Effect>,
 }
 
-pub(super) struct Host {
-    router: Router<Origin>,
-    connections: BTreeMap<usize, Connection>,
-    peers: BTreeMap<NodeId, ReplicaId>,
-}
-
-/// One turn of a node that has a [`Host`].
-pub(super) struct Turn<'a, 'b> {
-    pub(super) host: &'a mut Host,
-    pub(super) engine: &'a mut Engine,
-    pub(super) now: Instant,
-    pub(super) performer: &'a mut Performer<'b>,
-    pub(super) notices: &'a mut Vec<Notice>,
-}
-
-impl Host {
-    pub(super) fn new(node: NodeId, slots: SlotMap, plan: &Plan) -> Self {
-        let router = Router::new(node, slots, plan.config.request_timeout, 2 * plan.config.waiters_max);
-        Self { router, connections: BTreeMap::new(), peers: BTreeMap::new() }
+impl Connections {
+    pub(super) fn open(&mut self, peer: ReplicaId) {
+        self.opened += 1;
+        self.peers.insert(peer.node, (peer, self.opened));
     }
 
-    /// Returns when it needs a turn. Like the daemon, it looks at what waits every few milliseconds.
-    pub(super) fn wake_at(&mut self, now: Instant) -> Option<Instant> {
-        let is_waiting =
-            self.router.has_parked() || self.connections.values().any(|it| it.in_flight.len() + it.input.len() > 0);
-        is_waiting.then(|| now.saturating_add(Duration::from_millis(5))).or_else(|| self.router.next_deadline())
+    pub(super) fn close(&mut self, peer: NodeId) {
+        self.peers.remove(&peer);
+    }
+
+    pub(super) fn wake_at(&self, now: Instant) -> Option<Instant> {
+        let is_waiting = self.clients.values().any(|it| it.in_flight.len() + it.input.len() > 0);
+        earlier(is_waiting.then(|| now.saturating_add(POLL_INTERVAL)), self.caches.wake_at())
+    }
+
+    fn client(&mut self, client: usize) -> &mut Connection {
+        self.clients.entry(client).or_default()
     }
 }
 
-fn encoded(command: &Command<'_>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    command.encode_into(&mut bytes);
-    bytes
-}
-
-fn path_to(
-    (own, engine): (NodeId, &Engine),
-    peers: &BTreeMap<NodeId, ReplicaId>,
-    leader: NodeId,
-    group: GroupId,
-) -> Option<Path<ReplicaId>> {
-    if leader == own {
-        engine.leads(group).then_some(Path::Local)
-    } else {
-        peers.get(&leader).copied().map(Path::Remote)
-    }
-}
-
-impl Turn<'_, '_> {
-    /// Handles what has arrived, after the engine has.
-    pub(super) fn handle(&mut self, inbound: &Inbound) {
-        self.collect_replies();
-        match inbound {
-            Inbound::Connected(peer) => drop(self.host.peers.insert(peer.node, *peer)),
-            Inbound::Lost(peer) => {
-                self.host.peers.remove(&peer.node);
-                let failed = self.host.router.handle_lost(self.now, peer.node);
-                self.fail_all(failed);
-            }
-            Inbound::News((group, update)) => {
-                self.host.router.update(self.now, *group, update.clone(), Some(self.performer.from));
-                self.unpark();
-            }
-            Inbound::Operations(operations) => {
-                let client = operations[0].client;
-                self.host.connections.entry(client).or_default().input.extend(operations.iter().cloned());
-                self.serve(client);
-            }
-            Inbound::Frame(from, frame) => self.handle_frame(*from, frame),
-            Inbound::Message(_)
-            | Inbound::Busy(_)
-            | Inbound::Ready(_)
-            | Inbound::Request(_)
-            | Inbound::Answered(..)
-            | Inbound::Settled(_) => {}
+impl Outcome {
+    fn of(response: &Response<'_>) -> Self {
+        match response.clone() {
+            Response::Done(at, answer) => Self::Done(at, answer.to_vec()),
+            Response::Accepted(at) => Self::Accepted(at),
+            Response::Failed(failed) => Self::Failed(failed),
         }
     }
 
-    /// Does what comes before the end of the engine's turn.
-    pub(super) fn end(&mut self) {
-        let late = self.host.router.expire(self.now);
-        self.fail_all(late);
-        self.unpark();
-        for client in self.host.connections.keys().copied().collect::<Vec<_>>() {
-            self.serve(client);
+    pub(super) fn response(&self) -> Response<'_> {
+        match self {
+            Self::Done(at, answer) => Response::Done(*at, answer),
+            Self::Accepted(at) => Response::Accepted(*at),
+            Self::Failed(failed) => failed.clone().into(),
         }
-        let Host { router, peers, .. } = self.host;
-        router.send_queries(
-            |leader, _| peers.get(&leader).copied(),
-            |to, query| self.performer.send_frame(to, Frame::Message(encoded(query))),
-        );
-    }
-
-    fn handle_frame(&mut self, from: ReplicaId, frame: &Frame) {
-        match frame {
-            Frame::Request { token, target: (group, slot), bytes, level, after } => {
-                let task = Task { level: *level, after: *after, hops: 1, ..Task::new(*group, *slot, bytes) };
-                self.route(Origin::Peer(from, *token), &task);
-            }
-            Frame::Reply(token, outcome) => self.complete(*token, outcome.clone()),
-            Frame::Message(bytes) => {
-                let message = Command::check(bytes).expect("routers send valid commands");
-                if let Some(reply) = self.host.router.receive(self.engine, self.now, &message) {
-                    self.performer.send_frame(from, Frame::Message(encoded(&reply)));
-                }
-            }
-        }
-    }
-
-    fn serve(&mut self, client: usize) {
-        while self.begin_next(client) || self.answer_read(client) {}
-    }
-
-    fn connection(&mut self, client: usize) -> &mut Connection {
-        self.host.connections.get_mut(&client).expect("connections last as long as their node")
-    }
-
-    /// Begins a connection's next request, unless it has to wait.
-    fn begin_next(&mut self, client: usize) -> bool {
-        let Some(operation) = self.connection(client).input.front().cloned() else { return false };
-        let Host { router, connections, .. } = self.host;
-        let Connection { session, reads, input, in_flight } = connections.get_mut(&client).expect("looked up above");
-        let slot = slot_of(Command::key_in(&operation.bytes).expect("a command"));
-        let task = Task { level: operation.level, ..Task::new(router.table().group_of(slot), slot, &operation.bytes) };
-        let floor = session.floor(task.effect(), false, !in_flight.is_empty());
-        let task = Task { after: session.read_after(floor, router.table(), task.group), ..task };
-        let is_batched = input.len() > 1 || !in_flight.is_empty() || router.shares_reads(task.group);
-        let is_queued = ReadQueue::<Origin>::takes(&task) && is_batched;
-        if !is_queued && (!reads.is_empty() || session.must_wait(task.effect(), false)) {
-            return false;
-        }
-        input.pop_front();
-        session.begin(task.effect());
-        in_flight.insert(operation.sequence, (task.group, task.effect()));
-        let origin = Origin::Client(client, operation.sequence);
-        if is_queued {
-            router.queue_read(self.now, reads, origin, &task, true);
-        } else {
-            self.route(origin, &task);
-        }
-        true
-    }
-
-    fn answer_read(&mut self, client: usize) -> bool {
-        let Connection { session, reads, .. } = self.connection(client);
-        let (may_route, mut reads, mut answer) =
-            (session.has_read_window(reads.len()), core::mem::take(reads), Vec::new());
-        let read = self.host.router.next_read((self.engine, self.now), &mut reads, may_route, &mut answer);
-        let has_read = read.is_some();
-        match read {
-            Some(Read::Answered(origin, group, id)) => {
-                if !self.engine.leads(group) {
-                    self.performer.note("a follower answered by read index");
-                }
-                self.finish(origin, Outcome::Done(id, answer));
-            }
-            Some(Read::Route(origin, task)) => self.route(origin, &task),
-            None => {}
-        }
-        self.connection(client).reads = reads;
-        has_read
-    }
-
-    fn route(&mut self, origin: Origin, task: &Task<'_>) {
-        let is_split = self.host.router.table().is_split(task.group);
-        let task =
-            &match if is_split { self.host.router.admit(self.now, origin, task) } else { Admission::Ready(*task) } {
-                Admission::Ready(task) => task,
-                Admission::Held => return self.performer.note(super::workloads::cutovers::HELD),
-                Admission::Fail(failure) => return self.fail(origin, task.effect(), failure),
-                Admission::Gather => unreachable!("every request of a pipeline has a key"),
-            };
-        let path = |leader| path_to((self.performer.from.node, self.engine), &self.host.peers, leader, task.group);
-        if let Some(action) = self.host.router.route(self.now, origin, task, path) {
-            self.act(origin, task, action);
-        }
-    }
-
-    fn unpark(&mut self) {
-        let path = |leader, group| path_to((self.performer.from.node, self.engine), &self.host.peers, leader, group);
-        for (origin, stored, action) in self.host.router.unpark(self.now, path) {
-            self.act(origin, &stored.task(), action);
-        }
-    }
-
-    fn act(&mut self, origin: Origin, task: &Task<'_>, action: Action<ReplicaId>) {
-        // After a cutover it goes to another group than it was meant for.
-        if let Origin::Client(client, sequence) = origin {
-            self.connection(client).in_flight.insert(sequence, (task.group, task.effect()));
-        }
-        match action {
-            Action::Execute => match self.host.router.begin_task(self.now, origin, Executor::Here, task) {
-                Some(token) => {
-                    let input = Input::Request(task.request(Token(token.0 | ROUTED)));
-                    self.performer.perform(self.engine.handle(self.now, input), self.notices);
-                    self.collect_replies();
-                }
-                None => self.fail(origin, task.effect(), Failure::Full),
-            },
-            Action::Forward(to, token) => {
-                let Task { group, slot, level, after, .. } = *task;
-                let frame = Frame::Request { token, target: (group, slot), bytes: task.bytes.to_vec(), level, after };
-                self.performer.send_frame(to, frame);
-            }
-            Action::Reroute => self.route(origin, task),
-            Action::Fail(failure) => self.fail(origin, task.effect(), failure),
-        }
-    }
-
-    /// Ends the requests that the engine has answered.
-    pub(super) fn collect_replies(&mut self) {
-        for (token, end) in core::mem::take(&mut self.performer.routed) {
-            let outcome = match end {
-                End::Done(id, answer, _) => Outcome::Done(id, answer),
-                End::Accepted(id, _) => Outcome::Accepted(id),
-                End::Refused(Refusal::NotLeader { .. } | Refusal::NotHere { .. }) => Outcome::NotLeader,
-                End::Refused(refusal) => Outcome::Refused(refusal.to_string()),
-                End::Unknown(..) | End::Gone { .. } => Outcome::Unknown,
-            };
-            self.complete(Token(token.0 & !ROUTED), outcome);
-        }
-    }
-
-    fn retry(&mut self, token: Token) {
-        let retry_of = |origin| match origin {
-            Origin::Client(client, _) if self.host.connections[&client].in_flight.len() == 1 => Retry::Always,
-            Origin::Client(..) => Retry::InOrder,
-            Origin::Peer(..) => Retry::Never,
-        };
-        match self.host.router.handle_not_leader(self.now, token, retry_of) {
-            None => self.performer.note("a refused request was parked"),
-            Some((request, Failure::Refused)) => self.finish(request.origin, Outcome::NotLeader),
-            failed => self.fail_all(failed),
-        }
-    }
-
-    fn complete(&mut self, token: Token, outcome: Outcome) {
-        if matches!(outcome, Outcome::NotLeader) {
-            self.retry(token);
-        } else if let Some(request) = self.host.router.complete(token) {
-            self.finish(request.origin, outcome);
-        }
-    }
-
-    fn fail_all(&mut self, failed: impl IntoIterator<Item = (InFlight<Origin>, Failure)>) {
-        failed.into_iter().for_each(|(request, failure)| self.fail(request.origin, request.effect, failure));
-    }
-
-    fn fail(&mut self, origin: Origin, effect: Effect, failure: Failure) {
-        let outcome = match failure {
-            Failure::Unanswered(_) if effect == Effect::Write => {
-                self.performer.note("a forwarded write was not answered");
-                Outcome::Unknown
-            }
-            Failure::NotLeader(_) => Outcome::NotLeader,
-            Failure::Unanswered(_)
-            | Failure::Unreachable
-            | Failure::Full
-            | Failure::Overtaken
-            | Failure::Refused
-            | Failure::NoSuccessor(_) => Outcome::Refused(format!("{failure:?}")),
-        };
-        self.finish(origin, outcome);
-    }
-
-    fn finish(&mut self, origin: Origin, outcome: Outcome) {
-        let (client, sequence) = match origin {
-            Origin::Peer(to, token) => return self.performer.send_frame(to, Frame::Reply(token, outcome)),
-            Origin::Client(client, sequence) => (client, sequence),
-        };
-        let Connection { session, in_flight, .. } = self.connection(client);
-        let (group, effect) = in_flight.remove(&sequence).expect("R1: a request ends once");
-        session.end(effect);
-        match (&outcome, effect) {
-            (Outcome::Done(_, answer), Effect::None) => session.record_read(answer.len()),
-            (Outcome::Done(id, _), Effect::Write) => session.record_write(sequence, group, *id, 0, true),
-            (Outcome::Accepted(id), _) => session.record_write(sequence, group, *id, 0, false),
-            (Outcome::NotLeader | Outcome::Refused(_) | Outcome::Unknown, _) => {}
-        }
-        self.performer.sent.push(Sent::Outcome { client, sequence, outcome });
     }
 }
 
 impl Performer<'_> {
+    pub(super) fn receive_operations(&mut self, shard: &mut Shard<Origin>, operations: &[Operation]) {
+        let client = operations[0].client;
+        self.connections.client(client).input.extend(operations.iter().cloned());
+        self.serve(shard, client);
+    }
+
+    pub(super) fn receive_frame(&mut self, shard: &mut Shard<Origin>, from: ReplicaId, frame: &Frame) {
+        match frame {
+            Frame::Request(token, stored) => {
+                let connection = self.connections.peers[&from.node];
+                shard.submit(self, Origin::Peer(connection, *token), &stored.task());
+            }
+            Frame::Reply(token, outcome) => {
+                let had_parked = shard.router().has_parked();
+                shard.handle_response(self, *token, &outcome.response());
+                if !had_parked && shard.router().has_parked() {
+                    self.note("a refused request was parked");
+                }
+            }
+            Frame::Message(bytes) => {
+                let message = Command::check(bytes).expect("shards send valid commands");
+                if let Some(reply) = shard.receive_read_index(self.clock, &message) {
+                    self.send_query(from, &reply);
+                }
+            }
+        }
+    }
+
+    /// Continues all pipelines.
+    pub(super) fn serve_all(&mut self, shard: &mut Shard<Origin>) {
+        for client in self.connections.clients.keys().copied().collect::<Vec<_>>() {
+            self.serve(shard, client);
+        }
+        if shard.router().has_held() {
+            self.note(super::workloads::cutovers::HELD);
+        }
+    }
+
+    /// Invalidates the clients' caches at the end of a turn, and checks them.
+    pub(super) fn review_caches(&mut self, shard: &Shard<Origin>) {
+        if shard.is_following() {
+            let followed = shard.table().groups().filter(|group| shard.receives_changes(self, *group)).collect();
+            if self.connections.caches.end_turn(self.clock, shard, followed) {
+                self.note("a client's cache was invalidated");
+            }
+        }
+    }
+
+    fn serve(&mut self, shard: &mut Shard<Origin>, client: usize) {
+        while self.begin_next(shard, client).is_some() || self.answer_read(shard, client) {}
+    }
+
+    /// Begins a connection's next request, unless it has to wait.
+    fn begin_next(&mut self, shard: &mut Shard<Origin>, client: usize) -> Option<()> {
+        let Connection { session, reads, input, in_flight } = self.connections.client(client);
+        let Operation { sequence, bytes, level, is_tracked, .. } = input.front()?.clone();
+        let slot = slot_of(Command::key_in(&bytes).expect("a command"));
+        let task = Task { level, ..Task::new(shard.table().group_of(slot), slot, &bytes) };
+        let oldest = in_flight.keys().next().map_or(sequence, |oldest| *oldest);
+        let arrival =
+            Arrival { sequence, oldest, is_pipelined: input.len() > 1, is_direct: is_tracked, ..Arrival::default() };
+        let order = shard.order((session, reads), &arrival, &task, [(slot, &bytes[..])].into_iter())?;
+        input.pop_front();
+        session.begin(task.effect());
+        in_flight.insert(sequence, task.effect());
+        let origin = Origin::Client(client, sequence);
+        match order {
+            Order::Queue => shard.queue_read(self.clock, reads, (origin, sequence), (slot, &bytes), true),
+            Order::Submit(floor) => {
+                let task = Task { after: session.read_after(floor, shard.table(), task.group), ..task };
+                if is_tracked {
+                    self.connections.caches.begin_read(shard, (client, sequence), task.command.key);
+                }
+                shard.submit(self, origin, &task);
+            }
+        }
+        Some(())
+    }
+
+    fn answer_read(&mut self, shard: &mut Shard<Origin>, client: usize) -> bool {
+        let Connection { session, reads, .. } = self.connections.client(client);
+        let (may_submit, mut reads) = (session.has_read_window(reads.len()), core::mem::take(reads));
+        let answered = shard.answer_read(self, &mut reads, may_submit);
+        self.connections.client(client).reads = reads;
+        if let (Some(1..), Some(Sent::Outcome { outcome: Outcome::Done(at, _), .. })) = (answered, self.sent.last())
+            && !shard.engine().leads(at.group)
+        {
+            self.note("a follower answered by read index");
+        }
+        answered.is_some()
+    }
+
     fn send_frame(&mut self, to: ReplicaId, frame: Frame) {
         let from = self.from;
         self.sent.push(self.links.carry(self.now, from, to).map_or(Sent::Lost, |(connection, arrivals)| {
@@ -355,6 +211,94 @@ impl Performer<'_> {
 
     fn note(&mut self, what: &'static str) {
         self.sent.push(Sent::Note(what));
+    }
+}
+
+impl Host<Origin> for Performer<'_> {
+    type Link = ReplicaId;
+
+    fn now(&self) -> Instant {
+        self.clock
+    }
+
+    fn wall_clock_ns(&self) -> u64 {
+        self.now
+    }
+
+    fn answer_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
+    fn link_to(&self, node: NodeId, _: GroupId) -> Option<ReplicaId> {
+        self.connections.peers.get(&node).map(|(peer, _)| *peer)
+    }
+
+    fn is_congested(&self, _: ReplicaId) -> bool {
+        false
+    }
+
+    fn forward(&mut self, to: ReplicaId, token: Token, task: &Task<'_>) -> bool {
+        self.send_frame(to, Frame::Request(token, StoredTask::of(&Task { hops: task.hops + 1, ..*task })));
+        true
+    }
+
+    fn send_query(&mut self, to: ReplicaId, query: &Command<'_>) {
+        let mut bytes = Vec::new();
+        query.encode_into(&mut bytes);
+        self.send_frame(to, Frame::Message(bytes));
+    }
+
+    // They are retried in every turn.
+    fn retry_reads(&mut self) {}
+
+    fn perform(&mut self, output: Output<'_>) {
+        self.perform_output(output);
+    }
+
+    fn perform_versions(&mut self, output: versions::Output) {
+        self.sent.push(Sent::Versions(self.from, output));
+    }
+
+    fn respond(&mut self, origin: Origin, _: Effect, response: &Response<'_>) {
+        let outcome = Outcome::of(response);
+        let (client, sequence) = match origin {
+            Origin::Peer(connection, _) if self.connections.peers.get(&connection.0.node) != Some(&connection) => {
+                return;
+            }
+            Origin::Peer((to, _), token) => return self.send_frame(to, Frame::Reply(token, outcome)),
+            Origin::Client(client, sequence) => (client, sequence),
+        };
+        let Connection { session, in_flight, .. } = self.connections.client(client);
+        let effect = in_flight.remove(&sequence).expect("a request ends once");
+        session.end(effect);
+        response.record(session, sequence, effect);
+        self.connections.caches.end_read(self.clock, (client, sequence), response);
+        if let Response::Failed(Failed { code: crate::shard::Code::LeaderLost, .. }) = response {
+            self.note("a forwarded write was not answered");
+        }
+        self.sent.push(Sent::Outcome { client, sequence, outcome });
+    }
+
+    fn retry_policy(&self, origin: Origin) -> Retry {
+        match origin {
+            Origin::Client(client, _) if self.connections.clients[&client].in_flight.len() == 1 => Retry::Always,
+            Origin::Client(..) | Origin::Peer(..) => Retry::InOrder,
+        }
+    }
+
+    // Pipelines never use the leases that they ask for.
+    fn has_left(&self, origin: Origin, _: bool) -> bool {
+        matches!(origin, Origin::Client(..))
+    }
+
+    fn changed(&mut self, changed: &Changed<'_>) {
+        self.connections.caches.record_change(self.clock, changed);
+    }
+
+    fn count(&mut self, source: Source) {
+        if source == Source::Follower {
+            self.note("a follower answered a read");
+        }
     }
 }
 

@@ -22,13 +22,6 @@ pub(crate) fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
-/// Starts loading every cache line of `value`.
-#[inline(always)]
-pub(crate) fn prefetch_all<T: ?Sized>(value: &T) {
-    let start = core::ptr::from_ref(value).cast::<u8>();
-    for_each_line(value, |offset| prefetch(start.wrapping_add(offset)));
-}
-
 /// As [`prefetch`], and takes the line from other processors' caches.
 #[inline(always)]
 pub(crate) fn prefetch_for_write<T>(address: *const T) {

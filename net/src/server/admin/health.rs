@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use quorate_engine::GroupState;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
+use quorate_engine::serving::incarnation_names;
 
-use crate::server::context::census::{Census, GroupCensus, Lead, incarnation_names};
+use crate::server::context::census::{Census, GroupCensus, Lead};
 use crate::server::context::exchange::CorePart;
 use crate::server::context::facts::Facts;
 use crate::server::context::{Counters, Shared};

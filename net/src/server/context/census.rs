@@ -80,12 +80,6 @@ pub(crate) enum Lead {
     Node { leader: NodeId, is_reached: bool },
 }
 
-/// Formats incarnations as `node.incarnation`, separated by spaces.
-pub(crate) fn incarnation_names(replicas: &[ReplicaId]) -> String {
-    let names: Vec<String> = replicas.iter().map(|it| format!("{}.{}", it.node, it.incarnation)).collect();
-    names.join(" ")
-}
-
 /// Returns a CPU's reply to `NODE STATS`.
 pub(crate) fn stats(census: &Census, counters: &Counters, node: NodeId) -> Stats {
     let latencies = |histogram: &Histogram| histogram.buckets().filter(|(_, count)| *count > 0).collect();

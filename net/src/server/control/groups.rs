@@ -11,10 +11,10 @@ use quorate_engine::control::retries::Retries;
 use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::partition::{ByGroup, PartitionMap, first_group};
 use quorate_engine::router::GroupNews;
+use quorate_engine::serving::incarnation_names;
 use quorate_engine::slots::SlotMap;
 
 use super::env::Env;
-use crate::server::context::census::incarnation_names;
 
 #[derive(Debug)]
 pub(super) struct Groups {

@@ -5,6 +5,7 @@
 
 mod backup;
 pub(super) mod consistent_core;
+mod context;
 mod data;
 mod events;
 mod monitoring;
@@ -15,11 +16,11 @@ pub(super) mod server;
 mod services;
 mod shards;
 mod stopping;
-pub(super) mod token;
+mod token;
 mod transactions;
 mod upgrade;
-pub(crate) mod users;
-pub(crate) mod versions;
+mod users;
+mod versions;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -28,11 +29,8 @@ use std::sync::LazyLock;
 use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Extension;
 
-use super::Cpu;
-use super::connections::resp::Step;
-use crate::io::transport::ConnId;
 use crate::protocol::resp::catalog::Catalog;
-use crate::protocol::resp::plan::{self, Context, Parts, Plan, PlanError, Planner};
+use crate::protocol::resp::plan::{self, Parts, Plan, PlanError, Planner};
 use crate::protocol::resp::session::{ClientRecord, ServerView};
 use crate::protocol::resp::table::{Categories, Flags, Group};
 use crate::protocol::resp::{Args, CommandId, CommandSpec, Session};
@@ -40,7 +38,7 @@ use crate::server::access::Denial;
 use crate::server::access::needs::{Check, Need};
 use crate::server::metrics::{Page, Scrape};
 
-pub(crate) use partitions::Format;
+pub(crate) use context::{Context, Served};
 
 static FAMILIES: &[&dyn Family] = &[
     // One line per family.
@@ -98,10 +96,14 @@ pub(crate) trait Family: Sync {
         None
     }
 
-    /// Handles a command that has no planner. After [`Step::Stall`] it is called again with the same request.
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, _args: Args<'_>) -> Step {
-        cpu.front.reply_now(conn, |out| out.error_args(format_args!("ERR '{name}' is not implemented")));
-        Step::Handled
+    /// Returns which earlier requests of its connection a command waits for, besides those that conflict with its keys.
+    fn barrier(&self, _name: &str) -> Barrier {
+        Barrier::None
+    }
+
+    /// Handles a command that has no planner.
+    fn serve(&self, _cx: &mut Context<'_>, name: &str, _args: Args<'_>) -> Served {
+        Err(format!("ERR '{name}' is not implemented").into())
     }
 
     /// Checks the permissions that the descriptors of a request's engine commands do not state, such as those for channels.
@@ -116,6 +118,18 @@ pub(crate) trait Family: Sync {
     fn log_args<'a>(&self, _command: &Command<'a>) -> Option<LogArgs<'a>> {
         None
     }
+}
+
+/// See [`Family::barrier`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Barrier {
+    None,
+    Writes,
+    All,
+    /// For a command that runs alone, all; for another of its family, one that runs alone.
+    Versioned {
+        runs_alone: bool,
+    },
 }
 
 /// How much of a request [`Family::needs`] has checked.
@@ -168,7 +182,7 @@ pub fn session(record: ClientRecord, view: &dyn ServerView) -> Session {
 pub fn plan(
     spec: &'static CommandSpec,
     args: Args<'_>,
-    context: &Context,
+    context: &plan::Context,
     parts: &mut Parts,
 ) -> Result<Plan, PlanError> {
     match family_of(spec) {

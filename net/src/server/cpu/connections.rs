@@ -1,10 +1,12 @@
-//! Client connections: admission, parsing, permissions, backpressure and ordered replies.
+//! The connections of one CPU: admission, backpressure, and replies in the order of their requests.
 
-pub(super) mod admission;
+mod admission;
 pub(super) mod backlog;
-pub(super) mod budget;
+mod budget;
 pub(super) mod clients;
-pub(super) mod corks;
+mod corks;
+pub(super) mod finish;
+pub(super) mod handles;
 pub(super) mod meta;
 pub(super) mod native;
 pub(super) mod permissions;
@@ -16,3 +18,327 @@ pub(super) mod timing;
 pub(super) mod transaction;
 pub(super) mod view;
 pub(super) mod write_options;
+
+use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
+use quorate_engine::message::Message;
+use quorate_engine::serving::Response;
+use quorate_engine::time::Instant;
+
+use super::env::Env;
+use super::frames;
+use crate::io::clock;
+use crate::io::transport::{Close, ConnId, ListenerId, Outbox, PeerAddr, TransportSettings};
+use crate::protocol::resp::session::{ClientRecord, Session};
+use crate::protocol::resp::{Encoder, Protocol};
+use crate::protocol::wire::{self, About, FrameReader, Role, Stage};
+use crate::server::context::greeting::{self, ListenerKind};
+use admission::Admission;
+use backlog::Backlog;
+use budget::Budget;
+use corks::{Appended, Corks};
+use native::{Native, Party};
+use resp::Resp;
+use scope::Scope;
+use table::{Conn, Conns};
+use timing::{Stamp, Timings};
+
+#[derive(Debug)]
+pub(crate) struct Connections {
+    pub(super) table: Conns,
+    pub(super) outbox: Outbox,
+    /// RESP connections that may go on with what they have received.
+    pub(super) backlog: Backlog<ConnId>,
+    pub(super) budget: Budget,
+    admission: Admission,
+    corks: Corks,
+    timings: Timings,
+    /// Congested peers that have not been reported to the shard yet.
+    congested_peers: Vec<ConnId>,
+}
+
+impl Connections {
+    pub(super) fn new(transport: &TransportSettings) -> Self {
+        Self {
+            table: Conns::default(),
+            outbox: Outbox::new(transport),
+            backlog: Backlog::new(),
+            budget: Budget::new(transport),
+            admission: Admission::new(transport.connections_max as usize),
+            corks: Corks::new(),
+            timings: Timings::new(),
+            congested_peers: Vec::new(),
+        }
+    }
+
+    pub(super) fn add_listener(&mut self, listener: ListenerId, kind: ListenerKind, scope: Scope) {
+        self.admission.add_listener(listener, kind, scope);
+    }
+
+    pub(super) fn accept(
+        &mut self,
+        env: &Env,
+        (listener, conn, peer): (ListenerId, ConnId, PeerAddr),
+        start_session: impl FnOnce(ClientRecord) -> Session,
+    ) {
+        match self.admission.accept(env, &mut self.outbox, (listener, conn, peer)) {
+            None => {}
+            Some((ListenerKind::Resp, scope)) => {
+                let session = start_session(clients::register(env, (conn, peer), scope));
+                self.table.insert(conn, Conn::Resp(Box::new(Resp::new(env, session, scope, &self.budget))));
+            }
+            Some((listener, _)) => self.add_native(env, conn, Stage::Greeting, Party::Unidentified { listener }),
+        }
+    }
+
+    /// Opens a connection to a CPU of another node.
+    pub(super) fn dial(&mut self, env: &Env, node: NodeId, cpu: CpuId) -> Option<ConnId> {
+        let conn = self.outbox.connect(env.members.peer_door(&env.facts, node, Some(cpu))?).ok()?;
+        self.add_native(env, conn, Stage::Answering, Party::Dialled { node });
+        Some(conn)
+    }
+
+    /// Starts the handshake on an outbound connection.
+    pub(super) fn greet(&mut self, env: &Env, conn: ConnId) {
+        if let Some(Party::Dialled { node }) = self.table.native_mut(conn).map(|native| native.party) {
+            self.admission.begin_handshake(env.now, &mut self.outbox, conn, env.shared.security.dial(node));
+        }
+        self.send_frame(conn, |out| greeting::hello(&env.facts, Role::Peer, env.own, env.id).encode(out));
+    }
+
+    pub(super) fn remove(&mut self, env: &Env, conn: ConnId) -> Option<Conn> {
+        self.admission.release(env, conn);
+        if let Some(resp) = self.table.resp_mut(conn) {
+            self.backlog.forget(conn);
+            self.budget.read_ahead(&mut resp.input.read_ahead_bytes, 0);
+            env.shared.clients.remove(&env.client_id(conn));
+            env.shared.client_users.remove(&env.client_id(conn));
+        }
+        self.table.remove(conn)
+    }
+
+    /// Resumes a connection whose output has drained. Returns the peer at its other end, if it is one.
+    pub(super) fn on_drained(&mut self, conn: ConnId) -> Option<ReplicaId> {
+        match self.table.get_mut(conn)? {
+            Conn::Resp(resp) => {
+                resp.is_congested = false;
+                resp.schedule_reads(conn, &mut self.backlog);
+                self.backlog.push(conn);
+                None
+            }
+            Conn::Native(native) => {
+                native.is_congested = false;
+                self.outbox.resume_reading(conn);
+                native.peer()
+            }
+        }
+    }
+
+    /// Appends to a connection's output if there is room. Returns whether there was.
+    #[inline]
+    pub(super) fn try_send(&mut self, conn: ConnId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.outbox.buffer(conn).map(|buffer| encode(buffer.as_vec())).is_ok()
+    }
+
+    /// Appends a frame that must not be lost. A connection that does not read is closed when its buffer is full.
+    pub(super) fn send_frame(&mut self, conn: ConnId, encode: impl FnOnce(&mut Vec<u8>)) {
+        if !self.try_send(conn, encode) {
+            self.outbox.close(conn, Close::Now);
+        }
+        // Stop reading from a client that does not keep up. Two congested peers would deadlock if both did that.
+        if let Some(native) = self.newly_congested(conn).filter(|native| native.peer().is_none()) {
+            native.is_congested = true;
+            self.outbox.pause_reading(conn);
+        }
+    }
+
+    /// Sends a replication message. A full buffer drops it: the protocol repeats what matters.
+    #[inline]
+    pub(super) fn send_message(&mut self, conn: ConnId, about: About, message: &Message<'_>) {
+        if self.try_send(conn, |out| wire::encode_message(out, about, message))
+            && let Some(native) = self.newly_congested(conn)
+        {
+            native.is_congested = true;
+            self.congested_peers.push(conn);
+        }
+    }
+
+    /// Sends a message that a RESP client has subscribed to, or disconnects a client that would miss it.
+    pub(super) fn push(&mut self, conn: ConnId, protocol: Protocol, write: impl FnOnce(&mut Encoder<'_, Vec<u8>>)) {
+        match self.outbox.buffer(conn) {
+            Ok(buffer) => write(&mut Encoder::new(buffer.as_vec(), protocol)),
+            Err(crate::io::transport::Refused::Full { queued, limit }) => {
+                tracing::warn!(
+                    queued,
+                    limit,
+                    "disconnected a slow subscriber: output buffer full; see limits.output_max"
+                );
+                let why =
+                    b"-DROPPED output buffer full: messages were lost and unanswered requests may have taken effect; \
+                            reconnect and reload cached keys, or use XREAD\r\n";
+                self.outbox.dismiss(conn, why);
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Returns a peer that has become congested, and still is.
+    #[inline]
+    pub(super) fn pop_congested_peer(&mut self) -> Option<ReplicaId> {
+        let mut conns = core::iter::from_fn(|| self.congested_peers.pop());
+        conns.find_map(|conn| self.table.native_mut(conn).filter(|native| native.is_congested)?.peer())
+    }
+
+    pub(super) fn reply_native(
+        &mut self,
+        env: &Env,
+        (conn, number, stamp): (ConnId, u64, Stamp),
+        response: &Response<'_>,
+    ) {
+        if self.table.get(conn).is_some() {
+            self.table.record_native_reply(conn);
+            if let Some((effect, started)) = stamp.started() {
+                self.timings.push((env, &self.admission), conn, effect, &started);
+            }
+            self.send_frame(conn, |out| frames::encode_response(out, number, response));
+        }
+    }
+
+    /// Answers the RESP request that is being handled, now or as soon as those before it are answered.
+    pub(super) fn reply_now(&mut self, conn: ConnId, write: impl FnOnce(&mut Encoder<'_, Vec<u8>>)) {
+        let Some(resp) = self.table.resp_mut(conn).filter(|resp| !resp.replies.is_muted) else { return };
+        let protocol = resp.protocol;
+        if !resp.replies.is_empty() {
+            let mut buffer = resp.replies.buffer();
+            write(&mut Encoder::new(&mut buffer, protocol));
+            resp.replies.add_ready(buffer);
+        } else if !self.try_send(conn, |out| write(&mut Encoder::new(out, protocol))) {
+            self.outbox.close(conn, Close::Now);
+        }
+    }
+
+    /// Writes the reply to a RESP request whose answers are all there, or which waits no longer for them.
+    pub(super) fn reply(
+        &mut self,
+        env: &Env,
+        conn: ConnId,
+        sequence: u64,
+        response: &Response<'_>,
+    ) -> Option<&mut Resp> {
+        let resp = self.table.resp_mut(conn)?;
+        let mut held = (sequence != resp.replies.first()).then(|| resp.replies.buffer());
+        let waiting = resp.replies.waiting(sequence)?;
+        if let Some(started) = &waiting.started {
+            self.timings.push((env, &self.admission), conn, waiting.effect, started);
+        }
+        if let Some(mut buffer) = held.take() {
+            waiting.write_reply(response, resp.protocol, &mut buffer);
+            resp.replies.set_ready(sequence, buffer);
+        } else if let Ok(buffer) = self.outbox.corked_buffer(conn) {
+            let is_first = buffer.is_empty();
+            waiting.write_reply(response, resp.protocol, buffer.as_vec());
+            resp.replies.pop_first();
+            while let Some(ready) = resp.replies.take_ready() {
+                buffer.extend_from_slice(&ready);
+                resp.replies.recycle(ready);
+            }
+            let (count, owed) = (resp.replies.first() - sequence, resp.replies.len() as u64);
+            let appended = Appended { count, is_first, output_bytes: buffer.len(), owed };
+            // The delay of an invalidation counts from now, and assumes that the reply leaves in this turn.
+            if resp.is_tracking || !self.corks.hold(env.now, conn, &mut resp.cork, appended) {
+                self.outbox.uncork(conn);
+            }
+        } else {
+            self.outbox.close(conn, Close::Now);
+            return None;
+        }
+        resp.schedule_reads(conn, &mut self.backlog);
+        if resp.replies.is_empty() && resp.has_ended {
+            self.outbox.close(conn, Close::AfterFlush);
+        } else if resp.input.is_stalled {
+            self.backlog.push(conn);
+        }
+        Some(resp)
+    }
+
+    /// Stops reading from a stalled connection, unless it is congested: many clients send a whole pipeline before they read a reply,
+    /// and would deadlock. Their requests are buffered, within the budget. Returns whether all input up to its end is now handled.
+    pub(super) fn throttle(&mut self, conn: ConnId) -> bool {
+        let is_congested = self.is_congested(conn);
+        let Some(Resp { input, .. }) = self.table.resp_mut(conn).filter(|resp| resp.input.parser.is_some()) else {
+            return false;
+        };
+        let buffered = if input.is_stalled { input.bytes.len() - input.handled } else { 0 };
+        let has_room = self.budget.read_ahead(&mut input.read_ahead_bytes, buffered);
+        if input.is_stalled && !(is_congested && has_room) {
+            self.outbox.pause_reading(conn);
+        } else {
+            self.outbox.resume_reading(conn);
+        }
+        !input.is_stalled && core::mem::take(&mut input.has_read_to_end)
+    }
+
+    pub(super) fn record_timings(&mut self, env: &Env) {
+        self.timings.record(env, &self.admission);
+    }
+
+    pub(super) fn end_turn(&mut self, env: &Env, remote_len: usize) {
+        self.record_timings(env);
+        while let Some(conn) = self.corks.pop_due(env.now) {
+            if self.table.resp_mut(conn).is_some_and(|resp| resp.cork.expire(env.now)) {
+                self.outbox.uncork(conn);
+            }
+        }
+        self.backlog.end_turn(remote_len);
+    }
+
+    pub(super) fn maintain(&mut self, env: &Env) {
+        self.backlog.retry_reads();
+        self.admission.close_late(env.now, &mut self.outbox, &mut self.table);
+        if self.backlog.has_paused() && !env.shared.pause_holds(true, clock::wall_clock_ns() / 1000) {
+            self.backlog.unpause();
+        }
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !self.outbox.is_idle() || !self.backlog.is_empty() || self.backlog.has_due_reads()
+    }
+
+    pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
+        let is_polling = self.backlog.has_reads() || self.admission.has_refused();
+        let handshake_at = self.admission.next_deadline().map(|at| at.max(maintenance_at));
+        [is_polling.then_some(maintenance_at), handshake_at, self.corks.next_deadline()].into_iter().flatten().min()
+    }
+
+    /// Whether all output is sent, and no client is likely to have requests in transit.
+    pub(super) fn is_drained(&self, now: Instant) -> bool {
+        let is_busy = |conn: &Conn| matches!(conn, Conn::Native(native) if native.is_busy_client(now));
+        !self.backlog.has_reads()
+            && self.table.iter().all(|(id, conn)| !is_busy(conn) && self.outbox.queued_bytes(id) == 0)
+    }
+
+    /// Whether a connection has more output queued than its high-water mark.
+    #[inline]
+    pub(super) fn is_congested(&self, conn: ConnId) -> bool {
+        self.outbox.queued_bytes(conn) > self.budget.high_water()
+    }
+
+    #[inline]
+    pub(super) fn resp(&self, conn: ConnId) -> Option<&Resp> {
+        if let Conn::Resp(resp) = self.table.get(conn)? { Some(resp) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn resp_mut(&mut self, conn: ConnId) -> Option<&mut Resp> {
+        self.table.resp_mut(conn)
+    }
+
+    fn add_native(&mut self, env: &Env, conn: ConnId, stage: Stage, party: Party) {
+        let reader = FrameReader::new(stage, env.facts.body_limits());
+        self.table.insert(conn, Conn::Native(Box::new(Native::new(reader, party))));
+    }
+
+    #[inline]
+    fn newly_congested(&mut self, conn: ConnId) -> Option<&mut Native> {
+        self.is_congested(conn).then(|| self.table.native_mut(conn))?.filter(|native| !native.is_congested)
+    }
+}

@@ -14,7 +14,6 @@
 
 pub(super) mod links;
 pub(super) mod mailboxes;
-pub(super) mod published;
 
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use quorate_engine::partition::first_group;
 use quorate_engine::slots::SlotMap;
 use quorate_engine::time::Instant;
 
-use crate::io::transport::{ConnId, Outbox};
+use crate::io::transport::ConnId;
 use crate::server::context::facts::Facts;
 use crate::server::context::members::Members;
 
@@ -211,12 +210,6 @@ impl Peers {
         self.nodes.iter().find(|peer| peer.node == node)?.conn_for(first_group(self.partitions, group))
     }
 
-    /// As [`Peers::conn_for`], unless the connection is being closed.
-    #[inline]
-    pub(crate) fn open_conn(&self, outbox: &Outbox, node: NodeId, group: GroupId) -> Option<ConnId> {
-        self.conn_for(node, group).filter(|conn| outbox.is_open(*conn))
-    }
-
     /// As [`Peers::conn_for`], but only if this incarnation is connected. Its messages must not reach a later one.
     pub(crate) fn conn_to(&self, peer: ReplicaId, group: GroupId) -> Option<ConnId> {
         let node = self.nodes.iter().find(|known| known.node == peer.node)?;
@@ -302,7 +295,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::io::transport::{Address, TransportSettings};
+    use crate::io::transport::{Address, Outbox, TransportSettings};
 
     const CPU: CpuId = CpuId(0);
     const GROUP: GroupId = GroupId(0);
@@ -348,7 +341,7 @@ mod tests {
         peers.on_dialling(NodeId(3), CPU, dialled);
         let doors = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let joined = Doors { resp: doors(1), native: doors(2), peer: doors(3) };
-        let members = Members::told(&facts, &[(NodeId(4), joined)].into(), &[NodeId(2), NodeId(3)]);
+        let members = Members::from_roster(&facts, &[(NodeId(4), joined)].into(), &[NodeId(2), NodeId(3)]);
         assert_eq!(peers.follow(&facts, &members), (vec![replica(10)], vec![stands, dialled]));
         assert_eq!(peers.to_dial(&facts, CPU, Instant(0)), [(NodeId(4), CPU)]);
         assert_eq!(peers.on_closed(NodeId(2), stands, Instant(0)), Change::None);

@@ -1,14 +1,9 @@
-//! Requests in flight, from dispatch to the delivery of their outcome.
+//! Turns the input of clients, peers and other CPUs into calls of the shard.
 
-pub(super) mod coherent;
-pub(super) mod completion;
-pub(super) mod dispatch;
-pub(super) mod failures;
-pub(super) mod gathers;
-pub(super) mod handles;
-pub(super) mod listings;
-pub(super) mod origin;
-pub(super) mod orphans;
-pub(super) mod outcome;
-pub(super) mod quorums;
-pub(super) mod versions;
+mod handshake;
+pub(super) mod inbox;
+pub(super) mod native;
+mod ordering;
+pub(super) mod reads;
+pub(super) mod resp;
+mod submit;

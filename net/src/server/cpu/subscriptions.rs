@@ -1,8 +1,143 @@
 //! What clients wait for or are sent: pub/sub, change streams and invalidations.
 
 pub(super) mod core_events;
-pub(super) mod key_events;
-pub(super) mod long_polls;
-pub(super) mod pubsub;
+mod pubsub;
 pub(super) mod streams;
-pub(super) mod tracking;
+
+use std::sync::atomic::Ordering;
+
+use quorate_engine::machine::command::Command;
+use quorate_engine::router::RoutingTable;
+use quorate_engine::serving::{Changed, Invalidation, Position, Tracker};
+use quorate_engine::time::Instant;
+
+use super::connections::Connections;
+use super::connections::meta::Meta;
+use super::connections::replies::Read;
+use super::connections::resp::Resp;
+use super::env::Env;
+use super::origin::Shard;
+use crate::io::transport::ConnId;
+use crate::protocol::resp::session::Tracked;
+use crate::protocol::resp::{Encoder, Protocol};
+use core_events::Watchers;
+use pubsub::Channels;
+
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    pub(super) channels: Channels,
+    pub(super) watchers: Watchers,
+    pub(super) readers: streams::Readers,
+    tracker: Tracker<ConnId>,
+}
+
+impl Subscriptions {
+    /// Has the shard scan its logs while the node has consumers of changes.
+    #[inline]
+    pub(super) fn follow_changes(&mut self, env: &Env, shard: &mut Shard) {
+        // Acquire: pairs with the increment in `begin_following`, which precedes that client's reads on this CPU.
+        let is_wanted = env.shared.trackers.load(Ordering::Acquire) > 0;
+        if is_wanted != shard.is_following() {
+            shard.follow_changes(is_wanted);
+            if !is_wanted {
+                self.tracker = Tracker::default();
+            }
+        }
+    }
+
+    /// Passes a change to the clients of this CPU.
+    pub(super) fn record_change(&mut self, now: Instant, conns: &mut Connections, changed: &Changed<'_>) {
+        let (group, id) = changed.at;
+        self.readers.on_change(group, changed.key);
+        self.channels.deliver_key_event(conns, changed);
+        let is_exempt = |conn| conns.resp(conn).is_some_and(|resp| resp.own_writes.contains(&(group, id.index)));
+        let reads_end = |conn| conns.resp(conn).map_or(0, |resp| resp.replies.behind_reads());
+        self.tracker.record_change(now, changed, is_exempt, reads_end);
+    }
+
+    /// Applies a connection's `CLIENT TRACKING` setting.
+    pub(super) fn update_tracking(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {
+        resp.own_writes.clear();
+        let Some(tracking) = &resp.session.record().tracking else { return self.stop_tracking(env, conn, resp) };
+        let prefixes = if let Tracked::Prefixes(prefixes) = &tracking.tracked { Some(prefixes.clone()) } else { None };
+        self.tracker.set_prefixes(conn, prefixes);
+        if !core::mem::replace(&mut resp.is_tracking, true) {
+            env.begin_following();
+        }
+    }
+
+    /// Starts tracking the keys that one part of a request is about to read.
+    pub(super) fn begin_reads(
+        &mut self,
+        conns: &mut Connections,
+        (conn, sequence, part): (ConnId, u64, u32),
+        read: &Command<'_>,
+    ) {
+        read.read_keys().for_each(|key| self.tracker.begin_read(conn, key, |other| conns.resp(other).is_some()));
+        if let Some(waiting) = conns.table.client(conn).replies.waiting(sequence) {
+            waiting.kept.push((part, read.read_keys().map(<[u8]>::to_vec).collect()));
+        }
+    }
+
+    /// Records the tracked reads whose replies have been written.
+    pub(super) fn end_reads(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {
+        while let Some(Read { keys, at }) = resp.replies.take_read() {
+            let (seen, is_followed) =
+                (at.map(|(_, index)| index), at.is_none_or(|(group, _)| env.shared.is_heard(group)));
+            keys.iter().for_each(|key| self.tracker.end_read(env.now, (conn, key), seen, is_followed));
+        }
+    }
+
+    pub(super) fn push_invalidations(&mut self, now: Instant, conns: &mut Connections, table: &RoutingTable) {
+        let next_reply = |conn| conns.resp(conn).filter(|resp| resp.is_tracking).map(|resp| resp.replies.first());
+        for (conn, due) in self.tracker.take_due(now, next_reply) {
+            let has_meta = conns.table.client(conn).session.record().has_meta;
+            // With `CLIENT META`, one push covers only the keys of one entry.
+            for batch in
+                due.chunk_by(|one, next| one.key.is_some() && next.key.is_some() && (!has_meta || one.at == next.at))
+            {
+                let at = batch[0].at.filter(|_| has_meta && batch[0].key.is_some());
+                conns.push(conn, Protocol::V3, |out| {
+                    at.into_iter().for_each(|(group, id)| Meta::At(Position::new(table, group, id)).write(out));
+                    write_invalidations(batch, out);
+                });
+            }
+        }
+    }
+
+    /// Ends what `RESET` ends, apart from tracking.
+    pub(super) fn reset(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {
+        self.channels.unsubscribe_all(env, conn, resp);
+        self.watchers.remove(conn, resp);
+    }
+
+    /// Forgets a closed connection.
+    pub(super) fn forget(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {
+        self.reset(env, conn, resp);
+        self.readers.forget(env, conn);
+        self.stop_tracking(env, conn, resp);
+    }
+
+    pub(super) fn wake_at(&self, maintenance_at: Instant) -> Option<Instant> {
+        let push_at = self.watchers.has_events_left().then_some(maintenance_at);
+        [push_at, self.readers.next_deadline(), self.tracker.wake_at()].into_iter().flatten().min()
+    }
+
+    fn stop_tracking(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {
+        if core::mem::take(&mut resp.is_tracking) {
+            self.tracker.forget(conn);
+            env.end_following();
+        }
+    }
+}
+
+/// Writes the invalidations of some keys, or one of all keys.
+fn write_invalidations(batch: &[Invalidation], out: &mut Encoder<'_, Vec<u8>>) {
+    out.push(2);
+    out.text("invalidate");
+    if batch[0].key.is_none() {
+        return out.null();
+    }
+    out.array(batch.len());
+    batch.iter().filter_map(|one| one.key.as_ref()).for_each(|key| out.bulk(key));
+}

@@ -78,7 +78,7 @@ impl Sim {
     /// Reports the engine's real counts, with a busy time that the plan dictates.
     pub(in crate::testing::sim) fn report_load(&mut self, from: ReplicaId) {
         let (Some(moves), Some(core)) = (self.plan.moves, &mut self.core) else { return };
-        let Some(engine) = self.nodes.get_mut(&from.node).and_then(|node| node.engine.as_mut()) else { return };
+        let Some(engine) = self.nodes.get_mut(&from.node).and_then(|node| node.engine_mut()) else { return };
         let (elapsed, mut sample) = (Duration::from_nanos(self.plan.suspicion_ns / 4), LoadSample::default());
         let busy = if moves.overloaded == from.node && !self.is_healed { elapsed } else { elapsed / 10 };
         engine.sample_load(elapsed, busy, &mut sample);
@@ -156,7 +156,7 @@ impl Sim {
             planned.filter_map(|step| Some(Order::MoveReplica(step.group, step.replica?))).any(is_full)
         };
         let has_released = |(id, node): (&NodeId, &crate::testing::sim::Node)| {
-            let mut held = node.engine.iter().flat_map(crate::engine::Engine::status);
+            let mut held = node.engine().into_iter().flat_map(crate::engine::Engine::status);
             held.all(|status| self.is_holder(*id, status.group) || status.last == LogIndex(0))
         };
         self.groups()

@@ -10,7 +10,9 @@ use fastrand::Rng;
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::group::Level;
 use crate::machine::answer::Answer;
-use crate::machine::command::{Command, Op};
+use crate::machine::command::{Command, Flags, Op};
+use crate::machine::leases::lease::LeaseVerb;
+use crate::shard::{Code, Failed};
 use crate::testing::sim::node::Inbound;
 use crate::testing::sim::plan::{MS, Plan};
 use crate::testing::sim::routing::{Operation, Outcome};
@@ -19,7 +21,8 @@ use crate::testing::sim::{Event, Sim};
 /// The seeds whose clients also send pipelines through the router, if there is a consistent core.
 pub const ROUTER_SEEDS: core::ops::Range<u64> = 6_000_000..7_000_000;
 
-pub(in crate::testing::sim) const SOMETIMES: [&str; 4] = [
+pub(in crate::testing::sim) const SOMETIMES: [&str; 5] = [
+    "a client's cache was invalidated",
     "a follower answered by read index",
     "a forwarded write was not answered",
     "a read saw a write that was in flight when it was sent",
@@ -29,6 +32,9 @@ pub(in crate::testing::sim) const SOMETIMES: [&str; 4] = [
 /// After so many writes a client moves on to another key.
 const WRITES_PER_KEY: usize = 100;
 const PIPELINE_MAX: usize = 24;
+const LEASE_WAIT_NS: i64 = 1_000_000_000;
+/// This client caches what it reads.
+const TRACKING_CLIENT: usize = 2;
 
 impl Plan {
     /// The router relies on ordered connections, and the checks on nothing acknowledged being lost.
@@ -38,6 +44,11 @@ impl Plan {
         (self.network.is_ordered, self.network.loss_permille, self.network.duplicate_permille) = (true, 0, 0);
         self.config.memory_bytes_max = self.config.memory_bytes_max.max(1 << 18);
         self.config.waiters_max = self.config.waiters_max.max(16);
+    }
+
+    /// Whether their keys match `reads.any`.
+    pub(in crate::testing::sim) fn pipelines_read_anywhere(&self) -> bool {
+        self.reads_anywhere && !self.is_faultless()
     }
 }
 
@@ -62,6 +73,8 @@ struct Pipeline {
 
 #[derive(Debug)]
 enum Pending {
+    /// The client will not use it, so its node must release it for the next one.
+    Lease,
     Write {
         key: usize,
         byte: usize,
@@ -97,7 +110,7 @@ impl KeyRecord {
         let bytes = || self.longest.iter().map(|byte| usize::from(*byte));
         for (at, byte) in bytes().enumerate() {
             assert!(!bytes().take(at).any(|earlier| earlier == byte), "R2: write {byte} ran twice: {self:?}");
-            let is_refused = matches!(self.writes[byte].1, Some(Outcome::Refused(_) | Outcome::NotLeader));
+            let is_refused = self.writes[byte].1.as_ref().is_some_and(|outcome| outcome.response().is_refusal());
             assert!(!is_refused, "write {byte} was refused and ran: {self:?}");
         }
         assert!(bytes().filter(|byte| self.is_done(*byte)).is_sorted(), "R3: writes were reordered: {self:?}");
@@ -124,12 +137,17 @@ impl Pipelines {
     }
 
     /// Draws a client's next request.
-    fn draw(&mut self, client: usize, write_percent: u8) -> Operation {
+    fn draw(&mut self, client: usize, write_percent: u8, takes_leases: bool) -> Operation {
         let all: Vec<usize> = self.clients.iter().flat_map(|other| other.keys).collect();
         let Pipeline { rng, first, pending, keys, .. } = &mut self.clients[client];
         let (sequence, own) = (*first + pending.len() as u64, &mut keys[rng.usize(..2)]);
         let (mut bytes, mut level) = (Vec::new(), Level::Commit);
-        if rng.u8(..100) < write_percent {
+        if takes_leases && rng.u8(..) == 0 {
+            let (holder, flags) = (format!("{client}.{sequence}"), Flags(LeaseVerb::Grant as u8));
+            let (value, number, time) = (holder.as_bytes(), 60 * LEASE_WAIT_NS, LEASE_WAIT_NS);
+            Command { flags, value, number, time, ..Command::new(Op::Lease, b"orphan") }.encode_into(&mut bytes);
+            pending.push_back(Pending::Lease);
+        } else if rng.u8(..100) < write_percent {
             if self.keys[*own].writes.len() == WRITES_PER_KEY {
                 *own = self.keys.len();
                 self.keys.push(KeyRecord { writer: client, ..KeyRecord::default() });
@@ -149,7 +167,8 @@ impl Pipelines {
             let acknowledged = (0..sent_len).filter(|byte| record.is_done(*byte)).collect();
             pending.push_back(Pending::Read { key, known_len, acknowledged, sent_len });
         }
-        Operation { client, sequence, bytes, level }
+        let is_tracked = client == TRACKING_CLIENT && matches!(pending.back(), Some(Pending::Read { .. }));
+        Operation { client, sequence, bytes, level, is_tracked }
     }
 
     /// Takes an outcome, and judges the replies that are now in order. Returns whether a read saw a write that was in flight.
@@ -164,7 +183,7 @@ impl Pipelines {
                     self.keys[key].writes[byte].1 = Some(outcome);
                     self.keys[key].check_value(&[]);
                 }
-                (Pending::Read { key, known_len, acknowledged, sent_len }, Outcome::Done(id, answer)) => {
+                (Pending::Read { key, known_len, acknowledged, sent_len }, Outcome::Done(at, answer)) => {
                     let value = if let Some((Answer::Bulk(value), _)) = Answer::read(&answer) { value } else { &[] };
                     let (record, has) = (&mut self.keys[key], |byte| value.iter().any(|at| usize::from(*at) == byte));
                     record.check_value(value);
@@ -172,14 +191,18 @@ impl Pipelines {
                     assert!(is_current, "a stale read: {value:?} of {record:?}");
                     let own = record.writes.iter().enumerate().filter(|_| record.writer == client);
                     for (byte, (_, outcome)) in own.filter(|(_, (sequence, _))| sequence >= connected_at) {
-                        let is_due = matches!(outcome, Some(Outcome::Accepted(own)) if own.epoch == id.epoch)
+                        let is_due = matches!(outcome, Some(Outcome::Accepted(own)) if own.id.epoch == at.id.epoch)
                             || record.is_done(byte);
                         assert!(!is_due || has(byte), "a read missed its connection's write {byte}: {record:?}");
                         assert!(byte < sent_len || !has(byte), "a read saw its connection's later write {byte}");
                         saw_in_flight |= record.is_done(byte) && !acknowledged.contains(&byte);
                     }
                 }
-                (Pending::Read { .. }, _) => {}
+                (Pending::Lease, Outcome::Done(_, answer)) => {
+                    let answer = Answer::read(&answer);
+                    assert!(matches!(answer, Some((Answer::Map { .. }, _))), "a lease was not released: {answer:?}");
+                }
+                (Pending::Read { .. } | Pending::Lease, _) => {}
             }
         }
         saw_in_flight
@@ -192,13 +215,14 @@ impl Sim {
         let Pipeline { rng, node, first, pending, outcomes, .. } = &mut self.pipelines.clients[client];
         let up = |id: NodeId| {
             let node = &self.nodes[&id];
-            node.engine.as_ref().map(|_| ReplicaId { node: id, incarnation: node.incarnation })
+            node.engine().map(|_| ReplicaId { node: id, incarnation: node.incarnation })
         };
         let (pause, write_percent) = (rng.u64(..8 * MS), [0, 0, 30, 100][rng.usize(..4)]);
         let len = rng.usize(1..=8).min(PIPELINE_MAX - pending.len());
         match node.filter(|node| up(node.node) == Some(*node)) {
             Some(ReplicaId { node, .. }) if len > 0 && !self.is_healed => {
-                let operations = (0..len).map(|_| self.pipelines.draw(client, write_percent)).collect();
+                let operations =
+                    (0..len).map(|_| self.pipelines.draw(client, write_percent, self.plan.is_faultless())).collect();
                 self.deliver(node, Inbound::Operations(operations));
             }
             Some(_) => {}
@@ -207,7 +231,11 @@ impl Sim {
                 let lost: Vec<u64> = (*first..end).filter(|sequence| !outcomes.contains_key(sequence)).collect();
                 *node = up(NodeId(rng.u16(1..=self.plan.nodes)));
                 for sequence in lost {
-                    self.pipelines.receive(client, sequence, Outcome::Unknown);
+                    self.pipelines.receive(
+                        client,
+                        sequence,
+                        Outcome::Failed(Failed::unknown(Code::Timeout, "disconnected")),
+                    );
                 }
                 self.pipelines.clients[client].connected_at = end;
             }

@@ -156,7 +156,7 @@ impl Sim {
         let Some(core) = self.core.as_ref().filter(|_| self.plan.quorums.is_some()) else { return };
         let zones = self.nodes.keys().map(|node| (*node, (node.0 % 2).to_string()));
         let policy = QuorumPolicy::new(core.state.quorum_config()).with_zones(zones);
-        let engines = self.nodes.values_mut().filter_map(|node| node.engine.as_mut());
+        let engines = self.nodes.values_mut().filter_map(|node| node.engine_mut());
         engines.for_each(|engine| engine.set_quorum_policy(policy.clone()));
     }
 }

@@ -62,7 +62,7 @@ impl Sim {
         let clock = self.clock(run.node);
         let Some(outlet) = &mut self.outlet else { return };
         let node = &self.nodes[&run.node];
-        let (Some(engine), Some((_, sink))) = (&node.engine, outlet.sinks.get_mut(&run.node)) else { return };
+        let (Some(engine), Some((_, sink))) = (node.engine(), outlet.sinks.get_mut(&run.node)) else { return };
         if node.incarnation != run.incarnation {
             return;
         }
@@ -136,7 +136,7 @@ impl Sim {
     pub(in crate::testing::sim) fn hear_database(&mut self, run: ReplicaId, asked: (GroupId, u64), answer: Answer) {
         let clock = self.clock(run.node);
         let Some(outlet) = &mut self.outlet else { return };
-        let (Some((writer, sink)), Some(engine)) = (outlet.sinks.get_mut(&run.node), &self.nodes[&run.node].engine)
+        let (Some((writer, sink)), Some(engine)) = (outlet.sinks.get_mut(&run.node), self.nodes[&run.node].engine())
         else {
             return;
         };
@@ -182,7 +182,7 @@ impl Sim {
         self.groups().filter(|group| !self.is_orphan(*group)).all(|group| {
             let leader = self.leader_of(group);
             let through = outlet.sinks.get(&leader).and_then(|(_, sink)| sink.through(group));
-            let applied = self.nodes[&leader].engine.as_ref().and_then(|engine| engine.applied(group));
+            let applied = self.nodes[&leader].engine().and_then(|engine| engine.applied(group));
             through.is_some() && through == applied.map(|applied| applied.index)
         }) && outlet.sinks.values().all(|(_, sink)| sink.progress().all(|progress| progress.waiting == 0))
     }
@@ -194,7 +194,7 @@ impl Sim {
     pub(in crate::testing::sim) fn check_database(&self) {
         let Some(outlet) = &self.outlet else { return };
         for group in self.groups().filter(|group| !self.is_orphan(*group)) {
-            let engine = self.nodes[&self.leader_of(group)].engine.as_ref().expect("all nodes are up");
+            let engine = self.nodes[&self.leader_of(group)].engine().expect("all nodes are up");
             let slots = engine.slots(group).expect("it leads the group");
             let mut names = Vec::new();
             for slot in slots.slots() {

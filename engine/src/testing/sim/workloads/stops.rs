@@ -8,11 +8,11 @@ use crate::base::feature::FeatureVersion;
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::state::{Resumption, Saved};
-use crate::engine::Engine;
-use crate::shard::versions::Versions;
-use crate::shard::wal::{Heir, Log, Recorder, Recovery};
+use crate::shard::Shard;
+use crate::shard::wal::{Heir, Log, Recovery};
 use crate::testing::disk::MemoryDisk;
 use crate::testing::sim::plan::MS;
+use crate::testing::sim::routing::Origin;
 use crate::testing::sim::{Event, Sim};
 
 /// The seeds in which nodes stop cleanly, if there is a consistent core.
@@ -59,14 +59,13 @@ impl Sim {
         if self.nodes[&id].wal.is_some() && self.rng.u8(..4) > 0 {
             return self.end(id, DOWN_MIN_NS + length);
         }
-        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let now = self.clock(id);
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        let Some(engine) = &mut node.engine else { return };
-        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
+        let Some(shard) = &mut node.shard else { return };
         let mut disk = MemoryDisk::default();
         match node.wal.take() {
-            Some(wal) => disk = wal.close(engine, versions, now),
-            None => _ = Recorder::save(engine, versions, now, &mut disk).expect("memory takes all"),
+            Some(wal) => disk = wal.close(shard, now),
+            None => _ = shard.save(now, None, &mut disk).expect("memory takes all"),
         }
         let run = ReplicaId { node: id, incarnation: node.incarnation };
         self.disks.insert(id, DataDir { run, nonce: node.nonce, saved: Saved::All, disk });
@@ -93,16 +92,20 @@ impl Sim {
     }
 
     /// Loads the log of a node into its new engine, if it has one. `start` numbers the process.
-    pub(in crate::testing::sim) fn resume(&mut self, me: ReplicaId, engine: &mut Engine, start: u64) -> Option<Loaded> {
+    pub(in crate::testing::sim) fn resume(
+        &mut self,
+        me: ReplicaId,
+        shard: &mut Shard<Origin>,
+        start: u64,
+    ) -> Option<Loaded> {
         let DataDir { run, mut disk, .. } = self.disks.remove(&me.node)?;
-        let (mut recovery, now, mut unused) = (Recovery::default(), self.clock(me.node), Versions::new(""));
+        let (mut recovery, now) = (Recovery::default(), self.clock(me.node));
         let settings = self.plan.config.clone().build().expect("plans keep within the limits");
         recovery.read_after_crash(&mut disk, &settings, |_| true).expect("it was written here");
-        recovery.fit(engine).expect("it has fitted before");
+        recovery.fit(shard.engine()).expect("it has fitted before");
         let heir = Heir { is_same_incarnation: run == me, start: u32::try_from(start).expect("few starts") };
         let log = recovery.log();
-        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.renew(me));
-        recovery.resume(engine, versions, now, heir);
+        shard.resume(now, recovery, heir);
         // The commit index is not waited for.
         self.judge.forget_all(me);
         self.note(if run == me { SOMETIMES[0] } else { super::wal::INHERITED });

@@ -13,6 +13,7 @@ use fastrand::Rng;
 use super::cutovers;
 use crate::base::ids::{Epoch, GroupId, NodeId, ReplicaId};
 use crate::base::slots::slot_of;
+use crate::engine::Engine;
 use crate::group::output::Token;
 use crate::machine::command::Command;
 use crate::machine::extension::Encoded;
@@ -43,7 +44,7 @@ pub(in crate::testing::sim) enum Event {
 
 pub(in crate::testing::sim) struct Workload {
     rng: Rng,
-    processes: BTreeMap<NodeId, (ReplicaId, Versions)>,
+    processes: BTreeMap<NodeId, ReplicaId>,
     restarts: usize,
     /// Every write that was submitted. Its position is its token, and the value of a put.
     writes: Vec<Written>,
@@ -82,27 +83,11 @@ impl Workload {
         (mode == Mode::Core && (VERSION_SEEDS.contains(&seed) || cutovers::has_versions(seed))).then_some(workload)
     }
 
-    pub(in crate::testing::sim) fn of_node(&mut self, id: NodeId) -> &mut Versions {
-        &mut self.processes.get_mut(&id).expect("it has started").1
-    }
-
-    /// Gives a node a new process that resumes from its log.
-    pub(in crate::testing::sim) fn renew(&mut self, me: ReplicaId) -> &mut Versions {
-        let before = self.processes.insert(me.node, (me, Versions::new("simulated")));
-        self.restarts += usize::from(before.is_some_and(|(before, _)| before != me));
-        self.of_node(me.node)
-    }
-
-    /// Returns a line for each node, for a run that does not come to rest.
-    pub(in crate::testing::sim) fn describe(&self) -> impl Iterator<Item = String> {
-        self.processes.values().map(|(run, versions)| format!("{run:?}: {versions:?}"))
-    }
-
     fn is_durable(&self, write: &Written, loss_gen: LossGen) -> bool {
         let has_survivor = match write.acknowledge {
             Acknowledge::Commit => true,
             Acknowledge::Copies(copies) => {
-                self.processes[&write.origin.node].0 == write.origin || self.restarts - write.restarts < copies.into()
+                self.processes[&write.origin.node] == write.origin || self.restarts - write.restarts < copies.into()
             }
         };
         write.outcome == Some(Ok(())) && write.loss_gen == loss_gen && has_survivor
@@ -137,8 +122,8 @@ fn counter_key(counter: usize) -> String {
 impl Sim {
     pub(in crate::testing::sim) fn start_versions(&mut self, me: ReplicaId) {
         let Some(workload) = &mut self.versions else { return };
-        let before = workload.processes.insert(me.node, (me, Versions::new("simulated")));
-        workload.restarts += usize::from(before.is_some());
+        let before = workload.processes.insert(me.node, me);
+        workload.restarts += usize::from(before.is_some_and(|before| before != me));
         if before.is_none() {
             self.schedule(self.now, crate::testing::sim::Event::Versions(Event::Client));
         }
@@ -155,34 +140,27 @@ impl Sim {
             Event::Arrive(parcel) => {
                 let (id, clock) = (parcel.to(), self.clock(parcel.to()));
                 let node = self.nodes.get_mut(&id).expect("a node of the plan");
-                let (Some(engine), Some(workload)) = (&mut node.engine, &mut self.versions) else { return };
+                let (Some(shard), Some(workload)) = (&mut node.shard, &mut self.versions) else { return };
                 if node.paused_until > self.now {
                     let at = node.paused_until;
                     return self.schedule(at, crate::testing::sim::Event::Versions(Event::Arrive(parcel)));
                 }
-                let (me, versions) = workload.processes.get_mut(&id).expect("it has started");
+                let (me, (versions, engine)) = (&workload.processes[&id], shard.versions_mut());
                 let envelope = parcel.envelope();
                 if let (true, Message::Renewals(carrier)) = (self.links.reaches(&parcel, *me), envelope.message) {
                     let message = Command::check(carrier.told).expect("messages are commands");
                     versions.receive(engine, clock, (envelope.from, envelope.group), &message);
+                    self.perform_versions(id);
                     self.want_turn(id, self.now + 1_000);
                 }
             }
         }
     }
 
-    /// Follows the turn of a node's engine.
-    pub(in crate::testing::sim) fn turn_versions(&mut self, id: NodeId) {
-        let clock = self.clock(id);
-        let Some((_, versions)) = self.versions.as_mut().and_then(|workload| workload.processes.get_mut(&id)) else {
-            return;
-        };
-        versions.set_nodes(self.core.iter().flat_map(|core| core.state.runs()).map(|run| run.node));
-        versions.review();
-        let Some(engine) = self.nodes.get_mut(&id).and_then(|node| node.engine.as_mut()) else { return };
-        versions.end_turn(engine, clock);
-        let wake_at = if engine.has_work() { Some(clock) } else { versions.wake_at() };
-        let stats = versions.stats(engine);
+    /// Checks a node's version vectors after its turn.
+    pub(in crate::testing::sim) fn observe_versions(&mut self, id: NodeId) {
+        let Some(shard) = self.nodes[&id].shard.as_ref().filter(|_| self.versions.is_some()) else { return };
+        let stats = shard.versions().stats(shard.engine());
         let bytes_max = self.plan.config.memory_bytes_max / 4 + self.plan.partitions as usize * WRITE_BYTES_MAX;
         assert!(stats.pending_bytes <= bytes_max, "{stats:?}");
         for (count, what) in [(stats.conflicts, CONFLICT), (stats.retirements, RETIRED)] {
@@ -190,23 +168,19 @@ impl Sim {
                 self.report.sometimes.insert(what);
             }
         }
-        self.perform_versions(id);
-        if let Some(at) = wake_at {
-            self.want_turn(id, self.true_time(id, at).max(self.now + 1_000));
-        }
     }
 
     pub(in crate::testing::sim) fn are_versions_settled(&self) -> bool {
         let Some(workload) = &self.versions else { return true };
         let is_retired = |site: crate::group::Site<'_>| {
-            let floors = workload.processes.values().map(|(run, _)| Actor::new(*run, site.update.active.loss_gen));
+            let floors = workload.processes.values().map(|replica| Actor::new(*replica, site.update.active.loss_gen));
             let slots = ["a", "b", "c"].map(|tag| slot_of(tag.as_bytes()));
             let mut places = floors.flat_map(|floor| slots.map(|slot| (slot, floor)));
             site.update.active.counts(site.me)
                 && site.store.is_some_and(|store| !places.any(|(slot, floor)| store.has_before(slot, floor)))
         };
-        workload.processes.values().all(|(_, versions)| versions.is_idle())
-            && self.nodes.values().flat_map(|node| &node.engine).all(|engine| engine.sites().all(is_retired))
+        let mut shards = self.nodes.values().flat_map(|node| &node.shard);
+        shards.all(|shard| shard.versions().is_idle() && shard.engine().sites().all(is_retired))
     }
 
     pub(in crate::testing::sim) fn check_versions(&mut self) {
@@ -245,14 +219,14 @@ impl Sim {
 
     /// Returns the group of a key, as far as a node has heard.
     fn group_at(&self, id: NodeId, key: &[u8]) -> GroupId {
-        self.nodes[&id].engine.as_ref().and_then(|engine| engine.group_of(slot_of(key))).unwrap_or_default()
+        self.nodes[&id].engine().and_then(|engine| engine.group_of(slot_of(key))).unwrap_or_default()
     }
 
     /// Has a client do one thing at a random node.
     fn use_versions(&mut self) {
         let mut rng = self.workload().rng.fork();
         let Some((&id, node)) = rng.choice(&self.nodes) else { return };
-        if node.engine.is_none() || node.paused_until > self.now {
+        if node.shard.is_none() || node.paused_until > self.now {
             return;
         }
         let register = REGISTERS[rng.usize(..REGISTERS.len())];
@@ -304,7 +278,7 @@ impl Sim {
         acknowledge: Acknowledge,
     ) {
         let key = request.command().key;
-        let site = self.nodes[&id].engine.as_ref().and_then(|engine| engine.site(self.group_at(id, key)));
+        let site = self.nodes[&id].engine().and_then(|engine| engine.site(self.group_at(id, key)));
         let loss_gen = site.map_or(0, |site| site.update.active.loss_gen);
         let is_alone = site.is_some_and(|site| {
             !site.leads && site.connected.iter().all(|peer| peer.node != site.update.active.leader)
@@ -319,7 +293,7 @@ impl Sim {
             key: String::from_utf8_lossy(key).into_owned(),
             is_put,
             overwrites: read.iter().flat_map(|read| read.siblings()).map(|value| number(value)).collect(),
-            origin: processes[&id].0,
+            origin: processes[&id],
             loss_gen,
             restarts: *restarts,
             acknowledge,
@@ -329,7 +303,7 @@ impl Sim {
 
     fn read_versioned(&mut self, id: NodeId, key: &str) -> Option<Reading> {
         // The answer would wait for the disk.
-        if !self.workload().of_node(id).is_synced() {
+        if !self.nodes[&id].shard.as_ref()?.versions().is_synced() {
             return None;
         }
         self.perform_versions(id);
@@ -341,43 +315,45 @@ impl Sim {
     fn submit_versioned(&mut self, id: NodeId, token: Token, request: &Encoded) -> bool {
         let (command, clock) = (request.command(), self.clock(id));
         let submission = Submission::new(token, self.group_at(id, command.key), command, clock.0);
-        let (Some(engine), Some(workload)) = (&self.nodes[&id].engine, &mut self.versions) else { return false };
-        let (_, versions) = workload.processes.get_mut(&id).expect("it has started");
-        versions.submit(engine, clock, &submission).is_ok()
+        self.versions_of(id).is_some_and(|(versions, engine)| versions.submit(engine, clock, &submission).is_ok())
     }
 
     /// Returns the answer to a read, if there is one among the outputs.
     fn perform_versions(&mut self, id: NodeId) -> Option<Reading> {
-        let mut reading = None;
-        loop {
-            let (me, versions) = self.workload().processes.get_mut(&id).expect("it has started");
-            let (me, Some(output)) = (*me, versions.next_output()) else { return reading };
-            match output {
-                Output::Send { to, group, message } => {
-                    let mut told = Vec::new();
-                    message.command().encode_into(&mut told);
-                    // The simulated network carries engine messages, and this one holds any bytes.
-                    let carrier = Message::Renewals(Renewals { after: 0, through: 0, told: &told });
-                    let Some((parcel, times)) = self.links.send(self.now, me, to, (group, Epoch(0)), &carrier) else {
-                        continue;
-                    };
-                    for at in times {
-                        self.schedule(at, crate::testing::sim::Event::Versions(Event::Arrive(parcel.clone())));
-                    }
-                }
-                Output::Reply { token: READ, result, .. } => {
-                    reading = result.ok().and_then(|bytes| Reading::of(&bytes))
-                }
-                Output::Reply { token: SYNC, result: Ok(_), .. } => self.report.sometimes.extend([SYNCED]),
-                Output::Reply { token: SYNC, .. } => {}
-                Output::Reply { token, result, .. } => {
-                    if result == Err(Error::PendingFull) {
-                        self.report.sometimes.insert(FULL);
-                    }
-                    let write = &mut self.workload().writes[usize::try_from(token.0).expect("a position")];
-                    assert_eq!(write.outcome.replace(result.map(drop)), None, "{write:?} was answered twice");
+        let (me, mut reading) = (self.workload().processes[&id], None);
+        while let Some(output) = self.versions_of(id)?.0.next_output() {
+            reading = self.perform_versioned(me, output).or(reading);
+        }
+        reading
+    }
+
+    fn versions_of(&mut self, id: NodeId) -> Option<(&mut Versions, &mut Engine)> {
+        Some(self.nodes.get_mut(&id)?.shard.as_mut()?.versions_mut())
+    }
+
+    pub(in crate::testing::sim) fn perform_versioned(&mut self, me: ReplicaId, output: Output) -> Option<Reading> {
+        match output {
+            Output::Send { to, group, message } => {
+                let mut told = Vec::new();
+                message.command().encode_into(&mut told);
+                // The simulated network carries engine messages, and this one holds any bytes.
+                let carrier = Message::Renewals(Renewals { after: 0, through: 0, told: &told });
+                let (parcel, times) = self.links.send(self.now, me, to, (group, Epoch(0)), &carrier)?;
+                for at in times {
+                    self.schedule(at, crate::testing::sim::Event::Versions(Event::Arrive(parcel.clone())));
                 }
             }
+            Output::Reply { token: READ, result, .. } => return Reading::of(&result.ok()?),
+            Output::Reply { token: SYNC, result: Ok(_), .. } => self.report.sometimes.extend([SYNCED]),
+            Output::Reply { token: SYNC, .. } => {}
+            Output::Reply { token, result, .. } => {
+                if result == Err(Error::PendingFull) {
+                    self.report.sometimes.insert(FULL);
+                }
+                let write = &mut self.workload().writes[usize::try_from(token.0).expect("a position")];
+                assert_eq!(write.outcome.replace(result.map(drop)), None, "{write:?} was answered twice");
+            }
         }
+        None
     }
 }

@@ -13,12 +13,12 @@ use super::stops::{DOWN_MIN_NS, DataDir, Loaded};
 use crate::base::ids::{NodeId, ReplicaId};
 use crate::base::time::Instant;
 use crate::control::state::Saved;
-use crate::engine::Engine;
-use crate::shard::versions::Versions;
-use crate::shard::wal::{Batch, End, Limits, Log, Mode, Recorder, Tail, Writer};
+use crate::shard::Shard;
+use crate::shard::wal::{Batch, End, Limits, Log, Mode, Tail, Writer};
 use crate::storage::wal::files::read_batches;
 use crate::testing::disk::MemoryDisk;
 use crate::testing::sim::plan::{MS, Plan};
+use crate::testing::sim::routing::Origin;
 use crate::testing::sim::{Event, Sim};
 
 /// The seeds in which nodes have write-ahead logs, if there is a consistent core.
@@ -48,7 +48,6 @@ pub(in crate::testing::sim) struct WalPlan {
 /// The log of a node that is up.
 #[derive(Debug)]
 pub(in crate::testing::sim) struct Wal {
-    recorder: Recorder,
     writer: Writer,
     disk: MemoryDisk,
     in_flight: Option<Batch>,
@@ -83,17 +82,12 @@ impl Plan {
 }
 
 impl Wal {
-    pub(in crate::testing::sim) fn close(
-        mut self,
-        engine: &mut Engine,
-        versions: &mut Versions,
-        now: Instant,
-    ) -> MemoryDisk {
+    pub(in crate::testing::sim) fn close(mut self, shard: &mut Shard<Origin>, now: Instant) -> MemoryDisk {
         if let Some(mut batch) = self.in_flight {
             self.writer.append(&mut self.disk, &mut batch).expect("memory takes all");
-            self.recorder.on_synced(engine, versions, now, batch);
+            shard.handle_synced(now, batch);
         }
-        self.recorder.close(engine, versions, now, (&mut self.writer, &mut self.disk)).expect("memory takes all");
+        shard.save(now, Some(&mut self.writer), &mut self.disk).expect("memory takes all");
         self.disk
     }
 }
@@ -110,39 +104,28 @@ impl Sim {
         if log.is_checkpointing {
             self.note(SOMETIMES[4]);
         }
-        let (node, mut unused) = (self.nodes.get_mut(&id).expect("a node of the plan"), Versions::new(""));
-        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
-        let engine = node.engine.as_mut().expect("it has started");
-        let recorder = Recorder::start((engine, versions), (mode, limits), log);
+        let node = self.nodes.get_mut(&id).expect("a node of the plan");
+        node.shard.as_mut().expect("it has started").start_recording(mode, limits, log);
         let writer = Writer::open(&mut disk, log.end).expect("memory takes all");
-        node.wal = Some(Wal { recorder, writer, disk, in_flight: None, last: None });
+        node.wal = Some(Wal { writer, disk, in_flight: None, last: None });
     }
 
-    /// Follows the turn of a node's engine and of its version vectors.
-    pub(in crate::testing::sim) fn turn_wal(&mut self, id: NodeId) {
-        let (now, mut unused) = (self.clock(id), Versions::new(""));
+    /// Starts writing a batch to a node's disk.
+    pub(in crate::testing::sim) fn begin_sync(&mut self, id: NodeId, batch: Batch) {
         let node = self.nodes.get_mut(&id).expect("a node of the plan");
-        let (Some(engine), Some(wal), Some(plan)) = (&mut node.engine, &mut node.wal, self.plan.wal) else { return };
-        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
-        let batch = wal.recorder.end_turn(engine, versions, now);
-        let (wake_at, nonce) = (if engine.has_work() { Some(now) } else { wal.recorder.wake_at(versions) }, node.nonce);
-        if let Some(batch) = batch {
-            wal.in_flight = Some(batch);
-            let is_stalled = !self.is_healed && self.rng.u16(..500) == 0;
-            let at = self.now + self.rng.u64(..if is_stalled { 600 * MS } else { plan.sync_ns });
-            self.schedule(at, Event::Synced(id, nonce));
-        }
-        if let Some(at) = wake_at {
-            self.want_turn(id, self.true_time(id, at).max(self.now + 1_000));
-        }
+        let (Some(wal), Some(plan), nonce) = (&mut node.wal, self.plan.wal, node.nonce) else { return };
+        wal.in_flight = Some(batch);
+        let is_stalled = !self.is_healed && self.rng.u16(..500) == 0;
+        let at = self.now + self.rng.u64(..if is_stalled { 600 * MS } else { plan.sync_ns });
+        self.schedule(at, Event::Synced(id, nonce));
     }
 
     /// Writes the batch of the process with this nonce.
     pub(in crate::testing::sim) fn sync_wal(&mut self, id: NodeId, nonce: u64) {
-        let (now, mut unused) = (self.clock(id), Versions::new(""));
+        let now = self.clock(id);
         let is_formed = self.core.as_ref().is_some_and(|core| core.state.is_formed());
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.nonce == nonce) else { return };
-        let (Some(engine), Some(wal), Some(plan)) = (&mut node.engine, &mut node.wal, self.plan.wal) else { return };
+        let (Some(shard), Some(wal), Some(plan)) = (&mut node.shard, &mut node.wal, self.plan.wal) else { return };
         if node.paused_until > self.now {
             let at = node.paused_until;
             return self.schedule(at, Event::Synced(id, nonce));
@@ -164,8 +147,7 @@ impl Sim {
             wal.writer.confirm(&mut wal.disk).expect("memory takes all");
             wal.last = (!has_replaced_file).then(|| (wal.writer.end(), len));
         }
-        let versions = self.versions.as_mut().map_or(&mut unused, |workload| workload.of_node(id));
-        wal.recorder.on_synced(engine, versions, now, batch);
+        shard.handle_synced(now, batch);
         if has_replaced_file {
             self.note(SOMETIMES[3]);
         }
@@ -207,7 +189,7 @@ impl Sim {
 
     fn can_lose_disk(&self, id: NodeId) -> bool {
         let is_saved = |node| self.disks.get(&node).is_some_and(|dir| dir.saved != Saved::Part);
-        let has_data = |node| self.nodes[&node].engine.is_some() || is_saved(node);
+        let has_data = |node| self.nodes[&node].shard.is_some() || is_saved(node);
         self.core.as_ref().is_some_and(|core| core.can_lose(id, has_data))
     }
 }

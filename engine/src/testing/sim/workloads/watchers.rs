@@ -90,7 +90,7 @@ fn copy_of(engine: &Engine, group: GroupId) -> Copy {
 impl Sim {
     /// Has those who watch a group read at a node, now and then.
     pub(in crate::testing::sim) fn watch(&mut self, id: NodeId) {
-        let Some(engine) = &self.nodes[&id].engine else { return };
+        let Some(engine) = self.nodes[&id].engine() else { return };
         let mut has_lost = false;
         for watcher in self.watchers.iter_mut().filter(|watcher| engine.has_group(watcher.group)) {
             if self.watchers_rng.u32(..TURNS) == 0 {
@@ -113,7 +113,7 @@ impl Sim {
             if self.is_orphan(group) || self.groups().all(|live| live != group) {
                 continue;
             }
-            let engine = self.nodes[&self.leader_of(group)].engine.as_ref().expect("all nodes are up");
+            let engine = self.nodes[&self.leader_of(group)].engine().expect("all nodes are up");
             if let Err(Untold::Ahead { .. }) = watcher.read(engine, 100) {
                 // What it has seen last is lost for good: it does as it is told then.
                 assert!(self.plan.faults.losses.is_some(), "{} is ahead, and nothing was lost", watcher.after);

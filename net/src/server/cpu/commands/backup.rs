@@ -5,15 +5,13 @@ use quorate_engine::ids::Slot;
 use quorate_engine::slots::SLOT_COUNT;
 use quorate_engine::wal::Batch;
 
-use super::{Checked, Family, row};
-use crate::io::transport::ConnId;
+use super::{Checked, Context, Family, Served, row};
 use crate::protocol::resp::Args;
+use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags};
 use crate::server::access::Denial;
 use crate::server::access::needs::{Check, READ_ALL};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::connections::resp::Step;
-use crate::server::cpu::requests::origin::Origin;
+use crate::server::cpu::connections::finish::Finish;
 
 pub(super) struct Backup;
 
@@ -35,26 +33,21 @@ impl Family for Backup {
         check(READ_ALL).map(|()| Checked::Fully)
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        let serve = if name == "backup.read" { read_page } else { read_keys };
-        let served =
-            cpu.front.check_extensions().map_err(|error| error.to_string()).and_then(|()| serve(cpu, conn, args));
-        if let Err(text) = served {
-            cpu.front.reply_now(conn, |out| out.error(&text));
-        }
-        Step::Handled
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        cx.env().check_extensions()?;
+        if name == "backup.read" { read_page(cx, args) } else { read_keys(cx, args) }
     }
 }
 
-fn read_page(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
+fn read_page(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     let slot = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse().ok());
     let slot = slot.filter(|slot| *slot < SLOT_COUNT && args.len() <= 3);
-    let table = cpu.front.router.table();
+    let table = cx.table();
     let group = table.group_of(Slot(slot.ok_or("ERR syntax error; use BACKUP.READ slot [cursor]")?));
     let (slots, mut page) = (table.slots_around(group), Batch::default());
-    let cursor =
-        cpu.engine.read_backup(cpu.front.now, (group, args.get(2)), &mut page).map_err(|error| error.to_string())?;
-    cpu.front.reply_now(conn, |out| {
+    let now = cx.env().now;
+    let cursor = cx.engine().read_backup(now, (group, args.get(2)), &mut page)?;
+    cx.reply(|out| {
         out.array(4);
         [slots.first, slots.last].into_iter().for_each(|slot| out.integer(slot.0.into()));
         out.bulk(&cursor.unwrap_or_default());
@@ -63,10 +56,9 @@ fn read_page(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> 
     Ok(())
 }
 
-fn read_keys(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
+fn read_keys(cx: &mut Context<'_>, args: Args<'_>) -> Served {
     let after = std::str::from_utf8(&args[1]).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
     let operation = Page::operation(after.ok_or("ERR that is not a key of the consistent core")?);
-    let place = cpu.expect_answer(conn);
-    cpu.front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
+    cx.submit_to_core(Finish::Render(Shape::Reply), vec![operation]);
     Ok(())
 }

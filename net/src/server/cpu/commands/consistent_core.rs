@@ -9,92 +9,57 @@ use quorate_engine::control::users;
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, NodeId};
 use quorate_engine::machine::answer::AnswerSink;
-use quorate_engine::output::Token;
-use quorate_engine::router::{Effect, Executor};
 
-use crate::io::transport::ConnId;
+use super::{Context, Served};
 use crate::protocol::resp::Args;
+use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::CommandId;
-use crate::protocol::wire::RefusalCode;
-use crate::server::context::exchange::CorePart;
+use crate::server::cpu::connections::finish::Finish;
 
-use crate::server::cpu::Cpu;
-use crate::server::cpu::front::Front;
-use crate::server::cpu::requests::origin::{InFlight, Origin};
-use crate::server::cpu::requests::outcome::{Ending, Failed};
-
-impl Cpu {
-    /// Serves `CORE` commands.
-    pub(crate) fn serve_core(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
-        let operation = match operation(
-            id,
-            args,
-            self.front.facts.placement.slots().group_count(),
-            // A node that is starting leaves the check to the core.
-            self.front.run.map_or(FeatureVersion::LATEST, |_| self.front.shared.feature_version()),
-        ) {
-            Ok(operation) => operation,
-            Err(text) => return self.front.reply_now(conn, |out| out.error(&text)),
-        };
-        let place = self.expect_answer(conn);
-        self.front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
-    }
+pub(super) fn serve(cx: &mut Context<'_>, id: CommandId, args: Args<'_>) -> Served {
+    let env = cx.env();
+    // A node that is starting leaves the check to the core.
+    let version = env.own.map_or(FeatureVersion::LATEST, |_| env.shared.feature_version());
+    let operation = operation(id, args, env.facts.placement.slots().group_count(), version)?;
+    cx.submit_to_core(Finish::Render(Shape::Reply), vec![operation]);
+    Ok(())
 }
 
-impl Front {
-    /// Submits an operation to the consistent core. The outcome goes to `origin`.
-    pub(crate) fn submit_to_core(&mut self, origin: Origin, operation: Operation) {
-        let core = self.shared.exchange.core();
-        if core.part == CorePart::Suspended && !core.reaches_majority {
-            let text = "UNAVAILABLE the core store cannot be written; free space in node.data_dir; nothing was changed";
-            return self.finish(origin, &Ending::Failed(Failed::never(RefusalCode::Unavailable, [0; 2], text)));
+/// Encodes the outcome of an operation.
+pub(crate) fn answer_of(outcome: &Outcome) -> Vec<u8> {
+    let mut answer = Vec::new();
+    let sink = &mut AnswerSink::into(&mut answer);
+    match outcome {
+        Outcome::LossAccepted(losses) => {
+            sink.array(losses.len());
+            losses.iter().for_each(|loss| write_loss(loss, sink));
         }
-        let effect = if let Operation::Get { .. } = operation { Effect::None } else { Effect::Write };
-        let in_flight = InFlight { origin, executor: Executor::Core, effect, group: GroupId(0) };
-        let Some(key) = self.add_request(in_flight) else { return };
-        let until = self.now.saturating_add(self.facts.settings.limits().request_timeout);
-        if !self.shared.exchange.want(self.id, key, operation, until) {
-            let text = "OVERLOAD 100000 the operation queue of the consistent core is full; retry in 100000 us";
-            self.complete(key, &Ending::Failed(Failed::never(RefusalCode::Overload, [100_000, 0], text)));
+        Outcome::Stored { version } => sink.int(i64::try_from(*version).unwrap_or(i64::MAX)),
+        Outcome::Deleted { was_there } => sink.int(i64::from(*was_there)),
+        Outcome::Value(None) => sink.nil(),
+        // Computed by the balancer: stored values have a version.
+        Outcome::Value(Some(stored)) if stored.version == 0 => sink.bulk(&stored.value),
+        Outcome::Value(Some(stored)) => {
+            sink.map(2);
+            sink.bulk(b"value");
+            sink.bulk(&stored.value);
+            sink.bulk(b"version");
+            sink.int(i64::try_from(stored.version).unwrap_or(i64::MAX));
         }
+        Outcome::Draining(Left { led, held }) => {
+            sink.map(2);
+            sink.bulk(b"led");
+            sink.int(i64::try_from(*led).unwrap_or(i64::MAX));
+            sink.bulk(b"held");
+            sink.int(i64::try_from(*held).unwrap_or(i64::MAX));
+        }
+        // The control thread reports and announces for itself.
+        Outcome::Reported | Outcome::Announced | Outcome::StoreReplaced { .. } | Outcome::Removed { .. } => {
+            sink.ok();
+        }
+        Outcome::Refused(refusal) => sink.error(&refusal.to_string()),
     }
-
-    /// Completes a request with the outcome of its operation.
-    pub(crate) fn hear_outcome(&mut self, key: Token, outcome: &Outcome) {
-        let mut answer = Vec::new();
-        let sink = &mut AnswerSink::into(&mut answer);
-        match outcome {
-            Outcome::LossAccepted(losses) => {
-                sink.array(losses.len());
-                losses.iter().for_each(|loss| write_loss(loss, sink));
-            }
-            Outcome::Stored { version } => sink.int(i64::try_from(*version).unwrap_or(i64::MAX)),
-            Outcome::Deleted { was_there } => sink.int(i64::from(*was_there)),
-            Outcome::Value(None) => sink.nil(),
-            // Computed by the balancer: stored values have a version.
-            Outcome::Value(Some(stored)) if stored.version == 0 => sink.bulk(&stored.value),
-            Outcome::Value(Some(stored)) => {
-                sink.map(2);
-                sink.bulk(b"value");
-                sink.bulk(&stored.value);
-                sink.bulk(b"version");
-                sink.int(i64::try_from(stored.version).unwrap_or(i64::MAX));
-            }
-            Outcome::Draining(Left { led, held }) => {
-                sink.map(2);
-                sink.bulk(b"led");
-                sink.int(i64::try_from(*led).unwrap_or(i64::MAX));
-                sink.bulk(b"held");
-                sink.int(i64::try_from(*held).unwrap_or(i64::MAX));
-            }
-            // The control thread reports and announces for itself.
-            Outcome::Reported | Outcome::Announced | Outcome::StoreReplaced { .. } | Outcome::Removed { .. } => {
-                sink.ok();
-            }
-            Outcome::Refused(refusal) => sink.error(&refusal.to_string()),
-        }
-        self.complete(key, &Ending::of_node(&answer));
-    }
+    answer
 }
 
 fn write_loss(loss: &Loss, sink: &mut AnswerSink<'_>) {
@@ -105,8 +70,8 @@ fn write_loss(loss: &Loss, sink: &mut AnswerSink<'_>) {
     sink.int(i64::try_from(loss.loss_gen).unwrap_or(i64::MAX));
     sink.bulk(b"missing");
     sink.array(loss.missing.len());
-    for run in &loss.missing {
-        sink.bulk(format!("{}.{}", run.node, run.incarnation).as_bytes());
+    for replica in &loss.missing {
+        sink.bulk(format!("{}.{}", replica.node, replica.incarnation).as_bytes());
     }
 }
 

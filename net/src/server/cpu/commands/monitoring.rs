@@ -3,17 +3,13 @@
 use std::sync::Arc;
 
 use super::users::admin;
-use super::{Family, row};
-use crate::io::transport::ConnId;
+use super::{Barrier, Context, Family, Served, row};
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group};
 use crate::protocol::resp::{Args, Encoder};
 use crate::server::context::Shared;
-use crate::server::context::census;
 use crate::server::context::slow_log::SlowRequest;
-use crate::server::cpu::Cpu;
-use crate::server::cpu::connections::resp::Step;
 use crate::server::cpu::introspection::status;
-use crate::server::cpu::requests::origin::Origin;
+use crate::server::cpu::peers::links::RecordKind;
 
 pub(super) struct Monitoring;
 
@@ -47,30 +43,24 @@ impl Family for Monitoring {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        // Earlier requests of the connection are to be counted.
-        if cpu.front.conns.resp_mut(conn).is_some_and(|resp| !resp.replies.is_empty()) {
-            return Step::Stall;
-        }
-        cpu.front.record_timings();
-        let shared = Arc::clone(&cpu.front.shared);
+    // Earlier requests of the connection are to be counted.
+    fn barrier(&self, _name: &str) -> Barrier {
+        Barrier::All
+    }
+
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        cx.record_timings();
+        let shared = Arc::clone(&cx.env().shared);
         match name {
-            "node|stats" => cpu.ask_all(conn, status::View::Stats, b""),
-            "slowlog|get" => cpu.front.reply_now(conn, |out| write_newest(&shared, args, out)),
-            "slowlog|len" => cpu.front.reply_now(conn, |out| out.count(shared.slow_log.len() as u64)),
+            "node|stats" => cx.ask_all_cpus(RecordKind::Stats, status::write_stats, b""),
+            "slowlog|get" => cx.reply(|out| write_newest(&shared, args, out)),
+            "slowlog|len" => cx.reply(|out| out.count(shared.slow_log.len() as u64)),
             _ => {
                 shared.slow_log.clear();
-                cpu.front.reply_now(conn, |out| out.ok());
+                cx.reply(|out| out.ok());
             }
         }
-        Step::Handled
-    }
-}
-
-impl Cpu {
-    pub(crate) fn report_stats(&mut self, origin: Origin) {
-        let stats = census::stats(&self.census(), self.front.shared.counters(self.front.id), self.front.facts.node);
-        self.answer_text(origin, &serde_json::to_string(&stats).expect("plain data"));
+        Ok(())
     }
 }
 

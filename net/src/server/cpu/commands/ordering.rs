@@ -1,11 +1,8 @@
 //! `CLIENT ORDERED`: strict execution order for the pipelined commands of one connection.
 
-use super::Family;
-use crate::io::transport::ConnId;
+use super::{Context, Family, Served};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::connections::resp::Step;
 
 pub(super) struct Ordering;
 
@@ -20,15 +17,13 @@ impl Family for Ordering {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, _name: &str, args: Args<'_>) -> Step {
-        let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Step::Close };
-        let is_on = args[2].eq_ignore_ascii_case(b"on");
-        if is_on || args[2].eq_ignore_ascii_case(b"off") {
-            resp.is_ordered = is_on;
-            cpu.front.reply_now(conn, |out| out.ok());
-        } else {
-            cpu.front.reply_now(conn, |out| out.error("ERR syntax error; use CLIENT ORDERED ON or OFF"));
-        }
-        Step::Handled
+    fn serve(&self, cx: &mut Context<'_>, _name: &str, args: Args<'_>) -> Served {
+        cx.client().is_ordered = match args[2].to_ascii_lowercase().as_slice() {
+            b"on" => true,
+            b"off" => false,
+            _ => return Err("ERR syntax error; use CLIENT ORDERED ON or OFF".into()),
+        };
+        cx.reply(|out| out.ok());
+        Ok(())
     }
 }

@@ -9,17 +9,12 @@ use quorate_engine::partition::GROUPS_MAX;
 use quorate_engine::slots::slot_of;
 use serde_json::{Value, json};
 
-use super::{Family, row};
-use crate::io::transport::ConnId;
+use super::{Context, Family, Served, row};
 use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group};
 use crate::protocol::resp::{Args, Encoder};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::commands::server::Finish;
-use crate::server::cpu::connections::replies::{Parts, Waiting};
-use crate::server::cpu::connections::resp::Step;
-use crate::server::cpu::front::Front;
-use crate::server::cpu::requests::origin::Origin;
+use crate::server::cpu::connections::finish::Finish;
+use crate::server::cpu::introspection::CpuView;
 use crate::server::cpu::subscriptions::core_events::{flat, write_value};
 
 pub(super) struct Partitions;
@@ -90,7 +85,7 @@ const PARTS: &[Argument] =
 
 /// How a report is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+enum Format {
     Maps,
     Json,
 }
@@ -105,54 +100,48 @@ impl Family for Partitions {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        let front = &mut cpu.front;
-        match request(front, name, args) {
-            Ok(Request::Local(value, format)) => front.reply_now(conn, |out| format.write(&value, out)),
-            Ok(Request::Core(operation, finish)) => {
-                let Some(resp) = front.conns.resp_mut(conn) else { return Step::Close };
-                let place = resp.replies.add(Waiting::new(finish, Parts::One));
-                front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
-            }
-            Err(text) => front.reply_now(conn, |out| out.error(&text)),
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        match request(cx.view(), name, args)? {
+            Request::Local(value, format) => cx.reply(|out| format.write(&value, out)),
+            Request::Core(operation, finish) => cx.submit_to_core(finish, vec![operation]),
         }
-        Step::Handled
+        Ok(())
     }
 }
 
-fn request(front: &Front, name: &str, args: Args<'_>) -> Result<Request, String> {
+fn request(cpu: CpuView<'_>, name: &str, args: Args<'_>) -> Result<Request, String> {
     let format = |at: usize| match args.len() - at {
         0 => Ok(Format::Maps),
         1 if args[at].eq_ignore_ascii_case(b"json") => Ok(Format::Json),
         _ => Err(String::from("ERR syntax error; the only option is JSON")),
     };
-    let query = |query: Query| format(2).map(|format| (query.operation(), Finish::Report(format)));
+    let query = |query: Query| format(2).map(|format| (query.operation(), format.finish()));
     let order = |order: Order| (order.operation(), Finish::Render(Shape::Reply));
     let (operation, finish) = match name {
         "partition|map" => {
             return Ok(Request::Local(
-                front.router.table().groups().map(|group| describe(front, group)).collect(),
+                cpu.shard.table().groups().map(|group| describe(cpu, group)).collect(),
                 format(2)?,
             ));
         }
         "partition|of" => {
             let slot = slot_of(&args[2]);
-            let mut group = describe(front, front.router.table().group_of(slot));
+            let mut group = describe(cpu, cpu.shard.table().group_of(slot));
             group["slot"] = slot.0.into();
             return Ok(Request::Local(group, format(3)?));
         }
-        "partition|explain" => return Ok(Request::Local(decisions(front), format(2)?)),
+        "partition|explain" => return Ok(Request::Local(decisions(cpu), format(2)?)),
         "partition|load" => query(Query::Load)?,
         "partition|plan" => query(Query::Plan)?,
-        "partition|move" => order(parse_move(front.group_named(&args[2])?, args)?),
-        "partition|split" => order(Order::Reshape(parse_split(front, args)?)),
+        "partition|move" => order(parse_move(cpu.group_named(&args[2])?, args)?),
+        "partition|split" => order(Order::Reshape(parse_split(cpu, args)?)),
         "partition|merge" => order(Order::Reshape(Reshape::Merge {
-            first: front.group_named(&args[2])?,
-            second: front.group_named(&args[3])?,
+            first: cpu.group_named(&args[2])?,
+            second: cpu.group_named(&args[3])?,
         })),
         _ => order(Order::Pause(name == "partition|pause")),
     };
-    front.check_extensions().map_err(|error| error.to_string())?;
+    cpu.env.check_extensions().map_err(|error| error.to_string())?;
     Ok(Request::Core(operation, finish))
 }
 
@@ -170,11 +159,11 @@ fn parse_move(group: GroupId, args: Args<'_>) -> Result<Order, String> {
     }
 }
 
-fn parse_split(front: &Front, args: Args<'_>) -> Result<Reshape, String> {
-    let group = front.group_named(&args[2])?;
+fn parse_split(cpu: CpuView<'_>, args: Args<'_>) -> Result<Reshape, String> {
+    let group = cpu.group_named(&args[2])?;
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u16>().ok();
     let equal_parts = |count: u16| {
-        let slots = front.router.table().slots_around(group);
+        let slots = cpu.shard.table().slots_around(group);
         (1..usize::from(count)).filter_map(|part| slots.slots().nth(part * slots.len() / usize::from(count))).collect()
     };
     let at = match (args.get(3).map(<[u8]>::to_ascii_lowercase).as_deref(), args.len()) {
@@ -193,13 +182,13 @@ fn parse_split(front: &Front, args: Args<'_>) -> Result<Reshape, String> {
 }
 
 /// Describes a group as this CPU last heard of it.
-fn describe(front: &Front, group: GroupId) -> Value {
-    let (slots, news) = (front.router.table().slots_around(group), front.router.table().news(group));
+fn describe(cpu: CpuView<'_>, group: GroupId) -> Value {
+    let (slots, news) = (cpu.shard.table().slots_around(group), cpu.shard.table().news(group));
     let members: Vec<NodeId> = news.iter().flat_map(|news| &news.active.members).map(|member| member.node).collect();
     let learners: Vec<NodeId> = news.iter().flat_map(|news| &news.learners).map(|learner| learner.node).collect();
     json!({
         "group": group,
-        "partition": front.router.table().first_group(group),
+        "partition": cpu.shard.table().first_group(group),
         "slots": [slots.first.0, slots.last.0],
         "epoch": news.map(|news| news.active.epoch),
         "leader": news.map(|news| news.active.leader),
@@ -208,8 +197,8 @@ fn describe(front: &Front, group: GroupId) -> Value {
     })
 }
 
-fn decisions(front: &Front) -> Value {
-    let journal = front.shared.exchange.journal();
+fn decisions(cpu: CpuView<'_>) -> Value {
+    let journal = cpu.env.shared.exchange.journal();
     let events: Vec<&Recorded> = journal.from(1).collect();
     let newest = events.into_iter().rev().filter(|recorded| Decision::of(&recorded.event).is_some());
     let mut decisions: Vec<Value> = newest.take(DECISIONS_SHOWN_MAX).map(flat).collect();
@@ -218,6 +207,13 @@ fn decisions(front: &Front) -> Value {
 }
 
 impl Format {
+    fn finish(self) -> Finish {
+        Finish::With(match self {
+            Self::Maps => |answers, _, out| Self::Maps.write_report(&answers[0], out),
+            Self::Json => |answers, _, out| Self::Json.write_report(&answers[0], out),
+        })
+    }
+
     fn write(self, value: &Value, out: &mut Encoder<'_, Vec<u8>>) {
         match self {
             Self::Maps => write_value(value, out),
@@ -226,7 +222,7 @@ impl Format {
     }
 
     /// Writes the core's answer to a [`Query`].
-    pub(crate) fn write_report(self, answer: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    fn write_report(self, answer: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
         match Answer::read(answer) {
             Some((Answer::Bulk(json), _)) if let Ok(value) = serde_json::from_slice(json) => self.write(&value, out),
             _ => out.error("UNAVAILABLE the leader of the consistent core sent no report; retry"),

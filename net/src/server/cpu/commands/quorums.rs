@@ -2,17 +2,11 @@
 
 use quorate_engine::machine::extension::quorum::QuorumCommand;
 
-use super::{Family, row};
-use crate::io::transport::ConnId;
+use super::{Barrier, Context, Family, Served, row};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::plan::{Planner, quorums};
 use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::commands::server::Finish;
-use crate::server::cpu::connections::replies::{Parts, Waiting};
-use crate::server::cpu::connections::resp::Step;
-use crate::server::cpu::requests::origin::Origin;
 use crate::server::metrics::{Labels, Page, Scrape, labelled, whole};
 
 pub(super) struct Quorums;
@@ -100,23 +94,18 @@ impl Family for Quorums {
         }
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        let command = cpu.front.check_extensions().and_then(|()| match name {
-            "quorum|advise" => Ok(QuorumCommand::Advise),
-            _ if args.len() == 2 => Ok(QuorumCommand::Status),
-            _ => quorums::config(args).map(QuorumCommand::Configure),
-        });
-        let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Step::Close };
-        match command {
-            // A pipelined query must see the change before it.
-            Ok(_) if !resp.replies.is_empty() => return Step::Stall,
-            Ok(command) => {
-                let shape = if let QuorumCommand::Configure(_) = command { Shape::Done } else { Shape::Reply };
-                let place = resp.replies.add(Waiting::new(Finish::Render(shape), Parts::One));
-                cpu.administer_quorums(Origin::Resp { conn, place, part: 0 }, command);
-            }
-            Err(error) => cpu.front.reply_now(conn, |out| out.error(&error.to_string())),
+    // A pipelined query must see the change before it.
+    fn barrier(&self, name: &str) -> Barrier {
+        if name.starts_with("quorum|") { Barrier::All } else { Barrier::None }
+    }
+
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        cx.env().check_extensions()?;
+        match name {
+            "quorum|advise" => cx.administer_quorums(Shape::Reply, QuorumCommand::Advise),
+            _ if args.len() == 2 => cx.administer_quorums(Shape::Reply, QuorumCommand::Status),
+            _ => cx.administer_quorums(Shape::Done, QuorumCommand::Configure(quorums::config(args)?)),
         }
-        Step::Handled
+        Ok(())
     }
 }

@@ -1,286 +1,200 @@
-//! Commands about the node rather than its data. Replies combine the answers of its CPUs.
+//! Serves the commands that are not planned.
 
-use quorate_engine::ids::{GroupId, Slot};
-use quorate_engine::machine::answer::{Answer, AnswerSink};
+use std::sync::Arc;
+
 use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::kv::Damage;
 use quorate_engine::slots::slot_of;
 
-use crate::io::clock;
+use super::{Context, Family, Served, consistent_core, token};
 use crate::io::transport::ConnId;
-use crate::protocol::resp::render::{Shape, write_many, write_one};
+use crate::protocol::resp::Args;
+use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{CommandId, CommandSpec};
-use crate::protocol::resp::{Args, Encoder};
-
-use crate::server::cpu::connections::meta::Meta;
-use crate::server::cpu::connections::replies::{Parts, Waiting};
-use crate::server::cpu::connections::resp::Step;
+use crate::protocol::wire::{Audience, Publish};
+use crate::server::context::pubsub::{Kind, is_about_keys};
+use crate::server::cpu::connections::Connections;
+use crate::server::cpu::connections::finish::Finish;
+use crate::server::cpu::env::Env;
 use crate::server::cpu::front::Front;
-use crate::server::cpu::introspection::{cluster, coherence, info, status};
+use crate::server::cpu::introspection::{CpuView, cluster, coherence, core_status, info, load, log_read, status};
+use crate::server::cpu::origin::Shard;
 use crate::server::cpu::peers::links::RecordKind;
-use crate::server::cpu::requests::origin::Origin;
-use crate::server::cpu::subscriptions::streams;
-use crate::server::cpu::{Cpu, Task};
+use crate::server::cpu::subscriptions::{Subscriptions, streams};
+use crate::server::cpu::{queries, sink};
 
-/// How the answers of a request become its reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Finish {
-    /// As the shape says.
-    Render(Shape),
-    /// The first answer that is not nil, beginning with that of group `first`.
-    FirstFound { shape: Shape, first: GroupId },
-    /// The answer is RESP already.
-    Encoded,
-    /// The state of all groups, put together.
-    Status(status::View),
-    /// What each replica holds.
-    Versions,
-    /// At most so many keys of the lists of all groups.
-    Conflicts(u32),
-    /// A report of the balancer.
-    Report(super::Format),
-    /// Streams with what has changed.
-    Streams,
-    /// What has changed in one stream.
-    Changes,
+/// Answers a command that is not about data.
+pub(crate) fn serve(
+    shard: &mut Shard,
+    front: &mut Front,
+    conn: ConnId,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) -> Served {
+    let Front { env, conns, subscriptions: Subscriptions { channels, watchers, readers, .. }, peers, .. } = front;
+    match spec.id {
+        _ if let Some(family) = super::family_of(spec) => {
+            family.serve(&mut Context::new(shard, front, conn), spec.name, args)?
+        }
+        CommandId::Subscribe => channels.subscribe(env, (conns, conn), (Kind::Channel, b""), args)?,
+        CommandId::Psubscribe => channels.subscribe(env, (conns, conn), (Kind::Pattern, b""), args)?,
+        CommandId::Ssubscribe => channels.subscribe(env, (conns, conn), (Kind::Shard, b""), args)?,
+        CommandId::LeaseWatch => channels.subscribe(env, (conns, conn), (Kind::Channel, b"lease:"), args)?,
+        CommandId::SmWatch => channels.subscribe(env, (conns, conn), (Kind::Channel, b"sm:"), args)?,
+        CommandId::Unsubscribe => channels.unsubscribe(env, (conns, conn), Kind::Channel, args),
+        CommandId::Punsubscribe => channels.unsubscribe(env, (conns, conn), Kind::Pattern, args),
+        CommandId::Sunsubscribe => channels.unsubscribe(env, (conns, conn), Kind::Shard, args),
+        CommandId::Publish | CommandId::Spublish => {
+            let audience = if spec.id == CommandId::Publish { Audience::Channel } else { Audience::Shard };
+            // Counts this node's subscribers only, to avoid waiting for other nodes.
+            let count = env.shared.channels.audience(audience, &args[1]) as u64;
+            front.publish(&Publish { audience, channel: &args[1], payload: &args[2] });
+            front.conns.reply_now(conn, |out| out.count(count));
+        }
+        CommandId::CoreEvents => watchers.serve_events(env, (conns, conn), args)?,
+        CommandId::CoreWatch => watchers.serve_watch(env, (conns, conn), args)?,
+        CommandId::Xrange | CommandId::Xread => {
+            if let Some(sequence) =
+                streams::begin(CpuView { env, shard, peers }, readers, (conns, conn), spec.id, args)?
+            {
+                queries::scan_streams(shard, front, (conn, sequence));
+            }
+        }
+        _ => serve_listed(&mut Context::new(shard, front, conn), spec, args)?,
+    }
+    Ok(())
 }
 
-impl Finish {
-    pub(crate) fn write_one(self, answer: &[u8], pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
-        match self {
-            Self::Render(shape) | Self::FirstFound { shape, .. } => {
-                // Reading the wall clock costs more than most replies, and few need it.
-                let wall_now = if shape.needs_clock() { clock::wall_clock_ns() } else { 0 };
-                write_one(shape, answer, pattern, wall_now, out);
-            }
-            Self::Encoded => out.encoded(answer),
-            Self::Status(_) | Self::Report(_) | Self::Versions | Self::Conflicts(_) | Self::Streams | Self::Changes => {
-                self.write_many(&[answer.to_vec()], pattern, out)
-            }
+fn serve_listed(cx: &mut Context<'_>, spec: &CommandSpec, args: Args<'_>) -> Served {
+    let (id, scope) = (spec.id, cx.client().scope);
+    match id {
+        CommandId::Info => {
+            load::publish_key_stats(cx.env(), cx.view().shard);
+            let text = info::write(cx.view(), scope, args);
+            cx.reply(|out| out.verbatim(&text));
         }
-    }
-
-    pub(crate) fn write_many(self, answers: &[Vec<u8>], pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
-        match self {
-            Self::Render(shape) => {
-                write_many(shape, &answers.concat(), answers.len(), pattern, clock::wall_clock_ns(), out);
-            }
-            Self::FirstFound { shape, first } => {
-                let (before, from) = answers.split_at((first.0 as usize).min(answers.len()));
-                let is_found = |answer: &&Vec<u8>| !matches!(Answer::read(answer), Some((Answer::Nil, _)));
-                match from.iter().chain(before).find(is_found) {
-                    Some(answer) => write_one(shape, answer, pattern, clock::wall_clock_ns(), out),
-                    None => out.null(),
-                }
-            }
-            Self::Encoded => answers.iter().for_each(|answer| out.encoded(answer)),
-            Self::Status(view) => view.write(answers, pattern, out),
-            Self::Versions => coherence::write(answers, pattern, out),
-            Self::Conflicts(count) => super::versions::write_conflicts(answers, count, out),
-            Self::Report(format) => answers.iter().for_each(|answer| format.write_report(answer, out)),
-            Self::Streams => streams::write_streams(answers, pattern, out),
-            Self::Changes => streams::write_changes(answers, out),
+        CommandId::ClusterKeyslot => cx.reply(|out| out.count(u64::from(slot_of(&args[2]).0))),
+        CommandId::ClusterInfo | CommandId::ClusterMyid | CommandId::ClusterNodes | CommandId::ClusterSlots => {
+            let map = cluster::Map::of(cx.view()).seen_from(scope);
+            cx.reply(|out| match id {
+                CommandId::ClusterInfo => out.verbatim(&map.info()),
+                CommandId::ClusterMyid => out.text(&map.own_id()),
+                CommandId::ClusterNodes => out.verbatim(&map.nodes_text()),
+                _ => map.write_slots(out),
+            });
         }
+        CommandId::NodeStatus => cx.ask_all_cpus(RecordKind::Status, status::write_node, b""),
+        CommandId::LogRead => cx.read_log(cx.view().group_named(&args[2])?, &log_read::query(args)?),
+        CommandId::LogStatus | CommandId::LogDigest => {
+            let group = args.get(2).map(|text| cx.view().group_named(text)).transpose()?;
+            let render = if id == CommandId::LogDigest { status::write_digests } else { status::write_logs };
+            cx.ask_all_cpus(
+                RecordKind::Status,
+                render,
+                &group.map_or(Vec::new(), |group| group.0.to_le_bytes().to_vec()),
+            );
+        }
+        CommandId::CoreStatus => core_status::serve(cx, args)?,
+        CommandId::ClientToken => token::serve(cx, args)?,
+        CommandId::LeaseUse => {
+            cx.client().write_options.use_token(&args[1], &args[2]).map(|()| cx.reply(|out| out.ok()))?
+        }
+        CommandId::RequestId => {
+            cx.client().write_options.use_request_id(&args[1]).map(|()| cx.reply(|out| out.ok()))?
+        }
+        CommandId::CoherenceCheck => coherence::serve(cx, &args[2])?,
+        CommandId::Wait => wait(cx, args)?,
+        _ => match spec.name.split(['|', '.']).next() {
+            Some("core") => consistent_core::serve(cx, id, args)?,
+            Some("sink") => sink::serve(cx, id)?,
+            Some("acl") => Family::serve(&super::users::Users, cx, spec.name, args)?,
+            Some("pubsub") => describe_channels(cx, id, args),
+            _ => return Err(format!("ERR '{}' is not built yet", spec.name).into()),
+        },
     }
+    Ok(())
 }
 
-impl Front {
-    /// Returns the group that a client means, or the error to answer with.
-    pub(crate) fn group_named(&self, text: &[u8]) -> Result<GroupId, String> {
-        let group = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).map(GroupId);
-        let last = self.facts.placement.slots().group_count() - 1;
-        if let Some(successor) = group.filter(|group| group.0 > last) {
-            self.check_informed(successor).map_err(|failed| failed.text)?;
-        }
-        group.filter(|group| !self.router.table().is_unknown(*group)).ok_or_else(|| {
-            if self.router.table().groups().all(|group| group.0 <= last) {
-                format!("ERR there is no such group: they are numbered 0 to {last}")
-            } else {
-                String::from("ERR there is no such group; PARTITION MAP lists them")
+fn describe_channels(cx: &mut Context<'_>, id: CommandId, args: Args<'_>) {
+    let channels = &Arc::clone(&cx.env().shared).channels;
+    let is_sharded = matches!(id, CommandId::PubsubShardchannels | CommandId::PubsubShardnumsub);
+    let kind = if is_sharded { Kind::Shard } else { Kind::Channel };
+    cx.reply(|out| match id {
+        CommandId::PubsubNumpat => out.count(channels.len(Kind::Pattern) as u64),
+        CommandId::PubsubNumsub | CommandId::PubsubShardnumsub => {
+            out.array(2 * (args.len() - 2));
+            for name in args.iter().skip(2) {
+                out.bulk(name);
+                out.count(channels.count(kind, name) as u64);
             }
-        })
-    }
+        }
+        _ => {
+            let names = channels.names(kind, args.get(2));
+            out.array(names.len());
+            names.iter().for_each(|name| out.bulk(name));
+        }
+    });
 }
 
-impl Cpu {
-    /// Answers a command that is not about data.
-    pub(crate) fn serve(&mut self, conn: ConnId, spec: &'static CommandSpec, args: Args<'_>) -> Step {
-        if let Some(family) = super::family_of(spec) {
-            return family.serve(self, conn, spec.name, args);
-        }
-        if let Some(step) = self.serve_channels(conn, spec.id, args) {
-            return step;
-        }
-        match spec.id {
-            CommandId::Info => {
-                self.front.publish_key_stats(&self.engine);
-                let scope = self.front.scope_of(conn);
-                let text = info::write(&self.front, &self.engine, scope, args);
-                self.front.reply_now(conn, |out| out.verbatim(&text));
-            }
-            CommandId::ClusterInfo
-            | CommandId::ClusterKeyslot
-            | CommandId::ClusterMyid
-            | CommandId::ClusterNodes
-            | CommandId::ClusterSlots => self.serve_cluster(conn, spec.id, args),
-            CommandId::NodeStatus => self.ask_all(conn, status::View::Node, b""),
-            CommandId::LogRead => self.serve_log_read(conn, args),
-            CommandId::LogStatus | CommandId::LogDigest => return self.serve_log(conn, spec.id, args),
-            CommandId::CoreAcceptloss
-            | CommandId::CoreDrain
-            | CommandId::CoreDel
-            | CommandId::CoreGet
-            | CommandId::CoreRemove
-            | CommandId::CoreReplace
-            | CommandId::CoreSet => self.serve_core(conn, spec.id, args),
-            CommandId::ClientToken => return self.serve_token(conn, args),
-            CommandId::CoreEvents => self.serve_events(conn, args),
-            CommandId::CoreStatus => self.front.serve_core_status(conn, args),
-            CommandId::CoreWatch => self.serve_watch(conn, args),
-            CommandId::LeaseUse | CommandId::RequestId => self.serve_write_options(conn, spec.id, args),
-            CommandId::CoherenceCheck => self.serve_coherence(conn, &args[2]),
-            CommandId::SinkLoad
-            | CommandId::SinkOverwrite
-            | CommandId::SinkPause
-            | CommandId::SinkResume
-            | CommandId::SinkRetry
-            | CommandId::SinkStatus => self.front.serve_sink(conn, spec.id),
-            CommandId::AclGetuser | CommandId::AclList | CommandId::AclSetuser => {
-                super::users::serve(self, conn, spec.name, args);
-            }
-            CommandId::Wait => return self.serve_wait(conn, args),
-            CommandId::Xrange | CommandId::Xread => self.serve_streams(conn, spec.id, args),
-            _ => {
-                let text = format!("ERR '{}' is not built yet", spec.name);
-                self.front.reply_now(conn, |out| out.error(&text));
-            }
-        }
-        Step::Handled
+/// `WAIT numreplicas timeout`: how many followers hold the last write of this connection.
+fn wait(cx: &mut Context<'_>, args: Args<'_>) -> Served {
+    let number = |at: usize| str::from_utf8(&args[at]).ok().and_then(|text| text.parse::<i64>().ok());
+    let need = number(1).ok_or("ERR value is not an integer or out of range")?.max(0);
+    let timeout_ms = number(2).ok_or("ERR timeout is not an integer or out of range")?;
+    let timeout_ns = u64::try_from(timeout_ms).map_err(|_| "ERR timeout is negative")?.saturating_mul(1_000_000);
+    if let Some((group, index)) = cx.client().replies.session().last_write() {
+        let (time, value) = (i64::try_from(index.0).unwrap_or(i64::MAX), &timeout_ns.to_le_bytes());
+        let command = Command { number: need, time, value, ..Command::new(Op::WaitAcks, b"") };
+        cx.submit(Finish::Render(Shape::Reply), b"", &[(group, cx.table().slots_around(group).first, command)]);
+    } else {
+        let connected = cx.view().peers.cpu_counts().count() as u64;
+        cx.reply(|out| out.count(connected));
     }
+    Ok(())
+}
 
-    fn serve_cluster(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
-        let view = cluster::Map::of(&self.front).seen_from(self.front.scope_of(conn));
-        self.front.reply_now(conn, |out| match id {
-            CommandId::ClusterInfo => out.verbatim(&view.info()),
-            CommandId::ClusterKeyslot => out.count(u64::from(slot_of(&args[2]).0)),
-            CommandId::ClusterMyid => out.text(&view.own_id()),
-            CommandId::ClusterNodes => out.verbatim(&view.nodes_text()),
-            _ => view.write_slots(out),
-        });
+/// Injects a fault, if `security.debug_commands` is set. Returns `None` for other commands.
+///
+/// - `DEBUG FLIP key` flips one byte on this replica, as faulty memory would.
+/// - `DEBUG CORRUPT key` changes the value and makes its digest match. Like `FLIP`, it bypasses the log, to test
+///   the checks.
+/// - `DEBUG DEAF yes` drops this CPU's input from other nodes until `no`. They still receive its output.
+pub(crate) fn debug(shard: &mut Shard, front: &mut Front, args: Args<'_>) -> Option<&'static str> {
+    if args.len() != 3 || !args[0].eq_ignore_ascii_case(b"debug") {
+        return None;
     }
+    if args[1].eq_ignore_ascii_case(b"deaf") {
+        let Front { peers, conns: Connections { outbox, .. }, .. } = front;
+        let is_deaf = args[2].eq_ignore_ascii_case(b"yes");
+        peers.conns().for_each(|conn| if is_deaf { outbox.pause_reading(conn) } else { outbox.resume_reading(conn) });
+        return Some("+OK\r\n");
+    }
+    let damage = match &args[1] {
+        word if word.eq_ignore_ascii_case(b"flip") => Damage::Byte,
+        word if word.eq_ignore_ascii_case(b"corrupt") => Damage::Value,
+        _ => return None,
+    };
+    let key = &args[2];
+    let group = shard.table().group_of(slot_of(key));
+    Some(if shard.engine_mut().corrupt(group, key, damage) { "+OK\r\n" } else { "-ERR no such string on this CPU\r\n" })
+}
 
-    fn serve_log(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) -> Step {
-        let group = match args.get(2).map(|text| self.front.group_named(text)).transpose() {
-            Ok(group) => group,
-            Err(text) => {
-                self.front.reply_now(conn, |out| out.error(&text));
-                return Step::Handled;
-            }
-        };
-        let view = if id == CommandId::LogDigest { status::View::Digest } else { status::View::Log };
-        let pattern = group.map_or(Vec::new(), |group| group.0.to_le_bytes().to_vec());
-        self.ask_all(conn, view, &pattern);
-        Step::Handled
-    }
-
-    /// Asks all CPUs of this node for the state of their groups; `view` makes the reply.
-    pub(crate) fn ask_all(&mut self, conn: ConnId, view: status::View, pattern: &[u8]) {
-        let others = self.front.mailboxes.other_cpus();
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return };
-        let waiting = Waiting::new(Finish::Status(view), Parts::of(others.len() + 1));
-        let place = resp.replies.add(Waiting { pattern: pattern.into(), ..waiting });
-        let (mut question, is_stats) = (Vec::new(), view == status::View::Stats);
-        Command::new(Op::Count, b"").encode_into(&mut question);
-        for (part, cpu) in others.into_iter().enumerate() {
-            let part = u32::try_from(part).expect("far fewer CPUs than 2^32");
-            let task = Task::new(GroupId(0), Slot(0), &question);
-            let kind = if is_stats { RecordKind::Stats } else { RecordKind::Status };
-            self.front.pass_to_cpu(Origin::Resp { conn, place, part }, cpu, kind, &task);
-        }
-        let origin = Origin::Resp { conn, place, part: u32::from(self.front.facts.cpu_count) - 1 };
-        if is_stats { self.report_stats(origin) } else { self.report(origin) }
-    }
-
-    /// Reserves a reply that consists of one unmodified answer.
-    pub(crate) fn expect_answer(&mut self, conn: ConnId) -> u64 {
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return 0 };
-        let waiting = Waiting::new(Finish::Render(Shape::Reply), Parts::One);
-        resp.replies.add(Waiting { meta: Meta::begin(resp.has_meta), ..waiting })
-    }
-
-    /// `WAIT numreplicas timeout`: how many followers hold the last write of this connection.
-    fn serve_wait(&mut self, conn: ConnId, args: Args<'_>) -> Step {
-        let number = |at: usize| std::str::from_utf8(&args[at]).ok().and_then(|text| text.parse::<i64>().ok());
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
-        let (need, timeout_ms) = match (number(1), number(2)) {
-            (Some(need), Some(timeout)) if timeout >= 0 => (need.max(0), timeout),
-            (need, timeout) => {
-                let text = match (need, timeout) {
-                    (None, _) => "ERR value is not an integer or out of range",
-                    (_, None) => "ERR timeout is not an integer or out of range",
-                    _ => "ERR timeout is negative",
-                };
-                self.front.reply_now(conn, |out| out.error(text));
-                return Step::Handled;
-            }
-        };
-        if resp.replies.session().has_writes() {
-            // Which entry to wait for is known when its writes are answered.
-            return Step::Stall;
-        }
-        let Some((group, index)) = resp.replies.session().last_write() else {
-            let connected = self.front.peers.states().filter(|(_, _, is_up)| *is_up).count() as u64;
-            self.front.reply_now(conn, |out| out.count(connected));
-            return Step::Handled;
-        };
-        let timeout_ns = u64::try_from(timeout_ms).unwrap_or(0).saturating_mul(1_000_000).to_le_bytes();
-        let time = i64::try_from(index.0).unwrap_or(i64::MAX);
-        let mut command = Vec::new();
-        Command { number: need, time, value: &timeout_ns, ..Command::new(Op::WaitAcks, b"") }.encode_into(&mut command);
-        let slot = self.front.router.table().slots_around(group).first;
-        let place = self.expect_answer(conn);
-        let task = Task::new(group, slot, &command);
-        self.execute(Origin::Resp { conn, place, part: 0 }, &task);
-        Step::Handled
-    }
-
-    /// Injects a fault, if `security.debug_commands` is set. Returns `None` for other commands.
-    ///
-    /// - `DEBUG FLIP key` flips one byte on this replica, as faulty memory would.
-    /// - `DEBUG CORRUPT key` changes the value and makes its digest match. Like `FLIP`, it bypasses the log, to test
-    ///   the checks.
-    /// - `DEBUG DEAF yes` drops this CPU's input from other nodes until `no`. They still receive its output.
-    pub(crate) fn debug_command(&mut self, args: Args<'_>) -> Option<&'static str> {
-        let is_on = self.front.facts.settings.security().has_debug_commands;
-        if !is_on || args.len() != 3 || !args[0].eq_ignore_ascii_case(b"debug") {
-            return None;
-        }
-        if args[1].eq_ignore_ascii_case(b"deaf") {
-            let Front { peers, outbox, .. } = &mut self.front;
-            let is_deaf = args[2].eq_ignore_ascii_case(b"yes");
-            peers
-                .conns()
-                .for_each(|conn| if is_deaf { outbox.pause_reading(conn) } else { outbox.resume_reading(conn) });
-            return Some("+OK\r\n");
-        }
-        let damage = match &args[1] {
-            word if word.eq_ignore_ascii_case(b"flip") => Damage::Byte,
-            word if word.eq_ignore_ascii_case(b"corrupt") => Damage::Value,
-            _ => return None,
-        };
-        let key = &args[2];
-        let group = self.front.router.table().group_of(slot_of(key));
-        Some(if self.engine.corrupt(group, key, damage) { "+OK\r\n" } else { "-ERR no such string on this CPU\r\n" })
-    }
-
-    /// Answers with the state of the groups of this CPU.
-    pub(crate) fn report(&mut self, origin: Origin) {
-        self.answer_text(origin, &self.local_status());
-    }
-
-    pub(crate) fn answer_text(&mut self, origin: Origin, text: &str) {
-        let mut answer = Vec::new();
-        AnswerSink::into(&mut answer).bulk(text.as_bytes());
-        self.front.finish(origin, &crate::server::cpu::Ending::of_node(&answer));
-    }
+/// Returns an error for a command that needs every change. A cache receives changes only for
+/// the keys that it keeps.
+pub(crate) fn refuse_at_cache(env: &Env, args: Args<'_>) -> Option<String> {
+    let has = |word: &[u8]| args.iter().any(|arg| arg.eq_ignore_ascii_case(word));
+    let is = |name: &[u8]| args.first().is_some_and(|first| first.eq_ignore_ascii_case(name));
+    let what = if is(b"client") && has(b"tracking") && has(b"bcast") {
+        "CLIENT TRACKING with BCAST"
+    } else if (is(b"subscribe") || is(b"psubscribe")) && args.iter().skip(1).any(is_about_keys) {
+        "key events"
+    } else {
+        return None;
+    };
+    let nodes: Vec<String> = env.facts.settings.core_nodes().iter().map(ToString::to_string).collect();
+    let nodes = nodes.join(" or ");
+    Some(format!(
+        "ERR this node is a cache and does not receive every change; for {what} connect to node \
+                      {nodes}"
+    ))
 }

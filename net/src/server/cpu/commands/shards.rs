@@ -1,11 +1,8 @@
 //! `CLUSTER SHARDS`.
 
-use super::Family;
-use crate::io::transport::ConnId;
+use super::{Context, Family, Served};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::table::{CommandSpec, Flags, Group, tips};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::connections::resp::Step;
 use crate::server::cpu::introspection::cluster;
 
 pub(super) struct Shards;
@@ -20,9 +17,9 @@ impl Family for Shards {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, _name: &str, _args: Args<'_>) -> Step {
-        let map = cluster::Map::of(&cpu.front);
-        cpu.front.reply_now(conn, |out| map.write_shards(out));
-        Step::Handled
+    fn serve(&self, cx: &mut Context<'_>, _name: &str, _args: Args<'_>) -> Served {
+        let map = cluster::Map::of(cx.view());
+        cx.reply(|out| map.write_shards(out));
+        Ok(())
     }
 }

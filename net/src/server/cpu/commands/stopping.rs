@@ -6,14 +6,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 use rustix::fs::{Access, access, statvfs};
 
-use super::{Family, row};
-use crate::io::transport::ConnId;
+use super::{Context, Family, Served, row};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::plan::PlanError;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::connections::resp::Step;
-use crate::server::cpu::front::Front;
+use crate::server::cpu::env::Env;
 use crate::server::wal::obstacle;
 
 pub(super) struct Stopping;
@@ -27,33 +24,27 @@ impl Family for Stopping {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, _name: &str, args: Args<'_>) -> Step {
-        let front = &mut cpu.front;
-        // Whether it saves depends on the feature version.
-        if let Err(starting @ PlanError::Starting) = front.check_extensions()
-            && check(front).is_err()
-        {
-            front.reply_now(conn, |out| out.error(&starting.to_string()));
-            return Step::Handled;
+    fn serve(&self, cx: &mut Context<'_>, _name: &str, args: Args<'_>) -> Served {
+        let env = cx.env();
+        if args.len() > 2 || args.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"check")) {
+            return Err("ERR syntax error; use NODE.STOP [CHECK]".into());
         }
-        let done = match args.len() {
-            1 => check(front).and_then(|()| {
-                front.shared.is_stop_requested.store(true, Ordering::Relaxed);
-                kill(getpid(), Signal::SIGTERM).map_err(|error| format!("cannot signal the process: {error}"))
-            }),
-            2 if args[1].eq_ignore_ascii_case(b"check") => check(front),
-            _ => Err(String::from("syntax error; use NODE.STOP [CHECK]")),
-        };
-        let port = front.facts.settings.listen().admin.port();
-        front.reply_now(conn, |out| match &done {
-            Ok(()) => out.integer(port.into()),
-            Err(why) => out.error_args(format_args!("ERR {why}")),
-        });
-        Step::Handled
+        check(env).map_err(|why| match env.check_extensions() {
+            // Whether it saves depends on the feature version.
+            Err(starting @ PlanError::Starting) => starting.to_string(),
+            _ => format!("ERR {why}"),
+        })?;
+        if args.len() == 1 {
+            env.shared.is_stop_requested.store(true, Ordering::Relaxed);
+            kill(getpid(), Signal::SIGTERM).map_err(|error| format!("ERR cannot signal the process: {error}"))?;
+        }
+        let port = env.facts.settings.listen().admin.port();
+        cx.reply(|out| out.integer(port.into()));
+        Ok(())
     }
 }
 
-fn check(Front { facts, shared, .. }: &Front) -> Result<(), String> {
+fn check(Env { facts, shared, .. }: &Env) -> Result<(), String> {
     let node = facts.settings.node();
     if !shared.accepts_stop.load(Ordering::Relaxed) {
         return Err(String::from("this node is embedded or still starting; only its own process can stop it"));

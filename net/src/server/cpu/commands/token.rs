@@ -8,65 +8,34 @@
 //! One entry per group.
 
 use quorate_engine::ids::GroupId;
-use quorate_engine::router::{RoutingTable, Session};
 
-use crate::io::transport::ConnId;
+use super::{Context, Served};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::plan::token;
 
-use crate::server::cpu::Cpu;
-use crate::server::cpu::connections::resp::Step;
-
 /// Every live group there can be, and as many retired ones.
 const GROUPS_MAX: usize = 32_768;
+const INVALID: &str = "ERR invalid token; pass the GROUP-EPOCH-INDEX values returned by CLIENT TOKEN";
 
-/// Merges a token into the session's.
-fn read(
-    session: &mut Session,
-    words: Args<'_>,
-    table: &RoutingTable,
-    started: &Result<(), String>,
-) -> Result<(), String> {
-    let wrong = || String::from("ERR invalid token; pass the GROUP-EPOCH-INDEX values returned by CLIENT TOKEN");
-    let unknown = || started.clone().err().unwrap_or_else(wrong);
-    for word in
-        words.iter().skip(2).flat_map(|text| text.split(u8::is_ascii_whitespace)).filter(|word| !word.is_empty())
+/// `CLIENT TOKEN [GROUP-EPOCH-INDEX ...]`: returns the session's token, or merges one into it.
+pub(super) fn serve(cx: &mut Context<'_>, args: Args<'_>) -> Served {
+    let own = cx.client().replies.session_mut().token();
+    if args.len() == 2 {
+        let words: Vec<String> = own.iter().map(|(group, id)| format!("{group}-{id}")).collect();
+        cx.reply(|out| out.text(&words.join(" ")));
+        return Ok(());
+    }
+    for word in args.iter().skip(2).flat_map(|text| text.split(u8::is_ascii_whitespace)).filter(|word| !word.is_empty())
     {
-        let dash = word.iter().position(|byte| *byte == b'-').ok_or_else(wrong)?;
-        let (group, id) = word.split_at(dash);
-        let group = std::str::from_utf8(group).ok().and_then(|group| group.parse().ok());
+        let (group, id) = str::from_utf8(word).ok().and_then(|word| word.split_once('-')).ok_or(INVALID)?;
+        let group = GroupId(group.parse().map_err(|_| INVALID)?);
         // Another node may know of a successor that this one has not heard of yet.
-        let has_room = session.token().len() < GROUPS_MAX;
-        let is_plausible = |group: &GroupId| has_room && table.may_exist(*group);
-        session.record_seen(
-            Some(GroupId(group.ok_or_else(wrong)?)).filter(is_plausible).ok_or_else(unknown)?,
-            token(&id[1..]).map_err(|_| wrong())?,
-        );
-    }
-    Ok(())
-}
-
-impl Cpu {
-    /// `CLIENT TOKEN [GROUP-EPOCH-INDEX ...]`.
-    pub(crate) fn serve_token(&mut self, conn: ConnId, args: Args<'_>) -> Step {
-        let started = self.front.check_started();
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
-        if !resp.replies.is_empty() {
-            // The token must cover the earlier requests.
-            return Step::Stall;
+        if !cx.table().may_exist(group) || cx.client().replies.session_mut().token().len() >= GROUPS_MAX {
+            cx.env().check_started()?;
+            return Err(INVALID.into());
         }
-        let session = resp.replies.session_mut();
-        let words: Vec<String> = session.token().iter().map(|(group, id)| format!("{group}-{id}")).collect();
-        let read = if args.len() > 2 {
-            read(session, args, self.front.router.table(), &started).map(|()| None)
-        } else {
-            Ok(Some(words.join(" ")))
-        };
-        self.front.reply_now(conn, |out| match read {
-            Ok(Some(text)) => out.text(&text),
-            Ok(None) => out.ok(),
-            Err(text) => out.error(&text),
-        });
-        Step::Handled
+        cx.client().replies.session_mut().record_seen(group, token(id.as_bytes()).map_err(|_| INVALID)?);
     }
+    cx.reply(|out| out.ok());
+    Ok(())
 }

@@ -4,7 +4,7 @@ use quorate_engine::machine::command::{Command, Op};
 use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::extension::conditional::Condition;
 
-use super::{Family, LogArgs, log_args, text};
+use super::{Barrier, Family, LogArgs, log_args, text};
 use crate::protocol::resp::plan::{self, Planner};
 use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, KeyFlags};
 
@@ -65,6 +65,11 @@ impl Family for Transactions {
         let write = extension.commands().next()?;
         let args = if write.op == Op::Delete { vec![text("DELEX"), command.key.into()] } else { log_args(&write)? };
         Some([args, vec![text(option), value.into()]].concat())
+    }
+
+    // No other request may be in flight beside `WATCH`.
+    fn barrier(&self, name: &str) -> Barrier {
+        if name == "watch" { Barrier::All } else { Barrier::None }
     }
 
     fn planner(&self, name: &str) -> Option<Planner> {

@@ -4,13 +4,11 @@ use quorate_engine::control::upgrade::UpgradeStatus;
 use quorate_engine::feature::FeatureVersion;
 use serde_json::json;
 
-use super::Family;
-use crate::io::transport::ConnId;
+use super::{Context, Family, Served};
 use crate::protocol::resp::Args;
+use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::connections::resp::Step;
-use crate::server::cpu::requests::origin::Origin;
+use crate::server::cpu::connections::finish::Finish;
 use crate::server::cpu::subscriptions::core_events::write_value;
 
 pub(super) struct Upgrade;
@@ -46,28 +44,25 @@ impl Family for Upgrade {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        match cpu.front.shared.upgrade.status() {
-            None => cpu.front.reply_now(conn, |out| {
-                out.error("UNAVAILABLE no upgraded core node has reported the feature version; start or upgrade the core nodes");
-            }),
-            Some(status) if name == "upgrade|finalize" => finalize(cpu, conn, &status),
-            Some(status) => cpu.front.reply_now(conn, |out| match args.len() {
-                2 => write_value(&json!(status), out),
-                3 if args[2].eq_ignore_ascii_case(b"json") => out.text(&json!(status).to_string()),
-                _ => out.error("ERR syntax error; use UPGRADE STATUS [JSON]"),
-            }),
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        let status = cx.env().shared.upgrade.status().ok_or(
+            "UNAVAILABLE no upgraded core node has reported the feature version; start or upgrade the core nodes",
+        )?;
+        match args.len() {
+            _ if name == "upgrade|finalize" => finalize(cx, &status),
+            2 => cx.reply(|out| write_value(&json!(status), out)),
+            3 if args[2].eq_ignore_ascii_case(b"json") => cx.reply(|out| out.text(&json!(status).to_string())),
+            _ => return Err("ERR syntax error; use UPGRADE STATUS [JSON]".into()),
         }
-        Step::Handled
+        Ok(())
     }
 }
 
-fn finalize(cpu: &mut Cpu, conn: ConnId, status: &UpgradeStatus) {
+fn finalize(cx: &mut Context<'_>, status: &UpgradeStatus) {
     match status.request() {
-        Ok(_) if status.target >= FeatureVersion::LATEST => cpu.front.reply_now(conn, |out| out.integer(0)),
+        Ok(_) if status.target >= FeatureVersion::LATEST => cx.reply(|out| out.integer(0)),
         Ok(operation) => {
-            let place = cpu.expect_answer(conn);
-            cpu.front.submit_to_core(Origin::Resp { conn, place, part: 0 }, operation);
+            cx.submit_to_core(Finish::Render(Shape::Reply), vec![operation]);
         }
         Err(outdated) => {
             let nodes: Vec<String> = outdated.iter().map(|node| format!("node {node}")).collect();
@@ -76,7 +71,7 @@ fn finalize(cpu: &mut Cpu, conn: ConnId, status: &UpgradeStatus) {
                 FeatureVersion::LATEST,
                 nodes.join(", ")
             );
-            cpu.front.reply_now(conn, |out| out.error(&text));
+            cx.reply(|out| out.error(&text));
         }
     }
 }

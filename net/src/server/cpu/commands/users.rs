@@ -6,18 +6,13 @@ use quorate_engine::control::operation::Operation;
 use quorate_engine::control::users::{self, Rules, USERS_MAX, UserError};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{CATALOG, Family};
-use crate::io::transport::ConnId;
+use super::{CATALOG, Context, Family, Served};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::session::{DEFAULT_USER, Password, described, shown_rule, write_user};
 use crate::protocol::resp::table::{Argument, Categories, CommandSpec, Flags, Group, is_missing};
-use crate::server::access::in_use::RightsInUse;
-use crate::server::cpu::Cpu;
-use crate::server::cpu::commands::server::Finish;
-use crate::server::cpu::connections::replies::{Parts, Waiting};
-use crate::server::cpu::connections::resp::Step;
-use crate::server::cpu::requests::origin::Origin;
+use crate::server::cpu::connections::finish::Finish;
+use crate::server::cpu::connections::permissions;
 
 pub(super) struct Users;
 
@@ -51,34 +46,29 @@ impl Family for Users {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        serve(cpu, conn, name, args);
-        Step::Handled
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        if matches!(name, "acl|dryrun" | "acl|getuser" | "acl|list" | "acl|users") {
+            cx.env().check_started()?;
+        }
+        match name {
+            "acl|setuser" => set_user(cx, args)?,
+            "acl|deluser" => delete_users(cx, args.skip(2))?,
+            "acl|dryrun" => dry_run(cx, args)?,
+            "acl|genpass" => generate_password(args).map(|password| cx.reply(|out| out.text(&password)))?,
+            "acl|getuser" => get_user(cx, &args[2]),
+            _ => list(cx, name == "acl|list"),
+        }
+        Ok(())
     }
 }
 
-pub(crate) fn serve(cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) {
-    let served = match name {
-        "acl|setuser" => set_user(cpu, conn, args),
-        "acl|deluser" => delete_users(cpu, conn, args.skip(2)),
-        "acl|dryrun" | "acl|getuser" | "acl|list" | "acl|users" if cpu.front.run.is_none() => cpu.front.check_started(),
-        "acl|dryrun" => dry_run(cpu, conn, args),
-        "acl|genpass" => generate_password(args).map(|password| cpu.front.reply_now(conn, |out| out.text(&password))),
-        "acl|getuser" => return get_user(cpu, conn, &args[2]),
-        _ => return list(cpu, conn, name == "acl|list"),
-    };
-    if let Err(text) = served {
-        cpu.front.reply_now(conn, |out| out.error(&text));
-    }
-}
-
-fn set_user(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
+fn set_user(cx: &mut Context<'_>, args: Args<'_>) -> Result<(), String> {
     let rule = |rule| {
         let shown = shown_rule(rule).escape_ascii();
         checked_rule(rule).map_err(|why| format!("ERR Error in ACL SETUSER modifier '{shown}': {why}"))
     };
     let rules = args.skip(3).iter().map(rule).collect::<Result<Vec<_>, _>>()?;
-    submit(cpu, conn, Shape::Done, [users::operation(&args[2], Some(rules.join(" ")))])
+    submit(cx, Shape::Done, [users::operation(&args[2], Some(rules.join(" ")))])
 }
 
 /// Returns a rule as the core takes it. A password leaves the node only as its hash.
@@ -105,45 +95,41 @@ fn is_known(name: &[u8]) -> bool {
     }
 }
 
-fn delete_users(cpu: &mut Cpu, conn: ConnId, names: Args<'_>) -> Result<(), String> {
+fn delete_users(cx: &mut Context<'_>, names: Args<'_>) -> Result<(), String> {
     if names.iter().any(|name| name == DEFAULT_USER) {
         return Err("ERR The 'default' user cannot be removed".to_owned());
     }
     if names.len() > USERS_MAX {
         return Err(format!("ERR more than {USERS_MAX} users"));
     }
-    submit(cpu, conn, Shape::Sum, names.iter().map(|name| users::operation(name, None)))
+    submit(cx, Shape::Sum, names.iter().map(|name| users::operation(name, None)))
 }
 
 /// Submits all operations, or none.
 fn submit(
-    cpu: &mut Cpu,
-    conn: ConnId,
+    cx: &mut Context<'_>,
     shape: Shape,
     operations: impl IntoIterator<Item = Result<Operation, UserError>>,
 ) -> Result<(), String> {
-    cpu.front.check_extensions().map_err(|error| error.to_string())?;
+    cx.env().check_extensions().map_err(|error| error.to_string())?;
     let operations = operations.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-    let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Ok(()) };
-    let place = resp.replies.add(Waiting::new(Finish::Render(shape), Parts::of(operations.len())));
-    for (part, operation) in (0..).zip(operations) {
-        cpu.front.submit_to_core(Origin::Resp { conn, place, part }, operation);
-    }
+    cx.submit_to_core(Finish::Render(shape), operations);
     Ok(())
 }
 
-fn dry_run(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), String> {
-    let user = cpu.front.users.get(&args[2]).cloned();
+fn dry_run(cx: &mut Context<'_>, args: Args<'_>) -> Result<(), String> {
+    let user = cx.env().users.get(&args[2]).cloned();
     if user.is_none() && &args[2] != DEFAULT_USER {
         return Err(format!("ERR User '{}' not found", shown_rule(&args[2]).escape_ascii()));
     }
     let request = args.skip(3);
-    let denial = |spec| cpu.check_request((&*user?, &mut RightsInUse::default()), spec, request).err();
+    let (mut rights, mut parts) = Default::default();
+    let denial = |spec| permissions::check_request(cx.env(), (&*user?, &mut rights), (spec, request), &mut parts).err();
     match CATALOG.resolve(request).map(denial) {
-        Ok(None) => cpu.front.reply_now(conn, |out| out.ok()),
-        Ok(Some(denial)) => cpu.front.reply_now(conn, |out| out.text(&denial.text)),
+        Ok(None) => cx.reply(|out| out.ok()),
+        Ok(Some(denial)) => cx.reply(|out| out.text(&denial.text)),
         Err(reject) if reject.closes() => return Err("ERR unknown command".to_owned()),
-        Err(reject) => cpu.front.reply_now(conn, |out| reject.write(request, out)),
+        Err(reject) => cx.reply(|out| reject.write(request, out)),
     }
     Ok(())
 }
@@ -156,17 +142,17 @@ fn generate_password(args: Args<'_>) -> Result<String, String> {
     Ok(bytes.iter().filter_map(|byte| char::from_digit(u32::from(byte % 16), 16)).collect())
 }
 
-fn get_user(cpu: &mut Cpu, conn: ConnId, name: &[u8]) {
-    let Some(user) = cpu.front.users.get(name).cloned() else { return cpu.front.reply_now(conn, |out| out.null()) };
+fn get_user(cx: &mut Context<'_>, name: &[u8]) {
+    let Some(user) = cx.env().users.get(name).cloned() else { return cx.reply(|out| out.null()) };
     let (rules, sections) = (user.rules(), user.rules().sections());
     let flags = [if rules.is_enabled { "on" } else { "off" }, "nopass"];
     let flags = &flags[..=usize::from(rules.needs_no_password)];
-    cpu.front.reply_now(conn, |out| write_user(flags, &rules.passwords, sections.each_ref().map(String::as_str), out));
+    cx.reply(|out| write_user(flags, &rules.passwords, sections.each_ref().map(String::as_str), out));
 }
 
-fn list(cpu: &mut Cpu, conn: ConnId, has_rules: bool) {
-    let (users, password) = (Arc::clone(&cpu.front.users), *cpu.front.shared.password.read());
-    cpu.front.reply_now(conn, |out| {
+fn list(cx: &mut Context<'_>, has_rules: bool) {
+    let (users, password) = (Arc::clone(&cx.env().users), *cx.env().shared.password.read());
+    cx.reply(|out| {
         out.array(1 + users.iter().len());
         if has_rules {
             out.text(&described(password));

@@ -1,4 +1,4 @@
-//! The `VV.*` commands. `cpu::versions` executes them.
+//! The `VV.*` commands.
 
 use std::borrow::Cow;
 use std::str::FromStr;
@@ -9,20 +9,14 @@ use quorate_engine::machine::command::Command;
 use quorate_engine::machine::extension::Encoded;
 use quorate_engine::versions::{Acknowledge, ParseError, Request as Versioned, Stats, VersionVector, describe_entry};
 
-use super::{Checked, Family, LogArgs, row};
-use crate::io::transport::ConnId;
+use super::{Barrier, Checked, Context, Family, LogArgs, Served, row};
 use crate::protocol::resp::plan::{Parts, Plan, PlanError, Planner, Request};
 use crate::protocol::resp::render::Shape;
 use crate::protocol::resp::table::{Argument, CommandSpec, Flags, Group, KeyFlags};
 use crate::protocol::resp::{Args, Encoder};
 use crate::server::access::Denial;
 use crate::server::access::needs::{Check, READ_ALL, of_pause};
-use crate::server::cpu::commands::server::Finish;
-use crate::server::cpu::connections::replies::{Parts as ReplyParts, Waiting};
-use crate::server::cpu::connections::resp::Step;
-use crate::server::cpu::front::Front;
-use crate::server::cpu::requests::origin::Origin;
-use crate::server::cpu::{Cpu, Task};
+use crate::server::cpu::connections::finish::Finish;
 use crate::server::metrics::{Labels, Page, Scrape, whole};
 
 pub(super) struct VersionVectors;
@@ -153,43 +147,25 @@ impl Family for VersionVectors {
         })
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, name: &str, args: Args<'_>) -> Step {
-        let served = cpu.front.check_extensions().and_then(|()| {
-            if name == "vv|conflicts" {
-                return list_conflicts(cpu, conn, args);
-            }
-            let [left, right] = [2, 3].map(|at| parse::<VersionVector>(&args[at]).ok_or(ParseError::Vector));
-            let order = left?.compare(&right?).to_string();
-            cpu.front.reply_now(conn, |out| out.simple(&order));
-            Ok(())
-        });
-        if let Err(error) = served {
-            cpu.front.reply_now(conn, |out| out.error(&error.to_string()));
+    // Most take effect in the order in which they are submitted. Those that may go through the log first could be overtaken.
+    fn barrier(&self, name: &str) -> Barrier {
+        Barrier::Versioned { runs_alone: matches!(name, "vv.del" | "vv.policy" | "vv|sync") }
+    }
+
+    fn serve(&self, cx: &mut Context<'_>, name: &str, args: Args<'_>) -> Served {
+        cx.env().check_extensions()?;
+        if name == "vv|conflicts" {
+            return Ok(list_conflicts(cx, args)?);
         }
-        Step::Handled
+        let [left, right] =
+            [2, 3].map(|at| parse::<VersionVector>(&args[at]).ok_or(PlanError::from(ParseError::Vector)));
+        let order = left?.compare(&right?).to_string();
+        cx.reply(|out| out.simple(&order));
+        Ok(())
     }
 
     fn log_args<'a>(&self, command: &Command<'a>) -> Option<LogArgs<'a>> {
         Some(describe_entry(command)?.into_iter().map(Cow::Owned).collect())
-    }
-}
-
-impl Front {
-    /// Whether a `VV` command must wait for the connection's earlier replies. Most take effect in the order in which they
-    /// are submitted. Those that may go through the log first run alone, so that later ones cannot overtake them.
-    #[inline]
-    pub(crate) fn delays_versioned(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
-        if !spec.name.starts_with("vv") {
-            return false;
-        }
-        let Some(resp) = self.conns.resp_mut(conn) else { return false };
-        if resp.awaits_versioned && !resp.replies.is_empty() {
-            return true;
-        }
-        let runs_alone = matches!(spec.name, "vv.del" | "vv.policy" | "vv|sync");
-        let is_delayed = runs_alone && !resp.replies.is_empty();
-        resp.awaits_versioned = runs_alone && !is_delayed;
-        is_delayed
     }
 }
 
@@ -246,7 +222,7 @@ fn sync(request: &Request<'_>, parts: &mut Parts) -> Result<Plan, PlanError> {
     Ok(Plan::Parts { level: Level::Commit, shape: Shape::Done })
 }
 
-fn list_conflicts(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), PlanError> {
+fn list_conflicts(cx: &mut Context<'_>, args: Args<'_>) -> Result<(), PlanError> {
     let count = match args.len() {
         2 => CONFLICTS_DEFAULT,
         4 if args[2].eq_ignore_ascii_case(b"count") => parse(&args[3])
@@ -254,20 +230,16 @@ fn list_conflicts(cpu: &mut Cpu, conn: ConnId, args: Args<'_>) -> Result<(), Pla
             .ok_or(PlanError::Terms { fault: "COUNT is out of range; use 1 to 10000" })?,
         _ => return Err(PlanError::Syntax),
     };
-    let (facts, map) = (std::sync::Arc::clone(&cpu.front.facts), cpu.front.facts.placement.slots());
-    let Some(resp) = cpu.front.conns.resp_mut(conn) else { return Ok(()) };
-    let place = resp.replies.add(Waiting::new(Finish::Conflicts(count), ReplyParts::of(map.group_count() as usize)));
-    for group in facts.groups() {
-        let (slots, mut command) = (map.slots_of(group), Vec::new());
-        Versioned::conflicts(slots, count).command().encode_into(&mut command);
-        let task = Task::new(group, slots.first, &command);
-        cpu.execute(Origin::Resp { conn, place, part: group.0 }, &task);
-    }
+    let (groups, map) = (cx.env().facts.groups(), cx.env().facts.placement.slots());
+    let queries: Vec<_> = groups.map(|group| (group, Versioned::conflicts(map.slots_of(group), count))).collect();
+    let commands = queries.iter().map(|(group, query)| (*group, map.slots_of(*group).first, query.command()));
+    cx.submit(Finish::With(write_conflicts), &count.to_le_bytes(), &commands.collect::<Vec<_>>());
     Ok(())
 }
 
 /// Writes the first `count` keys of the groups' lists.
-pub(crate) fn write_conflicts(answers: &[Vec<u8>], count: u32, out: &mut Encoder<'_, Vec<u8>>) {
+fn write_conflicts(answers: &[Vec<u8>], count: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    let count = count.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
     let members =
         answers.iter().flat_map(|list| std::iter::successors(Answer::read(list), |(_, rest)| Answer::read(rest)));
     let mut keys = Vec::new();

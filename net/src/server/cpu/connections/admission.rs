@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use quorate_engine::time::Instant;
 
-use super::native::{Native, Party};
+use super::native::Party;
 use super::scope::Scope;
-use super::table::Conn;
+use super::table::Conns;
 use crate::config::Door;
-use crate::io::transport::{Close, ConnId, Layer, ListenerId, PeerAddr};
-use crate::protocol::wire::{FrameReader, Reject, RejectCode, Stage};
+use crate::io::transport::{Close, ConnId, Layer, ListenerId, Outbox, PeerAddr};
+use crate::protocol::wire::{Reject, RejectCode};
 use crate::server::context::greeting::ListenerKind;
-use crate::server::cpu::front::Front;
+use crate::server::cpu::env::Env;
 
 /// Time to send the error. A graceful close would hold the descriptor until the client closes too.
 const REFUSED_CLOSE_AFTER: Duration = Duration::from_millis(10);
@@ -42,6 +42,92 @@ impl Admission {
         self.listeners.push((listener, kind, scope));
     }
 
+    /// Admits a connection and starts its handshake, or refuses it.
+    pub(crate) fn accept(
+        &mut self,
+        env: &Env,
+        outbox: &mut Outbox,
+        (listener, conn, peer): (ListenerId, ConnId, PeerAddr),
+    ) -> Option<(ListenerKind, Scope)> {
+        let known = self.listeners.iter().find(|(known, ..)| *known == listener);
+        let (kind, scope) = known.map_or((ListenerKind::Control, Scope::Cluster), |(_, kind, scope)| (*kind, *scope));
+        let configured = match kind {
+            // A successor may still need a stopping node's log.
+            ListenerKind::Peer => Door::Peer,
+            ListenerKind::Resp if !env.is_stopping => Door::Resp,
+            ListenerKind::Native if !env.is_stopping => Door::Native,
+            _ => {
+                outbox.close(conn, Close::Now);
+                return None;
+            }
+        };
+        if kind != ListenerKind::Peer {
+            let is_full = outbox.connection_count() + RESERVED_FOR_NODES > self.connections_max
+                || (kind == ListenerKind::Resp
+                    && env.shared.clients.len() >= env.facts.settings.limits().clients_len_max);
+            if is_full || !env.shared.client_slots.try_acquire() {
+                self.refuse(env, outbox, conn, kind);
+                return None;
+            }
+            self.admitted.insert(conn, peer);
+        }
+        let layer = env.shared.security.accept(configured, peer);
+        if layer.is_some() || kind != ListenerKind::Resp {
+            self.begin_handshake(env.now, outbox, conn, layer);
+        }
+        Some((kind, scope))
+    }
+
+    pub(crate) fn begin_handshake(
+        &mut self,
+        now: Instant,
+        outbox: &mut Outbox,
+        conn: ConnId,
+        layer: Option<Box<dyn Layer>>,
+    ) {
+        self.handshakes.push_back((now.saturating_add(HANDSHAKE_TIMEOUT), conn));
+        if let Some(layer) = layer {
+            outbox.add_layer(conn, layer);
+        }
+    }
+
+    /// Frees the slot of a closed connection, if it had one.
+    pub(crate) fn release(&mut self, env: &Env, conn: ConnId) {
+        if self.admitted.remove(&conn).is_some() {
+            env.shared.client_slots.release();
+        }
+    }
+
+    /// Closes the connections that are late with their handshake, and those that have been told of their refusal.
+    pub(crate) fn close_late(&mut self, now: Instant, outbox: &mut Outbox, conns: &mut Conns) {
+        while let Some((_, conn)) = self.handshakes.pop_front_if(|(until, _)| *until <= now) {
+            let party = conns.native_mut(conn).map(|native| native.party);
+            if outbox.is_handshaking(conn) || matches!(party, Some(Party::Unidentified { .. })) {
+                outbox.close(conn, Close::Now);
+            }
+        }
+        while let Some((_, conn)) = self.refused.pop_front_if(|(at, _)| at.is_some_and(|at| at <= now)) {
+            outbox.close(conn, Close::Now);
+        }
+        for (at, _) in self.refused.iter_mut().rev().take_while(|(at, _)| at.is_none()) {
+            *at = Some(now.saturating_add(REFUSED_CLOSE_AFTER));
+        }
+    }
+
+    /// Tells a client in its own protocol that the node is full.
+    fn refuse(&mut self, env: &Env, outbox: &mut Outbox, conn: ConnId, listener: ListenerKind) {
+        let (text, mut out) = ("max number of clients reached", Vec::new());
+        let ours = env.shared.client_slots.limit().min(env.facts.settings.limits().clients_len_max) as u64;
+        match listener {
+            ListenerKind::Native => {
+                Reject { code: RejectCode::TooManyConnections, theirs: 0, ours, text }.encode(&mut out)
+            }
+            _ => out.extend_from_slice(format!("-ERR {text}\r\n").as_bytes()),
+        }
+        let _ = outbox.send(conn, &out);
+        self.refused.push_back((None, conn));
+    }
+
     pub(crate) fn address_of(&self, client: ConnId) -> Option<PeerAddr> {
         self.admitted.get(&client).copied()
     }
@@ -52,86 +138,5 @@ impl Admission {
 
     pub(crate) fn has_refused(&self) -> bool {
         !self.refused.is_empty()
-    }
-}
-
-impl Front {
-    pub(crate) fn accept(&mut self, listener: ListenerId, conn: ConnId, peer: PeerAddr) {
-        let Some(&(_, door, scope)) = self.admission.listeners.iter().find(|(known, ..)| *known == listener) else {
-            return self.outbox.close(conn, Close::Now);
-        };
-        let is_full = self.outbox.connection_count() + RESERVED_FOR_NODES > self.admission.connections_max;
-        if door != ListenerKind::Peer && (is_full || !self.try_admit(conn, peer)) {
-            return self.refuse_client(conn, door);
-        }
-        match door {
-            // A successor may still need this node's log.
-            _ if self.is_stopping && door != ListenerKind::Peer => self.outbox.close(conn, Close::Now),
-            ListenerKind::Resp => self.accept_resp(scope, conn, peer),
-            ListenerKind::Native | ListenerKind::Peer => {
-                let reader = FrameReader::new(Stage::Greeting, self.facts.body_limits());
-                let native = Native::new(reader, Party::Stranger { door });
-                self.conns.insert(conn, Conn::Native(Box::new(native)));
-            }
-            ListenerKind::Control => self.outbox.close(conn, Close::Now),
-        }
-        let listener = match door {
-            ListenerKind::Resp => Door::Resp,
-            ListenerKind::Native => Door::Native,
-            ListenerKind::Peer | ListenerKind::Control => Door::Peer,
-        };
-        let layer = self.shared.security.accept(listener, peer);
-        if layer.is_some() || door != ListenerKind::Resp {
-            self.begin_handshake(conn, layer);
-        }
-    }
-
-    pub(crate) fn begin_handshake(&mut self, conn: ConnId, layer: Option<Box<dyn Layer>>) {
-        self.admission.handshakes.push_back((self.now.saturating_add(HANDSHAKE_TIMEOUT), conn));
-        if let Some(layer) = layer {
-            self.outbox.add_layer(conn, layer);
-        }
-    }
-
-    pub(crate) fn close_late_handshakes(&mut self, now: Instant) {
-        while let Some((_, conn)) = self.admission.handshakes.pop_front_if(|(until, _)| *until <= now) {
-            let is_stranger = |native: &mut Native| matches!(native.party, Party::Stranger { .. });
-            if self.outbox.is_handshaking(conn) || self.conns.native_mut(conn).is_some_and(is_stranger) {
-                self.outbox.close(conn, Close::Now);
-            }
-        }
-    }
-
-    /// Counts a new client against the node's limit. Returns whether there is room for it.
-    fn try_admit(&mut self, conn: ConnId, peer: PeerAddr) -> bool {
-        self.shared.client_slots.try_acquire() && self.admission.admitted.insert(conn, peer).is_none()
-    }
-
-    /// Frees the slot of a closed connection, if it had one.
-    pub(crate) fn release_slot(&mut self, conn: ConnId) {
-        if self.admission.admitted.remove(&conn).is_some() {
-            self.shared.client_slots.release();
-        }
-    }
-
-    /// Tells a client in its own protocol that the node is full.
-    fn refuse_client(&mut self, conn: ConnId, listener: ListenerKind) {
-        let text = "max number of clients reached";
-        let ours = self.shared.client_slots.limit().min(self.facts.settings.limits().clients_len_max) as u64;
-        self.send_frame(conn, |out| match listener {
-            ListenerKind::Native => Reject { code: RejectCode::TooManyConnections, theirs: 0, ours, text }.encode(out),
-            _ => out.extend_from_slice(format!("-ERR {text}\r\n").as_bytes()),
-        });
-        self.admission.refused.push_back((None, conn));
-    }
-
-    pub(crate) fn close_refused(&mut self, now: Instant) {
-        let refused = &mut self.admission.refused;
-        while let Some((_, conn)) = refused.pop_front_if(|(at, _)| at.is_some_and(|at| at <= now)) {
-            self.outbox.close(conn, Close::Now);
-        }
-        for (at, _) in refused.iter_mut().rev().take_while(|(at, _)| at.is_none()) {
-            *at = Some(now.saturating_add(REFUSED_CLOSE_AFTER));
-        }
     }
 }

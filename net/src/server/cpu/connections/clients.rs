@@ -1,77 +1,66 @@
-//! Keeps the node's client list current and carries out `CLIENT KILL`.
+//! Keeps the node's client list current, and finds the victims of `CLIENT KILL`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use super::resp::Resp;
-use crate::io::transport::{Close, ConnId};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::front::Front;
-use crate::server::cpu::introspection::status;
+use super::scope::Scope;
+use super::table::Conns;
+use crate::config::Door;
+use crate::io::clock;
+use crate::io::transport::{ConnId, PeerAddr};
+use crate::protocol::resp::session::{ClientRecord, Session};
+use crate::server::cpu::env::Env;
 
 /// How often a busy connection updates its row of `CLIENT LIST`, which shows idle time in seconds.
 const ACTIVITY_INTERVAL_US: u64 = 100_000;
 
-impl Cpu {
-    /// Closes this CPU's killed clients, and holds back the next reply to `conn` until the other CPUs have closed theirs.
-    #[cold]
-    pub(crate) fn finish_kills(&mut self, conn: ConnId) {
-        if self.front.obey_kills() && self.front.facts.cpu_count > 1 {
-            // A CPU closes killed clients before it answers a status request, and replies leave in order.
-            self.mute(conn, true);
-            self.ask_all(conn, status::View::Node, b"");
-            self.mute(conn, false);
-        }
+/// The node's count of `CLIENT KILL` commands when this CPU last checked it.
+#[derive(Debug, Default)]
+pub(crate) struct Kills(u64);
+
+impl Kills {
+    /// Returns this CPU's killed clients, if any client of the node was killed since the last call.
+    #[inline]
+    pub(crate) fn take(&mut self, env: &Env, conns: &Conns) -> Option<Vec<ConnId>> {
+        // Acquire: pairs with the Release increment in `SessionView::close_clients`.
+        let count = env.shared.kill_count.load(Ordering::Acquire);
+        (std::mem::replace(&mut self.0, count) != count).then(|| killed(env, conns))
     }
 }
 
-impl Front {
-    /// Closes this CPU's killed clients. Returns whether any client of the node was killed since the last call.
-    #[inline]
-    pub(crate) fn obey_kills(&mut self) -> bool {
-        // Acquire: pairs with the Release increment in `View::close_clients`.
-        let count = self.shared.kill_count.load(Ordering::Acquire);
-        let has_news = std::mem::replace(&mut self.kills_seen, count) != count;
-        if has_news {
-            self.close_killed();
-        }
-        has_news
-    }
+#[cold]
+fn killed(env: &Env, conns: &Conns) -> Vec<ConnId> {
+    // The inverse of `client_id`. Ids of clients that have already disconnected are taken too.
+    let is_own = |id: &mut u64| (*id - 1) % u64::from(env.facts.cpu_count) == u64::from(env.id.0);
+    let killed: BTreeSet<u64> = env.shared.kills.lock().extract_if(.., is_own).collect();
+    conns.iter().map(|(conn, _)| conn).filter(|conn| killed.contains(&env.client_id(*conn))).collect()
+}
 
-    #[cold]
-    fn close_killed(&mut self) {
-        // The inverse of `client_number`. Ids of clients that have already disconnected are taken too.
-        let is_own = |id: &mut u64| (*id - 1) % u64::from(self.facts.cpu_count) == u64::from(self.id.0);
-        let killed: BTreeSet<u64> = self.shared.kills.lock().extract_if(.., is_own).collect();
-        let conns: Vec<ConnId> = self.conns.iter_mut().map(|(conn, _)| conn).collect();
-        for conn in conns {
-            let id = self.client_number(conn);
-            if killed.contains(&id) {
-                self.shared.clients.remove(&id);
-                self.unsubscribe_all(conn);
-                self.outbox.close(conn, Close::Now);
-            }
-        }
-    }
+/// Adds a new RESP client to the list.
+pub(super) fn register(env: &Env, (conn, peer): (ConnId, PeerAddr), scope: Scope) -> ClientRecord {
+    env.count(|counters| &counters.connections);
+    let listen = env.facts.settings.listen();
+    let local = if scope == Scope::Shard { listen.of_cpu(Door::Resp, env.id) } else { listen.resp }.to_string();
+    let record = ClientRecord::new(env.client_id(conn), peer.to_string(), local, clock::wall_clock_ns() / 1000);
+    env.shared.clients.insert(record.id, record.clone());
+    record
+}
 
-    /// Records that a client has sent something.
-    pub(crate) fn record_activity(&mut self, conn: ConnId) {
-        let now_us = self.wall_now_ns / 1000;
-        let Some(session) = self.conns.resp_mut(conn).and_then(Resp::session_mut) else { return };
-        if now_us.abs_diff(session.record().active_at_us) >= ACTIVITY_INTERVAL_US {
-            session.record_activity(now_us);
-            self.update_client_row(conn);
-        }
+/// Records that a client has sent something.
+#[inline]
+pub(crate) fn record_activity(env: &Env, session: &mut Session) {
+    let now_us = env.wall_now_ns / 1000;
+    if now_us.abs_diff(session.record().active_at_us) >= ACTIVITY_INTERVAL_US {
+        session.record_activity(now_us);
+        update_row(env, session.record());
     }
+}
 
-    /// Copies a connection's activity and subscriptions to the client list, without allocating.
-    pub(crate) fn update_client_row(&mut self, conn: ConnId) {
-        let Some(session) = self.conns.resp_mut(conn).and_then(Resp::session_mut) else { return };
-        let record = session.record();
-        if let Some(mut row) = self.shared.clients.get_mut(&record.id) {
-            row.active_at_us = record.active_at_us;
-            row.last_command = record.last_command;
-            row.subscriptions = record.subscriptions;
-        }
+/// Copies a connection's activity and subscriptions to the list, without allocating.
+pub(crate) fn update_row(env: &Env, record: &ClientRecord) {
+    if let Some(mut row) = env.shared.clients.get_mut(&record.id) {
+        row.active_at_us = record.active_at_us;
+        row.last_command = record.last_command;
+        row.subscriptions = record.subscriptions;
     }
 }

@@ -4,12 +4,10 @@
 //! index of the entry that decided a write, or of the last entry that a read observed. Replies from several groups or
 //! from none (refusals, node commands) have no attribute.
 
-use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex};
+use quorate_engine::ids::EntryId;
+use quorate_engine::serving::{Position, Response};
 
 use crate::protocol::resp::Encoder;
-use crate::protocol::wire::About;
-
-use crate::server::cpu::requests::outcome::Ending;
 
 /// The log position of a reply, accumulated as its answers arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,18 +17,9 @@ pub(crate) enum Meta {
     /// No answer has come yet.
     Awaited,
     /// All answers so far come from one group; this is their latest position.
-    At(Place),
+    At(Position),
     /// There is no single position.
     Nowhere,
-}
-
-/// A position in a group's log. Later positions compare greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
-    group: GroupId,
-    loss_gen: u64,
-    epoch: Epoch,
-    index: LogIndex,
 }
 
 impl Meta {
@@ -39,32 +28,20 @@ impl Meta {
         if is_wanted { Self::Awaited } else { Self::Unwanted }
     }
 
-    /// Returns the position of one entry.
-    pub(crate) fn at(group: GroupId, loss_gen: u64, EntryId { epoch, index }: EntryId) -> Self {
-        Self::At(Place { group, loss_gen, epoch, index })
-    }
-
     /// Adds an answer.
-    pub(crate) fn note(&mut self, ending: &Ending<'_>) {
-        let place = match *ending {
-            Ending::Done { about, loss_gen, index, .. } | Ending::Accepted { about, loss_gen, index }
-                if about != About::NOTHING =>
-            {
-                Some(Place { group: about.group, loss_gen, epoch: about.epoch, index })
-            }
-            Ending::Done { .. } | Ending::Accepted { .. } | Ending::Failed(_) => None,
-        };
-        *self = match (*self, place) {
+    pub(crate) fn note(&mut self, response: &Response<'_>) {
+        let at = response.position().filter(|at| *at != Position::NONE);
+        *self = match (*self, at) {
             (Self::Unwanted, _) => Self::Unwanted,
-            (Self::Awaited, Some(place)) => Self::At(place),
-            (Self::At(known), Some(place)) if known.group == place.group => Self::At(known.max(place)),
+            (Self::Awaited, Some(at)) => Self::At(at),
+            (Self::At(known), Some(at)) if known.group == at.group => Self::At(known.max(at)),
             (Self::Awaited | Self::At(_) | Self::Nowhere, _) => Self::Nowhere,
         };
     }
 
     /// Writes what goes before the reply. Cost: no allocation beside what `out` takes.
     pub(crate) fn write(self, out: &mut Encoder<'_, Vec<u8>>) {
-        let Self::At(Place { group, loss_gen, epoch, index }) = self else { return };
+        let Self::At(Position { group, loss_gen, id: EntryId { epoch, index } }) = self else { return };
         if out.attribute(4) {
             for (name, value) in
                 [("group", u64::from(group.0)), ("epoch", epoch.0), ("index", index.0), ("loss_gen", loss_gen)]
@@ -80,16 +57,17 @@ impl Meta {
 mod tests {
     use super::*;
     use crate::protocol::resp::Protocol;
-    use crate::protocol::wire::RefusalCode;
+    use quorate_engine::ids::{Epoch, GroupId, LogIndex};
+    use quorate_engine::serving::{Code, Failed};
 
-    fn done(group: u32, epoch: u64, index: u64) -> Ending<'static> {
-        let about = About { group: GroupId(group), epoch: Epoch(epoch) };
-        Ending::Done { about, loss_gen: 7, index: LogIndex(index), answer: b"" }
+    fn done(group: u32, epoch: u64, index: u64) -> Response<'static> {
+        let id = EntryId { epoch: Epoch(epoch), index: LogIndex(index) };
+        Response::Done(Position { group: GroupId(group), loss_gen: 7, id }, b"")
     }
 
-    fn written(endings: &[Ending<'_>], protocol: Protocol) -> String {
+    fn written(responses: &[Response<'_>], protocol: Protocol) -> String {
         let mut meta = Meta::begin(true);
-        endings.iter().for_each(|ending| meta.note(ending));
+        responses.iter().for_each(|response| meta.note(response));
         let mut bytes = Vec::new();
         meta.write(&mut Encoder::new(&mut bytes, protocol));
         String::from_utf8(bytes).expect("names and numbers")
@@ -105,10 +83,8 @@ mod tests {
 
     #[test]
     fn what_no_single_group_has_answered_tells_none() {
-        let failed = || {
-            Ending::Failed(crate::server::cpu::requests::outcome::Failed::never(RefusalCode::Unavailable, [0; 2], "X"))
-        };
-        let of_the_node = Ending::of_node(b"");
+        let failed = || Response::Failed(Failed::refused(Code::Unavailable, "X"));
+        let of_the_node = Response::of_node(b"");
         assert_eq!(written(&[done(3, 2, 9), done(4, 2, 9)], Protocol::V3), "");
         assert_eq!(written(&[done(3, 2, 9), failed()], Protocol::V3), "");
         assert_eq!(written(&[failed(), done(3, 2, 9)], Protocol::V3), "");

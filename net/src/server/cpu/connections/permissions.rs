@@ -8,175 +8,168 @@ use std::sync::Arc;
 
 use quorate_engine::machine::command::Command;
 use quorate_engine::router::leaders;
+use quorate_engine::serving::{Code, Failed, Response};
 
-use super::resp::{Resp, Step};
+use super::Connections;
 use crate::io::clock;
 use crate::io::transport::{Close, ConnId};
-use crate::protocol::resp::plan::Plan;
+use crate::protocol::resp::plan::{Parts, Plan};
 use crate::protocol::resp::session::{AclLogEntry, AclLogRecord, DEFAULT_USER};
 use crate::protocol::resp::{Args, CommandId, CommandSpec};
-use crate::protocol::wire::{Body, Frame, Hello, RefusalCode, RejectCode, Request, Role, split_login};
+use crate::protocol::wire::{Body, Frame, Hello, RejectCode, Request, Role, split_login};
 use crate::server::access::in_use::RightsInUse;
 use crate::server::access::needs::{self, Need, Right};
 use crate::server::access::{Denial, User};
 use crate::server::context::greeting::{self, Objection};
-use crate::server::cpu::Cpu;
 use crate::server::cpu::commands::{CATALOG, check_needs, plan};
-use crate::server::cpu::front::Front;
-use crate::server::cpu::requests::outcome::{Ending, Failed};
+use crate::server::cpu::env::Env;
+use crate::server::cpu::frames;
 
-impl Cpu {
-    /// Refuses a RESP request that `user` may not make; `None` if it is to be dispatched.
-    #[inline(never)]
-    pub(crate) fn deny_request(&mut self, conn: ConnId, user: &User, args: Args<'_>) -> Option<Step> {
-        // The session refuses what is unknown.
-        let spec = CATALOG.resolve(args).ok()?;
-        let mut rights = core::mem::take(&mut self.front.conns.admitted(conn).rights);
-        let checked = self.check_request((user, &mut rights), spec, args);
-        // A user who revokes its own rights gets the reply. `ACL` starts only once all earlier requests are answered.
-        if spec.id == CommandId::AclSetuser {
-            rights.clear();
-        }
-        self.front.conns.admitted(conn).rights = rights;
-        let Denial { reason, object, text } = checked.err()?;
-        let resp = self.front.conns.resp_mut(conn)?;
-        let context = if resp.transaction.is_open() { "multi" } else { "toplevel" };
-        resp.transaction.record_denial(spec, resp.is_pipelined);
-        // A write must not run without the id that its client has sent for it.
-        resp.brings.set_request((spec.id == CommandId::RequestId).then(Vec::new));
-        let session = resp.session_mut()?;
-        let client = session.record().line_as(Some(user.name()), clock::wall_clock_ns() / 1000).to_string();
-        if session.skip_request() {
-            self.front.reply_now(conn, |out| out.error_args(format_args!("NOPERM {text}")));
-        }
-        let record = log_record((reason, spec.name), user.name().as_bytes(), client);
-        self.front.shared.denials.lock().record(AclLogRecord { object, context, ..record });
-        Some(Step::Handled)
+/// Refuses a RESP request that `user` may not make. Returns whether it did.
+#[inline(never)]
+pub(crate) fn deny_request(
+    env: &Env,
+    conns: &mut Connections,
+    (conn, user): (ConnId, &User),
+    args: Args<'_>,
+    parts: &mut Parts,
+) -> bool {
+    // The session refuses what is unknown.
+    let Ok(spec) = CATALOG.resolve(args) else { return false };
+    let rights = &mut conns.table.admitted(conn).rights;
+    let checked = check_request(env, (user, rights), (spec, args), parts);
+    // A user who revokes its own rights gets the reply. `ACL` starts only once all earlier requests are answered.
+    if spec.id == CommandId::AclSetuser {
+        rights.clear();
     }
+    let Err(Denial { reason, object, text }) = checked else { return false };
+    let resp = conns.table.client(conn);
+    let context = if resp.transaction.is_open() { "multi" } else { "toplevel" };
+    resp.transaction.record_denial(spec, resp.input.is_pipelined);
+    // A write must not run without the id that its client has sent for it.
+    resp.write_options.set_request((spec.id == CommandId::RequestId).then(Vec::new));
+    let session = &mut resp.session;
+    let client = session.record().line_as(Some(user.name()), clock::wall_clock_ns() / 1000).to_string();
+    if session.skip_request() {
+        conns.reply_now(conn, |out| out.error_args(format_args!("NOPERM {text}")));
+    }
+    let record = log_record((reason, spec.name), user.name().as_bytes(), client);
+    env.shared.denials.lock().record(AclLogRecord { object, context, ..record });
+    true
+}
 
-    pub(crate) fn check_request(
-        &mut self,
-        (user, rights): (&User, &mut RightsInUse),
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-    ) -> Result<(), Denial> {
-        let rights = RefCell::new(rights);
-        let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
-        if check_needs(spec, args, &check)? || rights.borrow_mut().try_use(user, ALL_KEYS) {
-            return Ok(());
+pub(crate) fn check_request(
+    env: &Env,
+    (user, rights): (&User, &mut RightsInUse),
+    (spec, args): (&'static CommandSpec, Args<'_>),
+    parts: &mut Parts,
+) -> Result<(), Denial> {
+    let rights = RefCell::new(rights);
+    let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
+    if check_needs(spec, args, &check)? || rights.borrow_mut().try_use(user, ALL_KEYS) {
+        return Ok(());
+    }
+    let context = env.plan_context(parts);
+    // A request that cannot be planned now fails the same way when it is dispatched.
+    if plan(spec, args, &context, parts).is_ok_and(|plan| plan != Plan::Elsewhere) {
+        let check_key = |need: Need<'_>| if let Need::Command(_) = need { Ok(()) } else { check(need) };
+        for part in parts.iter() {
+            needs::of_command(&Command::decode(part.command).expect("planners encode commands"), &check_key)?;
         }
-        let context = self.plan_context();
-        // A request that cannot be planned now fails the same way when it is dispatched.
-        if plan(spec, args, &context, &mut self.parts).is_ok_and(|plan| plan != Plan::Elsewhere) {
-            let check_key = |need: Need<'_>| if let Need::Command(_) = need { Ok(()) } else { check(need) };
-            for part in self.parts.iter() {
-                needs::of_command(&Command::decode(part.command).expect("planners encode commands"), &check_key)?;
-            }
+    }
+    Ok(())
+}
+
+/// Refuses a request of a native client that its user may not make. Returns whether it did.
+#[inline(never)]
+pub(crate) fn deny_frame(env: &Env, conns: &mut Connections, (conn, user): (ConnId, &User), frame: &Frame<'_>) -> bool {
+    let admitted = conns.table.admitted(conn);
+    let rights = RefCell::new(&mut admitted.rights);
+    let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
+    let (number, checked) = match &frame.body {
+        Body::Request(Request { head, command, .. }) if leaders::known_version(command).is_none() => {
+            (head.number, needs::of_command(command, &check).map_err(|denial| (needs::label(command), denial)))
         }
-        Ok(())
+        // Every client may ask where the leaders are.
+        Body::Request(request) => (request.head.number, Ok(())),
+        Body::Status(status) => (status.number, check(Need::Command(STATUS)).map_err(|denial| (STATUS, denial))),
+        _ => return false,
+    };
+    let Err((name, Denial { reason, object, text })) = checked else {
+        admitted.native_count += usize::from(matches!(frame.body, Body::Request(_)));
+        return false;
+    };
+    // The protocol has no code for this. Clients do not retry the one that is used.
+    let response = Response::Failed(Failed::refused(Code::NotBuilt, format!("NOPERM {text}")));
+    conns.send_frame(conn, |out| frames::encode_response(out, number, &response));
+    let record = log_record((reason, name), user.name().as_bytes(), NATIVE_CLIENT.to_owned());
+    env.shared.denials.lock().record(AclLogRecord { object, ..record });
+    true
+}
+
+/// Returns the user of a native connection; `None` for `default` and for nodes.
+pub(crate) fn log_in(env: &Env, hello: &Hello<'_>) -> Result<Option<Arc<User>>, Objection> {
+    let login = split_login(hello.password).filter(|_| hello.role == Role::Client);
+    let (name, password) = login.unwrap_or((DEFAULT_USER, hello.password));
+    if name == DEFAULT_USER {
+        return greeting::authenticate(&Hello { password, ..*hello }, *env.shared.password.read())
+            .map_or(Ok(None), Err);
+    }
+    match env.own.and_then(|_| env.users.authenticate(name, password)) {
+        Some(user) => Ok(Some(Arc::clone(user))),
+        None if env.own.is_none() => {
+            Err((RejectCode::NotRegistered, [0; 2], "this node has not loaded the users yet; retry".to_owned()))
+        }
+        None => {
+            env.shared.denials.lock().record(log_record(("auth", "HELLO"), name, NATIVE_CLIENT.to_owned()));
+            Err((RejectCode::WrongPassword, [0; 2], "wrong user or password, or the user is disabled".to_owned()))
+        }
     }
 }
 
-impl Front {
-    /// Refuses a request of a native client that its user may not make. Returns whether it did.
-    #[inline(never)]
-    pub(crate) fn deny_frame(&mut self, conn: ConnId, user: &User, frame: &Frame<'_>) -> bool {
-        let admitted = self.conns.admitted(conn);
-        let rights = RefCell::new(&mut admitted.rights);
-        let check = |need: Need<'_>| rights.borrow_mut().check(user, need);
-        let (number, checked) = match &frame.body {
-            Body::Request(Request { head, command, .. }) if leaders::known_version(command).is_none() => {
-                (head.number, needs::of_command(command, &check).map_err(|denial| (needs::label(command), denial)))
-            }
-            // Every client may ask where the leaders are.
-            Body::Request(request) => (request.head.number, Ok(())),
-            Body::Status(status) => (status.number, check(Need::Command(STATUS)).map_err(|denial| (STATUS, denial))),
-            _ => return false,
-        };
-        let Err((name, Denial { reason, object, text })) = checked else {
-            admitted.native_count += usize::from(matches!(frame.body, Body::Request(_)));
-            return false;
-        };
-        // The protocol has no code for this. Clients do not retry the one that is used.
-        let ending = Ending::Failed(Failed::never(RefusalCode::NotBuilt, [0; 2], format!("NOPERM {text}")));
-        self.send_frame(conn, |out| ending.encode(number, out));
-        let record = log_record((reason, name), user.name().as_bytes(), NATIVE_CLIENT.to_owned());
-        self.shared.denials.lock().record(AclLogRecord { object, ..record });
-        true
-    }
-
-    /// Returns the user of a native connection; `None` for `default` and for nodes.
-    pub(crate) fn log_in(&self, hello: &Hello<'_>) -> Result<Option<Arc<User>>, Objection> {
-        let login = split_login(hello.password).filter(|_| hello.role == Role::Client);
-        let (name, password) = login.unwrap_or((DEFAULT_USER, hello.password));
-        if name == DEFAULT_USER {
-            return greeting::authenticate(&Hello { password, ..*hello }, *self.shared.password.read())
-                .map_or(Ok(None), Err);
-        }
-        match self.run.and_then(|_| self.users.authenticate(name, password)) {
-            Some(user) => Ok(Some(Arc::clone(user))),
-            None if self.run.is_none() => {
-                Err((RejectCode::NotRegistered, [0; 2], "this node has not loaded the users yet; retry".to_owned()))
-            }
-            None => {
-                self.shared.denials.lock().record(log_record(("auth", "HELLO"), name, NATIVE_CLIENT.to_owned()));
-                Err((RejectCode::WrongPassword, [0; 2], "wrong user or password, or the user is disabled".to_owned()))
-            }
+/// Applies changes of users to the open connections.
+#[cold]
+pub(crate) fn rebind_all(env: &Env, conns: &mut Connections) {
+    let named = conns.table.iter_mut().filter_map(|(conn, state)| Some((conn, state.user_mut().clone()?)));
+    for (conn, before) in named.collect::<Vec<_>>() {
+        match env.users.get(before.name().as_bytes()).filter(|user| user.rules().is_enabled) {
+            Some(user) => rebind(conns, conn, Some(Arc::clone(user))),
+            None => conns.outbox.close(conn, Close::Now),
         }
     }
+}
 
-    /// Applies changes of users to the open connections.
-    #[inline]
-    pub(crate) fn follow_users(&mut self) {
-        if let Some(users) = self.shared.users.newer_than(&self.users) {
-            self.users = users;
-            self.rebind_all();
-        }
+/// Follows a RESP session that may have logged in as another user.
+#[cold]
+pub(crate) fn follow_login(env: &Env, conns: &mut Connections, conn: ConnId) {
+    let id = env.client_id(conn);
+    let session = &conns.table.client(conn).session;
+    // It was authenticated against this snapshot, and its connection is closed if a later one lacks the user.
+    let user = session.user().and_then(|name| env.users.get(name.as_bytes())).cloned();
+    match &user {
+        Some(user) => _ = env.shared.client_users.insert(id, user.name().to_owned()),
+        None => _ = env.shared.client_users.remove(&id),
     }
+    rebind(conns, conn, user);
+}
 
-    #[cold]
-    fn rebind_all(&mut self) {
-        let named = self.conns.iter_mut().filter_map(|(conn, state)| Some((conn, state.user_mut().clone()?)));
-        for (conn, before) in named.collect::<Vec<_>>() {
-            match self.users.get(before.name().as_bytes()).filter(|user| user.rules().is_enabled) {
-                Some(user) => self.rebind(conn, Some(Arc::clone(user))),
-                None => self.outbox.close(conn, Close::Now),
-            }
-        }
+fn rebind(conns: &mut Connections, conn: ConnId, user: Option<Arc<User>>) {
+    let Some(state) = conns.table.get_mut(conn) else { return };
+    let before = core::mem::replace(state.user_mut(), user.clone());
+    let rights = core::mem::take(&mut conns.table.admitted(conn).rights);
+    if let Some((before, after)) = before.as_ref().zip(user.as_ref()) {
+        let Some(rights) = rights.after_change(before, after) else { return conns.outbox.close(conn, Close::Now) };
+        conns.table.admitted(conn).rights = rights;
     }
-
-    /// Follows a RESP session that may have logged in as another user.
-    #[cold]
-    pub(crate) fn follow_login(&mut self, conn: ConnId) {
-        let id = self.client_number(conn);
-        let Some(session) = self.conns.resp_mut(conn).and_then(Resp::session_mut) else { return };
-        // It was authenticated against this snapshot, and its connection is closed if a later one lacks the user.
-        let user = session.user().and_then(|name| self.users.get(name.as_bytes())).cloned();
-        match &user {
-            Some(user) => _ = self.shared.client_users.insert(id, user.name().to_owned()),
-            None => _ = self.shared.client_users.remove(&id),
-        }
-        self.rebind(conn, user);
-    }
-
-    fn rebind(&mut self, conn: ConnId, user: Option<Arc<User>>) {
-        let Some(state) = self.conns.get_mut(conn) else { return };
-        let before = core::mem::replace(state.user_mut(), user.clone());
-        let rights = core::mem::take(&mut self.conns.admitted(conn).rights);
-        if let Some((before, after)) = before.as_ref().zip(user.as_ref()) {
-            let Some(rights) = rights.after_change(before, after) else { return self.outbox.close(conn, Close::Now) };
-            self.conns.admitted(conn).rights = rights;
-        }
-        let has_lost_rights = user.is_some_and(|user| before.is_none_or(|before| !user.includes(&before)));
-        let Some(resp) = self.conns.resp_mut(conn) else { return };
-        let holds_grant = !resp.subscriptions.is_empty()
-            || resp.is_tracking
-            || resp.transaction.is_open()
-            || resp.transaction.has_watches()
-            || self.watchers.contains(conn);
-        if has_lost_rights && holds_grant {
-            self.outbox.close(conn, Close::Now);
-        }
+    let has_lost_rights = user.is_some_and(|user| before.is_none_or(|before| !user.includes(&before)));
+    let Some(resp) = conns.table.resp_mut(conn) else { return };
+    let holds_grant = !resp.subscriptions.is_empty()
+        || resp.is_tracking
+        || resp.transaction.is_open()
+        || resp.transaction.has_watches()
+        || resp.is_watching_core;
+    if has_lost_rights && holds_grant {
+        conns.outbox.close(conn, Close::Now);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The outstanding replies of a RESP connection, in request order.
 //!
-//! Requests go to different groups and nodes, and complete in any order. Each has a sequence number, its `place`. The
+//! Requests go to different groups and nodes, and complete in any order. Each has a sequence number. The
 //! reply at the front is written straight to the connection; the others are buffered until they reach the front.
 //!
 //! # Bounds
@@ -14,15 +14,14 @@ use std::sync::Arc;
 
 use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::router::{Effect, Session};
+use quorate_engine::serving::Response;
 
+use super::finish::Finish;
 use super::meta::Meta;
 use super::timing::Started;
 use crate::io::clock;
 use crate::protocol::resp::render::{QueuedReply, write_exec};
 use crate::protocol::resp::{Encoder, Protocol};
-use crate::protocol::wire::Certainty;
-use crate::server::cpu::commands::server::Finish;
-use crate::server::cpu::requests::outcome::{Ending, Failed};
 
 /// The reply queue of one connection.
 #[derive(Debug, Default)]
@@ -79,8 +78,7 @@ pub(crate) struct Waiting {
     pub(crate) parts: Parts,
     /// Where in a log it stands, if the client wants to know.
     pub(crate) meta: Meta,
-    /// The resource whose lease it asks for.
-    pub(crate) lease: Option<Box<[u8]>>,
+
     /// The tracked keys that each part reads.
     pub(crate) kept: Vec<(u32, Vec<Vec<u8>>)>,
     /// Unless it may block, or is not about data.
@@ -90,22 +88,24 @@ pub(crate) struct Waiting {
 impl Waiting {
     /// Writes the reply once all answers are there.
     #[inline]
-    pub(crate) fn write_reply(&self, ending: &Ending<'_>, protocol: Protocol, buffer: &mut Vec<u8>) {
-        if let Ending::Done { answer, .. } = ending {
+    pub(crate) fn write_reply(&self, response: &Response<'_>, protocol: Protocol, buffer: &mut Vec<u8>) {
+        if !self.is_wanted {
+            return;
+        } else if let Response::Done(_, answer) = response {
             // Growing by doubling would copy a large reply several times. RESP is a little longer than the answer.
             buffer.reserve(answer.len() + answer.len() / 4);
         }
         let out = &mut Encoder::new(buffer, protocol);
         self.meta.write(out);
-        match (&self.parts, ending) {
+        match (&self.parts, response) {
             (Parts::Many { error: Some(text), .. }, _) => out.error(text),
-            (_, Ending::Accepted { .. }) => out.simple("ACCEPTED"),
+            (_, Response::Accepted(..)) => out.simple("ACCEPTED"),
             (Parts::Many { answers, .. }, _) => self.finish.write_many(answers, &self.pattern, out),
-            (Parts::One, Ending::Done { answer, .. }) => match &self.queued {
+            (Parts::One, Response::Done(_, answer)) => match &self.queued {
                 None => self.finish.write_one(answer, &self.pattern, out),
                 Some(replies) => write_exec(replies, answer, clock::wall_clock_ns(), out),
             },
-            (Parts::One, Ending::Failed(failed)) => out.error(&failed.text),
+            (Parts::One, Response::Failed(failed)) => out.error(&failed.text),
         }
     }
 
@@ -121,7 +121,7 @@ impl Waiting {
             queued: None,
             parts,
             meta: Meta::Unwanted,
-            lease: None,
+
             kept: Vec::new(),
             started: None,
         }
@@ -211,9 +211,9 @@ impl Replies {
         self.queue.len()
     }
 
-    /// Returns how many bytes wait for earlier replies, or for other answers, except those of the request at `place`.
-    pub(crate) fn held_beside(&mut self, place: u64) -> usize {
-        let own = self.waiting(place).map_or(0, |waiting| waiting.parts.bytes());
+    /// Returns how many bytes wait for earlier replies, or for other answers, except those of the request at `sequence`.
+    pub(crate) fn held_beside(&mut self, sequence: u64) -> usize {
+        let own = self.waiting(sequence).map_or(0, |waiting| waiting.parts.bytes());
         self.held.bytes - own
     }
 
@@ -250,43 +250,41 @@ impl Replies {
         self.queue.push_back(Reply::Ready(reply));
     }
 
-    /// Returns the request at `place`, if it is under way.
-    pub(crate) fn waiting(&mut self, place: u64) -> Option<&mut Waiting> {
-        let position = usize::try_from(place.checked_sub(self.first)?).ok()?;
+    /// Returns the request at `sequence`, if it is under way.
+    pub(crate) fn waiting(&mut self, sequence: u64) -> Option<&mut Waiting> {
+        let position = usize::try_from(sequence.checked_sub(self.first)?).ok()?;
         match self.queue.get_mut(position)? {
             Reply::Waiting(waiting) => Some(waiting),
             Reply::Ready(_) => None,
         }
     }
 
-    /// Takes the resources whose leases are asked for, with the places of the requests.
-    pub(crate) fn take_leases(&mut self) -> impl Iterator<Item = (u64, Box<[u8]>)> {
-        (self.first..).zip(&mut self.queue).filter_map(|(place, reply)| match reply {
-            Reply::Waiting(waiting) => waiting.lease.take().map(|resource| (place, resource)),
-            Reply::Ready(_) => None,
-        })
-    }
-
-    /// Takes the answer to part `part` of the request at `place`. Returns whether that was the last one; `None` if there is
+    /// Takes the answer to part `part` of the request at `sequence`. Returns whether that was the last one; `None` if there is
     /// no such request. Of answers that come to more than `bytes_max` none is kept.
-    pub(crate) fn record(&mut self, place: u64, part: u32, ending: &Ending<'_>, bytes_max: usize) -> Option<bool> {
-        let position = usize::try_from(place.checked_sub(self.first)?).ok()?;
+    pub(crate) fn record(
+        &mut self,
+        sequence: u64,
+        part: u32,
+        response: &Response<'_>,
+        bytes_max: usize,
+    ) -> Option<bool> {
+        let position = usize::try_from(sequence.checked_sub(self.first)?).ok()?;
         let Some(Reply::Waiting(waiting)) = self.queue.get_mut(position) else { return None };
         let Parts::Many { missing, answers, bytes, error, is_begun } = &mut waiting.parts else { return Some(true) };
         *missing -= 1;
-        *is_begun |= !matches!(ending, Ending::Failed(Failed { certainty: Certainty::Never, .. }));
-        match ending {
-            Ending::Accepted { .. } => {}
-            Ending::Done { .. } if error.is_some() => {}
-            Ending::Done { answer, .. } if *bytes + answer.len() > bytes_max => {
+        *is_begun |= !response.is_refusal();
+        match response {
+            Response::Accepted(..) => {}
+            Response::Done(..) if error.is_some() => {}
+            Response::Done(_, answer) if *bytes + answer.len() > bytes_max => {
                 *error = Some(too_long(bytes_max));
             }
-            Ending::Done { answer, .. } => {
+            Response::Done(_, answer) => {
                 answers[part as usize].extend_from_slice(answer);
                 *bytes += answer.len();
                 self.held.add(answer.len());
             }
-            Ending::Failed(failed) => {
+            Response::Failed(failed) => {
                 error.get_or_insert_with(|| failed.text.clone());
             }
         }
@@ -305,9 +303,9 @@ impl Replies {
         Some(*missing == 0)
     }
 
-    /// Has the request at `place` wait for all its answers once more.
-    pub(crate) fn ask_again(&mut self, place: u64) {
-        let Some(waiting) = self.waiting(place) else { return };
+    /// Has the request at `sequence` wait for all its answers once more.
+    pub(crate) fn ask_again(&mut self, sequence: u64) {
+        let Some(waiting) = self.waiting(sequence) else { return };
         let Parts::Many { answers, .. } = &waiting.parts else { return };
         let bytes = waiting.parts.bytes();
         waiting.parts = Parts::all_of(answers.len());
@@ -315,17 +313,17 @@ impl Replies {
     }
 
     /// Records that a tracked read was answered.
-    pub(crate) fn note_read(&mut self, place: u64, read: Read) {
-        self.read.push((place, read));
+    pub(crate) fn note_read(&mut self, sequence: u64, read: Read) {
+        self.read.push((sequence, read));
     }
 
     /// Takes a tracked read whose reply has been written.
     pub(crate) fn take_read(&mut self) -> Option<Read> {
-        let position = self.read.iter().position(|(place, _)| *place < self.first)?;
+        let position = self.read.iter().position(|(sequence, _)| *sequence < self.first)?;
         Some(self.read.remove(position).1)
     }
 
-    /// Returns the place of the next reply to leave.
+    /// Returns the sequence number of the next reply to leave.
     pub(crate) fn first(&self) -> u64 {
         self.first
     }
@@ -340,11 +338,6 @@ impl Replies {
         self.behind_reads
     }
 
-    /// Whether `place` is the first.
-    pub(crate) fn is_first(&self, place: u64) -> bool {
-        place == self.first
-    }
-
     /// Removes the first reply, which has just been written.
     pub(crate) fn pop_first(&mut self) {
         if let Some(reply) = self.queue.pop_front() {
@@ -356,9 +349,10 @@ impl Replies {
         }
     }
 
-    /// Keeps a reply at a place that is not the first.
-    pub(crate) fn set_ready(&mut self, place: u64, bytes: Vec<u8>) {
-        let Some(position) = place.checked_sub(self.first).and_then(|position| usize::try_from(position).ok()) else {
+    /// Keeps a reply that is not the first.
+    pub(crate) fn set_ready(&mut self, sequence: u64, bytes: Vec<u8>) {
+        let Some(position) = sequence.checked_sub(self.first).and_then(|position| usize::try_from(position).ok())
+        else {
             return;
         };
         let len = bytes.len();
@@ -404,10 +398,9 @@ pub(crate) fn too_long(bytes_max: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::ids::LogIndex;
 
     use super::*;
-    use crate::protocol::wire::{About, RefusalCode};
+    use quorate_engine::serving::{Code, Failed};
 
     fn waiting(effect: Effect) -> Waiting {
         Waiting { effect, ..Waiting::new(Finish::Render(crate::protocol::resp::render::Shape::Reply), Parts::One) }
@@ -418,10 +411,10 @@ mod tests {
         let mut replies = Replies::default();
         let (one, two) = (replies.add(waiting(Effect::Write)), replies.add(waiting(Effect::None)));
         replies.add_ready(b"three".to_vec());
-        assert!(replies.is_first(one) && !replies.is_first(two));
+        assert!(replies.first() == one && one != two);
         replies.set_ready(two, b"two".to_vec());
         assert_eq!(replies.held.bytes, 8);
-        assert!(!replies.session.must_wait(Effect::Write, false) && replies.session.has_writes());
+        assert!(!replies.session.has_reads() && replies.session.has_writes());
         assert_eq!(replies.take_ready(), None);
         replies.pop_first();
         assert_eq!(replies.take_ready(), Some(b"two".to_vec()));
@@ -435,21 +428,21 @@ mod tests {
     #[test]
     fn a_write_that_has_happened_in_part_is_not_refused() {
         let mut replies = Replies::default();
-        let done = || Ending::Done { about: About::NOTHING, loss_gen: 0, index: LogIndex(1), answer: b"" };
-        let refused = |code| Ending::Failed(Failed::never(code, [0; 2], "NOQUORUM 1/2"));
+        let done = || Response::of_node(b"");
+        let refused = |code| Response::Failed(Failed::refused(code, "NOQUORUM 1/2"));
         for (effect, first, text) in [
             (
                 Effect::Write,
                 done(),
                 "UNKNOWN the command may have been partly applied; one part failed with: NOQUORUM 1/2",
             ),
-            (Effect::Write, refused(RefusalCode::NoQuorum), "NOQUORUM 1/2"),
+            (Effect::Write, refused(Code::NoQuorum), "NOQUORUM 1/2"),
             (Effect::None, done(), "NOQUORUM 1/2"),
         ] {
-            let place = replies.add(Waiting { parts: Parts::of(2), ..waiting(effect) });
-            assert_eq!(replies.record(place, 0, &first, 8), Some(false));
-            assert_eq!(replies.record(place, 1, &refused(RefusalCode::NoQuorum), 8), Some(true));
-            let Some(Waiting { parts: Parts::Many { error, .. }, .. }) = replies.waiting(place) else {
+            let sequence = replies.add(Waiting { parts: Parts::of(2), ..waiting(effect) });
+            assert_eq!(replies.record(sequence, 0, &first, 8), Some(false));
+            assert_eq!(replies.record(sequence, 1, &refused(Code::NoQuorum), 8), Some(true));
+            let Some(Waiting { parts: Parts::Many { error, .. }, .. }) = replies.waiting(sequence) else {
                 panic!("it waits")
             };
             assert_eq!(error.as_deref(), Some(text));
@@ -463,7 +456,7 @@ mod tests {
         others.add_ready(b"12345".to_vec());
         let many = |count| Waiting { parts: Parts::of(count), ..waiting(Effect::None) };
         let (short, long) = (replies.add(many(2)), replies.add(many(4)));
-        let done = |answer| Ending::Done { about: About::NOTHING, loss_gen: 0, index: LogIndex(1), answer };
+        let done = Response::of_node;
         assert_eq!(replies.record(short, 1, &done(b"123"), 8), Some(false));
         assert_eq!(replies.record(long, 0, &done(b"12345"), 8), Some(false));
         assert_eq!((replies.held_beside(short), replies.held_beside(long), all.get()), (5, 3, 13));

@@ -6,14 +6,15 @@
 use quorate_engine::feature::FeatureVersion;
 use quorate_engine::ids::{GroupId, Slot};
 use quorate_engine::machine::command::Command;
-use quorate_engine::router::Route;
+use quorate_engine::router::{Route, RoutingTable};
 
+use super::resp::Resp;
 use crate::config::Door;
-use crate::io::transport::{Address, ConnId};
+use crate::io::transport::Address;
 use crate::protocol::resp::CommandId;
 use crate::protocol::resp::plan::{Parts, Plan};
 use crate::protocol::resp::render::Shape;
-use crate::server::cpu::front::Front;
+use crate::server::cpu::env::Env;
 
 /// Which keys a RESP listener enumerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +25,16 @@ pub(crate) enum Scope {
     Shard,
 }
 
+impl Scope {
+    /// Returns the scope of a listener: a shard if it is the RESP port or socket of this CPU alone.
+    pub(crate) fn of_listener(env: &Env, address: &Address) -> Self {
+        let (listen, cpu) = (env.facts.settings.listen(), env.id);
+        let is_own = *address == Address::Tcp(listen.of_cpu(Door::Resp, cpu))
+            || listen.unix_socket(Door::Resp, Some(cpu)).is_some_and(|path| *address == Address::Unix(path));
+        if is_own { Self::Shard } else { Self::Cluster }
+    }
+}
+
 /// What remains of a request on a per-CPU port.
 pub(crate) enum Narrowed {
     /// Run the plan; a fan-out goes to the given groups only.
@@ -32,72 +43,68 @@ pub(crate) enum Narrowed {
     Empty(String),
 }
 
-impl Front {
-    /// Returns the scope of a listener: a shard if it is the RESP port or socket of this CPU alone.
-    pub(crate) fn listener_scope(&self, address: &Address) -> Scope {
-        let (listen, cpu) = (self.facts.settings.listen(), self.id);
-        let is_own = *address == Address::Tcp(listen.of_cpu(Door::Resp, cpu))
-            || listen.unix_socket(Door::Resp, Some(cpu)).is_some_and(|path| *address == Address::Unix(path));
-        if is_own { Scope::Shard } else { Scope::Cluster }
-    }
+/// Iterates over the groups of this CPU's shard, in slot order.
+///
+/// A lost or unformed group belongs to every shard, so that enumeration fails instead of omitting its keys. A split partition
+/// is enumerated as a whole, by the leader of its first slot.
+pub(crate) fn shard_groups(env: &Env, table: &RoutingTable) -> impl Iterator<Item = GroupId> {
+    let owner = |first: GroupId| table.groups_of(first).next().map_or(first, |(group, _)| group);
+    env.facts.groups().filter(move |group| match table.route(owner(*group)) {
+        Route::Led(leader) => leader == env.facts.node && env.owns(*group),
+        Route::Unformed | Route::Lost(_) => true,
+    })
+}
 
-    pub(crate) fn scope_of(&mut self, conn: ConnId) -> Scope {
-        self.conns.resp_mut(conn).map_or(Scope::Cluster, |resp| resp.scope)
+/// Restricts the plan of command `id` to the scope of the connection.
+#[inline]
+pub(crate) fn narrow(
+    cpu: (&Env, &RoutingTable),
+    resp: &mut Resp,
+    id: CommandId,
+    plan: Plan,
+    parts: &Parts,
+) -> Narrowed {
+    if matches!(id, CommandId::Dbsize | CommandId::Keys | CommandId::Scan) && resp.scope == Scope::Shard {
+        narrow_to_shard(cpu, resp, id, plan, parts)
+    } else {
+        Narrowed::Run(plan, None)
     }
+}
 
-    /// Iterates over the groups of this CPU's shard, in slot order.
-    ///
-    /// A lost or unformed group belongs to every shard, so that enumeration fails instead of omitting its keys. A split partition
-    /// is enumerated as a whole, by the leader of its first slot.
-    pub(crate) fn shard_groups(&self) -> impl Iterator<Item = GroupId> {
-        let table = self.router.table();
-        let owner = |first: GroupId| table.groups_of(first).next().map_or(first, |(group, _)| group);
-        self.facts.groups().filter(move |group| match table.route(owner(*group)) {
-            Route::Led(leader) => leader == self.facts.node && self.facts.home_of(*group) == self.id,
-            Route::Unformed | Route::Lost(_) => true,
-        })
+#[cold]
+fn narrow_to_shard(
+    (env, table): (&Env, &RoutingTable),
+    resp: &mut Resp,
+    id: CommandId,
+    plan: Plan,
+    parts: &Parts,
+) -> Narrowed {
+    // Version 1 nodes advertise a port in both roles, so a client that asked one may not know every master.
+    if env.shared.feature_version() == FeatureVersion::V1 {
+        return Narrowed::Run(plan, None);
     }
+    let mut groups: Vec<GroupId> = shard_groups(env, table).collect();
+    if let Plan::Parts { level, shape: Shape::Scan { filter, .. } } = plan {
+        let slots = env.facts.placement.slots();
+        let part = parts.get(0);
 
-    /// Restricts the plan of command `id` to the scope of the connection.
-    #[inline]
-    pub(crate) fn narrow(&mut self, conn: ConnId, id: CommandId, plan: Plan, parts: &Parts) -> Narrowed {
-        if matches!(id, CommandId::Dbsize | CommandId::Keys | CommandId::Scan) && self.scope_of(conn) == Scope::Shard {
-            self.narrow_to_shard(conn, id, plan, parts)
-        } else {
-            Narrowed::Run(plan, None)
+        if part.slot == Slot(0) && Command::decode(part.command).is_ok_and(|scan| scan.number == 0) {
+            resp.scan_groups.clone_from(&groups);
         }
+        // Keep groups that have moved away: the scan of their new leader may already be past them.
+        groups.extend_from_slice(&resp.scan_groups);
+        let current = slots.group_of(part.slot);
+        let next = groups.iter().filter(|group| **group > current).min();
+        let next_group = next.map_or(Slot(0), |group| slots.slots_of(*group).first);
+        if groups.contains(&current) {
+            return Narrowed::Run(Plan::Parts { level, shape: Shape::Scan { next_group, filter } }, None);
+        }
+        // The cursor at the start of a slot is the slot number.
+        let cursor = next_group.0.to_string();
+        return Narrowed::Empty(format!("*2\r\n${}\r\n{cursor}\r\n*0\r\n", cursor.len()));
     }
-
-    #[cold]
-    fn narrow_to_shard(&mut self, conn: ConnId, id: CommandId, plan: Plan, parts: &Parts) -> Narrowed {
-        // Version 1 nodes advertise a port in both roles, so a client that asked one may not know every master.
-        if self.shared.feature_version() == FeatureVersion::V1 {
-            return Narrowed::Run(plan, None);
-        }
-        let mut groups: Vec<GroupId> = self.shard_groups().collect();
-        if let Plan::Parts { level, shape: Shape::Scan { filter, .. } } = plan {
-            let slots = self.facts.placement.slots();
-            let part = parts.get(0);
-            if let Some(resp) = self.conns.resp_mut(conn) {
-                if part.slot == Slot(0) && Command::decode(part.command).is_ok_and(|scan| scan.number == 0) {
-                    resp.scan_groups.clone_from(&groups);
-                }
-                // Keep groups that have moved away: the scan of their new leader may already be past them.
-                groups.extend_from_slice(&resp.scan_groups);
-            }
-            let current = slots.group_of(part.slot);
-            let next = groups.iter().filter(|group| **group > current).min();
-            let next_group = next.map_or(Slot(0), |group| slots.slots_of(*group).first);
-            if groups.contains(&current) {
-                return Narrowed::Run(Plan::Parts { level, shape: Shape::Scan { next_group, filter } }, None);
-            }
-            // The cursor at the start of a slot is the slot number.
-            let cursor = next_group.0.to_string();
-            return Narrowed::Empty(format!("*2\r\n${}\r\n{cursor}\r\n*0\r\n", cursor.len()));
-        }
-        if groups.is_empty() {
-            return Narrowed::Empty(if id == CommandId::Dbsize { ":0\r\n" } else { "*0\r\n" }.to_owned());
-        }
-        Narrowed::Run(plan, Some(groups))
+    if groups.is_empty() {
+        return Narrowed::Empty(if id == CommandId::Dbsize { ":0\r\n" } else { "*0\r\n" }.to_owned());
     }
+    Narrowed::Run(plan, Some(groups))
 }

@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 
-use quorate_engine::time::Instant;
-
+use super::native::Native;
+use super::resp::Resp;
 use crate::io::transport::ConnId;
 use crate::server::access::User;
 use crate::server::access::in_use::RightsInUse;
-
-use super::native::Native;
-use super::resp::Resp;
 
 /// One connection.
 #[derive(Debug)]
@@ -110,8 +107,14 @@ impl Conns {
         self.rows[id.index()].take().map(|(_, conn)| conn)
     }
 
-    pub(crate) fn has_busy_native_client(&self, now: Instant) -> bool {
-        self.rows.iter().flatten().any(|(_, conn)| matches!(conn, Conn::Native(native) if native.is_busy_client(now)))
+    /// Returns the RESP connection whose request is being handled.
+    #[inline]
+    pub(crate) fn client(&mut self, id: ConnId) -> &mut Resp {
+        self.resp_mut(id).expect("the transport reports a close only between inputs")
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ConnId, &Conn)> {
+        self.rows.iter().flatten().map(|(id, conn)| (*id, conn))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (ConnId, &mut Conn)> {

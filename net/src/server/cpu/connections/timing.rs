@@ -9,11 +9,12 @@ use quorate_engine::machine::extension::Extension;
 use quorate_engine::router::{Effect, leaders};
 use quorate_engine::time::Instant;
 
+use super::admission::Admission;
 use crate::io::clock;
 use crate::io::transport::ConnId;
 use crate::server::access::needs::name_of_op;
 use crate::server::context::slow_log::{ShortKey, SlowRequest};
-use crate::server::cpu::front::Front;
+use crate::server::cpu::env::Env;
 
 /// Finished requests that wait for the end of the turn.
 const BATCH_LEN: usize = 256;
@@ -49,6 +50,12 @@ impl Stamp {
         let is_plain = command.op.writes_keys() || command.op.reads_keys();
         Self { at_us: wrapped_us(now), op: if is_plain { Some(command.op) } else { measured_op(command) } }
     }
+
+    #[inline]
+    pub(super) fn started(self) -> Option<(Effect, Started)> {
+        let effect = if self.op?.is_write() { Effect::Write } else { Effect::None };
+        Some((effect, Started { at_us: self.at_us, name: native_name(self.op?), key: ShortKey::default() }))
+    }
 }
 
 /// Returns the operation that a command is measured under: that of the first command in it, if it is an envelope.
@@ -73,32 +80,25 @@ impl Timings {
     }
 
     #[inline]
-    pub(crate) fn push(&mut self, conn: ConnId, effect: Effect, started: &Started) {
+    pub(crate) fn push(
+        &mut self,
+        (env, admission): (&Env, &Admission),
+        conn: ConnId,
+        effect: Effect,
+        started: &Started,
+    ) {
         self.finished.push((conn, effect, *started));
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.finished.len() >= BATCH_LEN
-    }
-}
-
-impl Front {
-    #[inline]
-    pub(crate) fn time_native(&mut self, conn: ConnId, Stamp { at_us, op }: Stamp) {
-        let Some(op) = op else { return };
-        let effect = if op.is_write() { Effect::Write } else { Effect::None };
-        self.timings.push(conn, effect, &Started { at_us, name: native_name(op), key: ShortKey::default() });
-        if self.timings.is_full() {
-            self.record_timings();
+        if self.finished.len() >= BATCH_LEN {
+            self.record(env, admission);
         }
     }
 
-    pub(crate) fn record_timings(&mut self) {
-        let finished = &self.timings.finished;
+    pub(crate) fn record(&mut self, env: &Env, admission: &Admission) {
+        let finished = &self.finished;
         if finished.is_empty() {
             return;
         }
-        let (now_us, counters, mut slowest_us) = (wrapped_us(clock::now()), self.shared.counters(self.id), 0);
+        let (now_us, counters, mut slowest_us) = (wrapped_us(clock::now()), env.shared.counters(env.id), 0);
         let latency_us = |started: &Started| u64::from(now_us.wrapping_sub(started.at_us));
         for same in finished.chunk_by(|one, two| (one.1, one.2.at_us) == (two.1, two.2.at_us)) {
             let (_, effect, started) = &same[0];
@@ -106,20 +106,20 @@ impl Front {
             histogram.record(latency_us(started), same.len() as u64);
             slowest_us = latency_us(started).max(slowest_us);
         }
-        let threshold_us = u64::try_from(self.shared.slow_log.threshold_us()).unwrap_or(u64::MAX);
+        let threshold_us = u64::try_from(env.shared.slow_log.threshold_us()).unwrap_or(u64::MAX);
         if slowest_us >= threshold_us {
             let unix_seconds = clock::wall_clock_ns() / 1_000_000_000;
             let slow = finished.iter().filter(|(_, _, started)| latency_us(started) >= threshold_us);
-            self.shared.slow_log.record(slow.map(|(conn, _, started)| SlowRequest {
+            env.shared.slow_log.record(slow.map(|(conn, _, started)| SlowRequest {
                 unix_seconds,
                 latency_us: latency_us(started),
                 name: started.name,
                 key: started.key,
-                client: self.client_number(*conn),
-                address: self.admission.address_of(*conn),
+                client: env.client_id(*conn),
+                address: admission.address_of(*conn),
             }));
         }
-        self.timings.finished.clear();
+        self.finished.clear();
     }
 }
 

@@ -13,17 +13,14 @@ use std::collections::BTreeMap;
 
 use quorate_engine::ids::EntryId;
 use quorate_engine::machine::extension::transaction::{COMMANDS_MAX, Transaction};
-use quorate_engine::router::Effect;
+use quorate_engine::serving::Response;
 
-use super::resp::{Step, Wish};
 use super::write_options::is_request_id;
-use crate::io::transport::ConnId;
 use crate::protocol::resp::plan::{Context, Parts, Plan, PlanError, Scope};
 use crate::protocol::resp::render::QueuedReply;
 use crate::protocol::resp::{Args, CommandId, CommandSpec};
-use crate::server::cpu::Cpu;
 use crate::server::cpu::commands::plan;
-use crate::server::cpu::requests::outcome::Ending;
+use crate::server::cpu::env::{Env, STOPPING};
 
 const BYTES_MAX: usize = 16 << 20;
 const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -60,7 +57,7 @@ enum Queued {
 }
 
 /// What a command of a transaction leads to.
-enum Action {
+pub(crate) enum Action {
     Reply(&'static str),
     Refuse(String),
     Run(Plan),
@@ -107,21 +104,53 @@ impl TransactionState {
 
     /// Takes the outcome of the `WATCH` in flight (I2).
     #[cold]
-    pub(crate) fn finish_watch(&mut self, ending: &Ending<'_>) {
+    pub(crate) fn finish_watch(&mut self, response: &Response<'_>) {
         let keys = core::mem::take(&mut self.watching);
-        let Ending::Done { about, index, .. } = ending else {
+        let Response::Done(at, _) = response else {
             if !self.has_watches() {
                 self.scope = Scope::default();
             }
             return self.fail();
         };
         for key in keys {
-            self.watched.entry(key).or_insert(EntryId { epoch: about.epoch, index: *index });
+            self.watched.entry(key).or_insert(at.id);
         }
     }
 
-    fn handle(&mut self, spec: &'static CommandSpec, args: Args<'_>, context: &Context, parts: &mut Parts) -> Action {
+    /// Takes back a `WATCH` that has to wait (I3).
+    pub(crate) fn cancel_watch(&mut self) {
+        self.watching.clear();
+    }
+
+    /// Whether `EXEC` would be logged.
+    pub(crate) fn may_write(&self) -> bool {
+        self.has_writes || self.has_watches()
+    }
+
+    /// `REQUEST.ID` and `CLIENT CACHING` before `MULTI` apply to the whole transaction.
+    pub(crate) fn set_options(&mut self, request_id: Option<Vec<u8>>, is_tracked: bool) {
+        if !self.is_open() {
+            (self.request_id, self.is_tracked) = (request_id, is_tracked);
+        }
+    }
+
+    pub(crate) fn options(&self) -> (Option<Vec<u8>>, bool) {
+        (self.request_id.clone(), self.is_tracked)
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        env: &Env,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        parts: &mut Parts,
+    ) -> Action {
+        let context = &env.plan_context(parts);
         let result = match (spec.name, self.is_open()) {
+            ("exec", true) | ("watch", _) if env.is_stopping => {
+                self.fail();
+                return Action::Refuse(STOPPING.into());
+            }
             ("multi", true) => return Action::Refuse("ERR MULTI calls can not be nested".into()),
             ("watch", true) => return Action::Refuse("ERR WATCH inside MULTI is not allowed".into()),
             ("exec", false) => return Action::Refuse("ERR EXEC without MULTI".into()),
@@ -209,72 +238,8 @@ impl TransactionState {
     }
 }
 
-/// Whether a command is for [`Cpu::transact`] even outside of a transaction.
+/// Whether a command begins or ends a transaction, or watches keys.
 #[inline]
 pub(crate) fn is_control(spec: &CommandSpec) -> bool {
     spec.id == CommandId::UNLISTED && matches!(spec.name, "multi" | "exec" | "discard" | "watch" | "unwatch")
-}
-
-impl Cpu {
-    /// Handles a transaction command, or any command after `MULTI`.
-    #[inline(never)]
-    pub(crate) fn transact(
-        &mut self,
-        conn: ConnId,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-        (is_wanted, is_tracked): (bool, bool),
-    ) -> Step {
-        if self.must_stall(conn, spec) {
-            return Step::Stall;
-        }
-        let context = self.plan_context();
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return Step::Close };
-        let (state, request_id) = (&mut resp.transaction, resp.brings.take_request());
-        let is_exec = state.is_open() && spec.name == "exec";
-        if !state.is_open() {
-            // `REQUEST.ID` and `CLIENT CACHING` before `MULTI` apply to the whole transaction.
-            (state.request_id, state.is_tracked) = (request_id, is_tracked);
-        }
-        let action = if self.front.is_stopping && (is_exec || spec.name == "watch") {
-            state.fail();
-            Action::Refuse("UNAVAILABLE this node is shutting down; connect to another node".into())
-        } else {
-            state.handle(spec, args, &context, &mut self.parts)
-        };
-        let finished = if is_exec { core::mem::take(state) } else { TransactionState::default() };
-        match action {
-            Action::Run(plan) => {
-                resp.brings.set_request(finished.request_id.clone());
-                let parts = core::mem::take(&mut self.parts);
-                let step = self.run_plan(conn, Wish::new(plan, spec, (is_wanted, finished.is_tracked)), &parts);
-                self.parts = parts;
-                if let (Step::Stall, Some(resp)) = (&step, self.front.conns.resp_mut(conn)) {
-                    // I3. A `WATCH` is simply planned again.
-                    resp.transaction.watching.clear();
-                    if is_exec {
-                        resp.transaction = finished;
-                    }
-                }
-                return step;
-            }
-            _ if !is_wanted => {}
-            Action::Reply(text) => self.front.reply_now(conn, |out| out.simple(text)),
-            Action::Refuse(text) => self.front.reply_now(conn, |out| out.error(&text)),
-        }
-        Step::Handled
-    }
-
-    /// Whether a command must wait, as far as that is known before the cost of planning it.
-    fn must_stall(&mut self, conn: ConnId, spec: &CommandSpec) -> bool {
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return false };
-        match spec.name {
-            "watch" => !resp.replies.is_empty(),
-            "exec" if resp.transaction.has_writes || resp.transaction.has_watches() => {
-                self.has_to_wait(conn, Effect::Write) || self.front.is_held_back(conn, CommandId::Set.spec())
-            }
-            "exec" => self.has_to_wait(conn, Effect::None),
-            _ => false,
-        }
-    }
 }

@@ -7,24 +7,25 @@ use crate::protocol::resp::session::{
     AclLogEntry, AclLogRecord, ClientRecord, ConfigError, Password, Pause, RoleReport, ServerView, Settings,
 };
 use crate::server::context::{Counters, slow_log};
-
-use crate::server::cpu::front::Front;
+use crate::server::cpu::env::Env;
+use crate::server::cpu::peers::Peers;
 
 /// What `CONFIG GET` shows in place of the password.
 const HIDDEN: &str = "(hidden)";
 
 /// A session's access to the node while it handles a request.
-pub(crate) struct View<'a> {
-    front: &'a Front,
+pub(crate) struct SessionView<'a> {
+    env: &'a Env,
+    peers: &'a Peers,
 }
 
-impl<'a> View<'a> {
-    pub(crate) fn new(front: &'a Front) -> Self {
-        Self { front }
+impl<'a> SessionView<'a> {
+    pub(crate) fn new(env: &'a Env, peers: &'a Peers) -> Self {
+        Self { env, peers }
     }
 }
 
-impl ServerView for View<'_> {
+impl ServerView for SessionView<'_> {
     fn now_us(&self) -> u64 {
         clock::wall_clock_ns() / 1000
     }
@@ -34,19 +35,19 @@ impl ServerView for View<'_> {
     }
 
     fn role(&self) -> RoleReport {
-        let peers = self.front.peers.states().filter(|(_, _, is_up)| *is_up).filter_map(|(node, _, _)| {
-            let at = self.front.members.addresses(node)?;
+        let peers = self.peers.states().filter(|(_, _, is_up)| *is_up).filter_map(|(node, _, _)| {
+            let at = self.env.members.addresses(node)?;
             Some((at.host.clone(), at.resp_port, 0))
         });
         RoleReport::Leader { offset: 0, followers: peers.collect() }
     }
 
     fn password(&self) -> Option<Password> {
-        *self.front.shared.password.read()
+        *self.env.shared.password.read()
     }
 
     fn set_password(&mut self, password: Option<Password>) {
-        *self.front.shared.password.write() = password;
+        *self.env.shared.password.write() = password;
     }
 
     fn has_users(&self) -> bool {
@@ -55,33 +56,33 @@ impl ServerView for View<'_> {
 
     fn authenticate(&self, user: &[u8], password: &[u8]) -> bool {
         // The core store of a node that is starting may hold users that have been deleted since.
-        !self.is_loading_users() && self.front.users.authenticate(user, password).is_some()
+        !self.is_loading_users() && self.env.users.authenticate(user, password).is_some()
     }
 
     fn is_loading_users(&self) -> bool {
-        self.front.run.is_none()
+        self.env.own.is_none()
     }
 
     fn user_of(&self, client: u64) -> Option<String> {
-        self.front.shared.client_users.get(&client).map(|user| user.clone())
+        self.env.shared.client_users.get(&client).map(|user| user.clone())
     }
 
     fn visit_clients(&self, visit: &mut dyn FnMut(&ClientRecord)) {
-        let mut ids: Vec<u64> = self.front.shared.clients.iter().map(|row| *row.key()).collect();
+        let mut ids: Vec<u64> = self.env.shared.clients.iter().map(|row| *row.key()).collect();
         ids.sort_unstable();
         for id in ids {
-            if let Some(row) = self.front.shared.clients.get(&id) {
+            if let Some(row) = self.env.shared.clients.get(&id) {
                 visit(&row);
             }
         }
     }
 
     fn record_client(&mut self, record: &ClientRecord) {
-        self.front.shared.clients.insert(record.id, record.clone());
+        self.env.shared.clients.insert(record.id, record.clone());
     }
 
     fn close_clients(&mut self, asking: u64, is_meant: &dyn Fn(&ClientRecord) -> bool) -> usize {
-        let shared = &self.front.shared;
+        let shared = &self.env.shared;
         let meant = shared.clients.iter().filter(|row| *row.key() != asking && is_meant(row));
         let meant: Vec<u64> = meant.map(|row| *row.key()).collect();
         let count = meant.len();
@@ -91,21 +92,21 @@ impl ServerView for View<'_> {
             }
             shared.kills.lock().extend(meant);
             shared.kill_count.fetch_add(1, Ordering::Release);
-            self.front.mailboxes.wake_all();
+            shared.exchange.wake_cpus();
         }
         count
     }
 
     fn pause(&mut self, pause: Pause) {
-        self.front.shared.pause(pause);
+        self.env.shared.pause(pause);
     }
 
     fn unpause(&mut self) {
-        self.front.shared.unpause();
+        self.env.shared.unpause();
     }
 
     fn visit_settings(&self, visit: &mut dyn FnMut(&str, &str)) {
-        let settings = &self.front.facts.settings;
+        let settings = &self.env.facts.settings;
         let password = self.password().map_or("", |_| HIDDEN);
         visit("appendonly", "no");
         visit("save", "");
@@ -117,8 +118,8 @@ impl ServerView for View<'_> {
         visit("port", &settings.listen().resp.port().to_string());
         visit("proto-max-bulk-len", &settings.limits().value_bytes_max.to_string());
         visit("requirepass", password);
-        visit("slowlog-log-slower-than", &self.front.shared.slow_log.threshold_us().to_string());
-        visit("slowlog-max-len", &self.front.shared.slow_log.len_max().to_string());
+        visit("slowlog-log-slower-than", &self.env.shared.slow_log.threshold_us().to_string());
+        visit("slowlog-max-len", &self.env.shared.slow_log.len_max().to_string());
         visit("timeout", "0");
         visit("cluster-enabled", "yes");
     }
@@ -153,7 +154,7 @@ impl ServerView for View<'_> {
                 _ => return Err(ConfigError::Unknown { name: (*name).to_owned() }),
             }
         }
-        self.front.shared.slow_log.configure(slow_us, slow_len);
+        self.env.shared.slow_log.configure(slow_us, slow_len);
         if let Some(password) = password {
             self.set_password((!password.is_empty()).then(|| Password::new(password)));
         }
@@ -161,7 +162,7 @@ impl ServerView for View<'_> {
     }
 
     fn reset_statistics(&mut self) {
-        for counters in self.front.shared.all_counters() {
+        for counters in self.env.shared.all_counters() {
             counters.keyspace.reset();
             let Counters { commands, engine_replies, follower_reads, line_reads, connections, .. } = counters;
             for counter in [commands, engine_replies, follower_reads, line_reads, connections] {
@@ -171,7 +172,7 @@ impl ServerView for View<'_> {
     }
 
     fn record_denial(&mut self, entry: AclLogEntry) {
-        self.front.shared.denials.lock().record(AclLogRecord::new(entry));
+        self.env.shared.denials.lock().record(AclLogRecord::new(entry));
     }
 
     fn denials(&self, count: usize) -> Vec<AclLogEntry> {
@@ -179,11 +180,11 @@ impl ServerView for View<'_> {
     }
 
     fn acl_log(&self, count: usize) -> Vec<AclLogRecord> {
-        self.front.shared.denials.lock().newest(count)
+        self.env.shared.denials.lock().newest(count)
     }
 
     fn forget_denials(&mut self) {
-        self.front.shared.denials.lock().clear();
+        self.env.shared.denials.lock().clear();
     }
 }
 

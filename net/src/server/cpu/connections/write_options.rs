@@ -11,32 +11,27 @@ use quorate_engine::machine::request::session_of;
 use quorate_engine::machine::source::source_of;
 use quorate_engine::slots::hash_tag;
 
-use crate::io::transport::ConnId;
-use crate::protocol::resp::Args;
 use crate::protocol::resp::plan::{PlanError, token};
-use crate::protocol::resp::table::CommandId;
-
-use crate::server::cpu::Cpu;
 
 /// Maximum number of fencing tokens per connection.
 const TOKENS_MAX: usize = 64;
 
 /// A connection's fencing tokens and the id of its next request.
 #[derive(Debug, Default)]
-pub(crate) struct Brings {
+pub(crate) struct WriteOptions {
     /// By resource.
     tokens: Vec<(Vec<u8>, EntryId)>,
     request: Option<Vec<u8>>,
 }
 
-impl Brings {
+impl WriteOptions {
     /// Takes the id that was given for the next command.
     pub(crate) fn take_request(&mut self) -> Option<Vec<u8>> {
         self.request.take()
     }
 
-    pub(crate) fn has_request(&self) -> bool {
-        self.request.is_some()
+    pub(crate) fn request(&self) -> Option<&[u8]> {
+        self.request.as_deref()
     }
 
     pub(crate) fn set_request(&mut self, id: Option<Vec<u8>>) {
@@ -53,13 +48,7 @@ impl Brings {
 
     /// Writes the command to `out` in an envelope with its token and request id, if it needs one. Returns whether it
     /// did. `fence` overrides the connection's token.
-    pub(crate) fn put_around(
-        &self,
-        bytes: &[u8],
-        fence: Option<EntryId>,
-        request: Option<&[u8]>,
-        out: &mut Vec<u8>,
-    ) -> bool {
+    pub(crate) fn wrap(&self, bytes: &[u8], fence: Option<EntryId>, request: Option<&[u8]>, out: &mut Vec<u8>) -> bool {
         if self.tokens.is_empty() && fence.is_none() && request.is_none() {
             return false;
         }
@@ -73,8 +62,15 @@ impl Brings {
         true
     }
 
+    /// `REQUEST.ID id`. After an invalid id, the next command is refused.
+    pub(crate) fn use_request_id(&mut self, id: &[u8]) -> Result<(), PlanError> {
+        let valid = Some(id).filter(|id| is_request_id(id));
+        self.request = Some(valid.unwrap_or_default().to_vec());
+        valid.map(drop).ok_or(PlanError::RequestId)
+    }
+
     /// `LEASE.USE resource token | OFF`.
-    fn use_token(&mut self, resource: &[u8], text: &[u8]) -> Result<(), String> {
+    pub(crate) fn use_token(&mut self, resource: &[u8], text: &[u8]) -> Result<(), String> {
         let known = self.tokens.iter().position(|(other, _)| other == resource);
         if text.eq_ignore_ascii_case(b"off") {
             known.map(|known| self.tokens.swap_remove(known));
@@ -92,27 +88,6 @@ impl Brings {
             }
         }
         Ok(())
-    }
-}
-
-impl Cpu {
-    /// Serves the commands that set a fencing token or request id for later writes.
-    pub(crate) fn serve_write_options(&mut self, conn: ConnId, id: CommandId, args: Args<'_>) {
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return };
-        let done = if id == CommandId::LeaseUse {
-            resp.brings.use_token(&args[1], &args[2])
-        } else if is_request_id(&args[1]) {
-            resp.brings.request = Some(args[1].to_vec());
-            Ok(())
-        } else {
-            // The next command is not executed without one.
-            resp.brings.request = Some(Vec::new());
-            Err(PlanError::RequestId.to_string())
-        };
-        self.front.reply_now(conn, |out| match done {
-            Ok(()) => out.ok(),
-            Err(text) => out.error(&text),
-        });
     }
 }
 

@@ -2,62 +2,63 @@
 
 use quorate_engine::router::Route;
 
+use super::CpuView;
 use crate::server::context::census::{Census, GroupCensus, Lead, OtherMember};
-use crate::server::cpu::Cpu;
 
-impl Cpu {
-    /// Returns the state of this CPU's groups. Cost: one pass over them.
-    pub(crate) fn census(&self) -> Census {
-        let front = &self.front;
-        let mut held = self.engine.status();
-        let replicas = front.shared.exchange.quorums.config(&front.facts).replicas();
-        let home = front.home_groups().into_iter();
-        let groups = home.map(|group| {
-            let lead = match front.router.table().route(group) {
-                Route::Unformed => Lead::Unformed,
-                Route::Lost(missing) => Lead::Lost(missing.to_vec()),
-                Route::Led(leader) => {
-                    let is_reached = leader == front.facts.node || front.conn_to_leader(leader, group).is_some();
-                    Lead::Node { leader, is_reached }
-                }
-            };
-            let node = front.facts.node;
-            let news = front.router.table().news(group);
-            let is_member = news.zip(front.run).is_some_and(|(news, own)| news.active.counts(own));
-            // The target of a move adds a replica to a full group.
-            let is_surplus =
-                news.is_some_and(|news| !news.active.has_node(node) && news.active.members.len() >= replicas);
-            let is_rejoining =
-                front.holds(group) && !is_member && !is_surplus && !front.router.table().is_additional(group);
-            let is_led_here = news.zip(front.run).is_some_and(|(news, own)| {
-                let mut configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
-                configs.any(|config| config.leader_replica() == Some(own))
-            });
-            let members = news.iter().flat_map(|news| &news.active.members).filter_map(|member| member.replica());
-            let other = |replica| OtherMember { replica, is_connected: front.peers.conn_to(replica, group).is_some() };
-            let other_members = members.filter(|member| member.node != node).map(other).collect();
-            let position = held.iter().position(|status| status.group == group).filter(|_| front.holds(group));
-            let held = position.map(|position| held.swap_remove(position));
-            GroupCensus {
-                group,
-                loss_gen: front.router.table().loss_gen(group),
-                lead,
-                is_member,
-                is_rejoining,
-                is_led_here,
-                other_members,
-                held,
+/// Returns the state of this CPU's groups. Cost: one pass over them.
+pub(crate) fn take(cpu: CpuView<'_>) -> Census {
+    let mut held = cpu.shard.engine().status();
+    let replicas = cpu.env.shared.exchange.quorums.config(&cpu.env.facts).replicas();
+    let home = cpu.shard.table().groups().filter(|group| cpu.env.owns(*group));
+    let groups = home.map(|group| {
+        let lead = match cpu.shard.table().route(group) {
+            Route::Unformed => Lead::Unformed,
+            Route::Lost(missing) => Lead::Lost(missing.to_vec()),
+            Route::Led(leader) => {
+                let is_reached = leader == cpu.env.facts.node || cpu.peers.conn_for(leader, group).is_some();
+                Lead::Node { leader, is_reached }
             }
+        };
+        let node = cpu.env.facts.node;
+        let news = cpu.shard.table().news(group);
+        let is_member = news.zip(cpu.env.own).is_some_and(|(news, own)| news.active.counts(own));
+        // The target of a move adds a replica to a full group.
+        let is_surplus = news.is_some_and(|news| !news.active.has_node(node) && news.active.members.len() >= replicas);
+        let is_rejoining =
+            cpu.shard.holds(group) && !is_member && !is_surplus && !cpu.shard.table().is_additional(group);
+        let is_led_here = news.zip(cpu.env.own).is_some_and(|(news, own)| {
+            let mut configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
+            configs.any(|config| config.leader_replica() == Some(own))
         });
-        let groups = groups.collect();
-        let is_quiesced =
-            front.is_stopping && !self.engine.has_waiters() && front.awaiting.is_empty() && !self.has_unwritten();
-        Census {
-            run: front.run,
-            groups,
-            is_quiesced,
-            events: self.engine.event_counts(),
-            versions: self.versions.stats(&self.engine),
+        let members = news.iter().flat_map(|news| &news.active.members).filter_map(|member| member.replica());
+        let other = |replica| OtherMember { replica, is_connected: cpu.peers.conn_to(replica, group).is_some() };
+        let other_members = members.filter(|member| member.node != node).map(other).collect();
+        let position = held.iter().position(|status| status.group == group).filter(|_| cpu.shard.holds(group));
+        let held = position.map(|position| held.swap_remove(position));
+        GroupCensus {
+            group,
+            loss_gen: cpu.shard.table().loss_gen(group),
+            lead,
+            is_member,
+            is_rejoining,
+            is_led_here,
+            other_members,
+            held,
         }
+    });
+    let groups = groups.collect();
+    let is_quiesced = cpu.env.is_stopping && !cpu.shard.has_waiters();
+    Census {
+        run: cpu.env.own,
+        groups,
+        is_quiesced,
+        events: cpu.shard.engine().event_counts(),
+        versions: cpu.shard.versions().stats(cpu.shard.engine()),
     }
+}
+
+/// Returns its part of `NODE STATS`.
+pub(crate) fn stats(cpu: CpuView<'_>) -> String {
+    let stats = crate::server::context::census::stats(&take(cpu), cpu.env.counters(), cpu.env.facts.node);
+    serde_json::to_string(&stats).expect("plain data")
 }

@@ -6,18 +6,19 @@
 //! Clients keep one role per address, so a per-CPU port is only ever advertised as a master and replicas are advertised
 //! by their base port. Where a replica needs exactly one master (`NODES`, `SHARDS`), that is CPU 0 of the same node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_engine::ids::{CpuId, GroupId, NodeId};
+use quorate_engine::router::leaders::{self, Leader};
 use quorate_engine::slots::SlotRange;
 
+use super::CpuView;
 use crate::protocol::resp::Encoder;
 use crate::server::context::facts::Facts;
 use crate::server::context::members::Members;
-
 use crate::server::cpu::connections::native::join;
 use crate::server::cpu::connections::scope::Scope;
-use crate::server::cpu::front::Front;
 
 /// A snapshot of the topology, from which `CLUSTER` replies are written.
 pub(crate) struct Map {
@@ -40,15 +41,15 @@ struct Place {
 }
 
 impl Map {
-    pub(crate) fn of(front: &Front) -> Self {
-        let up = front.peers.states().filter(|(_, _, is_up)| *is_up).map(|(node, _, _)| node);
+    pub(crate) fn of(cpu: CpuView<'_>) -> Self {
+        let up = cpu.peers.states().filter(|(_, _, is_up)| *is_up).map(|(node, _, _)| node);
         Self {
-            facts: Arc::clone(&front.facts),
-            members: Arc::clone(&front.members),
-            cpu_counts: front.peers.cpu_counts().collect(),
-            up: up.chain([front.facts.node]).collect(),
-            own: Place { node: front.facts.node, cpu: Some(front.id) },
-            groups: front.router.table().ranges().map(|(group, slots)| (group, slots, holders(front, group))).collect(),
+            facts: Arc::clone(&cpu.env.facts),
+            members: Arc::clone(&cpu.env.members),
+            cpu_counts: cpu.peers.cpu_counts().collect(),
+            up: up.chain([cpu.env.facts.node]).collect(),
+            own: Place { node: cpu.env.facts.node, cpu: Some(cpu.env.id) },
+            groups: cpu.shard.table().ranges().map(|(group, slots)| (group, slots, holders(cpu, group))).collect(),
         }
     }
 
@@ -224,8 +225,8 @@ impl Map {
 }
 
 /// Returns the nodes that hold a group, its leader first.
-fn holders(front: &Front, group: GroupId) -> Vec<NodeId> {
-    let Some(active) = front.router.table().active(group) else { return Vec::new() };
+fn holders(cpu: CpuView<'_>, group: GroupId) -> Vec<NodeId> {
+    let Some(active) = cpu.shard.table().active(group) else { return Vec::new() };
     let followers = active.members.iter().map(|member| member.node).filter(|node| *node != active.leader);
     [active.leader].into_iter().chain(followers).collect()
 }
@@ -234,4 +235,24 @@ fn holders(front: &Front, group: GroupId) -> Vec<NodeId> {
 fn id(place: &Place) -> String {
     let cpu = place.cpu.map_or(0, |cpu| u32::from(cpu.0) + 1);
     format!("{:036x}{:04x}", u32::from(place.node.0), cpu)
+}
+
+/// Answers a client that asks which CPU of which node leads each group.
+pub(crate) fn leader_map(cpu: CpuView<'_>, known_version: u64) -> Vec<u8> {
+    // A node that answers reads from its own memory is where its clients want to be.
+    if !cpu.env.facts.settings.reads_any().is_empty() {
+        return leaders::encode_none();
+    }
+    let (table, own) = (cpu.shard.table(), (cpu.env.facts.node, cpu.env.id));
+    let cpu_counts: BTreeMap<NodeId, u16> = cpu.peers.cpu_counts().chain([(own.0, cpu.env.facts.cpu_count)]).collect();
+    let leader_of = |group| {
+        let node = table.leader(group)?;
+        let leader = (node, Facts::cpu_of(table.first_group(group), *cpu_counts.get(&node)?));
+        Some(if leader == own { Leader::Here } else { Leader::At(leader.0, leader.1) })
+    };
+    leaders::encode(
+        table.version(),
+        known_version,
+        table.ranges().map(|(group, slots)| (slots.first, leader_of(group))),
+    )
 }

@@ -1,23 +1,25 @@
 //! Handles engine events: logs them, times takeovers, and reports to the cluster's event stream.
 
+use std::collections::BTreeMap;
+
 use quorate_engine::control::journal::{Event as Happened, Steps};
+use quorate_engine::control::record::Ask;
 use quorate_engine::ids::{GroupId, ReplicaId};
 use quorate_engine::output::Event;
 use quorate_engine::time::Instant;
 
 use crate::io::clock;
-
-use crate::server::cpu::front::Front;
+use crate::server::cpu::env::Env;
 
 /// When this node took over a group, step by step, on its monotonic clock.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Takeover {
+struct Takeover {
     /// The core's decision arrived.
     began_at: Instant,
     /// Enough others had promised, and the log was here.
     adopted_at: Option<Instant>,
     /// Enough members held the log, no lease remained, and activation was requested from the core.
-    pub(crate) asked_at: Option<Instant>,
+    asked_at: Option<Instant>,
 }
 
 impl Takeover {
@@ -46,9 +48,22 @@ impl Takeover {
     }
 }
 
-impl Front {
-    pub(crate) fn note_event(&mut self, event: &Event) {
-        let cpu = self.id.0;
+/// The takeovers of this CPU that are in progress.
+#[derive(Debug, Default)]
+pub(crate) struct EventLog {
+    takeovers: BTreeMap<GroupId, Takeover>,
+}
+
+impl EventLog {
+    pub(crate) fn record_ask(&mut self, group: GroupId, ask: Ask) {
+        if let Ask::Activate { .. } = ask {
+            self.on_takeover(group, |takeover, now| _ = takeover.asked_at.get_or_insert(now));
+        }
+    }
+
+    #[cold]
+    pub(crate) fn record(&mut self, env: &Env, event: &Event) {
+        let cpu = env.id.0;
         match event {
             Event::Founded { group } => tracing::debug!(cpu, group = group.0, "group founded"),
             Event::TakingOver { group, .. } => {
@@ -59,7 +74,7 @@ impl Front {
             Event::Serving { group, epoch } => match self.takeovers.remove(group) {
                 Some(takeover) => {
                     let steps = takeover.end(cpu, *group, *epoch);
-                    self.shared.exchange.report(Happened::TookOver { group: *group, epoch: *epoch, steps });
+                    env.shared.exchange.report(Happened::TookOver { group: *group, epoch: *epoch, steps });
                 }
                 None => tracing::debug!(cpu, group = group.0, epoch = epoch.0, "group serves"),
             },
@@ -94,67 +109,67 @@ impl Front {
                     "peer violated the replication protocol"
                 );
             }
-            _ => self.note_lost_state(event),
-        }
-    }
-
-    /// Notes what happens to a replica whose state is lost or wrong; the stream of events tells it too.
-    fn note_lost_state(&mut self, event: &Event) {
-        let cpu = self.id.0;
-        match event {
-            Event::Forgotten { group, commit } => {
-                tracing::warn!(
-                    cpu,
-                    group = group.0,
-                    commit = commit.0,
-                    "replica discarded entries that the leader lacks, following accept-loss"
-                );
-                let (group, commit) = (*group, *commit);
-                self.trackers.restart_scan(group);
-                self.report(|replica| Happened::Forgotten { group, replica, commit });
-            }
-            Event::Diverged { group, window } => {
-                tracing::error!(
-                    cpu,
-                    group = group.0,
-                    first = window.first.0,
-                    last = window.last.0,
-                    "replica_diverged: state diverged between these entries; the replica is excluded from quorums \
-                     and reads until resynchronised"
-                );
-                let (group, first, last) = (*group, window.first, window.last);
-                self.report(|replica| Happened::ReplicaDiverged { group, replica, first, last });
-            }
-            Event::Resynchronised { group, at } => {
-                tracing::warn!(
-                    cpu,
-                    group = group.0,
-                    at = at.0,
-                    "replica_resynchronised: the replica copied the leader's state and votes again"
-                );
-                let (group, at) = (*group, *at);
-                self.report(|replica| Happened::ReplicaResynchronised { group, replica, at });
-            }
-            Event::ManualInterventionRequired { group, why } => {
-                tracing::error!(cpu, group = group.0, %why, "manual_intervention_required: this node does not serve the group");
-                let (group, why) = (*group, why.to_string());
-                self.report(|replica| Happened::ManualInterventionRequired { group, replica, why });
-            }
-            _ => tracing::info!(cpu, ?event, "event"),
-        }
-    }
-
-    /// Reports an event about a local replica to the core.
-    fn report(&self, event: impl FnOnce(ReplicaId) -> Happened) {
-        if let Some(run) = self.run {
-            self.shared.exchange.report(event(run));
+            _ => record_lost_state(env, event),
         }
     }
 
     /// Records when a takeover in progress first reaches a step.
-    pub(crate) fn on_takeover(&mut self, group: GroupId, note: impl FnOnce(&mut Takeover, Instant)) {
+    fn on_takeover(&mut self, group: GroupId, note: impl FnOnce(&mut Takeover, Instant)) {
         if let Some(takeover) = self.takeovers.get_mut(&group) {
             note(takeover, clock::now());
         }
+    }
+}
+
+/// Notes what happens to a replica whose state is lost or wrong; the stream of events tells it too.
+fn record_lost_state(env: &Env, event: &Event) {
+    let cpu = env.id.0;
+    match event {
+        Event::Forgotten { group, commit } => {
+            tracing::warn!(
+                cpu,
+                group = group.0,
+                commit = commit.0,
+                "replica discarded entries that the leader lacks, following accept-loss"
+            );
+            let (group, commit) = (*group, *commit);
+
+            report(env, |replica| Happened::Forgotten { group, replica, commit });
+        }
+        Event::Diverged { group, window } => {
+            tracing::error!(
+                cpu,
+                group = group.0,
+                first = window.first.0,
+                last = window.last.0,
+                "replica_diverged: state diverged between these entries; the replica is excluded from quorums \
+                     and reads until resynchronised"
+            );
+            let (group, first, last) = (*group, window.first, window.last);
+            report(env, |replica| Happened::ReplicaDiverged { group, replica, first, last });
+        }
+        Event::Resynchronised { group, at } => {
+            tracing::warn!(
+                cpu,
+                group = group.0,
+                at = at.0,
+                "replica_resynchronised: the replica copied the leader's state and votes again"
+            );
+            let (group, at) = (*group, *at);
+            report(env, |replica| Happened::ReplicaResynchronised { group, replica, at });
+        }
+        Event::ManualInterventionRequired { group, why } => {
+            tracing::error!(cpu, group = group.0, %why, "manual_intervention_required: this node does not serve the group");
+            let (group, why) = (*group, why.to_string());
+            report(env, |replica| Happened::ManualInterventionRequired { group, replica, why });
+        }
+        _ => tracing::info!(cpu, ?event, "event"),
+    }
+}
+
+/// Reports an event about a local replica to the core.
+fn report(env: &Env, event: impl FnOnce(ReplicaId) -> Happened) {
+    if let Some(own) = env.own {
+        env.shared.exchange.report(event(own));
     }
 }

@@ -4,21 +4,19 @@
 use std::fmt::Write as _;
 
 use quorate_engine::GroupState;
-use quorate_engine::engine::Engine;
 use quorate_engine::machine::stats::KeyStats;
 use quorate_engine::wal::Mode;
 
+use super::CpuView;
 use crate::io::clock;
 use crate::program::VERSION;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::session::REDIS_VERSION;
 use crate::server::context::exchange::CorePart;
-
-use crate::server::cpu::connections::scope::Scope;
-use crate::server::cpu::front::Front;
+use crate::server::cpu::connections::scope::{Scope, shard_groups};
 
 /// Writes the lines of one section.
-type Section = fn(&mut String, &Front, &Engine);
+type Section = fn(&mut String, CpuView<'_>);
 
 const SECTIONS: [(&str, Section); 12] = [
     ("Server", server),
@@ -26,7 +24,7 @@ const SECTIONS: [(&str, Section); 12] = [
     ("Memory", memory),
     ("Stats", stats),
     ("Replication", replication),
-    ("CPU", cpu),
+    ("CPU", processor),
     ("Cluster", cluster),
     ("Keyspace", keyspace),
     ("Io", io),
@@ -36,7 +34,7 @@ const SECTIONS: [(&str, Section); 12] = [
 ];
 
 /// Returns the sections asked for; all of them without arguments.
-pub(crate) fn write(front: &Front, engine: &Engine, scope: Scope, args: Args<'_>) -> String {
+pub(crate) fn write(cpu: CpuView<'_>, scope: Scope, args: Args<'_>) -> String {
     let wanted: Vec<String> = args.iter().skip(1).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect();
     let is_all = wanted.is_empty() || wanted.iter().any(|name| ["all", "everything", "default"].contains(&&**name));
     let mut text = String::new();
@@ -47,7 +45,7 @@ pub(crate) fn write(front: &Front, engine: &Engine, scope: Scope, args: Args<'_>
             }
             line(&mut text, format_args!("# {name}"));
             let section = if (name, scope) == ("Keyspace", Scope::Shard) { shard_keyspace } else { section };
-            section(&mut text, front, engine);
+            section(&mut text, cpu);
         }
     }
     text
@@ -59,8 +57,8 @@ fn line(text: &mut String, content: std::fmt::Arguments<'_>) {
     text.push_str("\r\n");
 }
 
-fn server(text: &mut String, front: &Front, _: &Engine) {
-    let facts = &front.facts;
+fn server(text: &mut String, cpu: CpuView<'_>) {
+    let facts = &cpu.env.facts;
     let uptime = clock::now().since(facts.started).as_secs();
     line(text, format_args!("redis_version:{REDIS_VERSION}"));
     line(text, format_args!("quorate_version:{VERSION}"));
@@ -68,7 +66,7 @@ fn server(text: &mut String, front: &Front, _: &Engine) {
     line(text, format_args!("os:{} {}", std::env::consts::OS, std::env::consts::ARCH));
     line(text, format_args!("arch_bits:{}", usize::BITS));
     line(text, format_args!("process_id:{}", std::process::id()));
-    line(text, format_args!("run_id:{:040x}", front.run.map_or(0, |run| run.incarnation.0)));
+    line(text, format_args!("run_id:{:040x}", cpu.env.own.map_or(0, |own| own.incarnation.0)));
     line(text, format_args!("tcp_port:{}", facts.settings.listen().resp.port()));
     line(text, format_args!("uptime_in_seconds:{uptime}"));
     line(text, format_args!("uptime_in_days:{}", uptime / 86_400));
@@ -82,24 +80,24 @@ fn server(text: &mut String, front: &Front, _: &Engine) {
     line(text, format_args!("quorate_durability:{}: an acknowledged write is {promise}", facts.settings.durability()));
 }
 
-fn clients(text: &mut String, front: &Front, _: &Engine) {
-    let shared = &front.shared;
+fn clients(text: &mut String, cpu: CpuView<'_>) {
+    let shared = &cpu.env.shared;
     line(text, format_args!("connected_clients:{}", shared.clients.len()));
-    line(text, format_args!("maxclients:{}", front.facts.settings.limits().clients_len_max));
+    line(text, format_args!("maxclients:{}", cpu.env.facts.settings.limits().clients_len_max));
     line(text, format_args!("blocked_clients:{}", shared.sum(|counters| &counters.under_way)));
 }
 
-fn memory(text: &mut String, front: &Front, _: &Engine) {
-    let used = front.shared.sum(|counters| &counters.used_bytes);
+fn memory(text: &mut String, cpu: CpuView<'_>) {
+    let used = cpu.env.shared.sum(|counters| &counters.used_bytes);
     line(text, format_args!("used_memory:{used}"));
     line(text, format_args!("used_memory_dataset:{used}"));
-    line(text, format_args!("maxmemory:{}", front.facts.settings.node().memory_bytes_max));
+    line(text, format_args!("maxmemory:{}", cpu.env.facts.settings.node().memory_bytes_max));
     line(text, format_args!("maxmemory_policy:noeviction"));
-    line(text, format_args!("quorate_log_memory:{}", front.facts.settings.node().log_bytes));
+    line(text, format_args!("quorate_log_memory:{}", cpu.env.facts.settings.node().log_bytes));
 }
 
-fn stats(text: &mut String, front: &Front, _: &Engine) {
-    let shared = &front.shared;
+fn stats(text: &mut String, cpu: CpuView<'_>) {
+    let shared = &cpu.env.shared;
     line(text, format_args!("total_connections_received:{}", shared.sum(|counters| &counters.connections)));
     line(text, format_args!("total_commands_processed:{}", shared.sum(|counters| &counters.commands)));
     line(text, format_args!("quorate_engine_replies:{}", shared.sum(|counters| &counters.engine_replies)));
@@ -112,15 +110,15 @@ fn stats(text: &mut String, front: &Front, _: &Engine) {
     line(text, format_args!("pubsub_patterns:{}", shared.channels.len(crate::server::context::pubsub::Kind::Pattern)));
 }
 
-fn replication(text: &mut String, front: &Front, engine: &Engine) {
-    let up = front.peers.states().filter(|(_, _, is_up)| *is_up).count();
-    let commit = engine.status().iter().map(|group| group.commit.0).max().unwrap_or(0);
+fn replication(text: &mut String, cpu: CpuView<'_>) {
+    let up = cpu.peers.states().filter(|(_, _, is_up)| *is_up).count();
+    let commit = cpu.shard.engine().status().iter().map(|group| group.commit.0).max().unwrap_or(0);
     line(text, format_args!("role:master"));
     line(text, format_args!("connected_slaves:{up}"));
     line(text, format_args!("master_repl_offset:{commit}"));
 }
 
-fn cpu(text: &mut String, _: &Front, _: &Engine) {
+fn processor(text: &mut String, _: CpuView<'_>) {
     let usage = nix::sys::resource::getrusage(nix::sys::resource::UsageWho::RUSAGE_SELF);
     let Ok(usage) = usage else { return };
     let seconds = |time: nix::sys::time::TimeVal| format!("{}.{:06}", time.tv_sec(), time.tv_usec());
@@ -128,17 +126,17 @@ fn cpu(text: &mut String, _: &Front, _: &Engine) {
     line(text, format_args!("used_cpu_user:{}", seconds(usage.user_time())));
 }
 
-fn cluster(text: &mut String, _: &Front, _: &Engine) {
+fn cluster(text: &mut String, _: CpuView<'_>) {
     line(text, format_args!("cluster_enabled:1"));
 }
 
-fn keyspace(text: &mut String, front: &Front, _: &Engine) {
-    database(text, front.shared.all_counters().map(|counters| counters.keyspace.stats()).sum());
+fn keyspace(text: &mut String, cpu: CpuView<'_>) {
+    database(text, cpu.env.shared.all_counters().map(|counters| counters.keyspace.stats()).sum());
 }
 
-fn shard_keyspace(text: &mut String, front: &Front, engine: &Engine) {
-    let groups: Vec<_> = front.shard_groups().collect();
-    let led = engine.key_stats().filter(|(group, _)| groups.binary_search(group).is_ok());
+fn shard_keyspace(text: &mut String, cpu: CpuView<'_>) {
+    let groups: Vec<_> = shard_groups(cpu.env, cpu.shard.table()).collect();
+    let led = cpu.shard.engine().key_stats().filter(|(group, _)| groups.binary_search(group).is_ok());
     database(text, led.map(|(_, stats)| stats).sum());
 }
 
@@ -149,40 +147,44 @@ fn database(text: &mut String, stats: KeyStats) {
     }
 }
 
-fn io(text: &mut String, front: &Front, _: &Engine) {
-    if let Some(choice) = front.shared.io.get() {
+fn io(text: &mut String, cpu: CpuView<'_>) {
+    if let Some(choice) = cpu.env.shared.io.get() {
         line(text, format_args!("io_driver:{}", choice.driver));
         line(text, format_args!("io_reason:{}", choice.reason));
     }
-    line(text, format_args!("io_cpus:{}", front.facts.cpu_count));
-    line(text, format_args!("io_turns:{}", front.shared.sum(|counters| &counters.turns)));
-    line(text, format_args!("io_cpu:{}", front.id));
+    line(text, format_args!("io_cpus:{}", cpu.env.facts.cpu_count));
+    line(text, format_args!("io_turns:{}", cpu.env.shared.sum(|counters| &counters.turns)));
+    line(text, format_args!("io_cpu:{}", cpu.env.id));
 }
 
-fn core(text: &mut String, front: &Front, _: &Engine) {
-    let nodes: Vec<String> = front.facts.settings.core_nodes().iter().map(ToString::to_string).collect();
+fn core(text: &mut String, cpu: CpuView<'_>) {
+    let nodes: Vec<String> = cpu.env.facts.settings.core_nodes().iter().map(ToString::to_string).collect();
     line(text, format_args!("core_nodes:{}", nodes.join(",")));
-    line(text, format_args!("core_feature_version:{}", front.shared.feature_version()));
-    let part = front.shared.exchange.core().part;
+    line(text, format_args!("core_feature_version:{}", cpu.env.shared.feature_version()));
+    let part = cpu.env.shared.exchange.core().part;
     line(text, format_args!("core_part:{}", part.word()));
     if let CorePart::Voting(era) = part {
         line(text, format_args!("core_era:{era}"));
     }
 }
 
-fn coherence(text: &mut String, front: &Front, _: &Engine) {
-    let reads = front.shared.sum(|counters| &counters.follower_reads);
+fn coherence(text: &mut String, cpu: CpuView<'_>) {
+    let reads = cpu.env.shared.sum(|counters| &counters.follower_reads);
     line(text, format_args!("coherence_follower_reads:{reads}"));
-    line(text, format_args!("coherence_line_reads:{}", front.shared.sum(|counters| &counters.line_reads)));
+    line(text, format_args!("coherence_line_reads:{}", cpu.env.shared.sum(|counters| &counters.line_reads)));
 }
 
-fn quorum(text: &mut String, front: &Front, engine: &Engine) {
-    let groups = engine.status();
-    let led = groups.iter().filter(|group| group.leader == front.facts.node);
+fn quorum(text: &mut String, cpu: CpuView<'_>) {
+    let groups = cpu.shard.engine().status();
+    let led = groups.iter().filter(|group| group.leader == cpu.env.facts.node);
     let serving = led.clone().filter(|group| group.state == GroupState::Serving).count();
-    line(text, format_args!("quorum_partitions:{}", front.facts.placement.slots().partition_count()));
-    line(text, format_args!("quorum_replicas:{}", front.quorum_config().replicas()));
-    line(text, format_args!("quorum_write_quorum:{}", front.highest_write_quorum()));
+    line(text, format_args!("quorum_partitions:{}", cpu.env.facts.placement.slots().partition_count()));
+    line(text, format_args!("quorum_replicas:{}", cpu.env.quorum_config().replicas()));
+    // A group may still have a higher one than is configured.
+    let configs = cpu.shard.table().groups().filter_map(|group| cpu.shard.table().active(group));
+    let write_quorum =
+        configs.map(|config| config.write_quorum).fold(cpu.env.quorum_config().write_quorum(), usize::max);
+    line(text, format_args!("quorum_write_quorum:{write_quorum}"));
     line(text, format_args!("quorum_groups_led_on_this_cpu:{}", led.count()));
     line(text, format_args!("quorum_groups_serving_on_this_cpu:{serving}"));
     line(

@@ -14,24 +14,18 @@
 use core::ops::ControlFlow;
 
 use quorate_engine::entry::{Entry, EntryHeader, EntryKind};
-use quorate_engine::ids::{GroupId, LogIndex};
+use quorate_engine::ids::LogIndex;
 use quorate_engine::machine::answer::AnswerSink;
 use quorate_engine::machine::carried::Carried;
 use quorate_engine::machine::command::{Command, Flags, Op};
 use quorate_engine::machine::extension::Extension;
 use quorate_engine::machine::proposed::ACCEPTED;
-use quorate_engine::output::Token;
-use quorate_engine::router::Executor;
+use quorate_engine::router::Task;
 
-use crate::io::transport::ConnId;
 use crate::protocol::resp::Args;
 use crate::server::cpu::commands::log_args;
-use crate::server::cpu::front::Front;
-use crate::server::cpu::peers::links::RecordKind;
-use crate::server::cpu::requests::origin::Origin;
-use crate::server::cpu::requests::outcome::Ending;
+use crate::server::cpu::origin::Shard;
 use crate::server::cpu::subscriptions::core_events::{SYNTAX, number};
-use crate::server::cpu::{Cpu, Task};
 
 const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 4096;
@@ -45,78 +39,42 @@ struct Page {
     count: u64,
 }
 
-impl Cpu {
-    /// `LOG READ group FROM index [COUNT count]`.
-    pub(crate) fn serve_log_read(&mut self, conn: ConnId, args: Args<'_>) {
-        let asked = self.front.group_named(&args[2]).and_then(|group| Ok((group, Page::read(args)?)));
-        let (group, page) = match asked {
-            Ok(asked) => asked,
-            Err(text) => return self.front.reply_now(conn, |out| out.error(&text)),
-        };
-        let place = self.expect_answer(conn);
-        let question = page.encode();
-        let slot = self.front.router.table().slots_around(group).first;
-        let task = Task::new(group, slot, &question);
-        self.read_log(Origin::Resp { conn, place, part: 0 }, &task);
-    }
-
-    /// Reads from the log of this node; the task was made by [`Cpu::serve_log_read`].
-    pub(crate) fn read_log(&mut self, origin: Origin, task: &Task<'_>) {
-        let Some(key) = self.front.begin_reading(origin, RecordKind::Log, task) else { return };
-        let mut answer = Vec::new();
-        self.engine.apply_acknowledged(task.group);
-        self.write_log(task.group, Page::decode(task.bytes), &mut answer);
-        self.front.complete(key, &Ending::of_node(&answer));
-    }
-
-    fn write_log(&self, group: GroupId, page: Page, answer: &mut Vec<u8>) {
-        if !self.front.holds(group) && self.engine.successors_of(group).is_none() {
-            let text = format!("ERR this node holds no replica of group {group}");
-            return AnswerSink::into(answer).error(&text);
-        }
-        let (mut count, mut bytes, mut written) = (0, 0, Vec::new());
-        let (mut epoch, mut downtime_ns) = (None, 0);
-        let read = self.engine.read_log(group, page.from, |entry| {
-            if count == page.count || (count > 0 && bytes + entry.body().len() > PAGE_BYTES_MAX) {
-                return ControlFlow::Break(());
-            }
-            (count, bytes) = (count + 1, bytes + entry.body().len());
-            if epoch.replace(entry.id().epoch) != Some(entry.id().epoch) {
-                downtime_ns = self.engine.downtime_ns_at(group, entry.id().index);
-            }
-            write_entry(entry, downtime_ns, &mut AnswerSink::into(&mut written));
-            ControlFlow::Continue(())
-        });
-        match read {
-            Err(error) => AnswerSink::into(answer).error(&format!("ERR {error}")),
-            Ok(commit) => {
-                let sink = &mut AnswerSink::into(answer);
-                sink.map(3);
-                field(sink, "commit", commit.0);
-                field(sink, "next", page.from.0 + count);
-                sink.bulk(b"entries");
-                sink.array(usize::try_from(count).expect("at most COUNT_MAX"));
-                answer.append(&mut written);
-            }
-        }
-    }
+/// Parses `LOG READ group FROM index [COUNT count]` into a query for the CPU that owns the group.
+pub(crate) fn query(args: Args<'_>) -> Result<Vec<u8>, String> {
+    Page::read(args).map(Page::encode)
 }
 
-impl Front {
-    /// Registers a log read as a request in flight, so that the limits on large answers apply. Returns `None` if it was
-    /// refused or passed to the CPU that owns the group.
-    pub(crate) fn begin_reading(&mut self, origin: Origin, kind: RecordKind, task: &Task<'_>) -> Option<Token> {
-        let home = self.facts.home_of(task.group);
-        if home != self.id {
-            self.pass_to_cpu(origin, home, kind, task);
-            return None;
+/// Answers such a query.
+pub(crate) fn read(shard: &Shard, task: &Task<'_>, answer: &mut Vec<u8>) {
+    let (group, page, engine) = (task.group, Page::decode(task.bytes), shard.engine());
+    if !shard.holds(group) && engine.successors_of(group).is_none() {
+        let text = format!("ERR this node holds no replica of group {group}");
+        return AnswerSink::into(answer).error(&text);
+    }
+    let (mut count, mut bytes, mut written) = (0, 0, Vec::new());
+    let (mut epoch, mut downtime_ns) = (None, 0);
+    let read = engine.read_log(group, page.from, |entry| {
+        if count == page.count || (count > 0 && bytes + entry.body().len() > PAGE_BYTES_MAX) {
+            return ControlFlow::Break(());
         }
-        let key = self.begin_task(origin, Executor::Here, task)?;
-        if let Err(failed) = self.check_informed(task.group) {
-            self.complete(key, &Ending::Failed(failed));
-            return None;
+        (count, bytes) = (count + 1, bytes + entry.body().len());
+        if epoch.replace(entry.id().epoch) != Some(entry.id().epoch) {
+            downtime_ns = engine.downtime_ns_at(group, entry.id().index);
         }
-        Some(key)
+        write_entry(entry, downtime_ns, &mut AnswerSink::into(&mut written));
+        ControlFlow::Continue(())
+    });
+    match read {
+        Err(error) => AnswerSink::into(answer).error(&format!("ERR {error}")),
+        Ok(commit) => {
+            let sink = &mut AnswerSink::into(answer);
+            sink.map(3);
+            field(sink, "commit", commit.0);
+            field(sink, "next", page.from.0 + count);
+            sink.bulk(b"entries");
+            sink.array(usize::try_from(count).expect("at most COUNT_MAX"));
+            answer.append(&mut written);
+        }
     }
 }
 

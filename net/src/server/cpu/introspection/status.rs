@@ -3,81 +3,60 @@
 use quorate_engine::ids::{Incarnation, NodeId};
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::router::{Route, RoutingTable};
+use quorate_engine::serving::incarnation_names;
 use quorate_engine::{GroupState, GroupStatus, MemberStatus, Standing};
 
+use super::CpuView;
+use super::cluster::Map;
 use crate::protocol::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
 use crate::protocol::resp::Encoder;
 use crate::server::context::exchange::CorePart;
 
-use super::cluster::Map;
-use crate::server::context::census::incarnation_names;
-use crate::server::cpu::Cpu;
-
-/// What is shown of the state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum View {
-    /// All of it, as one JSON object.
-    Node,
-    /// Positions of the logs.
-    Log,
-    /// Digests.
-    Digest,
-    /// One JSON object of [`Stats`](crate::protocol::report::stats::Stats) per CPU.
-    Stats,
-}
-
-impl Cpu {
-    /// Returns the node, and the groups of this CPU, as one JSON object.
-    pub(crate) fn local_status(&self) -> String {
-        let front = &self.front;
-        let facts = &front.facts;
-        let entry = |node, incarnation: Option<Incarnation>, is_up| NodeEntry {
-            id: node,
-            incarnation: incarnation.map(|incarnation| incarnation.0),
-            state: if is_up { UP } else { UNREACHABLE }.to_owned(),
-            address: Map::of(front).resp_address(NodeId(node)),
-            error: None,
-            note: None,
-        };
-        let own = entry(facts.node.0, front.run.map(|run| run.incarnation), true);
-        let cached = &facts.settings.node().cache;
-        let cached = (!cached.is_empty())
-            .then(|| format!("a cache: it holds no group, and keeps copies of {}", cached.join(" ")));
-        let exchange = &front.shared.exchange;
-        let drain = exchange.is_draining(facts.node).then(|| DRAIN_NOTE.to_owned());
-        let notes: Vec<String> =
-            [front.shared.conflict.describe(), drain, cached, note(exchange.core().part, facts.node)]
-                .into_iter()
-                .flatten()
-                .collect();
-        let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
-        let others = front.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
-        let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();
-        nodes.sort_by_key(|node| node.id);
-        let groups = self.engine.status();
-        let groups = groups.iter().filter(|status| front.may_hold(status.group));
-        let mut groups: Vec<GroupEntry> =
-            groups.map(|status| group(status, front.router.table(), front.run.is_some())).collect();
-        groups.sort_by_key(|group| group.group);
-        let io = front.shared.io.get();
-        let report = Report {
-            cluster: facts.settings.cluster().id.clone(),
-            node: facts.node.0,
-            io_driver: io.map(|choice| choice.driver.to_string()),
-            io_reason: io.map(|choice| choice.reason.clone()),
-            durability: facts.settings.durability().to_owned(),
-            loss_gen: front
-                .router
-                .table()
-                .groups()
-                .map(|group| front.router.table().loss_gen(group))
-                .max()
-                .unwrap_or_default(),
-            nodes,
-            groups,
-        };
-        serde_json::to_string(&report).expect("plain data")
-    }
+/// Returns the node, and the groups of this CPU, as one JSON object.
+pub(crate) fn report(cpu: CpuView<'_>) -> String {
+    let facts = &cpu.env.facts;
+    let entry = |node, incarnation: Option<Incarnation>, is_up| NodeEntry {
+        id: node,
+        incarnation: incarnation.map(|incarnation| incarnation.0),
+        state: if is_up { UP } else { UNREACHABLE }.to_owned(),
+        address: Map::of(cpu).resp_address(NodeId(node)),
+        error: None,
+        note: None,
+    };
+    let own = entry(facts.node.0, cpu.env.own.map(|own| own.incarnation), true);
+    let cached = &facts.settings.node().cache;
+    let cached =
+        (!cached.is_empty()).then(|| format!("a cache: it holds no group, and keeps copies of {}", cached.join(" ")));
+    let exchange = &cpu.env.shared.exchange;
+    let drain = exchange.is_draining(facts.node).then(|| DRAIN_NOTE.to_owned());
+    let notes: Vec<String> =
+        [cpu.env.shared.conflict.describe(), drain, cached, note(exchange.core().part, facts.node)]
+            .into_iter()
+            .flatten()
+            .collect();
+    let own = NodeEntry { note: (!notes.is_empty()).then(|| notes.join("; ")), ..own };
+    let others = cpu.peers.states().map(|(node, incarnation, is_up)| entry(node.0, incarnation, is_up));
+    let mut nodes: Vec<NodeEntry> = others.chain([own]).collect();
+    nodes.sort_by_key(|node| node.id);
+    let groups = cpu.shard.engine().status();
+    // A group that the core has not formed yet may come here.
+    let groups =
+        groups.iter().filter(|status| cpu.shard.table().get(status.group).is_none() || cpu.shard.holds(status.group));
+    let mut groups: Vec<GroupEntry> =
+        groups.map(|status| group(status, cpu.shard.table(), cpu.env.own.is_some())).collect();
+    groups.sort_by_key(|group| group.group);
+    let io = cpu.env.shared.io.get();
+    let report = Report {
+        cluster: facts.settings.cluster().id.clone(),
+        node: facts.node.0,
+        io_driver: io.map(|choice| choice.driver.to_string()),
+        io_reason: io.map(|choice| choice.reason.clone()),
+        durability: facts.settings.durability().to_owned(),
+        loss_gen: cpu.shard.table().groups().map(|group| cpu.shard.table().loss_gen(group)).max().unwrap_or_default(),
+        nodes,
+        groups,
+    };
+    serde_json::to_string(&report).expect("plain data")
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
@@ -162,60 +141,64 @@ fn text_of(answer: &[u8]) -> Option<&[u8]> {
     }
 }
 
-impl View {
-    /// Writes the reply. `pattern`: the number of the one group wanted, or empty for all.
-    pub(crate) fn write(self, answers: &[Vec<u8>], pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
-        if self == Self::Stats {
-            let cpus: Vec<&[u8]> = answers.iter().filter_map(|answer| text_of(answer)).collect();
-            return out.bulk(&[b"[", &cpus.join(&b',')[..], b"]"].concat());
-        }
-        // What a node of one CPU says is the reply already.
-        if let (Self::Node, [answer]) = (self, answers)
-            && let Some(text) = text_of(answer)
-        {
-            return out.bulk(text);
-        }
-        let Some(all) = merge(answers) else { return out.error("ERR a CPU of this node gave no report") };
-        if self == Self::Node {
-            return out.text(&serde_json::to_string(&all).expect("plain data"));
-        }
-        let wanted = pattern.first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes));
-        let groups = all.groups.iter().filter(|group| wanted.is_none_or(|wanted| group.group == wanted));
-        let groups: Vec<&GroupEntry> = groups.collect();
-        if let (Some(wanted), true) = (wanted, groups.is_empty()) {
-            return out.error(&format!("ERR this node holds no replica of group {wanted}"));
-        }
-        out.array(groups.len());
-        for group in groups {
-            self.write_group(group, out);
-        }
-    }
+const NO_REPORT: &str = "ERR a CPU of this node gave no report";
 
-    fn write_group(self, group: &GroupEntry, out: &mut Encoder<'_, Vec<u8>>) {
-        let number = |out: &mut Encoder<'_, Vec<u8>>, name, number| {
-            out.text(name);
-            out.count(number);
-        };
-        match self {
-            Self::Digest => {
-                out.map(3);
-                number(out, "group", group.group.into());
-                number(out, "digest_index", group.digest_index);
-                out.text("digest");
-                out.text(&group.digest);
-            }
-            Self::Node | Self::Log | Self::Stats => {
-                out.map(8);
-                number(out, "group", group.group.into());
-                number(out, "epoch", group.epoch);
-                number(out, "leader", group.leader.into());
-                out.text("state");
-                out.text(&group.state);
-                number(out, "first", group.first);
-                number(out, "last", group.last);
-                number(out, "commit", group.commit);
-                number(out, "applied", group.applied);
-            }
-        }
+/// `NODE STATS`: one JSON object per CPU.
+pub(crate) fn write_stats(answers: &[Vec<u8>], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    let cpus: Vec<&[u8]> = answers.iter().filter_map(|answer| text_of(answer)).collect();
+    out.bulk(&[b"[", &cpus.join(&b',')[..], b"]"].concat());
+}
+
+/// `NODE STATUS`: one JSON object.
+pub(crate) fn write_node(answers: &[Vec<u8>], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    match answers {
+        [answer] if let Some(text) = text_of(answer) => out.bulk(text),
+        _ if let Some(all) = merge(answers) => out.text(&serde_json::to_string(&all).expect("plain data")),
+        _ => out.error(NO_REPORT),
+    }
+}
+
+/// `LOG DIGEST`.
+pub(crate) fn write_digests(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    for group in begin_groups(answers, wanted, out) {
+        out.map(3);
+        write_numbers([("group", group.group.into()), ("digest_index", group.digest_index)], out);
+        out.text("digest");
+        out.text(&group.digest);
+    }
+}
+
+/// `LOG STATUS`.
+pub(crate) fn write_logs(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    for GroupEntry { group, epoch, leader, state, first, last, commit, applied, .. } in
+        begin_groups(answers, wanted, out)
+    {
+        out.map(8);
+        write_numbers([("group", group.into()), ("epoch", epoch), ("leader", leader.into())], out);
+        out.text("state");
+        out.text(&state);
+        write_numbers([("first", first), ("last", last), ("commit", commit), ("applied", applied)], out);
+    }
+}
+
+/// Begins a list of the group that is `wanted`, or of all if that is empty. Returns its elements.
+fn begin_groups(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) -> Vec<GroupEntry> {
+    let Some(Report { mut groups, .. }) = merge(answers) else {
+        out.error(NO_REPORT);
+        return Vec::new();
+    };
+    let wanted = wanted.first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
+    groups.retain(|group| wanted.is_none_or(|wanted| group.group == wanted));
+    match wanted {
+        Some(wanted) if groups.is_empty() => out.error(&format!("ERR this node holds no replica of group {wanted}")),
+        _ => out.array(groups.len()),
+    }
+    groups
+}
+
+fn write_numbers<const N: usize>(fields: [(&str, u64); N], out: &mut Encoder<'_, Vec<u8>>) {
+    for (name, number) in fields {
+        out.text(name);
+        out.count(number);
     }
 }

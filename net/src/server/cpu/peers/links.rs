@@ -183,11 +183,6 @@ impl Link {
         }
     }
 
-    /// Wakes the other CPU, without anything for it.
-    pub(crate) fn wake(&self) {
-        self.bell.wake();
-    }
-
     /// Whether records wait here.
     pub(crate) fn has_incoming(&mut self) -> bool {
         !self.incoming.is_empty()

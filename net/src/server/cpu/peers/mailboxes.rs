@@ -67,10 +67,6 @@ impl Mailboxes {
         self.links.iter_mut().for_each(|link| link.flush(self.own));
     }
 
-    pub(crate) fn wake_all(&self) {
-        self.links.iter().for_each(Link::wake);
-    }
-
     /// Whether records wait to be received or sent.
     pub(crate) fn has_records(&mut self) -> bool {
         self.links.iter_mut().any(|link| link.has_incoming() || link.has_backlog())
@@ -79,9 +75,5 @@ impl Mailboxes {
     /// Returns the bytes of large records that a CPU has not taken yet.
     pub(crate) fn large_bytes(&mut self, cpu: CpuId) -> usize {
         link_to(&mut self.links, cpu).large_bytes()
-    }
-
-    pub(crate) fn other_cpus(&self) -> Vec<CpuId> {
-        self.links.iter().map(|link| link.cpu).collect()
     }
 }

@@ -1,58 +1,54 @@
 //! `SINK` commands: the status of this node's database sink, and operator actions on it.
 
+use std::sync::Arc;
+
 use quorate_engine::ids::CpuId;
+use quorate_engine::serving::NO_DATABASE;
 use quorate_engine::sink::{Progress, State as Stage};
 
 use crate::config::{SinkMode, SinkSettings};
 use crate::io::clock;
-use crate::io::transport::ConnId;
 use crate::protocol::resp::Encoder;
 use crate::protocol::resp::table::CommandId;
 use crate::server::context::exchange::FromDatabase;
 use crate::server::context::sink_queue::{Board, Outlet, State};
-use crate::server::cpu::front::Front;
-
-use super::NO_DATABASE;
+use crate::server::cpu::commands::{Context, Served};
 
 /// Maximum number of refused rows to report.
-const TOLD_MAX: usize = 16;
+const SHOWN_MAX: usize = 16;
 
-impl Front {
-    /// Serves `SINK` commands.
-    pub(crate) fn serve_sink(&mut self, conn: ConnId, id: CommandId) {
-        let facts = std::sync::Arc::clone(&self.facts);
-        let shared = std::sync::Arc::clone(&self.shared);
-        let (Some(settings), Some(outlet)) = (facts.settings.sink(), &shared.outlet) else {
-            return self.reply_now(conn, |out| out.error(NO_DATABASE));
-        };
-        match id {
-            CommandId::SinkPause | CommandId::SinkResume => {
-                outlet.pause(id == CommandId::SinkPause);
-                self.reply_now(conn, |out| out.ok());
-            }
-            CommandId::SinkRetry => {
-                let refused = outlet.take_refused();
-                let count = refused.len() as u64;
-                for row in refused {
-                    shared.exchange.post_database(row.cpu, FromDatabase::Again { group: row.group, key: row.key });
-                }
-                shared.exchange.wake_cpus();
-                self.reply_now(conn, |out| out.count(count));
-            }
-            CommandId::SinkLoad | CommandId::SinkOverwrite => {
-                let (word, count) = if id == CommandId::SinkLoad {
-                    (FromDatabase::Load, outlet.sum(|cpu| cpu.unrestored))
-                } else {
-                    (FromDatabase::Overwrite, outlet.progress().len() as u64)
-                };
-                outlet.clear_halts();
-                (0..facts.cpu_count).map(CpuId).for_each(|cpu| shared.exchange.post_database(cpu, word.clone()));
-                shared.exchange.wake_cpus();
-                self.reply_now(conn, |out| out.count(count));
-            }
-            _ => self.reply_now(conn, |out| write_status(settings, outlet, out)),
+/// Serves `SINK` commands.
+pub(crate) fn serve(cx: &mut Context<'_>, id: CommandId) -> Served {
+    let (facts, shared) = (Arc::clone(&cx.env().facts), Arc::clone(&cx.env().shared));
+    let (settings, outlet) = facts.settings.sink().zip(shared.outlet.as_ref()).ok_or(NO_DATABASE)?;
+    match id {
+        CommandId::SinkPause | CommandId::SinkResume => {
+            outlet.pause(id == CommandId::SinkPause);
+            cx.reply(|out| out.ok());
         }
+        CommandId::SinkRetry => {
+            let refused = outlet.take_refused();
+            let count = refused.len() as u64;
+            for row in refused {
+                shared.exchange.post_database(row.cpu, FromDatabase::Again { group: row.group, key: row.key });
+            }
+            shared.exchange.wake_cpus();
+            cx.reply(|out| out.count(count));
+        }
+        CommandId::SinkLoad | CommandId::SinkOverwrite => {
+            let (word, count) = if id == CommandId::SinkLoad {
+                (FromDatabase::Load, outlet.sum(|cpu| cpu.unrestored))
+            } else {
+                (FromDatabase::Overwrite, outlet.progress().len() as u64)
+            };
+            outlet.clear_halts();
+            (0..facts.cpu_count).map(CpuId).for_each(|cpu| shared.exchange.post_database(cpu, word.clone()));
+            shared.exchange.wake_cpus();
+            cx.reply(|out| out.count(count));
+        }
+        _ => cx.reply(|out| write_status(settings, outlet, out)),
     }
+    Ok(())
 }
 
 fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, Vec<u8>>) {
@@ -86,9 +82,9 @@ fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, 
         out.count(number);
     }
     out.text("last_refused");
-    let told = board.refused.iter().rev().take(TOLD_MAX);
-    out.array(told.len());
-    for row in told {
+    let shown = board.refused.iter().rev().take(SHOWN_MAX);
+    out.array(shown.len());
+    for row in shown {
         out.text(&format!("{}: {}", row.key.escape_ascii(), row.why));
     }
     out.text("behind");

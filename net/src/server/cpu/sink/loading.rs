@@ -5,33 +5,29 @@
 //! node with the newest rows sends them to the leader.
 //!
 //! # Bounds
-//! Each group has one page in memory and up to [`UNDER_WAY_MAX`] writes in flight. An unreadable row stops the load,
+//! Each group has one page in memory and up to [`IN_FLIGHT_MAX`] writes in flight. An unreadable row stops the load,
 //! since the sink would later delete a skipped row.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_engine::Level;
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::Answer;
 use quorate_engine::machine::command::{Command, Flags, Op, push_item, resolve_absolute};
 use quorate_engine::machine::stored::{Stored, StoredValue};
-use quorate_engine::sink::{Row, State};
-use quorate_engine::slots::slot_of;
+use quorate_engine::router::RoutingTable;
+use quorate_engine::serving::{Code, Response};
+use quorate_engine::sink::Row;
 use quorate_engine::time::Instant;
 
 use crate::io::clock;
-use crate::protocol::wire::RefusalCode;
 use crate::server::context::sink_queue::{Halt, Page};
-use crate::server::cpu::front::Front;
-use crate::server::cpu::requests::origin::Origin;
-use crate::server::cpu::requests::outcome::Ending;
-use crate::server::cpu::{Cpu, Task};
+use crate::server::cpu::env::Env;
 
 /// Maximum number of writes in flight per group.
-const UNDER_WAY_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 32;
 /// Minimum interval between announcements that there is nothing to load, since an operator may repeat the command.
-const TELL_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const ANNOUNCE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// Bytes of fields that are written at once, with the one that takes it over that.
 const PIECE_BYTES: usize = 4 << 10;
 
@@ -40,7 +36,7 @@ const PIECE_BYTES: usize = 4 << 10;
 pub(crate) struct Loading {
     groups: BTreeMap<GroupId, Load>,
     /// Groups for which this node has nothing to load, and when it last announced that.
-    told: BTreeMap<GroupId, Instant>,
+    announced: BTreeMap<GroupId, Instant>,
     /// Loads that `SINK LOAD` resumes at the page where they stopped.
     suspended: BTreeMap<GroupId, Load>,
     /// Pages that were loaded.
@@ -59,7 +55,7 @@ struct Load {
     last: Option<Row>,
     /// Rows that are to be written.
     rows: VecDeque<Writes>,
-    under_way: usize,
+    in_flight: usize,
     /// Why not all can be loaded.
     halt: Option<Halt>,
 }
@@ -70,169 +66,122 @@ impl Loading {
     }
 
     /// A write has ended.
-    pub(crate) fn note(&mut self, group: GroupId, ending: &Ending<'_>) {
+    pub(crate) fn record_write(&mut self, group: GroupId, response: &Response<'_>) {
         let Some(load) = self.groups.get_mut(&group) else { return };
-        load.under_way = load.under_way.saturating_sub(1);
-        let halt = match ending {
-            Ending::Failed(failed) if matches!(failed.code, RefusalCode::OutOfMemory | RefusalCode::TooLarge) => {
+        load.in_flight = load.in_flight.saturating_sub(1);
+        let halt = match response {
+            Response::Failed(failed) if matches!(failed.code, Code::OutOfMemory | Code::TooLarge) => {
                 Halt::Failed(failed.text.clone())
             }
-            Ending::Failed(failed) => Halt::Retry(failed.text.clone()),
-            Ending::Done { answer, .. } => match Answer::read(answer) {
+            Response::Failed(failed) => Halt::Retry(failed.text.clone()),
+            Response::Done(_, answer) => match Answer::read(answer) {
                 // WRONGTYPE: the key was written since the loss, and that write wins.
                 Some((Answer::Error(text), _)) if !text.starts_with(b"WRONGTYPE") => {
                     Halt::Failed(String::from_utf8_lossy(text).into_owned())
                 }
                 _ => return,
             },
-            Ending::Accepted { .. } => return,
+            Response::Accepted(..) => return,
         };
         load.halt.get_or_insert(halt);
     }
-}
 
-impl Cpu {
-    /// Begins to load the groups whose database waits for an operator.
-    pub(super) fn load(&mut self) {
-        let Some(outflow) = &self.outflow else { return };
-        for progress in outflow.sink.progress() {
-            match progress.state {
-                State::Foreign => {
-                    let loss_gen = self.front.router.table().loss_gen(progress.group);
-                    let load = self.front.loading.suspended.remove(&progress.group);
-                    let load =
-                        load.filter(|load| load.loss_gen == loss_gen).unwrap_or(Load { loss_gen, ..Load::default() });
-                    self.front.loading.groups.entry(progress.group).or_insert(load);
-                }
-                // Others are to know that there is nothing older than the loss in it.
-                State::Following | State::Copying if outflow.is_own => {
-                    let (group, now) = (progress.group, self.front.now);
-                    let told_at = self.front.loading.told.get(&group);
-                    if told_at.is_none_or(|at| now >= at.saturating_add(TELL_AGAIN_AFTER)) {
-                        self.front.loading.told.insert(group, now);
-                        let page = Page { is_old: false, ..self.front.page(group, None) };
-                        self.front.shared.outlet.iter().for_each(|outlet| outlet.read(self.front.id, page.clone()));
-                    }
-                }
-                State::Following | State::Copying | State::Claiming => {}
-            }
+    /// Begins or resumes loading a group whose database waits for an operator.
+    pub(super) fn begin(&mut self, table: &RoutingTable, group: GroupId) {
+        let loss_gen = table.loss_gen(group);
+        let suspended = self.suspended.remove(&group).filter(|load| load.loss_gen == loss_gen);
+        self.groups.entry(group).or_insert(suspended.unwrap_or(Load { loss_gen, ..Load::default() }));
+    }
+
+    /// Tells the other nodes that this node's database has nothing of a group that is older than the loss.
+    pub(super) fn announce_empty(&mut self, env: &Env, table: &RoutingTable, group: GroupId) {
+        if self.announced.get(&group).is_none_or(|at| env.now >= at.saturating_add(ANNOUNCE_AGAIN_AFTER)) {
+            self.announced.insert(group, env.now);
+            super::outlet(env).read(env.id, Page { is_old: false, ..page(env, table, group, None) });
         }
     }
 
-    /// Takes a page of rows, or why there is none.
-    pub(super) fn take_page(&mut self, group: GroupId, rows: Result<Vec<Row>, Halt>) {
-        let Some(load) = self.front.loading.groups.get_mut(&group) else { return };
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        self.groups.keys().copied().collect()
+    }
+
+    /// Returns the next row, or piece of one, to write now.
+    pub(super) fn next_write(&mut self, group: GroupId) -> Option<Vec<u8>> {
+        let load = self.groups.get_mut(&group).filter(|load| load.halt.is_none() && load.in_flight < IN_FLIGHT_MAX)?;
+        loop {
+            if let Some(write) = load.rows.front_mut()?.next() {
+                load.in_flight += 1;
+                return Some(write);
+            }
+            load.rows.pop_front();
+        }
+    }
+
+    /// Takes a page of rows, or why there is none. Returns whether the group is now restored.
+    pub(super) fn take_page(&mut self, table: &RoutingTable, group: GroupId, rows: Result<Vec<Row>, Halt>) -> bool {
+        let Some(load) = self.groups.get_mut(&group) else { return false };
         load.is_reading = false;
         let rows = match rows {
-            // `advance_loading` ends it.
-            Ok(_) if load.loss_gen != self.front.router.table().loss_gen(group) => return,
+            // `advance` ends it.
+            Ok(_) if load.loss_gen != table.loss_gen(group) => return false,
             Ok(rows) => rows,
             Err(halt) => {
                 load.halt = Some(halt);
-                return;
+                return false;
             }
         };
         if rows.is_empty() {
-            self.front.loading.groups.remove(&group);
+            self.groups.remove(&group);
             tracing::info!(group = group.0, "restored the group from the database");
-            if let Some(outflow) = &mut self.outflow {
-                outflow.sink.overwrite(self.front.now, &self.engine, Some(group));
-            }
-            return;
+            return true;
         }
         load.last = rows.last().map(|row| Row { slot: row.slot, key: row.key.clone(), stored: None });
         for Row { key, stored, .. } in rows {
             let Some(stored) = stored else {
                 let why = format!("the stored value of key {} is unreadable; correct or delete it", key.escape_ascii());
                 load.halt = Some(Halt::Failed(why));
-                return;
+                return false;
             };
             if !is_over(&stored) {
                 load.rows.push_back(Writes::new(key, stored));
             }
         }
+        false
     }
 
-    /// Goes on with what is being loaded.
-    pub(super) fn advance_loading(&mut self) {
-        for group in self.front.loading.groups.keys().copied().collect::<Vec<_>>() {
-            while let Some(load) = self.front.loading.groups.get_mut(&group)
-                && load.halt.is_none()
-                && load.under_way < UNDER_WAY_MAX
-                && let Some(row) = load.rows.front_mut()
-            {
-                let Some(write) = row.next() else {
-                    load.rows.pop_front();
-                    continue;
-                };
-                load.under_way += 1;
-                self.write_loaded(group, &write);
-            }
-            let Some(load) = self.front.loading.groups.get_mut(&group) else { continue };
-            if load.under_way > 0 || load.is_reading {
-                continue;
-            }
-            if load.loss_gen != self.front.router.table().loss_gen(group) {
-                load.halt = Some(Halt::Retry(String::from("the group lost data again during the load")));
-            }
-            if let Some(halt) = load.halt.take() {
-                let (loss_gen, last) = (load.loss_gen, load.before.take());
-                let resumed = Load { loss_gen, before: last.clone(), last, ..Load::default() };
-                self.front.loading.groups.remove(&group);
-                match &halt {
-                    Halt::Retry(why) => {
-                        tracing::debug!(group = group.0, why, "the load is suspended");
-                        self.front.loading.suspended.insert(group, resumed);
-                    }
-                    Halt::Failed(why) => tracing::warn!(group = group.0, why, "cannot restore the group"),
+    /// Asks for the next page, or halts, once all writes of the last one have ended.
+    pub(super) fn advance(&mut self, env: &Env, table: &RoutingTable, group: GroupId) {
+        let Some(load) = self.groups.get_mut(&group).filter(|load| load.in_flight == 0 && !load.is_reading) else {
+            return;
+        };
+        if load.loss_gen != table.loss_gen(group) {
+            load.halt = Some(Halt::Retry(String::from("the group lost data again during the load")));
+        }
+        if let Some(halt) = load.halt.take() {
+            let (loss_gen, last) = (load.loss_gen, load.before.take());
+            let resumed = Load { loss_gen, before: last.clone(), last, ..Load::default() };
+            self.groups.remove(&group);
+            match &halt {
+                Halt::Retry(why) => {
+                    tracing::debug!(group = group.0, why, "the load is suspended");
+                    self.suspended.insert(group, resumed);
                 }
-                self.front.shared.outlet.iter().for_each(|outlet| outlet.record_halt(group, halt.clone()));
-                continue;
+                Halt::Failed(why) => tracing::warn!(group = group.0, why, "cannot restore the group"),
             }
-            load.is_reading = true;
-            let after = load.last.take();
-            self.front.loading.loaded += u64::from(after != load.before);
-            load.before.clone_from(&after);
-            let page = self.front.page(group, after);
-            if let Some(outlet) = &self.front.shared.outlet {
-                outlet.read(self.front.id, page);
-            }
+            return super::outlet(env).record_halt(group, halt);
         }
-    }
-
-    /// Writes a row, or a piece of one, to its key's group. The slot is recomputed, since the table may have been
-    /// edited.
-    fn write_loaded(&mut self, loading: GroupId, command: &[u8]) {
-        let write = Command::decode(command).expect("made below");
-        let slot = slot_of(write.routing_key());
-        let group = self.front.router.table().group_of(slot);
-        let (origin, level) = (Origin::Loaded { group: loading }, Level::Restored);
-        if self.engine.serves(group).is_some() {
-            return self.write_here(origin, (group, slot), command, level);
-        }
-        self.execute(origin, &Task { level, ..Task::new(group, slot, command) });
+        load.is_reading = true;
+        let after = load.last.take();
+        self.loaded += u64::from(after != load.before);
+        load.before.clone_from(&after);
+        super::outlet(env).read(env.id, page(env, table, group, after));
     }
 }
 
-impl Front {
-    fn page(&self, group: GroupId, after: Option<Row>) -> Page {
-        // Nodes that are about to become members have files too.
-        let mut members = Vec::new();
-        if let Some(news) = self.router.table().news(group) {
-            let configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
-            members.extend(configs.flat_map(|config| &config.members).map(|member| member.node));
-            members.extend(news.learners.iter().map(|learner| learner.node));
-        }
-        Page {
-            group,
-            slots: self.router.table().slots_around(group),
-            after,
-            is_old: true,
-            node: self.facts.node,
-            loss_gen: self.router.table().loss_gen(group),
-            members,
-        }
-    }
+fn page(env: &Env, table: &RoutingTable, group: GroupId, after: Option<Row>) -> Page {
+    // Nodes that are about to become members have files too.
+    let (members, slots) = (table.holders(group).collect(), table.slots_around(group));
+    Page { group, slots, after, is_old: true, node: env.facts.node, loss_gen: table.loss_gen(group), members }
 }
 
 /// Whether the time of a key has ended meanwhile.

@@ -1,20 +1,14 @@
 //! `SINK PROGRESS`: this node's share of a restore. `quorate sink load` polls it.
 
-use std::sync::Arc;
-
 use quorate_engine::ids::LogIndex;
+use quorate_engine::serving::NO_DATABASE;
 
 use crate::config::DatabaseAddress;
-use crate::io::transport::ConnId;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::table::{Categories, CommandSpec, Flags, Group};
 use crate::server::context::sink_queue::{Halt, Outlet};
-use crate::server::cpu::Cpu;
-use crate::server::cpu::commands::Family;
-use crate::server::cpu::connections::resp::Step;
+use crate::server::cpu::commands::{Context, Family, Served};
 use crate::server::sink::RestoreProgress;
-
-use super::NO_DATABASE;
 
 pub(crate) struct SinkProgress;
 
@@ -28,15 +22,12 @@ impl Family for SinkProgress {
         SPECS
     }
 
-    fn serve(&self, cpu: &mut Cpu, conn: ConnId, _name: &str, _args: Args<'_>) -> Step {
-        let (facts, shared) = (Arc::clone(&cpu.front.facts), Arc::clone(&cpu.front.shared));
-        cpu.front.reply_now(conn, |out| match facts.settings.sink().zip(shared.outlet.as_ref()) {
-            Some((settings, outlet)) => {
-                out.text(&serde_json::to_string(&progress(&settings.database, outlet)).expect("plain data"));
-            }
-            None => out.error(NO_DATABASE),
-        });
-        Step::Handled
+    fn serve(&self, cx: &mut Context<'_>, _name: &str, _args: Args<'_>) -> Served {
+        let (settings, outlet) =
+            cx.env().facts.settings.sink().zip(cx.env().shared.outlet.as_ref()).ok_or(NO_DATABASE)?;
+        let json = serde_json::to_string(&progress(&settings.database, outlet)).expect("plain data");
+        cx.reply(|out| out.text(&json));
+        Ok(())
     }
 }
 

@@ -13,9 +13,9 @@ use serde_json::Value;
 
 use crate::io::transport::{Close, ConnId};
 use crate::protocol::resp::{Args, Encoder, Protocol};
-
-use crate::server::cpu::Cpu;
-use crate::server::cpu::front::Front;
+use crate::server::cpu::connections::Connections;
+use crate::server::cpu::connections::resp::Resp;
+use crate::server::cpu::env::Env;
 
 /// A connection that is pushed events.
 #[derive(Debug)]
@@ -59,92 +59,85 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
-    pub(crate) fn contains(&self, conn: ConnId) -> bool {
-        self.all.iter().any(|watcher| watcher.conn == conn)
+    pub(crate) fn remove(&mut self, conn: ConnId, resp: &mut Resp) {
+        if core::mem::take(&mut resp.is_watching_core) {
+            self.all.retain(|watcher| watcher.conn != conn);
+        }
     }
 
     /// Whether one of them has not been sent everything yet.
     pub(crate) fn has_events_left(&self) -> bool {
         self.has_events_left
     }
-}
 
-impl Cpu {
     /// `CORE EVENTS [FROM index] [COUNT count] [JSON | PUSH]`.
-    pub(crate) fn serve_events(&mut self, conn: ConnId, args: Args<'_>) {
-        match page(args) {
-            Ok(Page { from, form: Form::Push, .. }) => self.watch(conn, from, Filter::All),
-            Ok(page) => {
-                let shared = std::sync::Arc::clone(&self.front.shared);
-                let journal = shared.exchange.journal();
-                let events: Vec<&Recorded> = journal.from(page.from).take(page.count).collect();
-                self.front.reply_now(conn, |out| {
-                    out.array(events.len());
-                    events.iter().for_each(|recorded| write(recorded, page.form, out));
-                });
-            }
-            Err(text) => self.front.reply_now(conn, |out| out.error(&text)),
+    pub(crate) fn serve_events(
+        &mut self,
+        env: &Env,
+        (conns, conn): (&mut Connections, ConnId),
+        args: Args<'_>,
+    ) -> Result<(), String> {
+        let page = page(args)?;
+        if page.form == Form::Push {
+            return self.watch(env, conns, Watcher { conn, next: page.from.max(1), filter: Filter::All });
         }
+        let journal = env.shared.exchange.journal();
+        let events: Vec<&Recorded> = journal.from(page.from).take(page.count).collect();
+        conns.reply_now(conn, |out| {
+            out.array(events.len());
+            events.iter().for_each(|recorded| write(recorded, page.form, out));
+        });
+        Ok(())
     }
 
     /// `CORE.WATCH prefix [FROM index]`.
-    pub(crate) fn serve_watch(&mut self, conn: ConnId, args: Args<'_>) {
+    pub(crate) fn serve_watch(
+        &mut self,
+        env: &Env,
+        (conns, conn): (&mut Connections, ConnId),
+        args: Args<'_>,
+    ) -> Result<(), String> {
         let from = match args.len() {
-            2 => Ok(self.front.shared.exchange.journal().next()),
-            4 if args[2].eq_ignore_ascii_case(b"from") => number(&args[3]),
-            _ => Err(SYNTAX.to_owned()),
+            2 => env.shared.exchange.journal().next(),
+            4 if args[2].eq_ignore_ascii_case(b"from") => number(&args[3])?,
+            _ => return Err(SYNTAX.to_owned()),
         };
-        match from {
-            Ok(from) => self.watch(conn, from, Filter::Keys(args[1].to_vec())),
-            Err(text) => self.front.reply_now(conn, |out| out.error(&text)),
-        }
+        self.watch(env, conns, Watcher { conn, next: from.max(1), filter: Filter::Keys(args[1].to_vec()) })
     }
 
-    fn watch(&mut self, conn: ConnId, from: u64, filter: Filter) {
-        let Some(resp) = self.front.conns.resp_mut(conn) else { return };
+    fn watch(&mut self, env: &Env, conns: &mut Connections, watcher: Watcher) -> Result<(), String> {
+        let resp = conns.table.client(watcher.conn);
         if resp.protocol == Protocol::V2 {
-            let text = "ERR pushed events require RESP3; send HELLO 3 first, or poll with CORE EVENTS FROM index";
-            return self.front.reply_now(conn, |out| out.error(text));
+            return Err(
+                "ERR pushed events require RESP3; send HELLO 3 first, or poll with CORE EVENTS FROM index".into()
+            );
         }
-        let next = from.max(1);
-        self.front.reply_now(conn, |out| out.simple("OK"));
-        self.front.watchers.all.retain(|watcher| watcher.conn != conn);
-        self.front.watchers.all.push(Watcher { conn, next, filter });
-        self.front.push_events();
+        self.remove(watcher.conn, resp);
+        resp.is_watching_core = true;
+        conns.reply_now(watcher.conn, |out| out.simple("OK"));
+        self.all.push(watcher);
+        self.push(env, conns);
+        Ok(())
+    }
+
+    /// Pushes events to all that want them, as far as a turn allows.
+    pub(crate) fn push(&mut self, env: &Env, conns: &mut Connections) {
+        self.has_events_left = false;
+        for watcher in &mut self.all {
+            let journal = env.shared.exchange.journal();
+            watcher.push(conns, &journal);
+            self.has_events_left |= watcher.next < journal.next();
+        }
     }
 }
 
-impl Front {
-    /// Stops pushing events to a connection.
-    pub(crate) fn stop_watching(&mut self, conn: ConnId) {
-        self.watchers.all.retain(|watcher| watcher.conn != conn);
-    }
-
-    /// Pushes events to all that want them; what is left over is pushed with the next chores.
-    pub(crate) fn push_events(&mut self) {
-        self.watchers.has_events_left = false;
-        if self.watchers.all.is_empty() {
+impl Watcher {
+    fn push(&mut self, conns: &mut Connections, journal: &Journal) {
+        let Self { conn, next, filter } = self;
+        if *next >= journal.next() || conns.is_congested(*conn) {
             return;
         }
-        let shared = std::sync::Arc::clone(&self.shared);
-        let journal = shared.exchange.journal();
-        let mut watchers = core::mem::take(&mut self.watchers.all);
-        for watcher in &mut watchers {
-            self.push_to(watcher, &journal);
-        }
-        self.watchers.all = watchers;
-    }
-
-    fn push_to(&mut self, watcher: &mut Watcher, journal: &Journal) {
-        let Watcher { conn, next, filter } = watcher;
-        if *next >= journal.next() {
-            return;
-        }
-        if self.is_above_high_water(*conn) {
-            self.watchers.has_events_left = true;
-            return;
-        }
-        let Ok(buffer) = self.outbox.buffer(*conn) else { return self.outbox.close(*conn, Close::Now) };
+        let Ok(buffer) = conns.outbox.buffer(*conn) else { return conns.outbox.close(*conn, Close::Now) };
         let out = &mut Encoder::new(buffer.as_vec(), Protocol::V3);
         if *next < journal.first() {
             out.push(3);
@@ -172,7 +165,6 @@ impl Front {
                 (Filter::Keys(_), _) => {}
             }
         }
-        self.watchers.has_events_left |= *next < journal.next();
     }
 }
 

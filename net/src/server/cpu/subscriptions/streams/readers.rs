@@ -19,15 +19,15 @@ use quorate_engine::changes::ChangeId;
 use quorate_engine::ids::GroupId;
 use quorate_engine::time::Instant;
 
+use super::codec::{Scanned, Stream};
 use crate::io::transport::ConnId;
-
-use super::told::{Stream, Told};
+use crate::server::cpu::env::Env;
 
 /// Maximum number of scan positions remembered per connection.
 const REACHED_MAX: usize = 1024;
 
 /// How often blocked readers rescan. A log takes at least a few seconds to turn over.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const RESCAN_EVERY: Duration = Duration::from_secs(1);
 
 /// A request's connection and sequence number.
 type Name = (ConnId, u64);
@@ -39,7 +39,7 @@ pub(crate) struct Readers {
     /// Readers that need another scan.
     due: Vec<Name>,
     /// When all blocked readers next rescan.
-    look_at: Instant,
+    rescan_at: Instant,
     /// By connection and stream: the id last requested, and how far nothing was found after it.
     reached: BTreeMap<ConnId, Reached>,
 }
@@ -48,10 +48,10 @@ type Reached = BTreeMap<(GroupId, Box<[u8]>), (ChangeId, ChangeId)>;
 
 /// How long a reader waits if there is nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum Blocking {
     None,
     Until(Instant),
-    ForEver,
+    Forever,
 }
 
 #[derive(Debug)]
@@ -59,52 +59,39 @@ pub(super) struct Reader {
     streams: Vec<Stream>,
     /// The ids that the client sent.
     shown: Vec<ChangeId>,
-    patience: Patience,
+    blocking: Blocking,
     stage: Stage,
     /// Whether the current scan is periodic rather than caused by a change.
-    is_idle_look: bool,
+    is_periodic: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Scanning, and not subscribed to changes.
-    Looking,
+    Scanning,
     /// Must subscribe before the next scan.
     AboutToFollow,
     /// Scanning while subscribed. `is_outdated` is set if a change arrives meanwhile.
-    LookingAgain { is_outdated: bool },
+    Rescanning { is_outdated: bool },
     /// Blocked until a change arrives.
     Waiting,
 }
 
 impl Reader {
     /// Creates a reader. `shown` holds the client's ids, which may precede the positions in `streams`.
-    pub(super) fn new(streams: Vec<Stream>, shown: Vec<ChangeId>, patience: Patience) -> Self {
-        Self { streams, shown, patience, stage: Stage::Looking, is_idle_look: false }
-    }
-
-    pub(super) fn streams(&self) -> &[Stream] {
-        &self.streams
-    }
-
-    /// Whether it follows the log from now on, and has not before.
-    pub(super) fn begins_to_follow(&mut self) -> bool {
-        let begins = self.stage == Stage::AboutToFollow;
-        if begins {
-            self.stage = Stage::LookingAgain { is_outdated: false };
-        }
-        begins
+    pub(super) fn new(streams: Vec<Stream>, shown: Vec<ChangeId>, blocking: Blocking) -> Self {
+        Self { streams, shown, blocking, stage: Stage::Scanning, is_periodic: false }
     }
 
     fn is_following(&self) -> bool {
-        matches!(self.stage, Stage::LookingAgain { .. } | Stage::Waiting)
+        matches!(self.stage, Stage::Rescanning { .. } | Stage::Waiting)
     }
 
     /// Handles scan results. Returns `None` to reply with them, `Some(true)` to scan again now, or `Some(false)` to
     /// block.
-    fn hear(&mut self, answers: &[Vec<u8>]) -> Option<bool> {
-        self.is_idle_look = false;
-        let found = answers.iter().map(|answer| Told::read(answer)).collect::<Option<Vec<Told<'_>>>>()?;
+    fn record_scan(&mut self, answers: &[Vec<u8>]) -> Option<bool> {
+        self.is_periodic = false;
+        let found = answers.iter().map(|answer| Scanned::read(answer)).collect::<Option<Vec<Scanned<'_>>>>()?;
         for (stream, found) in self.streams.iter_mut().zip(&found).filter(|(_, found)| found.is_empty()) {
             stream.wanted.after = found.after;
         }
@@ -114,14 +101,14 @@ impl Reader {
         if found.iter().any(|found| !found.is_all) {
             return Some(true);
         }
-        if self.patience == Patience::None {
+        if self.blocking == Blocking::None {
             return None;
         }
-        let is_due = !matches!(self.stage, Stage::LookingAgain { is_outdated: false });
+        let is_due = !matches!(self.stage, Stage::Rescanning { is_outdated: false });
         self.stage = match self.stage {
-            Stage::Looking | Stage::AboutToFollow => Stage::AboutToFollow,
-            Stage::LookingAgain { is_outdated: true } => Stage::LookingAgain { is_outdated: false },
-            Stage::LookingAgain { is_outdated: false } | Stage::Waiting => Stage::Waiting,
+            Stage::Scanning | Stage::AboutToFollow => Stage::AboutToFollow,
+            Stage::Rescanning { is_outdated: true } => Stage::Rescanning { is_outdated: false },
+            Stage::Rescanning { is_outdated: false } | Stage::Waiting => Stage::Waiting,
         };
         Some(is_due)
     }
@@ -133,7 +120,7 @@ impl Readers {
     }
 
     /// Advances `streams` past what was already scanned for this connection.
-    pub(super) fn go_on(&mut self, conn: ConnId, streams: &mut [Stream]) {
+    pub(super) fn skip_scanned(&mut self, conn: ConnId, streams: &mut [Stream]) {
         let Some(reached) = self.reached.get(&conn) else { return };
         for Stream { group, wanted } in streams {
             match reached.get(&(*group, wanted.prefix.clone())) {
@@ -144,25 +131,34 @@ impl Readers {
     }
 
     /// A connection is gone.
-    pub(super) fn forget(&mut self, conn: ConnId) {
+    pub(crate) fn forget(&mut self, env: &Env, conn: ConnId) {
+        while let Some((name, _)) = self.all.range((conn, 0)..=(conn, u64::MAX)).next() {
+            self.remove(env, *name);
+        }
         self.reached.remove(&conn);
     }
 
     /// Makes a connection's readers non-blocking. Returns those that are blocked now.
-    pub(super) fn end_patience(&mut self, conn: ConnId) -> Vec<Name> {
+    pub(crate) fn unblock(&mut self, conn: ConnId) -> Vec<Name> {
         let own = self.all.range_mut((conn, 0)..=(conn, u64::MAX));
         let waiting = own.filter_map(|(name, reader)| {
-            reader.patience = Patience::None;
+            reader.blocking = Blocking::None;
             (reader.stage == Stage::Waiting).then_some(*name)
         });
         waiting.collect()
     }
 
-    pub(super) fn get_mut(&mut self, name: Name) -> Option<&mut Reader> {
-        self.all.get_mut(&name)
+    /// Returns the queries of a reader's next scan. One that is about to block subscribes first, so that no change is missed.
+    pub(crate) fn begin_scan(&mut self, env: &Env, name: Name) -> Vec<(GroupId, Vec<u8>)> {
+        let Some(reader) = self.all.get_mut(&name) else { return Vec::new() };
+        if reader.stage == Stage::AboutToFollow {
+            reader.stage = Stage::Rescanning { is_outdated: false };
+            env.begin_following();
+        }
+        reader.streams.iter().map(|stream| (stream.group, super::codec::encode(&stream.wanted))).collect()
     }
 
-    pub(super) fn take_due(&mut self) -> Vec<Name> {
+    pub(crate) fn take_due(&mut self) -> Vec<Name> {
         core::mem::take(&mut self.due)
     }
 
@@ -171,8 +167,8 @@ impl Readers {
     }
 
     /// Handles a reader's scan results. Returns whether it continues, and so gets no reply yet.
-    pub(crate) fn hear(&mut self, name: Name, answers: &[Vec<u8>]) -> bool {
-        let Some(is_due) = self.all.get_mut(&name).and_then(|reader| reader.hear(answers)) else { return false };
+    pub(crate) fn record_scan(&mut self, name: Name, answers: &[Vec<u8>]) -> bool {
+        let Some(is_due) = self.all.get_mut(&name).and_then(|reader| reader.record_scan(answers)) else { return false };
         if is_due {
             self.due.push(name);
         }
@@ -191,13 +187,13 @@ impl Readers {
             if reader.stage == Stage::Waiting {
                 due.push(*name);
             }
-            reader.stage = Stage::LookingAgain { is_outdated: reader.stage != Stage::Waiting };
+            reader.stage = Stage::Rescanning { is_outdated: reader.stage != Stage::Waiting };
         }
     }
 
-    /// Forgets a reader; returns whether it was one that followed the log.
-    pub(crate) fn remove(&mut self, name: Name) -> bool {
-        let Some(reader) = self.all.remove(&name) else { return false };
+    /// Forgets a reader that has been answered.
+    pub(crate) fn remove(&mut self, env: &Env, name: Name) {
+        let Some(reader) = self.all.remove(&name) else { return };
         let reached = self.reached.entry(name.0).or_default();
         // A range ends somewhere, and says nothing of what is behind.
         let is_endless = |stream: &&Stream| stream.wanted.through == ChangeId::END && !stream.wanted.takes_what_is_left;
@@ -211,23 +207,20 @@ impl Readers {
                 reached.insert(stream, (*shown, wanted.after));
             }
         }
-        reader.is_following()
-    }
-
-    /// Returns the requests of a connection.
-    pub(crate) fn of(&self, conn: ConnId) -> Vec<Name> {
-        self.all.range((conn, 0)..=(conn, u64::MAX)).map(|(name, _)| *name).collect()
+        if reader.is_following() {
+            env.end_following();
+        }
     }
 
     /// Periodically rescans for blocked readers, so that the position of a quiet stream advances before it is trimmed
     /// from the log.
-    pub(crate) fn look_again(&mut self, now: Instant) {
-        if now < self.look_at {
+    pub(crate) fn rescan(&mut self, now: Instant) {
+        if now < self.rescan_at {
             return;
         }
-        self.look_at = now.saturating_add(LOOK_EVERY);
+        self.rescan_at = now.saturating_add(RESCAN_EVERY);
         for (name, reader) in self.all.iter_mut().filter(|(_, reader)| reader.stage == Stage::Waiting) {
-            (reader.stage, reader.is_idle_look) = (Stage::LookingAgain { is_outdated: false }, true);
+            (reader.stage, reader.is_periodic) = (Stage::Rescanning { is_outdated: false }, true);
             self.due.push(*name);
         }
     }
@@ -235,28 +228,28 @@ impl Readers {
     /// Handles a failed scan, for example during a failover. Returns whether the reader keeps waiting, as it does if
     /// the scan was periodic.
     pub(crate) fn on_scan_failed(&mut self, name: Name) -> bool {
-        let Some(reader) = self.all.get_mut(&name).filter(|reader| reader.is_idle_look) else { return false };
-        if reader.stage == (Stage::LookingAgain { is_outdated: true }) {
+        let Some(reader) = self.all.get_mut(&name).filter(|reader| reader.is_periodic) else { return false };
+        if reader.stage == (Stage::Rescanning { is_outdated: true }) {
             // Something has happened meanwhile.
-            reader.stage = Stage::LookingAgain { is_outdated: false };
+            reader.stage = Stage::Rescanning { is_outdated: false };
             self.due.push(name);
         } else {
-            (reader.stage, reader.is_idle_look) = (Stage::Waiting, false);
+            (reader.stage, reader.is_periodic) = (Stage::Waiting, false);
         }
         true
     }
 
     /// Returns the readers that have timed out.
     pub(crate) fn late(&self, now: Instant) -> Vec<Name> {
-        let is_late = |reader: &Reader| matches!(reader.patience, Patience::Until(until) if until <= now);
+        let is_late = |reader: &Reader| matches!(reader.blocking, Blocking::Until(until) if until <= now);
         self.all.iter().filter(|(_, reader)| is_late(reader)).map(|(name, _)| *name).collect()
     }
 
     /// Returns when the next reader times out.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let until = |reader: &Reader| match reader.patience {
-            Patience::Until(until) => Some(until),
-            Patience::None | Patience::ForEver => None,
+        let until = |reader: &Reader| match reader.blocking {
+            Blocking::Until(until) => Some(until),
+            Blocking::None | Blocking::Forever => None,
         };
         self.all.values().filter_map(until).min()
     }

@@ -91,7 +91,7 @@ impl Found {
 }
 
 /// What a CPU has answered.
-pub(super) struct Told<'a> {
+pub(super) struct Scanned<'a> {
     /// Where to go on.
     pub(super) after: ChangeId,
     /// Whether there was no more.
@@ -100,7 +100,7 @@ pub(super) struct Told<'a> {
     changes: Option<&'a [u8]>,
 }
 
-impl<'a> Told<'a> {
+impl<'a> Scanned<'a> {
     /// Reads what [`Found::write`] has written; `None` if it is an error.
     pub(super) fn read(answer: &'a [u8]) -> Option<Self> {
         let Some((Answer::Array { count: 4, mut rest }, _)) = Answer::read(answer) else { return None };
@@ -122,7 +122,7 @@ impl<'a> Told<'a> {
 
 /// Writes the reply to `XREAD`; `names` are those of the streams.
 pub(crate) fn write_streams(answers: &[Vec<u8>], names: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
-    let found = answers.iter().map(|answer| Told::read(answer).and_then(|told| told.changes));
+    let found = answers.iter().map(|answer| Scanned::read(answer).and_then(|scanned| scanned.changes));
     let found: Vec<(&[u8], &[u8])> =
         items(names).zip(found).filter_map(|(name, changes)| Some((name, changes?))).collect();
     let is_paired = out.protocol() == Protocol::V2;
@@ -141,8 +141,8 @@ pub(crate) fn write_streams(answers: &[Vec<u8>], names: &[u8], out: &mut Encoder
 }
 
 /// Writes the reply to `XRANGE`.
-pub(crate) fn write_changes(answers: &[Vec<u8>], out: &mut Encoder<'_, Vec<u8>>) {
-    match answers.first().and_then(|answer| Told::read(answer)).and_then(|told| told.changes) {
+pub(crate) fn write_changes(answers: &[Vec<u8>], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    match answers.first().and_then(|answer| Scanned::read(answer)).and_then(|scanned| scanned.changes) {
         Some(changes) => write_one(Shape::Reply, changes, &[], 0, out),
         None => out.array(0),
     }

@@ -1,0 +1,354 @@
+//! The way of a request through a shard: to the CPU that owns its group, and from there to a replica or the leader.
+
+use core::ops::ControlFlow;
+
+use super::pending::Requester;
+use super::router::{Action, Admission, Effect, Executor, Failure, InFlight, Path, StoredTask, Task};
+use super::versions::{Submission, Versions};
+use super::{Code, Failed, Host, Response, Shard, Source, polls};
+use crate::base::ids::{CpuId, GroupId, NodeId};
+use crate::base::time::Instant;
+use crate::engine::{Engine, Input};
+use crate::group::output::Token;
+use crate::group::{Level, Request};
+use crate::machine::answer::AnswerSink;
+use crate::machine::command::{Op, resolve_absolute};
+use crate::machine::extension::quorum::QuorumCommand;
+use crate::machine::leases::lease::LeaseVerb;
+
+impl<O: Copy> Shard<O> {
+    /// Executes a command, and delivers the outcome to `origin`.
+    #[inline]
+    pub fn submit(&mut self, host: &mut impl Host<O>, origin: O, task: &Task<'_>) {
+        let requester = if LeaseVerb::asks(&task.command) {
+            Requester::Lease(self.pending.orphans.watch(origin, &task.command))
+        } else {
+            Requester::Host(origin)
+        };
+        self.execute(host, requester, task);
+    }
+
+    /// Registers a request that the host passes to `executor` itself. If too many are in flight, refuses it and returns `None`.
+    pub fn begin(&mut self, host: &mut impl Host<O>, origin: O, executor: Executor, effect: Effect) -> Option<Token> {
+        let request = InFlight { origin: Requester::Host(origin), executor, effect, group: GroupId(0) };
+        let token = self.pending.router.begin(host.now(), request);
+        self.pending.fail_all(host, token.is_none().then_some((request, Failure::Full)));
+        token
+    }
+
+    /// Ends a request with the response of another CPU or of the consistent core.
+    #[inline]
+    pub fn complete(&mut self, host: &mut impl Host<O>, token: Token, response: &Response<'_>) {
+        self.pending.complete(host, token, response);
+    }
+
+    /// Handles another node's response to a forwarded request.
+    #[inline]
+    pub fn handle_response(&mut self, host: &mut impl Host<O>, token: Token, response: &Response<'_>) {
+        // A stopping peer no longer leads. Passing its code on would suggest that the client's own node is stopping.
+        if let Response::Failed(failed @ Failed { may_have_run: false, code: Code::NotLeader | Code::Stopping, .. }) =
+            response
+        {
+            return self.pending.retry(host, token, &Failed { code: Code::NotLeader, ..failed.clone() }.into());
+        }
+        if self.rules.is_cache()
+            && let (Response::Done(at, answer), Some(task)) = (response, self.pending.router.forwarded(token))
+            && (task.level, task.effect()) == (Level::Coherent, Effect::None)
+            && self.rules.keeps(&task.command)
+        {
+            self.engine.keep(task.group, &task.command, at.id, answer);
+        }
+        self.pending.complete(host, token, response);
+    }
+
+    /// Sends on the parked requests that have a leader by now, and refuses those that have waited too long.
+    pub fn retry_parked(&mut self, host: &mut impl Host<O>) {
+        let path = |leader, group| path_to(&self.engine, host, leader, group);
+        for (requester, stored, action) in self.pending.router.unpark(host.now(), path) {
+            self.act(host, requester, &stored.task(), action);
+        }
+    }
+
+    #[inline]
+    fn execute(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        match host.other_owner(task.group) {
+            Some(cpu) => self.pass(host, requester, task, cpu),
+            None if self.table().is_split(task.group) => self.admit(host, requester, task),
+            None => self.route(host, requester, task),
+        }
+    }
+
+    /// Answers a read from a value that the owning CPU has published, or else passes the request to that CPU.
+    #[inline(never)]
+    fn pass(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>, cpu: CpuId) {
+        if let Requester::Host(origin) = requester
+            && is_publishable(task)
+            && self.rules.may_read_locally(task)
+            && let Some(id) = host.read_published(origin, task, &mut self.scratch)
+            // The answer carries the loss generation of its epoch, and the two CPUs may be at different epochs.
+            && self.table().active(task.group).is_some_and(|config| config.epoch == id.epoch)
+            && id.index >= task.after
+        {
+            host.count(Source::Published);
+            self.pending.finish_read(host, requester, (task.group, id), &self.scratch);
+        } else if let Some(token) = self.pending.begin(host, requester, Executor::Cpu(cpu), task)
+            && !host.pass(cpu, token, task)
+        {
+            self.pending.complete(host, token, &Failed::overload("the mailbox to the CPU that owns the group").into());
+        }
+    }
+
+    #[inline(never)]
+    fn admit(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        match self.pending.router.admit(host.now(), requester, task) {
+            Admission::Ready(task) => self.route(host, requester, &task),
+            Admission::Held => {}
+            Admission::Gather if let Requester::Gather(number, group) = requester => {
+                self.pending.gathers.forget_part(number, group);
+                self.advance_gather(host, number);
+            }
+            Admission::Gather => {
+                match self.pending.gathers.begin((requester, task.effect()), self.pending.router.table(), task) {
+                    Ok(number) => self.advance_gather(host, number),
+                    Err(failed) => self.pending.refuse(host, requester, failed),
+                }
+            }
+            Admission::Fail(failure) => self.pending.fail(host, requester, task, failure),
+        }
+    }
+
+    fn route(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        if matches!(task.command.op, Op::Machine | Op::MachineInfo | Op::Held)
+            && self.try_leaderless(host, requester, task)
+        {
+            return;
+        }
+        let may_read_locally = self.rules.may_read_locally(task);
+        let task = &Task { level: self.rules.level_of(task), ..*task };
+        // A forwarded request goes back if this node no longer leads, and waits there for the leader.
+        if let Err(refusal) = self.engine.check_sound(task.group)
+            && (task.hops == 0 || self.engine.leads(task.group))
+        {
+            return self.pending.refuse(host, requester, (&refusal).into());
+        }
+        if may_read_locally && self.try_local_read(host, requester, task) {
+            return;
+        }
+        let path = |leader| path_to(&self.engine, host, leader, task.group);
+        if let Some(action) = self.pending.router.route(host.now(), requester, task, path) {
+            self.act(host, requester, task, action);
+        }
+    }
+
+    #[inline]
+    fn act<H: Host<O>>(&mut self, host: &mut H, requester: Requester<O>, task: &Task<'_>, action: Action<H::Link>) {
+        match action {
+            Action::Execute => self.lead(host, requester, task),
+            Action::Forward(link, token) => self.forward(host, link, token, task),
+            Action::Reroute => self.execute(host, requester, task),
+            Action::Fail(failure) => self.pending.fail(host, requester, task, failure),
+        }
+    }
+
+    #[inline]
+    fn forward<H: Host<O>>(&mut self, host: &mut H, link: H::Link, token: Token, task: &Task<'_>) {
+        if !host.forward(link, token, task) {
+            self.pending.complete(host, token, &Failed::overload("the connection to the leader").into());
+        }
+    }
+
+    /// Executes a request in a group that is led here.
+    fn lead(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        if task.command.op == Op::Touched && !self.is_stopping {
+            match self.long_polls.try_park(host.now(), &self.engine, requester, task) {
+                Ok(false) => {}
+                Ok(true) => return,
+                Err(failed) => return self.pending.refuse(host, requester, failed),
+            }
+        }
+        let (level, until) = match self.rules.level_at_leader(task) {
+            Ok((_, Some(_))) if self.pending.held.is_full(self.engine.settings().waiters_max) => {
+                return self.pending.refuse(host, requester, Failed::overload("the database write queue"));
+            }
+            Ok(chosen) => chosen,
+            Err(failed) => return self.pending.refuse(host, requester, failed),
+        };
+        let Some(token) = self.pending.begin(host, requester, Executor::Here, task) else { return };
+        if let Some(until) = until {
+            self.pending.held.expect(token, until, &task.command);
+        }
+        let mut request = Request { level, ..task.request(token) };
+        if task.command.is_absolute() {
+            task.bytes.clone_into(&mut self.scratch);
+            resolve_absolute(&mut self.scratch, i64::try_from(host.wall_clock_ns()).unwrap_or(i64::MAX));
+            request.command = &self.scratch;
+        }
+        self.pending.perform(self.engine.handle(host.now(), Input::Request(request)), host);
+    }
+
+    /// Writes to the local engine without routing, and without waiting for the database.
+    pub(super) fn write_internal(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        if let Some(token) = self.pending.begin(host, requester, Executor::Here, task) {
+            self.handle(host, Input::Request(task.request(token)));
+        }
+    }
+
+    /// Answers a coherent read from this node's replica or cache, if it may.
+    #[inline(never)]
+    fn try_local_read(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) -> bool {
+        if is_publishable(task) && matches!(requester, Requester::Host(origin) if host.is_other_cpu(origin)) {
+            self.engine.offer(host.now(), task.group, task.command.key);
+        }
+        if (task.level, task.hops, task.effect()) != (Level::Coherent, 0, Effect::None)
+            || !self.rules.keeps(&task.command)
+        {
+            return false;
+        }
+        let (bytes_max, mut read) = (host.answer_bytes_max().min(self.engine.settings().answer_bytes_max), None);
+        self.scratch.clear();
+        AnswerSink::bounded(&mut self.scratch, bytes_max, |answer| {
+            read = self.engine.read(host.now(), task.group, (task.slot, &task.command, task.after), answer);
+        });
+        let Some(id) = read else { return false };
+        host.count(Source::Follower);
+        self.pending.finish_read(host, requester, (task.group, id), &self.scratch);
+        true
+    }
+
+    /// Serves a request that needs no leader. Returns whether it is one.
+    #[inline(never)]
+    fn try_leaderless(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) -> bool {
+        if let Some(QuorumCommand::Get { key, options }) = QuorumCommand::of(&task.command)
+            && let Some(active) = self.pending.router.table().active(task.group).filter(|_| task.hops == 0)
+            && let Some(need) = self.engine.poll_quorum(active, options)
+        {
+            let (number, nodes) = self.pending.polls.begin(requester, active, need, self.engine.replica_id().node);
+            let query = polls::query(key);
+            nodes.into_iter().for_each(|node| self.poll(host, number, node, &Task::new(task.group, task.slot, &query)));
+        } else if Versions::takes(task.bytes) {
+            self.execute_versioned(host, requester, task);
+        } else if task.command.op == Op::Held {
+            self.query_replica(host, requester, task);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn poll(&mut self, host: &mut impl Host<O>, number: u64, node: NodeId, task: &Task<'_>) {
+        let requester = Requester::Poll(number);
+        match host.link_to(node, task.group) {
+            _ if !self.pending.polls.is_open(number) => {}
+            _ if node == self.pending.node() => self.query_replica(host, requester, task),
+            None => self.pending.refuse(host, requester, polls::no_answer()),
+            Some(link) if host.is_congested(link) => {
+                self.pending.refuse(host, requester, Failed::overload("the connection to a replica"))
+            }
+            Some(link) => {
+                let Some(token) = self.pending.begin(host, requester, Executor::Node(node), task) else { return };
+                self.pending.polls.record_sent(number, token);
+                self.forward(host, link, token, task);
+            }
+        }
+    }
+
+    /// Reads what the replica on the node that the command names has applied; by default that is this node.
+    fn query_replica(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        let (group, node) = (task.group, NodeId(u16::try_from(task.command.number).unwrap_or_default()));
+        self.scratch.clear();
+        let read = if polls::is_query(&task.command) {
+            self.engine
+                .poll(group, task.command.key, &mut AnswerSink::into(&mut self.scratch))
+                .ok_or_else(polls::no_answer)
+        } else if task.hops == 0 && node != NodeId(0) && node != self.pending.node() {
+            return self.ask_replica(
+                host,
+                requester,
+                task,
+                Some(node),
+                "UNAVAILABLE this node has no connection to it",
+            );
+        } else {
+            self.check_informed(group).and_then(|()| {
+                let applied = self.engine.peek(group, &task.command, &mut AnswerSink::into(&mut self.scratch));
+                let text = || format!("ERR this node holds no replica of group {group}");
+                applied.filter(|_| self.holds(group)).ok_or_else(|| Failed::refused(Code::NotLeader, text()))
+            })
+        };
+        match read {
+            Ok(id) => self.pending.finish_read(host, requester, (group, id), &self.scratch),
+            Err(failed) => self.pending.refuse(host, requester, failed),
+        }
+    }
+
+    /// Serves a request at this node's replica, or forwards it once to another.
+    fn execute_versioned(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>) {
+        let Some(token) = self.pending.begin(host, requester, Executor::Here, task) else { return };
+        let submission = Submission::new(token, task.group, task.command, host.wall_clock_ns());
+        if let Err(elsewhere) = self.versions.submit(&self.engine, host.now(), &submission) {
+            self.pending.router.complete(token);
+            let replica = elsewhere.replica.filter(|_| task.hops == 0);
+            self.ask_replica(host, requester, task, replica, &super::versions::Error::Unavailable.to_string());
+        }
+        self.pending.perform_versions(&mut self.versions, host);
+    }
+
+    /// Sends a request to a replica that need not lead, without retries. It fails with `unreachable` if there is none.
+    fn ask_replica(
+        &mut self,
+        host: &mut impl Host<O>,
+        requester: Requester<O>,
+        task: &Task<'_>,
+        node: Option<NodeId>,
+        unreachable: &str,
+    ) {
+        let Some((node, link)) = node.and_then(|node| Some((node, host.link_to(node, task.group)?))) else {
+            return self.pending.refuse(host, requester, Failed::refused(Code::Unavailable, unreachable));
+        };
+        if let Some(token) = self.pending.begin(host, requester, Executor::Node(node), task) {
+            self.forward(host, link, token, task);
+        }
+    }
+
+    /// Continues the long polls and gathers that are due, and releases orphaned leases.
+    #[inline(never)]
+    pub(super) fn resume_requests(&mut self, host: &mut impl Host<O>) {
+        let until = if self.is_stopping { Instant(u64::MAX) } else { host.now() };
+        for (requester, stored) in self.long_polls.take_due(until, &self.engine) {
+            self.execute(host, requester, &stored.task());
+        }
+        for number in self.pending.gathers.take_due() {
+            self.advance_gather(host, number);
+        }
+        for (slot, release) in self.pending.orphans.take_due() {
+            self.execute(host, Requester::None, &Task::new(self.table().group_of(slot), slot, &release));
+        }
+    }
+
+    fn advance_gather(&mut self, host: &mut impl Host<O>, number: u64) {
+        let mut answer = Vec::new();
+        match self.pending.gathers.advance(number, self.pending.router.table(), &mut answer) {
+            ControlFlow::Break((recipient, response)) => self.pending.finish(host, recipient, &response),
+            ControlFlow::Continue(parts) => {
+                for task in parts.iter().map(StoredTask::task) {
+                    self.execute(host, Requester::Gather(number, task.group), &task);
+                }
+            }
+        }
+    }
+}
+
+/// Returns how the leader of a group can be reached now.
+#[inline]
+fn path_to<O, H: Host<O>>(engine: &Engine, host: &H, leader: NodeId, group: GroupId) -> Option<Path<H::Link>> {
+    if leader == engine.replica_id().node {
+        engine.leads(group).then_some(Path::Local)
+    } else {
+        host.link_to(leader, group).map(Path::Remote)
+    }
+}
+
+/// Whether a published value can answer the task.
+fn is_publishable(task: &Task<'_>) -> bool {
+    task.command.op == Op::Get && task.hops == 0
+}

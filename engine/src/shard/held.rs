@@ -1,0 +1,178 @@
+//! Replies and cutovers that wait for a database.
+//!
+//! A write that must reach the database before it is acknowledged runs as usual, and its reply is held until the database has
+//! the entry. A write that the database may refuse is first proposed, then settled by a second entry, whose answer goes to the
+//! client.
+//!
+//! # Bounds
+//! A reply is held for at most the request timeout after its entry commits. At most as many are held as requests may wait;
+//! further writes are refused before they execute.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::levels::Until;
+use super::router::Barrier;
+use super::sink::Sink;
+use super::{Code, Failed, Position, Response};
+use crate::base::ids::{GroupId, LogIndex};
+use crate::base::time::{Instant, earlier};
+use crate::control::record::Ask;
+use crate::engine::Engine;
+use crate::group::output::Token;
+use crate::machine::command::{Change, Command};
+use crate::machine::proposed;
+
+/// Well within the time after which the core cancels a cutover.
+const CUTOVER_WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// `R` names a requester.
+#[derive(Debug)]
+pub(super) struct HeldReplies<R> {
+    timeout: Duration,
+    /// Writes that have not been executed yet.
+    expected: BTreeMap<Token, (Until, Keys)>,
+    written: Barrier<Held<R>>,
+    settled: Barrier<Held<R>>,
+    /// Cutovers that the core is not asked for yet, and until when they wait for changes that no client waits for.
+    activations: BTreeMap<GroupId, (Ask, Instant)>,
+    is_sink_crowded: bool,
+}
+
+/// The keys of a write, whose rows the database may refuse.
+type Keys = Vec<Box<[u8]>>;
+
+#[derive(Debug)]
+pub(super) struct Held<R> {
+    pub(super) request: R,
+    keys: Keys,
+    at: Position,
+    answer: Vec<u8>,
+}
+
+impl<R> Held<R> {
+    pub(super) fn response(&self) -> Response<'_> {
+        Response::Done(self.at, &self.answer)
+    }
+}
+
+impl<R> HeldReplies<R> {
+    pub(super) fn new(timeout: Duration) -> Self {
+        let (expected, written, settled, activations) = Default::default();
+        Self { timeout, expected, written, settled, activations, is_sink_crowded: false }
+    }
+
+    /// Has the reply to a write wait, once it comes.
+    pub(super) fn expect(&mut self, token: Token, until: Until, command: &Command<'_>) {
+        let mut keys = Vec::new();
+        command.changes(|change| keys.extend(if let Change::Key(key) = change { Some(key.into()) } else { None }));
+        self.expected.insert(token, (until, keys));
+    }
+
+    pub(super) fn forget(&mut self, token: Token) {
+        self.expected.remove(&token);
+    }
+
+    /// Holds a reply that was expected, unless its write has failed. Returns whether it did.
+    #[inline]
+    pub(super) fn try_hold(&mut self, now: Instant, token: Token, request: R, response: &Response<'_>) -> bool {
+        if self.expected.is_empty() {
+            return false;
+        }
+        let (Some((until, keys)), &Response::Done(at, answer)) = (self.expected.remove(&token), response) else {
+            return false;
+        };
+        let barrier = match until {
+            Until::Written => &mut self.written,
+            Until::Settled if proposed::is_queued(answer) => &mut self.settled,
+            Until::Settled => return false,
+        };
+        let held = Held { request, keys, at, answer: answer.to_vec() };
+        barrier.hold((at.group, at.id.index, token), now.saturating_add(self.timeout), held);
+        true
+    }
+
+    /// Has a cutover wait until the database has all of its source; otherwise the successors would rewrite every row.
+    pub(super) fn hold_activation(&mut self, now: Instant, group: GroupId, ask: Ask) {
+        self.activations.entry(group).or_insert((ask, now.saturating_add(CUTOVER_WAIT_MAX))).0 = ask;
+    }
+
+    pub(super) fn take_activations(
+        &mut self,
+        now: Instant,
+        engine: &Engine,
+        sink: &Sink,
+    ) -> impl Iterator<Item = (GroupId, Ask)> {
+        let written = &self.written;
+        let is_due = move |group: &GroupId, (_, until): &mut (Ask, Instant)| {
+            let is_written = sink.through(*group) >= engine.applied(*group).map(|applied| applied.index);
+            !written.holds(*group) && (is_written || *until <= now)
+        };
+        self.activations.extract_if(.., is_due).map(|(group, (ask, _))| (group, ask))
+    }
+
+    /// Takes the replies whose entries the database has.
+    pub(super) fn release(&mut self, sink: &Sink, len_max: usize) -> Vec<Held<R>> {
+        self.is_sink_crowded = sink.is_crowded(len_max);
+        if self.written.held_len() == 0 {
+            return Vec::new();
+        }
+        let entries = |group| LogIndex(0)..=sink.through(group).unwrap_or_default();
+        sink.groups().flat_map(|group| self.written.release(group, entries(group), |_| true)).collect()
+    }
+
+    /// Takes the writes of `key`, through entry `last`.
+    pub(super) fn take_writers(&mut self, group: GroupId, last: LogIndex, key: &[u8]) -> Vec<Held<R>> {
+        self.written.release(group, LogIndex(0)..=last, |held| held.keys.iter().any(|own| **own == *key))
+    }
+
+    /// Takes the write that an entry has proposed.
+    pub(super) fn take_proposer(&mut self, group: GroupId, index: LogIndex) -> Vec<Held<R>> {
+        self.settled.release(group, index..=index, |_| true)
+    }
+
+    /// Takes the replies that have timed out, and all of the group that this node has `left`.
+    pub(super) fn take_late(
+        &mut self,
+        now: Instant,
+        left: Option<GroupId>,
+        reason: impl Fn() -> String,
+    ) -> Vec<(R, Failed)> {
+        let mut late = Vec::new();
+        for (barrier, state, outlook) in [
+            (
+                &mut self.written,
+                "has taken effect, but the database has not confirmed it",
+                "it will be written when the database is available",
+            ),
+            (
+                &mut self.settled,
+                "is waiting for the database",
+                "it stays invisible until the database accepts or refuses it",
+            ),
+        ] {
+            for Held { request, at: Position { group, id, .. }, .. } in barrier.take_late(now, left) {
+                let entry = format!("entry {} of group {group}", id.index);
+                let text = format!("SINKUNAVAILABLE {entry} {state}: {}; {outlook}; see SINK STATUS", reason());
+                late.push((request, Failed::unknown(Code::Timeout, text)));
+            }
+        }
+        late
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.expected.len() + self.written.held_len() + self.settled.held_len()
+    }
+
+    pub(super) fn is_full(&self, len_max: usize) -> bool {
+        self.len() >= len_max || self.is_sink_crowded
+    }
+
+    pub(super) fn has(&self, group: GroupId) -> bool {
+        self.written.holds(group) || self.settled.holds(group)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        earlier(self.written.next_deadline(), self.settled.next_deadline())
+    }
+}

@@ -1,0 +1,92 @@
+//! The boundary between a shard and the program that drives it.
+
+use super::router::{Effect, Retry, Task};
+use super::{Changed, Response, versions};
+use crate::base::ids::{CpuId, EntryId, GroupId, NodeId};
+use crate::base::time::Instant;
+use crate::group::output::{Output, Token};
+use crate::machine::command::Command;
+
+/// Supplies clocks and connections to a [`Shard`](super::Shard), and performs its outputs. `O` names a requester.
+///
+/// The provided methods are those of a node with one CPU.
+pub trait Host<O> {
+    /// A connection to another node.
+    type Link: Copy + Eq;
+
+    /// Returns the monotonic time, read after the current input was received.
+    fn now(&self) -> Instant;
+
+    /// Returns the wall clock at [`Host::now`], in nanoseconds since the Unix epoch.
+    fn wall_clock_ns(&self) -> u64;
+
+    /// Returns the length of the longest answer that a client can take.
+    fn answer_bytes_max(&self) -> usize;
+
+    /// Returns the open connection over which `node` is reached for `group`.
+    fn link_to(&self, node: NodeId, group: GroupId) -> Option<Self::Link>;
+
+    /// Whether optional traffic should stay off a connection, which it shares with the log.
+    fn is_congested(&self, link: Self::Link) -> bool;
+
+    /// Sends a request one hop further. Returns whether there was room for it.
+    fn forward(&mut self, link: Self::Link, token: Token, task: &Task<'_>) -> bool;
+
+    /// Sends a read index query. It may be lost.
+    fn send_query(&mut self, link: Self::Link, query: &Command<'_>);
+
+    /// Notes that queued reads may be able to go on.
+    fn retry_reads(&mut self);
+
+    /// Performs an output of the engine. A reply comes here only if its token is not that of a request in flight.
+    fn perform(&mut self, output: Output<'_>);
+
+    /// The same for the version vectors.
+    fn perform_versions(&mut self, output: versions::Output);
+
+    /// Delivers the outcome of a request, exactly once.
+    fn respond(&mut self, origin: O, effect: Effect, response: &Response<'_>);
+
+    /// Returns whether a request that a former leader has refused may be sent again.
+    fn retry_policy(&self, origin: O) -> Retry;
+
+    /// Whether the requester of a lease will never learn of its grant. `could_wait`: it asked to wait in line.
+    fn has_left(&self, origin: O, could_wait: bool) -> bool;
+
+    /// Reports a committed change, while the shard [follows changes](super::Shard::follow_changes).
+    fn changed(&mut self, changed: &Changed<'_>);
+
+    /// Counts an answer, before it is delivered.
+    fn count(&mut self, source: Source);
+
+    /// Returns the CPU that owns a group, unless it is this one.
+    fn other_owner(&self, _group: GroupId) -> Option<CpuId> {
+        None
+    }
+
+    /// Sends a request to another CPU. Returns whether there was room for it.
+    fn pass(&mut self, _cpu: CpuId, _token: Token, _task: &Task<'_>) -> bool {
+        false
+    }
+
+    /// Whether another CPU has passed the request on.
+    fn is_other_cpu(&self, _origin: O) -> bool {
+        false
+    }
+
+    /// Reads the value that another CPU has published for a `GET`, if the requester may use it.
+    fn read_published(&self, _origin: O, _task: &Task<'_>, _answer: &mut Vec<u8>) -> Option<EntryId> {
+        None
+    }
+}
+
+/// Where an answer was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// By the engine, as the group's leader.
+    Leader,
+    /// By a follower or cache, under a read lease.
+    Follower,
+    /// From a value that another CPU has published.
+    Published,
+}

@@ -1,0 +1,185 @@
+//! Chooses the level at which a request runs, from what the client asks for and how its keys are configured.
+//!
+//! Any node may serve a read at [`Level::Coherent`]. Clients select that level with `READONLY` and `ACK COHERENT`; keys that
+//! match `reads.any` get it by default. Writes to keys that a database backs may have to wait for it.
+
+use super::router::{Effect, Task};
+use super::sink::Wanted;
+use super::{Code, Failed};
+use crate::base::planted;
+use crate::group::Level;
+use crate::machine::command::{Change, Command, Op};
+use crate::machine::extension::Extension;
+use crate::machine::extension::transaction::watches;
+use crate::machine::leases::lease::LeaseVerb;
+use crate::machine::proposed;
+
+/// The error for a request that needs a database.
+pub const NO_DATABASE: &str = "ERR no database is configured on this node; set sink.database";
+
+/// The keys that are configured to be treated specially; by default, none.
+#[derive(Debug, Default)]
+pub struct KeyRules {
+    /// The keys that any node may read.
+    pub read_anywhere: Option<Wanted>,
+    /// The keys that this node keeps, if it is a cache.
+    pub cached: Option<Wanted>,
+    /// The keys that the database gets, the strictest mode first. Empty without a database.
+    pub sink: Vec<(SinkMode, Wanted)>,
+}
+
+/// When a write to a database-backed key is acknowledged. Stricter modes compare greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SinkMode {
+    /// When a quorum holds it.
+    Behind,
+    /// When the database has it too.
+    Group,
+    /// When the database has accepted it. Until then it is invisible.
+    Sync,
+}
+
+/// What the reply to a write waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Until {
+    /// That the database has the entry.
+    Written,
+    /// That the database has agreed to what the entry proposes.
+    Settled,
+}
+
+impl KeyRules {
+    /// Returns the level at which a task is routed. Tasks on `reads.any` keys become coherent, except writes that do not wait
+    /// for their commit.
+    #[inline]
+    pub(super) fn level_of(&self, task: &Task<'_>) -> Level {
+        let is_read = task.effect() == Effect::None;
+        let is_waiting = task.level == Level::Commit || (task.level == Level::Accepted && is_read);
+        let is_exempt = !is_read && planted::is(planted::router::WRITE_NOT_COHERENT);
+        if is_waiting && !is_exempt && self.has_coherent_keys(&task.command) { Level::Coherent } else { task.level }
+    }
+
+    /// Returns the level at which the leader executes a task, and what the reply then waits for.
+    #[inline]
+    pub(super) fn level_at_leader(&self, task: &Task<'_>) -> Result<(Level, Option<Until>), Failed> {
+        if task.level != Level::Sink && self.strictest() <= Some(SinkMode::Behind) {
+            return Ok((task.level, None));
+        } else if !self.has_sink() {
+            // A later leader may have one.
+            return Err(Failed::refused(Code::Unavailable, NO_DATABASE));
+        }
+        let until = self.wait_of(task).map_err(|text| Failed::refused(Code::NotBuilt, text))?;
+        let level = match until {
+            Some(Until::Settled) => Level::Decided,
+            Some(Until::Written) if self.has_coherent_keys(&task.command) => Level::Coherent,
+            Some(Until::Written) if task.level == Level::Commit => Level::Sink,
+            Some(Until::Written) | None => task.level,
+        };
+        Ok((level, until))
+    }
+
+    /// Whether a replica may answer a read without asking the leader.
+    #[inline]
+    pub(super) fn may_read_locally(&self, task: &Task<'_>) -> bool {
+        task.level == Level::Coherent
+            || self
+                .read_anywhere
+                .as_ref()
+                .is_some_and(|keys| task.effect() == Effect::None && reads_only(keys, &task.command))
+    }
+
+    /// Whether a command may read or write a `reads.any` key.
+    #[inline]
+    fn has_coherent_keys(&self, command: &Command<'_>) -> bool {
+        self.read_anywhere.as_ref().is_some_and(|keys| touches(keys, command))
+    }
+
+    /// Returns whether one of these reads has a `reads.any` key, and whether one has no others.
+    #[inline]
+    pub(super) fn classify_reads<'a>(&self, reads: impl Iterator<Item = &'a [u8]> + Clone) -> (bool, bool) {
+        let Some(keys) = &self.read_anywhere else { return (false, false) };
+        let mut reads = reads.filter_map(|bytes| Command::decode(bytes).ok());
+        (reads.clone().any(|read| touches(keys, &read)), reads.any(|read| reads_only(keys, &read)))
+    }
+
+    /// Whether this node is configured to keep the keys of a read.
+    pub(super) fn keeps(&self, read: &Command<'_>) -> bool {
+        self.cached.as_ref().is_none_or(|keys| reads_only(keys, read))
+    }
+
+    #[inline]
+    pub(super) fn is_cache(&self) -> bool {
+        self.cached.is_some()
+    }
+
+    pub(super) fn has_sink(&self) -> bool {
+        !self.sink.is_empty()
+    }
+
+    /// Whether some writes take effect later than at their entry.
+    #[inline]
+    pub(super) fn defers_writes(&self) -> bool {
+        self.strictest() == Some(SinkMode::Sync)
+    }
+
+    #[inline]
+    fn strictest(&self) -> Option<SinkMode> {
+        self.sink.first().map(|(mode, _)| *mode)
+    }
+
+    fn wait_of(&self, task: &Task<'_>) -> Result<Option<Until>, &'static str> {
+        if task.effect() == Effect::None || task.level == Level::Restored {
+            return Ok(None);
+        }
+        let executed = task.command.executed();
+        if self.defers_writes() && executed.op == Op::Lease && LeaseVerb::of(&executed) == Some(LeaseVerb::Stage) {
+            return Err("ERR no PREFIX leases can be granted while any key is in sync mode (sink.mode, sink.sync); \
+                        use a lease without PREFIX");
+        }
+        // The database could no longer refuse a write that is stored for later.
+        let mut deferred = Extension::of(&executed).filter(Extension::defers).into_iter().flat_map(|of| of.commands());
+        if deferred.any(|write| matches!(self.mode_of(&write), Ok(Some(SinkMode::Sync)) | Err(_))) {
+            return Err(
+                "ERR DO cannot write a key in sync mode (sink.mode, sink.sync); write it when reading the event",
+            );
+        }
+        match self.mode_of(&task.command)? {
+            None | Some(SinkMode::Behind) if task.level != Level::Sink => Ok(None),
+            None => Err("ERR this key is not written to the database; add it to sink.keys"),
+            Some(SinkMode::Sync) if proposed::is_apt(&task.command) => Ok(Some(Until::Settled)),
+            Some(_) => Ok(Some(Until::Written)),
+        }
+    }
+
+    /// Returns the strictest mode of the keys that a command may change; `None` if the database gets none of them.
+    fn mode_of(&self, command: &Command<'_>) -> Result<Option<SinkMode>, &'static str> {
+        let of_key = |key| self.sink.iter().find(|(_, keys)| keys.has(key)).map(|(mode, _)| *mode);
+        let (mut strictest, mut has_others) = (None, false);
+        command.changes(|change| {
+            let mode = if let Change::Key(key) = change { of_key(key) } else { self.strictest() };
+            strictest = strictest.max(mode);
+            has_others |= mode != Some(SinkMode::Sync);
+        });
+        has_others |= watches(command).any(|(key, _)| of_key(key) != Some(SinkMode::Sync));
+        // It would take effect late for all its keys, but only later writes to sync keys queue behind it.
+        if has_others && strictest == Some(SinkMode::Sync) {
+            return Err("ERR the write mixes keys in sync mode (sink.mode, sink.sync) with others; use two commands");
+        }
+        Ok(strictest)
+    }
+}
+
+/// Whether a read names keys, and all are among `keys`.
+fn reads_only(keys: &Wanted, read: &Command<'_>) -> bool {
+    !read.op.is_keyless() && read.read_keys().all(|key| keys.has(key))
+}
+
+/// Whether a command may read or write one of `keys`.
+fn touches(keys: &Wanted, command: &Command<'_>) -> bool {
+    if !command.op.is_write() {
+        return command.op.is_keyless() || command.read_keys().any(|key| keys.has(key));
+    }
+    let mut has_any = false;
+    command.changes(|change| has_any |= if let Change::Key(key) = change { keys.has(key) } else { true });
+    has_any
+}

@@ -1,0 +1,185 @@
+//! Decides whether a connection's next request waits for those in flight, joins its read queue or is submitted.
+//!
+//! Requests conflict if they share a slot and one of them writes. A write waits for conflicting reads. A read follows
+//! conflicting writes to the leader. Requests that do not conflict run concurrently.
+
+use super::pending::Requester;
+use super::router::{Effect, Floor, Read, ReadQueue, Session, Task};
+use super::{Host, Shard};
+use crate::base::feature::FeatureVersion;
+use crate::base::ids::Slot;
+use crate::base::planted;
+use crate::base::time::Instant;
+use crate::group::Level;
+use crate::machine::command::Op;
+
+/// A request with more parts is taken to conflict with every other.
+const PARTS_MAX: usize = 256;
+
+/// The next request of a connection, and the state of that connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Arrival {
+    /// Its sequence number.
+    pub sequence: u64,
+    /// That of the oldest request without a reply.
+    pub oldest: u64,
+    /// The length of all its parts.
+    pub len_bytes: usize,
+    /// Whether it goes to every group.
+    pub is_fan_out: bool,
+    /// Whether more requests have arrived behind it.
+    pub is_pipelined: bool,
+    /// Whether it must not use the read queue.
+    pub is_direct: bool,
+    /// Whether the connection reads from this node (`READONLY`).
+    pub reads_here: bool,
+    /// Whether it watches keys. A replica may be behind the watched position.
+    pub has_watches: bool,
+    /// Whether many bytes of replies wait for earlier ones.
+    pub is_backlogged: bool,
+}
+
+/// How a request starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// With [`Shard::queue_read`].
+    Queue,
+    /// With [`Shard::submit`].
+    Submit(Floor),
+}
+
+impl<O: Copy> Shard<O> {
+    /// Returns how a request starts, or `None` if it must wait; then nothing has changed. `parts` are its slots and commands,
+    /// which are all of the kind of the `first`.
+    #[inline]
+    pub fn order<'a>(
+        &self,
+        (session, queue): (&mut Session, &ReadQueue<O>),
+        arrival: &Arrival,
+        first: &Task<'_>,
+        parts: impl ExactSizeIterator<Item = (Slot, &'a [u8])> + Clone,
+    ) -> Option<Order> {
+        let (effect, op) = (first.effect(), first.command.op);
+        // Other reads may block or look beyond their slot.
+        let is_plain =
+            if effect == Effect::Write { !first.is_group_wide() } else { op.reads_keys() || op == Op::TimeToLive };
+        let is_narrow = is_plain && !arrival.is_fan_out && parts.len() <= PARTS_MAX;
+        let slots = is_narrow.then(|| parts.clone().map(|(slot, _)| slot));
+        let conflicts = session.conflicts(arrival.oldest, effect, slots.clone());
+        let order = if effect == Effect::Write {
+            let must_wait = conflicts && !planted::is(planted::router::WRITE_OVERTAKES_READ);
+            (!must_wait && session.has_write_window(arrival.len_bytes)).then_some(Order::Submit(Floor::None))?
+        } else if conflicts && self.rules.defers_writes() {
+            return None;
+        } else {
+            let has_earlier = arrival.oldest < arrival.sequence || arrival.has_watches;
+            let (has_coherent, has_local) = self.rules.classify_reads(parts.clone().map(|(_, command)| command));
+            let follows_write = conflicts || session.follows_waiting_read(arrival.oldest, slots.clone());
+            let floor = session.floor(follows_write, arrival.reads_here || has_local, has_earlier);
+            // A lone read of a quiet group goes to the leader, which takes no longer.
+            let is_batched =
+                arrival.is_pipelined || has_earlier || parts.len() > 1 || self.pending.router.shares_reads(first.group);
+            let fits = op.reads_keys() && parts.clone().all(|(_, command)| ReadQueue::<O>::takes(command));
+            let is_ordinary =
+                (first.level, floor) == (Level::Commit, Floor::None) && !has_coherent && !arrival.is_direct;
+            if is_narrow && is_batched && fits && is_ordinary {
+                queue.has_room().then_some(Order::Queue)?
+            } else {
+                let is_throttled = op.reads_keys() && (arrival.is_backlogged || !session.has_read_window(queue.len()));
+                (!is_throttled && !queue.may_hold(slots.clone())).then_some(Order::Submit(floor))?
+            }
+        };
+        if order == Order::Submit(Floor::InFlight) {
+            session.record_waiting_read(arrival.sequence);
+        }
+        session.claim(arrival.sequence, effect, slots);
+        Some(order)
+    }
+
+    /// Queues one part of the request with this sequence number. `is_home`: its group lives on this CPU.
+    #[inline]
+    pub fn queue_read(
+        &mut self,
+        now: Instant,
+        queue: &mut ReadQueue<O>,
+        request: (O, u64),
+        part: (Slot, &[u8]),
+        is_home: bool,
+    ) {
+        let may_ask = is_home && self.engine.feature_version() != FeatureVersion::V1;
+        self.pending.router.queue_read(now, queue, request, part, may_ask);
+    }
+
+    /// Answers or submits the first read of a queue, unless it has to wait. Returns the length of the answer, or 0.
+    /// `may_submit`: the session's read window has room.
+    #[inline]
+    pub fn answer_read(
+        &mut self,
+        host: &mut impl Host<O>,
+        queue: &mut ReadQueue<O>,
+        may_submit: bool,
+    ) -> Option<usize> {
+        match self.pending.router.next_read((&mut self.engine, host.now()), queue, may_submit, &mut self.scratch)? {
+            Read::Answered(origin, group, id) => {
+                self.pending.finish_read(host, Requester::Host(origin), (group, id), &self.scratch);
+                Some(self.scratch.len())
+            }
+            Read::Route(origin, task) => {
+                self.submit(host, origin, &task);
+                Some(0)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+    use crate::base::slots::SlotMap;
+    use crate::config::Config;
+    use crate::engine::Engine;
+    use crate::machine::command::Command;
+    use crate::shard::{KeyRules, versions::Versions};
+
+    const BEHIND_WRITES: Option<Order> = Some(Order::Submit(Floor::InFlight));
+
+    /// Returns how the last request of a pipeline starts, while the others are in flight.
+    fn order_of(pipeline: &[(Op, &[u16])]) -> Option<Order> {
+        let own = ReplicaId { node: NodeId(1), incarnation: Incarnation(1) };
+        let engine = Engine::new(Config::default().build().unwrap(), own, Vec::new());
+        let shard = Shard::<()>::new(engine, Versions::new(""), SlotMap::new(1).unwrap(), KeyRules::default());
+        let (mut session, queue, mut order) = Default::default();
+        for (sequence, (op, slots)) in (0..).zip(pipeline) {
+            let mut bytes = Vec::new();
+            Command::new(*op, b"").encode_into(&mut bytes);
+            let (task, parts) =
+                (Task::new(GroupId(0), Slot(slots[0]), &bytes), slots.iter().map(|slot| (Slot(*slot), &bytes[..])));
+            order = shard.order((&mut session, &queue), &Arrival { sequence, ..Arrival::default() }, &task, parts);
+            session.begin(task.effect());
+        }
+        order
+    }
+
+    #[test]
+    fn a_write_waits_only_for_reads_that_may_see_it() {
+        assert_eq!(order_of(&[(Op::Get, &[1, 2]), (Op::Set, &[3])]), Some(Order::Submit(Floor::None)));
+        assert_eq!(order_of(&[(Op::Get, &[1, 2]), (Op::Set, &[3, 2])]), None);
+        assert_eq!(order_of(&[(Op::Scan, &[0]), (Op::Set, &[3])]), None);
+        assert_eq!(order_of(&[(Op::Get, &[1]), (Op::Flush, &[0])]), None);
+    }
+
+    #[test]
+    fn a_read_follows_only_writes_that_it_must_see() {
+        assert_eq!(order_of(&[(Op::Set, &[1]), (Op::Get, &[2, 3])]), Some(Order::Queue));
+        assert_eq!(order_of(&[(Op::Set, &[1]), (Op::Get, &[2, 1])]), BEHIND_WRITES);
+        assert_eq!(order_of(&[(Op::Flush, &[0]), (Op::Get, &[2])]), BEHIND_WRITES);
+        assert_eq!(order_of(&[(Op::Set, &[1]), (Op::Count, &[0])]), BEHIND_WRITES);
+    }
+
+    #[test]
+    fn a_read_sees_no_less_than_an_earlier_one_of_its_slot() {
+        assert_eq!(order_of(&[(Op::Set, &[1]), (Op::Get, &[1, 2]), (Op::Get, &[2])]), BEHIND_WRITES);
+        assert_eq!(order_of(&[(Op::Set, &[1]), (Op::Get, &[1, 2]), (Op::Get, &[3])]), Some(Order::Queue));
+    }
+}

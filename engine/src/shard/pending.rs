@@ -1,0 +1,265 @@
+//! The requests in flight on one shard, and what happens when each ends. It stays usable while outputs borrow the engine.
+
+use super::gathers::Gathers;
+use super::held::HeldReplies;
+use super::orphans::Orphans;
+use super::polls::Polls;
+use super::router::{Effect, Executor, Failure, InFlight, Retry, Router, Task};
+use super::versions::{self, Versions};
+use super::{Failed, Host, KeyRules, Position, Response, Source, failures};
+use crate::base::ids::{EntryId, GroupId, Incarnation, LogIndex, NodeId, ReplicaId};
+use crate::base::slots::SlotMap;
+use crate::control::record::Ask;
+use crate::control::update::GroupNews;
+use crate::engine::Engine;
+use crate::group::output::{Event, Outcome, Output, Outputs, Refusal, Token};
+use crate::machine::answer::AnswerSink;
+
+/// Who gets the outcome of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Requester<O> {
+    Host(O),
+    /// The lease request of this number; see [`Orphans`].
+    Lease(u64),
+    /// The gather of this number, which has asked this group.
+    Gather(u64, GroupId),
+    /// The stale read of this number.
+    Poll(u64),
+    /// The client whose write this entry has proposed to the database.
+    Settlement(GroupId, LogIndex),
+    /// The outcome is discarded.
+    None,
+}
+
+/// A requester, and whether its request may write.
+pub(super) type Recipient<O> = (Requester<O>, Effect);
+
+#[derive(Debug)]
+pub(super) struct Pending<O> {
+    /// Incarnation 0 until the node has registered.
+    own: ReplicaId,
+    pub(super) router: Router<Requester<O>>,
+    pub(super) gathers: Gathers<Recipient<O>>,
+    pub(super) polls: Polls<Requester<O>>,
+    pub(super) held: HeldReplies<Recipient<O>>,
+    pub(super) orphans: Orphans<O>,
+    has_sink: bool,
+    /// Groups whose replica has discarded its log in this turn.
+    replaced_logs: Vec<GroupId>,
+}
+
+impl<O: Copy> Pending<O> {
+    pub(super) fn new(engine: &Engine, slots: SlotMap, rules: &KeyRules) -> Self {
+        let (own, settings) = (engine.replica_id(), engine.settings());
+        Self {
+            own,
+            // Room for the requests that wait in the engine, and as many elsewhere.
+            router: Router::new(own.node, slots, settings.request_timeout, settings.waiters_max.saturating_mul(2)),
+            gathers: Gathers::new(settings.waiters_max),
+            polls: Polls::new(),
+            held: HeldReplies::new(settings.request_timeout),
+            orphans: Orphans::new(),
+            has_sink: rules.has_sink(),
+            replaced_logs: Vec::new(),
+        }
+    }
+
+    pub(super) fn register(&mut self, own: ReplicaId) {
+        self.own = own;
+    }
+
+    pub(super) fn own(&self) -> Option<ReplicaId> {
+        Some(self.own).filter(|own| own.incarnation != Incarnation(0))
+    }
+
+    pub(super) fn node(&self) -> NodeId {
+        self.own.node
+    }
+
+    /// Whether an outcome has led to further requests, which are not submitted yet.
+    #[inline]
+    pub(super) fn has_due(&self) -> bool {
+        self.gathers.has_due() || self.orphans.has_due()
+    }
+
+    pub(super) fn take_replaced_logs(&mut self) -> Vec<GroupId> {
+        core::mem::take(&mut self.replaced_logs)
+    }
+
+    /// Registers a request. If too many are in flight, refuses it and returns `None`.
+    #[inline]
+    pub(super) fn begin(
+        &mut self,
+        host: &mut impl Host<O>,
+        requester: Requester<O>,
+        executor: Executor,
+        task: &Task<'_>,
+    ) -> Option<Token> {
+        let token = self.router.begin_task(host.now(), requester, executor, task);
+        if token.is_none() {
+            self.fail(host, requester, task, Failure::Full);
+        }
+        token
+    }
+
+    pub(super) fn perform(&mut self, outputs: Outputs<'_>, host: &mut impl Host<O>) {
+        for output in outputs {
+            match output {
+                Output::Reply { token, outcome: Outcome::Refused(ref refusal @ Refusal::NotLeader { .. }) }
+                    if self.router.forwarded(token).is_some() =>
+                {
+                    self.held.forget(token);
+                    self.retry(host, token, &Response::Failed(refusal.into()));
+                }
+                Output::Reply { token, ref outcome } if let Some(request) = self.router.complete(token) => {
+                    host.count(Source::Leader);
+                    let (recipient, response) =
+                        ((request.origin, request.effect), Response::of(outcome, self.router.table(), request.group));
+                    if !self.held.try_hold(host.now(), token, recipient, &response) {
+                        self.finish(host, recipient, &response);
+                    }
+                }
+                Output::Ask { group, ask: ask @ Ask::Activate { .. } }
+                    if self.has_sink && self.router.table().get(group).is_some_and(GroupNews::is_cutover) =>
+                {
+                    self.held.hold_activation(host.now(), group, ask);
+                }
+                Output::Notify(Event::Forgotten { group, .. }) => {
+                    self.replaced_logs.push(group);
+                    host.perform(output);
+                }
+                Output::Send { .. }
+                | Output::Reply { .. }
+                | Output::Ask { .. }
+                | Output::Publish { .. }
+                | Output::Notify(_) => host.perform(output),
+            }
+        }
+    }
+
+    pub(super) fn perform_versions(&mut self, versions: &mut Versions, host: &mut impl Host<O>) {
+        while let Some(output) = versions.next_output() {
+            if let versions::Output::Reply { token, applied, result } = &output
+                && let Some(request) = self.router.complete(*token)
+            {
+                let (at, mut text) = (Position::new(self.router.table(), request.group, *applied), Vec::new());
+                let response = match result {
+                    Ok(answer) => Response::Done(at, answer),
+                    Err(error) if let Some(failed) = Failed::of_versions(*error) => failed.into(),
+                    Err(error) => {
+                        AnswerSink::into(&mut text).error(&error.to_string());
+                        Response::Done(at, &text)
+                    }
+                };
+                self.finish(host, (request.origin, request.effect), &response);
+            } else {
+                host.perform_versions(output);
+            }
+        }
+    }
+
+    /// Handles the `refusal` of a node that does not lead the group.
+    #[cold]
+    pub(super) fn retry(&mut self, host: &mut impl Host<O>, token: Token, refusal: &Response<'_>) {
+        let policy = |requester| match requester {
+            Requester::Host(origin) => host.retry_policy(origin),
+            Requester::Lease(number) => host.retry_policy(self.orphans.origin(number)),
+            Requester::Gather(..) => Retry::InOrder,
+            Requester::None => Retry::Always,
+            Requester::Poll(_) | Requester::Settlement(..) => Retry::Never,
+        };
+        match self.router.handle_not_leader(host.now(), token, policy) {
+            Some((request, Failure::Refused)) => self.finish(host, (request.origin, request.effect), refusal),
+            failed => self.fail_all(host, failed),
+        }
+    }
+
+    /// Ends the request that `token` names, unless it has ended before.
+    #[inline]
+    pub(super) fn complete(&mut self, host: &mut impl Host<O>, token: Token, response: &Response<'_>) {
+        if let Some(request) = self.router.complete(token) {
+            self.finish(host, (request.origin, request.effect), response);
+        }
+    }
+
+    pub(super) fn fail_all(
+        &mut self,
+        host: &mut impl Host<O>,
+        failed: impl IntoIterator<Item = (InFlight<Requester<O>>, Failure)>,
+    ) {
+        for (request, failure) in failed {
+            self.refuse(host, request.origin, self.explain((request.group, request.effect), failure));
+        }
+    }
+
+    #[cold]
+    pub(super) fn fail(&mut self, host: &mut impl Host<O>, requester: Requester<O>, task: &Task<'_>, failure: Failure) {
+        self.refuse(host, requester, self.explain((task.group, task.effect()), failure));
+    }
+
+    pub(super) fn explain(&self, request: (GroupId, Effect), failure: Failure) -> Failed {
+        failures::explain(self.router.table(), self.own, request, failure)
+    }
+
+    #[cold]
+    pub(super) fn refuse(&mut self, host: &mut impl Host<O>, requester: Requester<O>, failed: Failed) {
+        let effect = if failed.may_have_run { Effect::Write } else { Effect::None };
+        self.finish(host, (requester, effect), &failed.into());
+    }
+
+    /// Answers a read that has observed entry `id`.
+    #[inline]
+    pub(super) fn finish_read(
+        &mut self,
+        host: &mut impl Host<O>,
+        requester: Requester<O>,
+        (group, id): (GroupId, EntryId),
+        answer: &[u8],
+    ) {
+        self.finish(
+            host,
+            (requester, Effect::None),
+            &Response::Done(Position::new(self.router.table(), group, id), answer),
+        );
+    }
+
+    #[inline]
+    pub(super) fn finish(&mut self, host: &mut impl Host<O>, recipient: Recipient<O>, response: &Response<'_>) {
+        if let (Requester::Host(origin), effect) = recipient {
+            host.respond(origin, effect, response);
+        } else {
+            self.finish_internal(host, recipient, response);
+        }
+    }
+
+    #[inline(never)]
+    fn finish_internal(&mut self, host: &mut impl Host<O>, (requester, effect): Recipient<O>, response: &Response<'_>) {
+        match requester {
+            Requester::Lease(number) => {
+                let origin =
+                    self.orphans.finish(number, response, |origin, could_wait| host.has_left(origin, could_wait));
+                host.respond(origin, effect, response);
+            }
+            Requester::Gather(number, group) => {
+                if let Some(((requester, _), failed)) = self.gathers.record(number, group, response) {
+                    self.refuse(host, requester, failed);
+                }
+            }
+            Requester::Poll(number) => {
+                let Some(poll) = self.polls.record(number, response, host.answer_bytes_max() / 2) else { return };
+                poll.requests().for_each(|token| _ = self.router.complete(token));
+                match poll.result() {
+                    (requester, Ok((at, answer))) => self.finish_read(host, requester, at, &answer),
+                    (requester, Err(failed)) => self.refuse(host, requester, failed),
+                }
+            }
+            // A refused settlement is retried.
+            Requester::Settlement(group, index) if !response.is_refusal() => {
+                for held in self.held.take_proposer(group, index) {
+                    self.finish(host, held.request, response);
+                }
+            }
+            Requester::Host(_) | Requester::Settlement(..) | Requester::None => {}
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! What a command family may do while it serves a request.
+
+use quorate_engine::control::operation::Operation;
+use quorate_engine::engine::Engine;
+use quorate_engine::ids::{CpuId, GroupId, Slot};
+use quorate_engine::machine::command::{Command, Op};
+use quorate_engine::machine::extension::quorum::QuorumCommand;
+use quorate_engine::router::{RoutingTable, Task};
+
+use crate::io::transport::ConnId;
+use crate::protocol::resp::Encoder;
+use crate::protocol::resp::render::Shape;
+use crate::server::cpu::connections::finish::{Finish, Renderer};
+use crate::server::cpu::connections::meta::Meta;
+use crate::server::cpu::connections::replies::{Parts, Waiting};
+use crate::server::cpu::connections::resp::Resp;
+use crate::server::cpu::env::Env;
+use crate::server::cpu::front::Front;
+use crate::server::cpu::introspection::CpuView;
+use crate::server::cpu::origin::{Origin, Shard};
+use crate::server::cpu::peers::links::RecordKind;
+use crate::server::cpu::queries;
+
+/// The text of an error is the reply.
+pub(crate) type Served<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+/// One request of a RESP connection. It gets one reply: by [`Context::reply`], by one call that passes the request on, or as an error.
+pub(crate) struct Context<'a> {
+    shard: &'a mut Shard,
+    front: &'a mut Front,
+    conn: ConnId,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn new(shard: &'a mut Shard, front: &'a mut Front, conn: ConnId) -> Self {
+        Self { shard, front, conn }
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        &self.front.env
+    }
+
+    pub(crate) fn view(&self) -> CpuView<'_> {
+        self.front.view(self.shard)
+    }
+
+    pub(crate) fn table(&self) -> &RoutingTable {
+        self.shard.table()
+    }
+
+    pub(crate) fn engine(&mut self) -> &mut Engine {
+        self.shard.engine_mut()
+    }
+
+    pub(crate) fn client(&mut self) -> &mut Resp {
+        self.front.conns.table.client(self.conn)
+    }
+
+    /// Brings the latency histograms and the slow log up to date.
+    pub(crate) fn record_timings(&mut self) {
+        self.front.conns.record_timings(&self.front.env);
+    }
+
+    pub(crate) fn reply(&mut self, write: impl FnOnce(&mut Encoder<'_, Vec<u8>>)) {
+        self.front.conns.reply_now(self.conn, write);
+    }
+
+    /// Executes commands, and replies with their answers. `finish` gets `pattern` too.
+    pub(crate) fn submit(&mut self, finish: Finish, pattern: &[u8], commands: &[(GroupId, Slot, Command<'_>)]) {
+        let origin = self.expect(finish, pattern, commands.len());
+        for (part, (group, slot, command)) in (0..).zip(commands) {
+            let mut bytes = Vec::new();
+            command.encode_into(&mut bytes);
+            self.shard.submit(self.front, origin(part), &Task::new(*group, *slot, &bytes));
+        }
+    }
+
+    pub(crate) fn submit_to_core(&mut self, finish: Finish, operations: Vec<Operation>) {
+        let origin = self.expect(finish, b"", operations.len());
+        for (part, operation) in (0..).zip(operations) {
+            queries::submit_to_core(self.shard, self.front, origin(part), operation);
+        }
+    }
+
+    pub(crate) fn administer_quorums(&mut self, shape: Shape, command: QuorumCommand<'_>) {
+        let origin = self.expect(Finish::Render(shape), b"", 1);
+        queries::administer_quorums(self.shard, self.front, origin(0), command);
+    }
+
+    pub(crate) fn read_log(&mut self, group: GroupId, query: &[u8]) {
+        let origin = self.expect(Finish::Render(Shape::Reply), b"", 1);
+        queries::ask_replica(self.shard, self.front, origin(0), (group, RecordKind::Log, query));
+    }
+
+    /// Asks every CPU of this node for a report; this one comes last.
+    pub(crate) fn ask_all_cpus(&mut self, kind: RecordKind, render: Renderer, pattern: &[u8]) {
+        let (own, count, mut query) = (self.env().id, self.env().facts.cpu_count, Vec::new());
+        let origin = self.expect(Finish::With(render), pattern, count.into());
+        Command::new(Op::Count, b"").encode_into(&mut query);
+        for (part, cpu) in (0..).zip((0..count).map(CpuId).filter(|cpu| *cpu != own).chain([own])) {
+            queries::ask(self.shard, self.front, origin(part), (cpu, kind, &Task::new(GroupId(0), Slot(0), &query)));
+        }
+    }
+
+    /// Reserves the reply, and returns the origin of each of its parts.
+    fn expect(&mut self, finish: Finish, pattern: &[u8], count: usize) -> impl Fn(u32) -> Origin + use<> {
+        let (conn, client) = (self.conn, self.client());
+        let is_plain = matches!(finish, Finish::Render(_));
+        let parts = if let Finish::PerReplica(_) = finish { Parts::all_of(count) } else { Parts::of(count) };
+        let meta = Meta::begin(is_plain && client.session.record().has_meta);
+        let sequence = client.expect(Waiting { pattern: pattern.into(), meta, ..Waiting::new(finish, parts) });
+        move |part| Origin::Resp { conn, sequence, part }
+    }
+}

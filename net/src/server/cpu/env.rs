@@ -1,0 +1,107 @@
+//! What every component of a CPU may read: its identity, the node's configuration and the time.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_engine::ids::{CpuId, GroupId, ReplicaId};
+use quorate_engine::quorum::QuorumConfig;
+use quorate_engine::time::Instant;
+
+use crate::io::clock;
+use crate::io::transport::ConnId;
+use crate::protocol::resp::plan::{self, Parts, PlanError};
+use crate::server::access::Users;
+use crate::server::context::facts::Facts;
+use crate::server::context::members::Members;
+use crate::server::context::{Counters, Shared};
+
+pub(crate) const STOPPING: &str = "UNAVAILABLE this node is shutting down; connect to another node";
+
+#[derive(Debug)]
+pub(crate) struct Env {
+    pub(super) id: CpuId,
+    pub(super) facts: Arc<Facts>,
+    pub(super) shared: Arc<Shared>,
+    /// This node's incarnation, once the core has registered it.
+    pub(super) own: Option<ReplicaId>,
+    /// The latest cluster membership received from the core.
+    pub(super) members: Arc<Members>,
+    pub(super) users: Arc<Users>,
+    pub(super) now: Instant,
+    /// The wall clock when handling of the current RESP input began, in nanoseconds since the Unix epoch.
+    pub(super) wall_now_ns: u64,
+    pub(super) is_stopping: bool,
+    random: Cell<u64>,
+}
+
+impl Env {
+    pub(super) fn new(id: CpuId, facts: Arc<Facts>, shared: Arc<Shared>) -> Self {
+        let (members, users) = (Arc::new(Members::configured(&facts)), Arc::default());
+        let (now, wall_now_ns, random) = (Instant(0), clock::wall_clock_ns(), Cell::new(u64::from(id.0) + 1));
+        Self { id, facts, shared, own: None, members, users, now, wall_now_ns, is_stopping: false, random }
+    }
+
+    /// Whether a group lives on this CPU.
+    #[inline]
+    pub(super) fn owns(&self, group: GroupId) -> bool {
+        self.facts.cpu_count == 1 || self.facts.home_of(group) == self.id
+    }
+
+    #[inline]
+    pub(super) fn counters(&self) -> &Counters {
+        self.shared.counters(self.id)
+    }
+
+    /// Increments a counter. Only this thread writes it, except for a statistics reset.
+    #[inline]
+    pub(super) fn count(&self, counter: impl FnOnce(&Counters) -> &AtomicU64) {
+        let counter = counter(self.counters());
+        counter.store(counter.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    }
+
+    /// Returns the id of a client, unique within the node.
+    pub(super) fn client_id(&self, conn: ConnId) -> u64 {
+        conn.to_u64() * u64::from(self.facts.cpu_count) + u64::from(self.id.0) + 1
+    }
+
+    pub(super) fn quorum_config(&self) -> QuorumConfig {
+        self.shared.exchange.quorums.config(&self.facts)
+    }
+
+    /// Checks that this node has registered, and so has resumed its groups and knows the current users.
+    pub(super) fn check_started(&self) -> Result<(), PlanError> {
+        self.own.map(drop).ok_or(PlanError::Starting)
+    }
+
+    /// Checks that every node understands extension commands.
+    pub(super) fn check_extensions(&self) -> Result<(), PlanError> {
+        PlanError::check_version(self.shared.feature_version(), self.own.is_none())
+    }
+
+    /// Prepares `parts` for planning a request.
+    #[inline]
+    pub(super) fn plan_context(&self, parts: &mut Parts) -> plan::Context {
+        parts.set_version(self.shared.feature_version(), self.own.is_none());
+        plan::Context { map: self.facts.placement.slots(), wall_now_ns: self.wall_now_ns, random: self.random() }
+    }
+
+    /// Registers a consumer of changes, and wakes all CPUs so that they scan their logs.
+    pub(super) fn begin_following(&self) {
+        self.shared.trackers.fetch_add(1, Ordering::AcqRel);
+        self.shared.exchange.wake_cpus();
+    }
+
+    pub(super) fn end_following(&self) {
+        self.shared.trackers.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    /// Returns a pseudorandom number that is not cryptographically secure (splitmix64).
+    fn random(&self) -> u64 {
+        self.random.update(|state| state.wrapping_add(0x9E37_79B9_7F4A_7C15));
+        let mut bits = self.random.get() ^ self.now.0;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        bits ^ (bits >> 31)
+    }
+}

@@ -1,0 +1,104 @@
+//! Tasks, responses and changes as frames of the native protocol, which clients, peers and other CPUs all speak.
+
+use quorate_engine::ids::{EntryId, Epoch, GroupId, LogIndex, Slot};
+use quorate_engine::machine::command::Command;
+use quorate_engine::output::Token;
+use quorate_engine::partition::first_group;
+use quorate_engine::router::Task;
+use quorate_engine::serving::{Changed, Code, Failed, Position, Response};
+use quorate_engine::slots::{SlotRange, slot_of};
+
+use crate::protocol::wire::{
+    self, About, Audience, Body, Certainty, Frame, Level, Publish, Refusal, RefusalCode, Reply, ReplyHead, Request,
+    RequestHead,
+};
+use crate::server::context::facts::Facts;
+
+const CODES: [(Code, RefusalCode); 12] = [
+    (Code::Overload, RefusalCode::Overload),
+    (Code::NoQuorum, RefusalCode::NoQuorum),
+    (Code::NotLeader, RefusalCode::NotLeader),
+    (Code::Unavailable, RefusalCode::Unavailable),
+    (Code::OutOfMemory, RefusalCode::OutOfMemory),
+    (Code::TooLarge, RefusalCode::TooLarge),
+    (Code::CrossSlot, RefusalCode::CrossSlot),
+    (Code::Timeout, RefusalCode::Timeout),
+    (Code::LeaderLost, RefusalCode::LeaderLost),
+    (Code::TooManyHops, RefusalCode::TooManyHops),
+    (Code::NotBuilt, RefusalCode::NotBuilt),
+    (Code::Stopping, RefusalCode::Stopping),
+];
+
+#[inline]
+pub(super) fn encode_task(out: &mut Vec<u8>, token: Token, task: &Task<'_>, hops: u8) {
+    let head = RequestHead { number: token.0, level: task.level.into(), hops, timeout_us: 0, read_after: task.after };
+    wire::encode_request_bytes(out, About { group: task.group, epoch: Epoch(0) }, &head, task.bytes);
+}
+
+#[inline]
+pub(super) fn decode_task<'a>(facts: &Facts, group: GroupId, request: &Request<'a>) -> Task<'a> {
+    let (RequestHead { level, hops, read_after, .. }, slots) = (request.head, facts.placement.slots());
+    // A command without keys is about its whole group, and stands at the first slot of its partition.
+    let slot = if request.command.op.is_keyless() {
+        slots.slots_of(first_group(slots, group)).first
+    } else {
+        slot_of(request.command.routing_key())
+    };
+    Task { group, slot, bytes: request.encoded, command: request.command, level: level.into(), after: read_after, hops }
+}
+
+/// Appends a message for another node's router or version vectors. It travels as a request that is never answered.
+pub(super) fn encode_message(out: &mut Vec<u8>, group: GroupId, message: &Command<'_>) {
+    RequestHead { hops: 1, ..RequestHead::default() }.encode(out, About { group, epoch: Epoch(0) }, message);
+}
+
+/// Appends the frame that answers the request `number`.
+pub(super) fn encode_response(out: &mut Vec<u8>, number: u64, response: &Response<'_>) {
+    let (level, Position { group, loss_gen, id }, answer) = match *response {
+        Response::Done(at, answer) => (Level::Commit, at, answer),
+        Response::Accepted(at) => (Level::Accepted, at, &[][..]),
+        Response::Failed(Failed { may_have_run, code, details, ref text }) => {
+            let certainty = if may_have_run { Certainty::Unknown } else { Certainty::Never };
+            let (_, code) = CODES.into_iter().find(|(own, _)| *own == code).expect("every code is listed");
+            return Refusal { number, certainty, code, details, text }.encode(out, About::NOTHING);
+        }
+    };
+    let head = ReplyHead { number, level, index: id.index, loss_gen };
+    Reply { head, answer }.encode(out, About { group, epoch: id.epoch });
+}
+
+/// Returns the content of a reply or refusal.
+#[inline]
+pub(super) fn decode_response<'a>(frame: &Frame<'a>) -> Option<(Token, Response<'a>)> {
+    match frame.body {
+        Body::Reply(Reply { head: ReplyHead { number, level, index, loss_gen }, answer }) => {
+            let at = Position { group: frame.about.group, loss_gen, id: EntryId { epoch: frame.about.epoch, index } };
+            Some((
+                Token(number),
+                if level == Level::Accepted { Response::Accepted(at) } else { Response::Done(at, answer) },
+            ))
+        }
+        Body::Refusal(Refusal { number, certainty, code, details, text }) => {
+            let (code, _) = CODES.into_iter().find(|(_, wire)| *wire == code)?;
+            let failed = Failed { may_have_run: certainty == Certainty::Unknown, code, details, text: text.to_owned() };
+            Some((Token(number), failed.into()))
+        }
+        _ => None,
+    }
+}
+
+/// Appends a change for the other CPUs, as a published message.
+pub(super) fn encode_change(out: &mut Vec<u8>, &Changed { slots, key, at: (group, id), event }: &Changed<'_>) {
+    let fields = (slots.first.0, slots.last.0, group.0, id.epoch.0, id.index.0, event);
+    let payload = &postcard::to_allocvec(&fields).expect("plain data");
+    let audience = if key.is_some() { Audience::Channel } else { Audience::Shard };
+    Publish { audience, channel: key.unwrap_or_default(), payload }.encode(out);
+}
+
+pub(super) fn decode_change<'a>(publish: &Publish<'a>) -> Changed<'a> {
+    let (first, last, group, epoch, index, event) =
+        postcard::from_bytes(publish.payload).expect("CPUs of one process agree");
+    let at = (GroupId(group), EntryId { epoch: Epoch(epoch), index: LogIndex(index) });
+    let key = (publish.audience == Audience::Channel).then_some(publish.channel);
+    Changed { slots: SlotRange { first: Slot(first), last: Slot(last) }, key, at, event }
+}

@@ -1,0 +1,272 @@
+//! Performs the outputs of the shard, and delivers responses to their origins.
+
+use quorate_engine::ids::{CpuId, EntryId, GroupId, NodeId};
+use quorate_engine::machine::command::Command;
+use quorate_engine::output::{Output, Token};
+use quorate_engine::router::{Effect, Retry, Task};
+use quorate_engine::serving::{Changed, Code, Failed, Host, Response, Source};
+use quorate_engine::time::Instant;
+use quorate_engine::{Level, versions};
+
+use super::Front;
+use crate::io::clock;
+use crate::io::transport::ConnId;
+use crate::protocol::wire::{About, Audience, Publish};
+use crate::server::cpu::connections::Connections;
+use crate::server::cpu::connections::finish::Finish;
+use crate::server::cpu::connections::replies::{Parts, Waiting};
+use crate::server::cpu::connections::table::Conn;
+use crate::server::cpu::frames;
+use crate::server::cpu::origin::Origin;
+use crate::server::cpu::peers::links::RecordKind;
+
+/// Answers up to this size are delivered even if output buffers are crowded.
+const REPLY_SMALL_BYTES: usize = 4096;
+/// Answers up to this size are always delivered, since a refusal would be as large.
+const REFUSAL_BYTES: usize = 256;
+
+impl Host<Origin> for Front {
+    type Link = ConnId;
+
+    #[inline]
+    fn now(&self) -> Instant {
+        self.env.now
+    }
+
+    fn wall_clock_ns(&self) -> u64 {
+        // However long this turn has taken, a deadline that is named twice comes out the same.
+        let late = u64::try_from(clock::now().since(self.env.now).as_nanos()).unwrap_or(u64::MAX);
+        clock::wall_clock_ns().saturating_sub(late)
+    }
+
+    fn answer_bytes_max(&self) -> usize {
+        self.conns.budget.reply_bytes_max()
+    }
+
+    #[inline]
+    fn link_to(&self, node: NodeId, group: GroupId) -> Option<ConnId> {
+        self.peers.conn_for(node, group).filter(|conn| self.conns.outbox.is_open(*conn))
+    }
+
+    fn is_congested(&self, conn: ConnId) -> bool {
+        self.conns.is_congested(conn)
+    }
+
+    #[inline]
+    fn forward(&mut self, conn: ConnId, token: Token, task: &Task<'_>) -> bool {
+        self.conns.try_send(conn, |out| frames::encode_task(out, token, task, task.hops + 1))
+    }
+
+    fn send_query(&mut self, conn: ConnId, query: &Command<'_>) {
+        self.conns.try_send(conn, |out| frames::encode_message(out, GroupId(0), query));
+    }
+
+    fn retry_reads(&mut self) {
+        self.conns.backlog.retry_reads();
+    }
+
+    #[inline]
+    fn perform(&mut self, output: Output<'_>) {
+        match output {
+            Output::Send { to, group, epoch, ref message } => {
+                if let Some(conn) = self.peers.conn_to(to, group) {
+                    self.conns.send_message(conn, About { group, epoch }, message);
+                }
+            }
+            Output::Reply { .. } => {}
+            Output::Ask { group, ask } => {
+                self.events.record_ask(group, ask);
+                self.env.shared.exchange.ask(group, ask);
+            }
+            Output::Publish { channel, message } => {
+                self.publish(&Publish { audience: Audience::Channel, channel, payload: message })
+            }
+            Output::Notify(event) => self.events.record(&self.env, &event),
+        }
+    }
+
+    fn perform_versions(&mut self, output: versions::Output) {
+        // The log has priority on a congested connection, and pending writes are sent again.
+        if let versions::Output::Send { to, group, message } = output
+            && let Some(conn) = self.peers.conn_to(to, group).filter(|conn| !self.conns.is_congested(*conn))
+        {
+            self.conns.try_send(conn, |out| frames::encode_message(out, group, &message.command()));
+        }
+    }
+
+    /// Replaces a large answer with an error if there is no buffer space. Requests are small, so many are accepted before the size
+    /// of their answers is known. They must not block the connection's other traffic, which between nodes includes the log.
+    #[inline]
+    fn respond(&mut self, origin: Origin, effect: Effect, response: &Response<'_>) {
+        match response {
+            Response::Done(_, answer) if answer.len() > REFUSAL_BYTES && !self.admit_answer(origin, answer.len()) => {
+                self.deliver(origin, &output_full(effect).into());
+            }
+            _ => self.deliver(origin, response),
+        }
+    }
+
+    fn retry_policy(&self, origin: Origin) -> Retry {
+        match origin {
+            Origin::Resp { conn, .. } | Origin::Native { conn, .. } => match self.conns.table.get(conn) {
+                Some(Conn::Resp(resp)) if resp.replies.len() == 1 => Retry::Always,
+                // A native client would retry each request of a pipeline by itself, in any order.
+                Some(_) => Retry::InOrder,
+                None => Retry::Never,
+            },
+            Origin::Cpu { .. } => Retry::InOrder,
+            Origin::Listing => Retry::Always,
+            Origin::Handle { .. } | Origin::Loaded { .. } => Retry::Never,
+        }
+    }
+
+    fn has_left(&self, origin: Origin, could_wait: bool) -> bool {
+        match origin {
+            Origin::Resp { conn, .. } => self.conns.resp(conn).is_none_or(|resp| resp.has_ended),
+            Origin::Native { conn, .. } => could_wait && self.conns.table.get(conn).is_none(),
+            Origin::Handle { .. } | Origin::Cpu { .. } | Origin::Listing | Origin::Loaded { .. } => false,
+        }
+    }
+
+    fn changed(&mut self, changed: &Changed<'_>) {
+        self.subscriptions.record_change(self.env.now, &mut self.conns, changed);
+        if self.env.facts.cpu_count > 1 {
+            self.mailboxes.broadcast(RecordKind::Changed, |out| frames::encode_change(out, changed));
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, source: Source) {
+        self.env.count(|counters| match source {
+            Source::Leader => &counters.engine_replies,
+            Source::Follower => &counters.follower_reads,
+            Source::Published => &counters.line_reads,
+        });
+    }
+
+    #[inline]
+    fn other_owner(&self, group: GroupId) -> Option<CpuId> {
+        (!self.env.owns(group)).then(|| self.env.facts.home_of(group))
+    }
+
+    fn pass(&mut self, cpu: CpuId, token: Token, task: &Task<'_>) -> bool {
+        self.mailboxes.try_send(cpu, RecordKind::Frame, |out| frames::encode_task(out, token, task, task.hops))
+    }
+
+    fn is_other_cpu(&self, origin: Origin) -> bool {
+        matches!(origin, Origin::Cpu { .. })
+    }
+
+    /// The first read of a key goes to the owning CPU, which then publishes the value, unless its partition was split. A client that
+    /// may cache the result always goes there, so that the owner starts following changes and reports its latest entry.
+    fn read_published(&self, origin: Origin, task: &Task<'_>, answer: &mut Vec<u8>) -> Option<EntryId> {
+        let may_cache = match origin {
+            Origin::Resp { conn, .. } => self.conns.resp(conn)?.is_tracking,
+            _ => task.level != Level::Coherent,
+        };
+        let published = self.env.shared.lines.get(task.group.0 as usize).filter(|_| !may_cache)?;
+        published.get()?.read(task.command.key, answer, clock::now)
+    }
+}
+
+impl Front {
+    /// Delivers a response, whatever its size.
+    pub(crate) fn deliver(&mut self, origin: Origin, response: &Response<'_>) {
+        match origin {
+            Origin::Resp { conn, sequence, part } => self.deliver_part(conn, sequence, part, response),
+            Origin::Native { conn, number, stamp } => {
+                self.conns.reply_native(&self.env, (conn, number, stamp), response)
+            }
+            Origin::Handle { number } => self.callers.finish(number, response),
+            Origin::Cpu { cpu, token } => {
+                self.mailboxes.send(cpu, RecordKind::Frame, |out| frames::encode_response(out, token, response))
+            }
+            Origin::Listing => {
+                for (origin, failed) in self.listings.record_step(&self.env, &mut self.conns, response) {
+                    self.deliver(origin, &failed.into());
+                }
+            }
+            Origin::Loaded { group } => self.loading.record_write(group, response),
+        }
+    }
+
+    /// Replies to a blocked stream reader that it has found nothing.
+    pub(super) fn end_reader(&mut self, (conn, sequence): (ConnId, u64)) {
+        self.conns.resp_mut(conn).into_iter().for_each(|resp| resp.replies.ask_again(sequence));
+        self.subscriptions.readers.remove(&self.env, (conn, sequence));
+        self.reply(conn, sequence, &Response::of_node(&[]));
+    }
+
+    /// Takes the response to part of a RESP request, and replies once all parts have theirs.
+    #[inline]
+    fn deliver_part(&mut self, conn: ConnId, sequence: u64, part: u32, response: &Response<'_>) {
+        let bytes_max = self.conns.budget.reply_bytes_max();
+        let Some(resp) = self.conns.resp_mut(conn) else { return };
+        let Some(finish) = resp.record(&self.env, (sequence, part), response) else { return };
+        let is_complete = if let Finish::PerReplica(_) = finish {
+            resp.replies.record(sequence, part, &Response::of_node(&Finish::replica_answer(response)), bytes_max)
+        } else {
+            resp.replies.record(sequence, part, response, bytes_max)
+        };
+        if is_complete != Some(true) {
+            return;
+        } else if let Finish::Scan(_) = finish {
+            let readers = &mut self.subscriptions.readers;
+            let continues = match resp.replies.waiting(sequence) {
+                Some(Waiting { parts: Parts::Many { answers, error: None, .. }, .. }) => {
+                    readers.record_scan((conn, sequence), answers)
+                }
+                Some(_) | None => readers.on_scan_failed((conn, sequence)),
+            };
+            if continues {
+                return resp.replies.ask_again(sequence);
+            }
+            readers.remove(&self.env, (conn, sequence));
+        }
+        self.reply(conn, sequence, response);
+    }
+
+    #[inline]
+    fn reply(&mut self, conn: ConnId, sequence: u64, response: &Response<'_>) {
+        if let Some(resp) = self.conns.reply(&self.env, conn, sequence, response)
+            && resp.is_tracking
+        {
+            self.subscriptions.end_reads(&self.env, conn, resp);
+        }
+    }
+
+    /// Charges an answer to this turn. Returns whether there is buffer space for it.
+    fn admit_answer(&mut self, origin: Origin, len: usize) -> bool {
+        let (Connections { table, outbox, budget, backlog, .. }, is_large) = (&mut self.conns, len > REPLY_SMALL_BYTES);
+        if is_large && backlog.charge_reply(len) {
+            self.env.count(|counters| &counters.large_replies);
+        }
+        let is_crowded =
+            |conn, held| is_large && budget.is_crowded(outbox.queued_bytes(conn) + held, outbox.queued_bytes_total());
+        !match origin {
+            // Partial answers to the same request have their own limit.
+            Origin::Resp { conn, sequence, .. } => {
+                is_crowded(conn, table.resp_mut(conn).map_or(0, |resp| resp.replies.held_beside(sequence)))
+            }
+            // Unlike clients, congested peers are still read from.
+            Origin::Native { conn, .. } => {
+                let is_peer = table.native_mut(conn).is_some_and(|native| native.peer().is_some());
+                is_crowded(conn, 0) || (is_peer && budget.is_nearly_full(outbox.queued_bytes(conn)))
+            }
+            Origin::Cpu { cpu, .. } => is_large && budget.is_link_crowded(self.mailboxes.large_bytes(cpu)),
+            // One reply at a time.
+            Origin::Handle { .. } | Origin::Listing | Origin::Loaded { .. } => false,
+        }
+    }
+}
+
+#[cold]
+fn output_full(effect: Effect) -> Failed {
+    if effect == Effect::None {
+        let text = "OVERLOAD 1000 output buffer full; read pending replies and retry in 1000 us";
+        return Failed::refused(Code::Overload, text).with([1000, 0]);
+    }
+    let text = "UNKNOWN the write has taken effect, but its reply was dropped because the output buffer is full; \
+                read pending replies";
+    Failed::unknown(Code::Overload, text)
+}

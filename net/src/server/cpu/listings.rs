@@ -1,0 +1,159 @@
+//! `KEYS`, executed as a series of short scans so that no CPU stalls.
+//!
+//! A key that exists throughout is listed exactly once. A group that one step covers is listed atomically.
+//!
+//! # Bounds
+//! One listing runs at a time, with one step in flight, and collects at most `limits.output_max`. The others wait, at most one
+//! per connection.
+
+use core::ops::ControlFlow;
+use std::collections::VecDeque;
+
+use quorate_engine::Level;
+use quorate_engine::ids::GroupId;
+use quorate_engine::machine::answer::Answer;
+use quorate_engine::router::{Floor, RoutingTable, Task};
+use quorate_engine::serving::{Code, Failed, Response};
+
+use super::connections::Connections;
+use super::connections::replies::too_long;
+use super::env::Env;
+use super::origin::Origin;
+use crate::io::transport::ConnId;
+use crate::protocol::resp::plan::ScanCursor;
+use crate::protocol::resp::render::bulks;
+use crate::protocol::resp::{Encoder, Protocol, glob};
+
+/// Keys that one step looks at: about a millisecond of work, unless one slot is crowded.
+const STEP_KEYS: i64 = 4096;
+
+#[derive(Debug, Default)]
+pub(crate) struct Listings {
+    queue: VecDeque<Listing>,
+    is_step_in_flight: bool,
+}
+
+#[derive(Debug)]
+struct Listing {
+    conn: ConnId,
+    sequence: u64,
+    consistency: (Level, Floor),
+    /// `None` matches every key.
+    pattern: Option<Box<[u8]>>,
+    /// The groups that are not finished.
+    groups: VecDeque<GroupId>,
+    /// Where the scan of the first of them continues, once it has begun.
+    cursor: Option<ScanCursor>,
+    /// The matching keys, as RESP strings, which are the same in both protocol versions.
+    found: Vec<u8>,
+    found_len: usize,
+}
+
+impl Listings {
+    pub(crate) fn add(
+        &mut self,
+        (conn, sequence): (ConnId, u64),
+        consistency: (Level, Floor),
+        pattern: Option<&[u8]>,
+        groups: VecDeque<GroupId>,
+    ) {
+        let (pattern, found) = (pattern.map(Into::into), Vec::new());
+        self.queue.push_back(Listing {
+            conn,
+            sequence,
+            consistency,
+            pattern,
+            groups,
+            cursor: None,
+            found,
+            found_len: 0,
+        });
+    }
+
+    /// Returns the next step of the first listing, encoded in `bytes`; or ends the listing and returns its reply.
+    #[cold]
+    pub(crate) fn next_step<'a>(
+        &mut self,
+        env: &Env,
+        conns: &Connections,
+        table: &RoutingTable,
+        bytes: &'a mut Vec<u8>,
+    ) -> ControlFlow<(Origin, Vec<u8>), Task<'a>> {
+        let listing = self.queue.front_mut().expect("a step is due");
+        let (Some(resp), Some(&group)) = (conns.resp(listing.conn), listing.groups.front()) else {
+            Encoder::new(bytes, Protocol::V2).array(listing.found_len);
+            listing.found.splice(..0, bytes.drain(..));
+            let reply = (listing.origin(), core::mem::take(&mut listing.found));
+            self.queue.pop_front();
+            return ControlFlow::Break(reply);
+        };
+        let start = ScanCursor { slot: env.facts.placement.slots().slots_of(group).first, position: 0 };
+        let (cursor, (level, floor)) = (listing.cursor.unwrap_or(start), listing.consistency);
+        let after = resp.replies.session().read_after(floor, table, group);
+        cursor.step(STEP_KEYS).encode_into(bytes);
+        self.is_step_in_flight = true;
+        ControlFlow::Continue(Task { level, after, ..Task::new(group, cursor.slot, bytes) })
+    }
+
+    /// Takes the response to a step. Returns the listings that fail because of it.
+    #[cold]
+    pub(crate) fn record_step(
+        &mut self,
+        env: &Env,
+        conns: &mut Connections,
+        response: &Response<'_>,
+    ) -> Vec<(Origin, Failed)> {
+        self.is_step_in_flight = false;
+        let Some(listing) = self.queue.front_mut() else { return Vec::new() };
+        let failed = match response {
+            Response::Failed(failed) => {
+                // Those that wait would each take a whole timeout to find out the same.
+                let group = listing.groups[0];
+                let (affected, others): (VecDeque<_>, _) =
+                    self.queue.drain(..).partition(|listing| listing.groups.contains(&group));
+                self.queue = others;
+                return affected.iter().map(|listing| (listing.origin(), failed.clone())).collect();
+            }
+            Response::Done(_, answer) if listing.record(answer).is_some() => {
+                conns.resp_mut(listing.conn).and_then(|resp| resp.record(env, (listing.sequence, 0), response));
+                if listing.found.len() <= conns.budget.reply_bytes_max() {
+                    return Vec::new();
+                }
+                Failed::refused(Code::TooLarge, too_long(conns.budget.reply_bytes_max()))
+            }
+            Response::Done(_, answer) if let Some((Answer::Error(text), _)) = Answer::read(answer) => {
+                Failed::refused(Code::Unavailable, String::from_utf8_lossy(text))
+            }
+            _ => Failed::refused(Code::Unavailable, "ERR the leader answered a scan with a malformed reply"),
+        };
+        self.queue.pop_front().map(|listing| (listing.origin(), failed)).into_iter().collect()
+    }
+
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        !self.queue.is_empty() && !self.is_step_in_flight
+    }
+}
+
+impl Listing {
+    fn origin(&self) -> Origin {
+        Origin::Resp { conn: self.conn, sequence: self.sequence, part: 0 }
+    }
+
+    /// Takes the answer to a step; `None` if it has another shape.
+    fn record(&mut self, answer: &[u8]) -> Option<()> {
+        let (next, keys) = ScanCursor::read_step(Answer::read(answer)?.0)?;
+        for key in bulks(keys)? {
+            let key = key?;
+            if self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key)) {
+                Encoder::new(&mut self.found, Protocol::V2).bulk(key);
+                self.found_len += 1;
+            }
+        }
+        self.cursor = next;
+        if self.cursor.is_none() {
+            self.groups.pop_front();
+        }
+        Some(())
+    }
+}

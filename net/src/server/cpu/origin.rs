@@ -1,0 +1,25 @@
+//! Who gets the answer to a request.
+
+use quorate_engine::ids::{CpuId, GroupId};
+
+use super::connections::timing::Stamp;
+use crate::io::transport::ConnId;
+
+pub(crate) type Shard = quorate_engine::serving::Shard<Origin>;
+
+/// The requester.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A RESP connection: one part of the request with this sequence number.
+    Resp { conn: ConnId, sequence: u64, part: u32 },
+    /// A connection that speaks the native protocol, client or peer, under a number of its own.
+    Native { conn: ConnId, number: u64, stamp: Stamp },
+    /// An in-process handle.
+    Handle { number: u64 },
+    /// Another CPU of this node, under a token of its own.
+    Cpu { cpu: CpuId, token: u64 },
+    /// This CPU, scanning for the first `KEYS` in its queue.
+    Listing,
+    /// This CPU, loading a group from the database.
+    Loaded { group: GroupId },
+}

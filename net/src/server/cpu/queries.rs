@@ -1,0 +1,123 @@
+//! Requests that no group's leader serves: those for a CPU of this node, and those for the consistent core.
+
+use quorate_engine::control::operation::Operation;
+use quorate_engine::ids::{CpuId, GroupId};
+use quorate_engine::machine::answer::AnswerSink;
+use quorate_engine::machine::extension::quorum::QuorumCommand;
+use quorate_engine::quorum::{Advice, ConfigStatus};
+use quorate_engine::router::{Effect, Executor, Task};
+use quorate_engine::serving::{Code, Failed, Host, Response};
+
+use super::frames;
+use super::front::Front;
+use super::introspection::status::{self};
+use super::introspection::{census, load, log_read};
+use super::origin::{Origin, Shard};
+use super::peers::links::RecordKind;
+use super::subscriptions::streams;
+use crate::io::transport::ConnId;
+use crate::server::context::exchange::CorePart;
+
+/// Has a CPU of this node answer a query.
+pub(super) fn ask(
+    shard: &mut Shard,
+    front: &mut Front,
+    origin: Origin,
+    (cpu, kind, task): (CpuId, RecordKind, &Task<'_>),
+) {
+    if cpu == front.env.id {
+        answer(shard, front, origin, (kind, task));
+    } else if let Some(token) = shard.begin(front, origin, Executor::Cpu(cpu), Effect::None)
+        && !front.mailboxes.try_send(cpu, kind, |out| frames::encode_task(out, token, task, 0))
+    {
+        shard.complete(front, token, &Failed::overload("the mailbox to the CPU that owns the group").into());
+    }
+}
+
+/// Has this node's replica of a group answer a query.
+pub(super) fn ask_replica(
+    shard: &mut Shard,
+    front: &mut Front,
+    origin: Origin,
+    (group, kind, query): (GroupId, RecordKind, &[u8]),
+) {
+    let task = Task::new(group, shard.table().slots_around(group).first, query);
+    ask(shard, front, origin, (front.env.facts.home_of(group), kind, &task));
+}
+
+pub(super) fn answer(shard: &Shard, front: &mut Front, origin: Origin, (kind, task): (RecordKind, &Task<'_>)) {
+    let mut answer = Vec::new();
+    let read = match kind {
+        RecordKind::Log => shard.check_informed(task.group).map(|()| log_read::read(shard, task, &mut answer)),
+        RecordKind::Changes => shard.check_informed(task.group).and_then(|()| streams::read(shard, task, &mut answer)),
+        _ => {
+            // The reply to `CLIENT KILL` waits for this.
+            front.close_killed();
+            let report = if kind == RecordKind::Stats { census::stats } else { status::report };
+            AnswerSink::into(&mut answer).bulk(report(front.view(shard)).as_bytes());
+            return front.deliver(origin, &Response::of_node(&answer));
+        }
+    };
+    Host::respond(front, origin, Effect::None, &read.map_or_else(Response::Failed, |()| Response::of_node(&answer)));
+}
+
+/// Scans for the readers whose streams may have new entries. Returns whether there were any.
+#[inline]
+pub(super) fn resume_readers(shard: &mut Shard, front: &mut Front) -> bool {
+    let due = front.subscriptions.readers.take_due();
+    due.iter().for_each(|reader| scan_streams(shard, front, *reader));
+    !due.is_empty()
+}
+
+pub(super) fn scan_streams(shard: &mut Shard, front: &mut Front, (conn, sequence): (ConnId, u64)) {
+    let queries = front.subscriptions.readers.begin_scan(&front.env, (conn, sequence));
+    front.subscriptions.follow_changes(&front.env, shard);
+    for (part, (group, query)) in (0..).zip(queries) {
+        ask_replica(shard, front, Origin::Resp { conn, sequence, part }, (group, RecordKind::Changes, &query));
+    }
+}
+
+/// Submits an operation to the consistent core. If one that writes times out, its outcome is unknown.
+pub(super) fn submit_to_core(shard: &mut Shard, front: &mut Front, origin: Origin, operation: Operation) {
+    let core = front.env.shared.exchange.core();
+    if core.part == CorePart::Suspended && !core.reaches_majority {
+        let text = "UNAVAILABLE the core store cannot be written; free space in node.data_dir; nothing was changed";
+        return front.deliver(origin, &Failed::refused(Code::Unavailable, text).into());
+    }
+    let effect = if let Operation::Get { .. } = operation { Effect::None } else { Effect::Write };
+    let Some(token) = shard.begin(front, origin, Executor::Core, effect) else { return };
+    let until = front.env.now.saturating_add(front.env.facts.settings.limits().request_timeout);
+    if !front.env.shared.exchange.want(front.env.id, token, operation, until) {
+        let text = "OVERLOAD 100000 the operation queue of the consistent core is full; retry in 100000 us";
+        shard.complete(front, token, &Failed::refused(Code::Overload, text).with([100_000, 0]).into());
+    }
+}
+
+/// Serves `QUORUM CONFIG` and `QUORUM ADVISE`.
+pub(super) fn administer_quorums(shard: &mut Shard, front: &mut Front, origin: Origin, command: QuorumCommand<'_>) {
+    let (config, mut answer) = (front.env.quorum_config(), Vec::new());
+    let out = &mut AnswerSink::into(&mut answer);
+    match command {
+        QuorumCommand::Configure(config) => {
+            return submit_to_core(shard, front, origin, Operation::configure_quorums(config));
+        }
+        QuorumCommand::Advise => {
+            load::publish_quorums(&front.env, shard);
+            // Copied, so that no other CPU waits for the lock while the percentiles are computed.
+            let advisor = front.env.shared.exchange.quorums.measured().advisor.clone();
+            Advice::write_all(&advisor.advise(config.replicas(), front.env.now), out);
+        }
+        _ => {
+            let is_settled = |group| {
+                shard.table().news(group).is_some_and(|update| {
+                    let quorums = (update.active.members.len(), update.active.write_quorum);
+                    quorums == (config.replicas(), config.write_quorum())
+                        && update.pending.is_none()
+                        && update.learners.is_empty()
+                })
+            };
+            ConfigStatus::new(config, shard.table().groups().filter(|group| !is_settled(*group)).count()).write(out);
+        }
+    }
+    front.deliver(origin, &Response::of_node(&answer));
+}

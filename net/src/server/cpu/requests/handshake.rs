@@ -1,0 +1,101 @@
+//! The handshake of native connections, of both clients and peers.
+//!
+//! Each end identifies itself in its first frame. After that, only the frame kinds for its role are accepted. A violation is
+//! answered with a `Reject` that gives the remedy, and the connection is closed.
+
+use quorate_engine::ids::ReplicaId;
+
+use crate::io::transport::{Close, ConnId};
+use crate::protocol::wire::{
+    AddressList, Body, DecodeError, Frame, Hello, Reject, RejectCode, Role, Stage, WIRE_VERSION, push_address,
+};
+use crate::server::context::greeting::{self, ListenerKind, Objection};
+use crate::server::cpu::connections::native::{Party, join};
+use crate::server::cpu::connections::{Connections, permissions};
+use crate::server::cpu::env::Env;
+use crate::server::cpu::front::Front;
+use crate::server::cpu::origin::Shard;
+use crate::server::cpu::peers::Greeted;
+
+/// Handles a frame of the handshake. Returns the connection's next stage, or `None` to close it.
+#[cold]
+pub(super) fn handle(shard: &mut Shard, front: &mut Front, conn: ConnId, frame: &Frame<'_>) -> Option<Stage> {
+    let Front { env, conns, peers, .. } = front;
+    let (node, incarnation, cpu, cpu_count) = match (&frame.body, conns.table.native_mut(conn)?.party) {
+        (Body::Hello(hello), Party::Unidentified { listener }) => {
+            welcome(env, conns, (conn, listener), hello)?;
+            if hello.role != Role::Peer {
+                conns.table.native_mut(conn)?.party = Party::Client;
+                return (hello.role == Role::Client).then_some(Stage::Client);
+            }
+            (hello.node, hello.incarnation, hello.cpu, hello.cpu_count)
+        }
+        (Body::Welcome(welcome), Party::Dialled { node }) => {
+            if !greeting::is_expected(&env.facts, welcome, node) {
+                let (expected, found) = (node.0, welcome.node.0);
+                tracing::warn!(expected, found, "peer identity or settings do not match; check [[peers]]");
+                return None;
+            }
+            (node, welcome.incarnation, welcome.cpu, welcome.cpu_count)
+        }
+        (Body::Reject(reject), _) => {
+            tracing::warn!(cpu = env.id.0, code = ?reject.code, text = reject.text, "peer rejected the handshake");
+            return None;
+        }
+        // The stage of the reader lets nothing else through.
+        _ => return None,
+    };
+    let peer = ReplicaId { node, incarnation };
+    conns.table.native_mut(conn)?.party = Party::Peer { replica: peer };
+    conns.outbox.prefer(conn);
+    let (change, replaced) = peers.on_greeted(&env.facts, env.id, Greeted { peer, cpu, cpu_count, conn, at: env.now });
+    for old in replaced {
+        // A peer that dialled only to learn this node's CPU count must still receive the greeting.
+        conns.outbox.close(old, if old == conn { Close::AfterFlush } else { Close::Now });
+    }
+    front.on_peer_change(shard, change);
+    Some(Stage::Peer)
+}
+
+/// Tells the other end that its bytes are not a valid frame.
+#[cold]
+pub(super) fn reject_malformed(env: &Env, conns: &mut Connections, conn: ConnId, error: &DecodeError) {
+    let (code, versions) = match error {
+        DecodeError::Version { theirs, .. } => {
+            (RejectCode::WrongVersion, [u64::from(*theirs), u64::from(WIRE_VERSION)])
+        }
+        _ => (RejectCode::Malformed, [0; 2]),
+    };
+    reject(env, conns, conn, (code, versions, error.to_string()));
+}
+
+fn welcome(
+    env: &Env,
+    conns: &mut Connections,
+    (conn, listener): (ConnId, ListenerKind),
+    hello: &Hello<'_>,
+) -> Option<()> {
+    let too_early = || {
+        let text = format!("node {} has not been registered with the consistent core yet", env.facts.node);
+        (hello.role == Role::Peer && env.own.is_none()).then_some((RejectCode::NotRegistered, [0; 2], text))
+    };
+    let objection = greeting::objection(&env.facts, &env.members, hello, listener)
+        .or_else(|| greeting::check_certificate(&conns.outbox, conn, hello))
+        .or_else(too_early);
+    let login = objection.map_or_else(|| permissions::log_in(env, hello), Err);
+    let user = login.map_err(|objection| reject(env, conns, conn, objection)).ok()?;
+    conns.table.native_mut(conn)?.user = user;
+    let mut addresses = Vec::new();
+    for (node, at) in env.members.nodes().filter(|_| hello.role == Role::Client) {
+        push_address(&mut addresses, node, &join(&at.host, at.native_port));
+    }
+    conns.send_frame(conn, |out| {
+        greeting::welcome(&env.facts, env.own, env.id, AddressList::new(&addresses)).encode(out)
+    });
+    Some(())
+}
+
+fn reject(env: &Env, conns: &mut Connections, conn: ConnId, (code, [theirs, ours], text): Objection) {
+    tracing::warn!(cpu = env.id.0, ?code, text, "connection refused");
+    conns.send_frame(conn, |out| Reject { code, theirs, ours, text: &text }.encode(out));
+}

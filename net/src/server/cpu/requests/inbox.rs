@@ -1,0 +1,65 @@
+//! Handles the records of this node's other CPUs.
+
+use crate::io::clock;
+use crate::protocol::wire::{self, Body, Stage};
+use crate::server::cpu::front::Front;
+use crate::server::cpu::origin::{Origin, Shard};
+use crate::server::cpu::peers::links::RecordKind;
+use crate::server::cpu::peers::mailboxes;
+use crate::server::cpu::{frames, queries};
+
+/// Buffers kept for reuse, and the largest one worth keeping.
+const SPARE_MAX: usize = 256;
+const SPARE_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Default)]
+pub(crate) struct Inbox {
+    records: Vec<(RecordKind, Vec<u8>)>,
+    spare: Vec<Vec<u8>>,
+}
+
+impl Inbox {
+    /// Returns whether there were any records.
+    pub(crate) fn receive(&mut self, shard: &mut Shard, front: &mut Front) -> bool {
+        front.mailboxes.receive(&mut self.records, &mut self.spare);
+        if self.records.is_empty() {
+            return false;
+        }
+        // After they were received: a lease must not be held against a time before the request was here.
+        front.env.now = clock::now();
+        // Must precede any read for a tracking client.
+        front.subscriptions.follow_changes(&front.env, shard);
+        for (kind, bytes) in self.records.drain(..) {
+            handle(shard, front, kind, &bytes);
+            if self.spare.len() < SPARE_MAX && bytes.capacity() <= SPARE_BYTES_MAX {
+                self.spare.push(bytes);
+            }
+        }
+        true
+    }
+}
+
+#[inline(never)]
+fn handle(shard: &mut Shard, front: &mut Front, kind: RecordKind, record: &[u8]) {
+    let ((cpu, bytes), limits) = (mailboxes::sender(record), front.env.facts.body_limits());
+    let (frame, _) = wire::decode(bytes, Stage::Peer, &limits).expect("CPUs of one process send whole frames");
+    match (kind, &frame.body) {
+        (RecordKind::Changed, Body::Publish(publish)) => {
+            front.subscriptions.record_change(front.env.now, &mut front.conns, &frames::decode_change(publish))
+        }
+        (_, Body::Publish(publish)) => front.subscriptions.channels.deliver(&mut front.conns, publish),
+        (_, Body::Request(request)) => {
+            let origin = Origin::Cpu { cpu, token: request.head.number };
+            let task = frames::decode_task(&front.env.facts, frame.about.group, request);
+            if kind == RecordKind::Frame {
+                shard.submit(front, origin, &task)
+            } else {
+                queries::answer(shard, front, origin, (kind, &task))
+            }
+        }
+        _ => {
+            let (token, response) = frames::decode_response(&frame).expect("CPUs send nothing else");
+            shard.complete(front, token, &response);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Handles the frames of native clients, in-process handles and peers.
+
+use quorate_engine::engine::{Engine, Input, Upcoming};
+use quorate_engine::ids::{GroupId, ReplicaId};
+use quorate_engine::machine::command::Op;
+use quorate_engine::machine::extension::quorum::QuorumCommand;
+use quorate_engine::message::{Envelope, Message};
+use quorate_engine::router::{Router, leaders};
+use quorate_engine::serving::{Code, Failed, Response};
+use quorate_engine::versions::Versions;
+
+use super::handshake;
+use crate::io::transport::{Close, ConnId};
+use crate::protocol::resp::plan::PlanError;
+use crate::protocol::wire::{self, About, Body, DecodeError, Frame, FrameReader, Request, Stage, StatusReply};
+use crate::server::context::exchange::Call;
+use crate::server::cpu::connections::native::Party;
+use crate::server::cpu::connections::permissions;
+use crate::server::cpu::connections::timing::Stamp;
+use crate::server::cpu::env::STOPPING;
+use crate::server::cpu::front::Front;
+use crate::server::cpu::introspection::{cluster, status};
+use crate::server::cpu::origin::{Origin, Shard};
+use crate::server::cpu::{frames, queries};
+
+/// Handles the input of one connection.
+struct Handler<'a> {
+    shard: &'a mut Shard,
+    front: &'a mut Front,
+    conn: ConnId,
+    has_answered_query: bool,
+}
+
+/// Returns whether a read index query was answered.
+pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes: &[u8]) -> bool {
+    let Some(mut reader) = front.conns.table.native_mut(conn).and_then(|native| native.reader.take()) else {
+        return false;
+    };
+    let mut handler = Handler { shard, front, conn, has_answered_query: false };
+    let (is_open, has_answered_query) = (handler.handle_all(&mut reader, bytes).is_some(), handler.has_answered_query);
+    if !is_open {
+        front.conns.outbox.close(conn, Close::AfterFlush);
+    }
+    if let Some(native) = front.conns.table.native_mut(conn) {
+        native.reader = Some(reader);
+        if !front.env.is_stopping {
+            native.active_at = front.env.now;
+        }
+    }
+    has_answered_query
+}
+
+pub(crate) fn handle_call(shard: &mut Shard, front: &mut Front, call: Call) {
+    let origin = front.callers.add(call.reply);
+    match wire::decode(&call.frame, Stage::Client, &front.env.facts.body_limits()) {
+        Ok((Frame { about, body: Body::Request(request), .. }, _)) => {
+            serve_client(shard, front, origin, (about.group, &request))
+        }
+        Ok((frame, _)) => unreachable!("a handle sends only requests, not {frame:?}"),
+        Err(error) => {
+            let code = if let DecodeError::TooLong { .. } = error { Code::TooLarge } else { Code::NotBuilt };
+            front.deliver(origin, &Failed::refused(code, format!("ERR {error}")).into());
+        }
+    }
+}
+
+impl Handler<'_> {
+    /// Returns `None` if the connection is to be closed.
+    fn handle_all(&mut self, reader: &mut FrameReader, bytes: &[u8]) -> Option<()> {
+        let mut frames = reader.frames(bytes);
+        let (mut announced, mut ahead) = (0, 0..0);
+        let mut upcoming = [Upcoming::default(); Engine::PREFETCH_LEN];
+        loop {
+            if announced == 0 {
+                let (frames_len, len) = frames.peek(&mut upcoming);
+                self.shard.engine_mut().prefetch(&upcoming[..len]);
+                ahead = Engine::LOG_PREFETCH_LEAD..len;
+                // A frame that began in the previous read is not announced.
+                announced = frames_len.max(1);
+            }
+            announced -= 1;
+            ahead.next().inspect(|at| self.shard.engine_mut().prefetch_log(upcoming[*at]));
+            // By reference: a frame that is moved so soon after it was written stalls the processor.
+            let stage = match &frames.next() {
+                None => return Some(()),
+                Some(Ok(frame)) if self.handle(frame).is_some() => continue,
+                Some(Ok(frame)) => handshake::handle(self.shard, self.front, self.conn, frame)?,
+                Some(Err(error)) => {
+                    handshake::reject_malformed(&self.front.env, &mut self.front.conns, self.conn, error);
+                    return None;
+                }
+            };
+            frames.enter(stage);
+        }
+    }
+
+    /// Returns `None` if the frame belongs to the handshake.
+    #[inline]
+    fn handle(&mut self, frame: &Frame<'_>) -> Option<()> {
+        let (About { group, epoch }, conn, front) = (frame.about, self.conn, &mut *self.front);
+        let native = front.conns.table.native_mut(conn)?;
+        let (party, user) = (native.party, native.user.clone());
+        if user.is_some_and(|user| permissions::deny_frame(&front.env, &mut front.conns, (conn, &user), frame)) {
+            return Some(());
+        }
+        match (&frame.body, party) {
+            (Body::Message(message), Party::Peer { replica }) => {
+                self.handle_message(Envelope { from: replica, group, epoch, message: *message })
+            }
+            (Body::Request(request), Party::Peer { replica }) => self.handle_peer_request(replica, group, request),
+            (Body::Publish(publish), Party::Peer { .. }) => {
+                front.subscriptions.channels.deliver(&mut front.conns, publish);
+                front.mailboxes.try_broadcast(|out| publish.encode(out));
+            }
+            (_, Party::Peer { .. }) => {
+                let (token, response) = frames::decode_response(frame)?;
+                self.shard.handle_response(front, token, &response);
+            }
+            (Body::Request(request), Party::Client) => {
+                let (number, stamp) = (request.head.number, Stamp::of(&request.command, front.env.now));
+                serve_client(self.shard, front, Origin::Native { conn, number, stamp }, (group, request));
+            }
+            (Body::Status(request), Party::Client) => {
+                let json = &status::report(front.view(self.shard));
+                front.conns.send_frame(conn, |out| StatusReply { number: request.number, json }.encode(out));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    #[inline]
+    fn handle_message(&mut self, envelope: Envelope<'_>) {
+        let is_chunk = matches!(envelope.message, Message::Chunk(_));
+        if is_chunk || matches!(envelope.message, Message::ChunkAck(_)) {
+            self.front.env.shared.huge_pages.avoid(self.front.env.now);
+        }
+        let waiters_len = self.shard.engine().waiter_count();
+        self.shard.handle(self.front, Input::Message(envelope));
+        if self.shard.engine().waiter_count() < waiters_len {
+            // This follower completed a quorum, so its next append should not wait behind the send to a slower one.
+            self.front.conns.outbox.flush_first(self.conn);
+        }
+        if is_chunk {
+            // A snapshot transfer can wait: another process may need this processor to serve a client.
+            std::thread::yield_now();
+        }
+    }
+
+    #[inline]
+    fn handle_peer_request(&mut self, peer: ReplicaId, group: GroupId, request: &Request<'_>) {
+        let (front, conn) = (&mut *self.front, self.conn);
+        if Versions::is_message(&request.command) {
+            self.shard.receive_versions(front, (peer, group), &request.command);
+        } else if !Router::<Origin>::is_message(&request.command) {
+            // The peer has checked the feature version, and may hear of a new one before this node does.
+            serve(
+                self.shard,
+                front,
+                Origin::Native { conn, number: request.head.number, stamp: Stamp::NONE },
+                (group, request),
+            );
+        } else if let Some(reply) = self.shard.receive_read_index(front.env.now, &request.command) {
+            self.has_answered_query |= front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
+        } else {
+            front.conns.backlog.retry_reads();
+        }
+    }
+}
+
+fn serve_client(shard: &mut Shard, front: &mut Front, origin: Origin, (group, request): (GroupId, &Request<'_>)) {
+    let failed = if let Some(known) = leaders::known_version(&request.command) {
+        return front.deliver(origin, &Response::of_node(&cluster::leader_map(front.view(shard), known)));
+    } else if shard.table().is_unknown(group) {
+        Failed::refused(Code::NotLeader, "NOTLEADER there is no such group; refresh the slot map")
+    } else if request.command.needs_upgrade(front.env.shared.feature_version()) {
+        let is_starting = front.env.own.is_none();
+        let code = if is_starting { Code::Unavailable } else { Code::NotBuilt };
+        Failed::refused(code, PlanError::below_version(request.command.min_version(), is_starting).to_string())
+    } else {
+        return serve(shard, front, origin, (group, request));
+    };
+    front.deliver(origin, &failed.into());
+}
+
+fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (group, request): (GroupId, &Request<'_>)) {
+    let (task, command) = (frames::decode_task(&front.env.facts, group, request), &request.command);
+    let (code, text) = if command.is_internal() {
+        (Code::NotBuilt, "ERR this command is internal; only the leader may issue it")
+    } else if front.env.facts.placement.slots().group_of(task.slot) != shard.table().first_group(group) {
+        // Within a partition, the router finds the group.
+        (Code::NotLeader, "NOTLEADER the key belongs to another group; refresh the slot map")
+    } else if !command.op.is_keyless() && !command.is_together() {
+        (Code::CrossSlot, "CROSSSLOT Keys in request don't hash to the same slot")
+    } else if front.env.is_stopping {
+        (Code::Stopping, STOPPING)
+    } else if matches!(command.op, Op::Machine | Op::MachineInfo)
+        && let Some(command) = QuorumCommand::of(command)
+        && !matches!(command, QuorumCommand::Get { .. } | QuorumCommand::Set { .. })
+    {
+        return queries::administer_quorums(shard, front, origin, command);
+    } else {
+        return shard.submit(front, origin, &task);
+    };
+    front.deliver(origin, &Failed::refused(code, text).into());
+}

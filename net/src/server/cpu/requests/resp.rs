@@ -1,0 +1,320 @@
+//! Handles the requests of RESP connections: parses them where they were received, then serves, queues or submits each.
+//!
+//! # Bounds
+//! A connection that owes `limits.pipeline_max` replies, or does not read them, has no further requests executed. Up to
+//! `limits.output_max` of its input is still buffered, so that a client that writes a whole pipeline before it reads does not
+//! deadlock. A connection that lets `limits.output_max` of output pile up (subscribers can) is closed, and a longer reply is
+//! refused; see `budget`. Connections with long pipelines take turns; see `backlog`.
+
+use super::ordering::{self, Stall};
+use super::reads;
+use super::submit::{Planned, submit};
+use crate::io::clock;
+use crate::io::transport::ConnId;
+use crate::protocol::resp::plan::{Parts, Plan};
+use crate::protocol::resp::session::Outcome;
+use crate::protocol::resp::table::{CommandId, CommandSpec};
+use crate::protocol::resp::{Args, Parsed, Parser, Trust};
+use crate::server::cpu::commands::{self, Context, server};
+use crate::server::cpu::connections::resp::Resp;
+use crate::server::cpu::connections::scope::{self, Narrowed};
+use crate::server::cpu::connections::transaction::{self, Action, TransactionState};
+use crate::server::cpu::connections::view::SessionView;
+use crate::server::cpu::connections::{clients, permissions};
+use crate::server::cpu::env::STOPPING;
+use crate::server::cpu::front::Front;
+use crate::server::cpu::origin::Shard;
+use crate::server::cpu::peers::links::RecordKind;
+
+/// Input buffer capacity, in bytes, that a connection retains for partial requests.
+const INPUT_KEPT_MAX: usize = 256 << 10;
+
+/// Reused by all connections of a CPU.
+#[derive(Default)]
+pub(crate) struct Buffers {
+    /// Engine commands of the request that is being handled.
+    parts: Parts,
+    /// The session's own reply.
+    reply: Vec<u8>,
+}
+
+/// Handles the input of one connection.
+struct Handler<'a> {
+    shard: &'a mut Shard,
+    front: &'a mut Front,
+    buffers: &'a mut Buffers,
+    conn: ConnId,
+}
+
+/// Why a connection's input is not handled further.
+enum Stop {
+    Stall,
+    /// It is to be closed after the replies that it is owed.
+    Close,
+}
+
+impl From<Stall> for Stop {
+    fn from(_: Stall) -> Self {
+        Self::Stall
+    }
+}
+
+pub(crate) fn receive(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers, conn: ConnId, bytes: &[u8]) {
+    front.env.wall_now_ns = clock::wall_clock_ns();
+    front.close_killed();
+    Handler { shard, front, buffers, conn }.receive(bytes);
+    if front.conns.throttle(conn) {
+        front.on_ended(conn);
+    }
+}
+
+/// Handles what connections have received and could not be handled before. Returns whether there was any.
+pub(crate) fn resume(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers) -> bool {
+    let mut has_any = false;
+    // What is resumed may stall and be resumed again; that comes in the next turn.
+    for _ in 0..front.conns.backlog.len() {
+        let Some(conn) = front.conns.backlog.pop() else { break };
+        if front.conns.resp(conn).is_some_and(|resp| resp.input.is_stalled && !resp.is_congested) {
+            has_any = true;
+            receive(shard, front, buffers, conn, &[]);
+        } else if front.conns.throttle(conn) {
+            front.on_ended(conn);
+        }
+    }
+    has_any
+}
+
+impl Handler<'_> {
+    #[inline]
+    fn client(&mut self) -> &mut Resp {
+        self.front.conns.table.client(self.conn)
+    }
+
+    fn context(&mut self) -> Context<'_> {
+        Context::new(self.shard, self.front, self.conn)
+    }
+
+    fn receive(&mut self, bytes: &[u8]) {
+        let Resp { input, session, .. } = self.front.conns.table.client(self.conn);
+        clients::record_activity(&self.front.env, session);
+        let Some(mut parser) = input.parser.take() else { return };
+        input.is_stalled = false;
+        let (mut buffered, mut handled) = (core::mem::take(&mut input.bytes), input.handled);
+        let result;
+        if buffered.is_empty() {
+            result = self.handle_all(&mut parser, bytes, &mut handled);
+            buffered.extend_from_slice(&bytes[core::mem::take(&mut handled)..]);
+        } else {
+            buffered.extend_from_slice(bytes);
+            result = self.handle_all(&mut parser, &buffered, &mut handled);
+            // Megabytes may be handled a few requests at a time: they are not moved for each of those.
+            if 2 * handled >= buffered.len() {
+                buffered.drain(..core::mem::take(&mut handled));
+            }
+        }
+        if let Err(Stop::Close) = result {
+            self.front.close_after_replies(self.conn);
+            if self.client().has_ended {
+                self.front.conns.outbox.pause_reading(self.conn);
+            }
+            return;
+        } else if buffered.len() <= INPUT_KEPT_MAX {
+            buffered.shrink_to(INPUT_KEPT_MAX);
+        }
+        let input = &mut self.client().input;
+        (input.parser, input.bytes, input.handled, input.is_stalled) =
+            (Some(parser), buffered, handled, result.is_err());
+    }
+
+    /// Handles the requests in `bytes` from `start` on, and advances that.
+    fn handle_all(&mut self, parser: &mut Parser, bytes: &[u8], start: &mut usize) -> Result<(), Stop> {
+        while self.front.conns.outbox.is_open(self.conn) {
+            let rest = &bytes[*start..];
+            let remote_len = (!rest.is_empty()).then(|| self.shard.remote_len());
+            ordering::before_parsing(&self.front.env, &mut self.front.conns, self.conn, remote_len)?;
+            match parser.parse(rest, self.client().session.trust()) {
+                Parsed::Complete { consumed } if parser.args(rest).is_empty() => *start += consumed,
+                Parsed::Complete { consumed } => {
+                    self.client().input.is_pipelined = consumed < rest.len();
+                    match self.handle(parser.args(rest)) {
+                        // The request may wait only for queued reads that can be answered at once.
+                        Err(Stop::Stall) if reads::answer_now(self.shard, self.front, self.conn) => {}
+                        Err(Stop::Stall) => return Err(Stop::Stall),
+                        result => {
+                            self.front.env.count(|counters| &counters.commands);
+                            *start += consumed;
+                            result?;
+                        }
+                    }
+                }
+                Parsed::Incomplete { consumed, .. } => {
+                    *start += consumed;
+                    return Ok(());
+                }
+                Parsed::Refused { consumed, refusal } => {
+                    *start += consumed;
+                    self.refuse(&refusal.to_string());
+                }
+                Parsed::Error(error) => {
+                    self.refuse(&error.to_string());
+                    return Err(Stop::Close);
+                }
+            }
+        }
+        *start = bytes.len();
+        Ok(())
+    }
+
+    fn handle(&mut self, args: Args<'_>) -> Result<(), Stop> {
+        ordering::before_session(self.client(), args)?;
+        if self.intercept(args) {
+            return Ok(());
+        }
+        let Front { env, conns, peers, .. } = &mut *self.front;
+        let Resp { session, transaction, replies, .. } = conns.table.client(self.conn);
+        let before = session.said();
+        self.buffers.reply.clear();
+        session.set_queueing(transaction.is_open());
+        let outcome = session.dispatch(args, &mut SessionView::new(env, peers), &mut self.buffers.reply);
+        let Outcome::Forward { spec, is_reply_wanted, is_tracked } = outcome else {
+            return self.follow_session(&outcome);
+        };
+        replies.is_muted = !is_reply_wanted && (transaction.is_open() || !is_confirmed(spec.id));
+        let result = self.forward(spec, args, is_tracked);
+        let resp = self.client();
+        resp.replies.is_muted = false;
+        Ok(result.inspect_err(|_| resp.session.say_again(before))?)
+    }
+
+    /// Answers a request that must not reach the session. Returns whether it is one.
+    #[inline]
+    fn intercept(&mut self, args: Args<'_>) -> bool {
+        let Front { env, conns, .. } = &mut *self.front;
+        let resp = conns.table.client(self.conn);
+        let is_runnable = resp.session.trust() == Trust::Authenticated && !resp.transaction.is_open();
+        if let Some(user) = resp.user.clone() {
+            if permissions::deny_request(env, conns, (self.conn, &user), args, &mut self.buffers.parts) {
+                return true;
+            }
+        } else if is_runnable
+            && env.facts.settings.security().has_debug_commands
+            && let Some(reply) = server::debug(self.shard, self.front, args)
+        {
+            self.context().reply(|out| out.encoded(reply.as_bytes()));
+            return true;
+        }
+        let is_cache = !self.front.env.facts.settings.node().cache.is_empty();
+        let refusal = if is_runnable && is_cache { server::refuse_at_cache(&self.front.env, args) } else { None };
+        refusal.map(|text| self.context().reply(|out| out.error(&text))).is_some()
+    }
+
+    /// Carries out what a request that the session has answered has changed.
+    #[inline(never)]
+    fn follow_session(&mut self, outcome: &Outcome) -> Result<(), Stop> {
+        let (Front { env, conns, subscriptions, .. }, conn) = (&mut *self.front, self.conn);
+        let resp = conns.table.client(conn);
+        let command = resp.session.record().last_command;
+        resp.protocol = resp.session.protocol();
+        resp.forget_request();
+        if let Some(CommandId::ClientTracking | CommandId::Hello | CommandId::Reset) = command {
+            subscriptions.update_tracking(env, conn, resp);
+            subscriptions.follow_changes(env, self.shard);
+        }
+        if let Outcome::Reset = outcome {
+            subscriptions.reset(env, conn, resp);
+            (resp.write_options, resp.transaction) = Default::default();
+            resp.is_ordered = env.facts.settings.are_clients_ordered();
+        }
+        if let Some(CommandId::Auth | CommandId::Hello | CommandId::Reset) = command {
+            permissions::follow_login(env, conns, conn);
+        } else if command == Some(CommandId::ClientKill)
+            && self.front.close_killed()
+            && self.front.env.facts.cpu_count > 1
+        {
+            // A CPU closes killed clients before it answers a status request, and replies leave in order.
+            self.context().ask_all_cpus(RecordKind::Status, |_, _, _| {}, b"");
+        }
+        if !self.buffers.reply.is_empty() {
+            self.front.conns.reply_now(conn, |out| out.encoded(&self.buffers.reply));
+        }
+        if let Outcome::Close = outcome { Err(Stop::Close) } else { Ok(()) }
+    }
+
+    /// Handles a command that is not about the connection.
+    #[inline]
+    fn forward(&mut self, spec: &'static CommandSpec, args: Args<'_>, is_tracked: bool) -> Result<(), Stall> {
+        ordering::before_planning(&self.front.env, &mut self.front.conns, self.conn, spec)?;
+        if transaction::is_control(spec) || self.client().transaction.is_open() {
+            return self.transact(spec, args, is_tracked);
+        }
+        let (Front { env, conns, .. }, parts) = (&mut *self.front, &mut self.buffers.parts);
+        match commands::plan(spec, args, &env.plan_context(parts), parts) {
+            _ if env.is_stopping => self.refuse(STOPPING),
+            Ok(Plan::Elsewhere) => {
+                self.client().forget_request();
+                if let Err(error) = server::serve(self.shard, self.front, self.conn, spec, args) {
+                    self.context().reply(|out| out.error(&error.to_string()));
+                }
+            }
+            Ok(plan) => {
+                match scope::narrow((env, self.shard.table()), conns.table.client(self.conn), spec.id, plan, parts) {
+                    Narrowed::Empty(reply) => {
+                        self.client().forget_request();
+                        self.context().reply(|out| out.encoded(reply.as_bytes()));
+                    }
+                    Narrowed::Run(plan, groups) => {
+                        let key = spec.keys.and_then(|keys| args.get(keys.first.into())).unwrap_or_default();
+                        let planned = Planned { plan, parts, spec, key, is_tracked, groups: groups.as_deref() };
+                        submit(self.shard, self.front, self.conn, &planned)?;
+                    }
+                }
+            }
+            Err(error) => self.refuse(&error.to_string()),
+        }
+        Ok(())
+    }
+
+    /// Handles a transaction command, or any command after `MULTI`.
+    #[inline(never)]
+    fn transact(&mut self, spec: &'static CommandSpec, args: Args<'_>, is_tracked: bool) -> Result<(), Stall> {
+        let (Resp { transaction, write_options, .. }, parts) =
+            (self.front.conns.table.client(self.conn), &mut self.buffers.parts);
+        transaction.set_options(write_options.take_request(), is_tracked);
+        let is_exec = transaction.is_open() && spec.name == "exec";
+        match transaction.handle(&self.front.env, spec, args, parts) {
+            Action::Run(plan) => {
+                let (request_id, is_tracked) = if is_exec { transaction.options() } else { (None, false) };
+                write_options.set_request(request_id);
+                let planned = Planned { plan, parts, spec, key: b"", is_tracked, groups: None };
+                submit(self.shard, self.front, self.conn, &planned)
+                    .inspect_err(|_| self.client().transaction.cancel_watch())?;
+            }
+            Action::Reply(text) => self.context().reply(|out| out.simple(text)),
+            Action::Refuse(text) => self.context().reply(|out| out.error(&text)),
+        }
+        if is_exec {
+            self.client().transaction = TransactionState::default();
+        }
+        Ok(())
+    }
+
+    fn refuse(&mut self, text: &str) {
+        self.client().forget_request();
+        self.context().reply(|out| out.error(text));
+    }
+}
+
+/// Whether a command is answered even if no reply is wanted: with what it has changed about messages that are.
+fn is_confirmed(id: CommandId) -> bool {
+    matches!(
+        id,
+        CommandId::Subscribe
+            | CommandId::Psubscribe
+            | CommandId::Ssubscribe
+            | CommandId::LeaseWatch
+            | CommandId::SmWatch
+            | CommandId::Unsubscribe
+            | CommandId::Punsubscribe
+            | CommandId::Sunsubscribe
+    )
+}

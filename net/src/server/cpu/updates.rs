@@ -1,0 +1,82 @@
+//! Applies what the control thread, the sink thread and in-process handles have left for this CPU.
+
+use quorate_engine::ids::GroupId;
+use quorate_engine::serving::Response;
+
+use super::Cpu;
+use super::commands::consistent_core;
+use super::front::Front;
+use super::introspection::census;
+use super::origin::Shard;
+use super::peers::Change;
+use super::requests::native;
+use crate::io::clock;
+use crate::io::transport::Close;
+
+impl Cpu {
+    #[cold]
+    pub(super) fn receive_updates(&mut self) {
+        let mail = self.front.env.shared.exchange.take_mail(self.front.env.id);
+        // A read lease must be checked against a time after the request arrived.
+        self.front.env.now = clock::now();
+        self.read_wall_clock();
+        let Self { shard, front, .. } = self;
+        let is_reconfigured = !mail.groups.is_empty() || mail.members.is_some() || mail.run.is_some();
+        let mut groups: Vec<GroupId> = mail.groups.keys().copied().collect();
+        for (group, update) in mail.groups {
+            let retired = shard.update_route(front.env.now, group, update);
+            front.review_change_feeds(shard, retired.into_iter().chain([group]));
+        }
+        if let Some(policy) = mail.quorum_policy {
+            shard.engine_mut().set_quorum_policy(policy);
+        }
+        if let Some(members) = mail.members {
+            let (lost, obsolete) = front.peers.follow(&front.env.facts, &members);
+            front.env.members = members;
+            lost.into_iter().for_each(|lost| front.on_peer_change(shard, Change::Lost(lost)));
+            obsolete.into_iter().for_each(|conn| front.conns.outbox.close(conn, Close::Now));
+        }
+        if let Some(own) = mail.run {
+            front.env.own = Some(own);
+            shard.register(own);
+            self.wal.resume(&front.env, shard);
+            // Updates that arrived before registration are applied now.
+            groups = shard.table().groups().collect();
+        }
+        groups.retain(|group| front.env.own.is_some() && front.env.owns(*group));
+        groups.into_iter().for_each(|group| reconfigure(shard, front, group));
+        if is_reconfigured {
+            // At once: a replica that was freed must not be written to the sink.
+            self.database.iter_mut().for_each(|database| database.follow_leaders(shard, front));
+            shard.review_nodes(front.env.members.nodes().map(|(node, _)| node));
+        }
+        if let Some(database) = &mut self.database {
+            mail.database.into_iter().for_each(|message| database.receive(shard, front, message));
+        }
+        if mail.has_events {
+            front.subscriptions.watchers.push(&front.env, &mut front.conns);
+        }
+        for (token, outcome) in &mail.outcomes {
+            shard.complete(front, *token, &Response::of_node(&consistent_core::answer_of(outcome)));
+        }
+        mail.calls.into_iter().for_each(|call| native::handle_call(shard, front, call));
+        for requester in mail.census {
+            let mut census = census::take(self.front.view(&self.shard));
+            census.is_quiesced &= !self.has_unwritten();
+            // It may have timed out.
+            let _ = requester.send(census);
+        }
+        self.shard.retry_parked(&mut self.front);
+    }
+}
+
+fn reconfigure(shard: &mut Shard, front: &mut Front, group: GroupId) {
+    if shard.table().news(group).is_some_and(|update| !update.learners.is_empty()) {
+        front.env.shared.huge_pages.avoid(front.env.now);
+    }
+    shard.reconfigure(front, group);
+    if shard.table().is_split(group) {
+        // The engine did not have a new successor when the table got it.
+        front.review_change_feeds(shard, [group]);
+    }
+}
