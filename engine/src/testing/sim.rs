@@ -138,7 +138,7 @@ pub fn run(seed: u64, mode: Mode) -> Report {
     if mode == Mode::Core && STORM_SEEDS.contains(&seed) {
         return storms::run(seed);
     }
-    let mut sim = Sim::new(seed, mode);
+    let mut sim = Sim::new(Plan::of(seed), seed, mode);
     sim.run();
     sim.finish()
 }
@@ -291,8 +291,7 @@ enum End {
 }
 
 impl Sim {
-    fn new(seed: u64, mode: Mode) -> Self {
-        let mut plan = Plan::of(seed);
+    fn new(mut plan: Plan, seed: u64, mode: Mode) -> Self {
         if mode == Mode::Static {
             // Nothing happens while each key is read once more at the end, and the time for that is limited.
             plan.keys = plan.keys.min(6);

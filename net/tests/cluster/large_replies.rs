@@ -72,7 +72,7 @@ fn large_reads_beside_blocked_commands_get_every_value() {
     let (mut resp, large, mut requests) = (cluster.connect(1), "x".repeat(1 << 20), Vec::new());
     let keys = ["a", "b", "c", "d", "e", "f"];
     keys.iter().for_each(|key| assert_eq!(resp.ask(&["SET", key, &large]), Reply::ok()));
-    assert!(!resp.ask(&["LEASE.GRANT", "lock", "first", "PX", "1000"]).is_error(""));
+    assert!(matches!(resp.ask(&["LEASE.GRANT", "lock", "first", "PX", "1000"]), Reply::Array(_) | Reply::Map(_)));
 
     push_request(&mut requests, &["LEASE.GRANT", "lock", "second", "PX", "1000", "WAIT", "10000"]);
     (0..60).for_each(|_| push_request(&mut requests, &["GET", "a"]));
@@ -80,7 +80,7 @@ fn large_reads_beside_blocked_commands_get_every_value() {
     push_request(&mut requests, &["XREAD", "BLOCK", "0", "STREAMS", "log:0:never", "$"]);
     resp.send_bytes(&requests);
 
-    assert!(!resp.receive().is_error(""));
+    assert!(matches!(resp.receive(), Reply::Array(_) | Reply::Map(_)));
     for expected in [vec![Reply::bulk(&large); 60], vec![Reply::Array(vec![Reply::bulk(&large); 6])]].concat() {
         let reply = resp.receive();
         assert!(reply == expected, "{}", shown(&reply));

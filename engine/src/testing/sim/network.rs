@@ -81,7 +81,7 @@ impl Links {
     pub(super) fn delay(&mut self) -> u64 {
         let most = self.network.delay_ns;
         let is_slow = self.rng.u32(..1000) < self.network.slow_permille;
-        self.rng.u64(most / 4..=most) * if is_slow { self.rng.u64(2..100) } else { 1 }
+        self.rng.u64(most / self.network.spread..=most) * if is_slow { self.rng.u64(2..100) } else { 1 }
     }
 
     // ---- connections ----
@@ -174,8 +174,14 @@ impl Links {
         self.cuts.clear();
         self.stalls.clear();
         let delay_ns = self.network.delay_ns;
-        self.network =
-            Network { delay_ns, slow_permille: 0, is_ordered: true, loss_permille: 0, duplicate_permille: 0 };
+        self.network = Network {
+            delay_ns,
+            spread: 4,
+            slow_permille: 0,
+            is_ordered: true,
+            loss_permille: 0,
+            duplicate_permille: 0,
+        };
     }
 
     // ---- messages ----

@@ -72,6 +72,8 @@ pub(super) struct Plan {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Network {
     pub(super) delay_ns: u64,
+    /// The fastest messages are this many times faster.
+    pub(super) spread: u64,
     /// Of 1000 messages, so many take up to a hundred times as long.
     pub(super) slow_permille: u32,
     /// Whether messages of one connection arrive in their order, and none is lost while it stands. If not, they are lost
@@ -321,6 +323,7 @@ impl Network {
         let (is_lossy, is_doubling) = (!is_ordered && rng.u8(..3) > 0, !is_ordered && rng.u8(..3) > 0);
         Self {
             delay_ns: 1_000 << rng.u8(..12),
+            spread: 4,
             slow_permille: if rng.u8(..3) == 0 { 0 } else { rng.u32(1..100) },
             is_ordered,
             loss_permille: if is_lossy { rng.u32(1..300) } else { 0 },

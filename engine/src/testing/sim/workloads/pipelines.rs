@@ -245,3 +245,60 @@ impl Sim {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::base::slots::slot_of;
+    use crate::config::Config;
+    use crate::testing::sim::Mode;
+    use crate::testing::sim::plan::Faults;
+
+    /// Three nodes with the default limits, no faults and no other client. Every message takes a millisecond.
+    fn quiet_cluster() -> Sim {
+        let mut plan = Plan::of(ROUTER_SEEDS.start);
+        (plan.nodes, plan.replicas, plan.write_quorum, plan.joiners, plan.partitions) = (3, 3, 2, 0, 64);
+        (plan.clients, plan.pipelines, plan.reads_anywhere, plan.has_database) = (0, 1, false, false);
+        (plan.network.delay_ns, plan.network.spread, plan.network.slow_permille) = (MS, 1, 0);
+        (plan.config, plan.faults) = (Config::default(), Faults::default());
+        (plan.chaos_ns, plan.suspicion_ns, plan.patience_ns) = (60_000 * MS, 200 * MS, 1_000 * MS);
+        let mut sim = Sim::new(plan, ROUTER_SEEDS.start, Mode::Core);
+        sim.queue.retain(|next| !matches!(next.0.event, Event::Pipeline(_)));
+        run_until(&mut sim, |sim| sim.now > 1_000 * MS);
+        sim
+    }
+
+    fn run_until(sim: &mut Sim, is_done: impl Fn(&Sim) -> bool) {
+        while !is_done(sim) {
+            let next = sim.queue.pop().unwrap().0;
+            sim.now = next.at;
+            sim.happen(next.event);
+        }
+    }
+
+    /// Sends alternating reads and writes of 64 slots. Returns how many network round trips pass until all are answered.
+    fn round_trips(sim: &mut Sim) -> u64 {
+        sim.pipelines.keys.resize_with(64, KeyRecord::default);
+        let draw = |key| {
+            sim.pipelines.clients[0].keys = [key; 2];
+            Operation { level: Level::Commit, ..sim.pipelines.draw(0, [0, 100][key % 2], false) }
+        };
+        let (operations, began): (Vec<_>, _) = ((0..64).map(draw).collect(), sim.now);
+        let slots: BTreeSet<_> = operations.iter().map(|one| Command::key_in(&one.bytes).map(slot_of)).collect();
+        assert_eq!(slots.len(), 64);
+        sim.deliver(NodeId(1), Inbound::Operations(operations));
+        run_until(sim, |sim| sim.pipelines.is_idle());
+        assert!(sim.pipelines.keys.iter().all(|key| (0..key.writes.len()).all(|byte| key.is_done(byte))));
+        ((sim.now - began) / MS).div_ceil(2)
+    }
+
+    #[test]
+    fn a_mixed_pipeline_of_different_slots_takes_two_round_trips() {
+        let mut sim = quiet_cluster();
+        // At first no leader has a read lease, and the connection's read window is small.
+        let (cold, warm) = (round_trips(&mut sim), round_trips(&mut sim));
+        assert!(cold <= 3 && warm == 2, "{cold}, then {warm}");
+    }
+}
