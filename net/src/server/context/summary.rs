@@ -19,6 +19,8 @@ pub(crate) struct EventSummary {
     decisions: BTreeMap<Cause, u64>,
     /// The index of the next expected event.
     next: u64,
+    /// Whether `nodes` comes from the local core, which misses nothing.
+    has_core: bool,
 }
 
 /// The latest registered incarnation of a node.
@@ -32,7 +34,7 @@ pub(crate) struct NodeIncarnation {
 impl EventSummary {
     /// Adds an event that was not added before.
     pub(crate) fn add(&mut self, recorded: &Recorded) {
-        if recorded.index != self.next {
+        if recorded.index != self.next && !self.has_core {
             // What happened in between is not known.
             self.nodes.clear();
         }
@@ -57,6 +59,7 @@ impl EventSummary {
     /// Replaces the node states with those of the local core.
     pub(crate) fn set_nodes(&mut self, replicas: impl Iterator<Item = (ReplicaId, bool)>) {
         self.nodes.clear();
+        self.has_core = true;
         replicas.for_each(|(run, is_up)| self.record(run, is_up));
     }
 
@@ -108,5 +111,13 @@ mod tests {
         assert!(summary.nodes()[&NodeId(1)].is_up);
         summary.add(&Recorded { index: 9, at_ms: 0, event: Event::NodeUp { run: run(2, 6) } });
         assert_eq!(summary.nodes().len(), 1, "node 1 may have gone down meanwhile");
+    }
+
+    #[test]
+    fn a_gap_in_the_events_does_not_hide_what_the_local_core_knows() {
+        let (mut summary, node) = (EventSummary::default(), NodeId(4));
+        summary.set_nodes([(ReplicaId { node, incarnation: Incarnation(1) }, true)].into_iter());
+        summary.add(&Recorded { index: 7, at_ms: 0, event: Event::DrainEnded { node } });
+        assert!(summary.nodes()[&node].is_up);
     }
 }
