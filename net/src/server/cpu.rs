@@ -80,7 +80,6 @@ pub(crate) struct Cpu {
     inbox: Inbox,
     meter: Meter,
     maintenance_at: Instant,
-    has_answered_query: bool,
 }
 
 impl Cpu {
@@ -112,7 +111,6 @@ impl Cpu {
             inbox: Inbox::default(),
             meter: Meter::default(),
             maintenance_at: Instant(0),
-            has_answered_query: false,
         }
     }
 
@@ -183,9 +181,9 @@ impl Cpu {
         (1..=2).contains(&self.shard.engine().waiter_count())
     }
 
-    /// Whether a read index query was answered since the last call.
-    pub(crate) fn take_has_answered_query(&mut self) -> bool {
-        core::mem::take(&mut self.has_answered_query)
+    /// Returns how many requests of clients, peers and other CPUs have arrived since the last call.
+    pub(crate) fn take_request_count(&mut self) -> usize {
+        core::mem::take(&mut self.front.request_count)
     }
 
     /// Counts the time from `began` until the end of the last turn as busy.
@@ -274,7 +272,7 @@ impl Handler for Cpu {
         match front.conns.table.get(conn) {
             _ if !front.conns.outbox.is_open(conn) => {}
             Some(Conn::Resp(_)) => resp::receive(shard, front, &mut self.buffers, conn, bytes),
-            Some(Conn::Native(_)) => self.has_answered_query |= native::receive(shard, front, conn, bytes),
+            Some(Conn::Native(_)) => native::receive(shard, front, conn, bytes),
             None => {}
         }
     }

@@ -4,8 +4,9 @@
 //! yields (`sched_yield`) unless an acknowledgement is imminent ([`ACK_SPIN`]). On a shared processor, spinning would
 //! starve the process that sends the next message.
 //!
-//! The policies differ in when the thread sleeps: `spin` never, `park` at once, and `adaptive` after [`AWAKE_FOR`]
-//! without work or when the processor is contended ([`AWAY_MAX`], [`CONTENDED_FOR`]).
+//! The policies differ in when the thread sleeps: `spin` never, `park` at once, and `adaptive` as [`idle`] decides.
+
+mod idle;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,16 +21,9 @@ use crate::server::context::bell::Bell;
 use crate::server::context::{STOP_GRACE, Shared};
 use crate::server::cpu::Cpu;
 
-/// How long `adaptive` stays awake after the last thing that happened. A sleeping thread takes some 30 µs to wake, so
-/// this is long enough that a steady trickle never finds it asleep, and short enough to cost nothing when it stops.
-const AWAKE_FOR: Duration = Duration::from_millis(1);
 /// The longest that a yield may take for `adaptive` to stay awake. Each yield puts a thread behind all runnable ones
 /// for a whole time slice, whereas a thread that wakes from sleep runs first (`yield_task_fair` in Linux 6.18).
 const AWAY_MAX: Duration = Duration::from_micros(200);
-/// For so long after a yield has taken [`CONTENDED_AWAY`], `adaptive` sleeps at once when it has answered a read index query. The
-/// node that asked has a batch of reads to work through, and may need this processor for them.
-const CONTENDED_FOR: Duration = Duration::from_secs(1);
-const CONTENDED_AWAY: Duration = Duration::from_micros(100);
 /// How long a leader with a lone write in flight keeps its processor. That is about what a follower on another processor of the machine
 /// takes to answer. If a process that shares this one got it meanwhile, the answer would wait for all of that one's turn.
 const ACK_SPIN: Duration = Duration::from_micros(12);
@@ -45,9 +39,7 @@ pub(crate) struct Driver {
     poll: Poll,
     /// The current streak of idle turns; `None` after a turn with work.
     idle: Option<Idle>,
-    contended_until: Instant,
-    /// Whether the last turn with work answered a read index query.
-    has_answered_query: bool,
+    adaptive: idle::Adaptive,
 }
 
 #[derive(Clone, Copy)]
@@ -61,7 +53,7 @@ struct Idle {
 
 impl Driver {
     pub(crate) fn new(cpu: Cpu, transport: AnyTransport, bell: Arc<Bell>, shared: Arc<Shared>, poll: Poll) -> Self {
-        Self { cpu, transport, bell, shared, poll, idle: None, contended_until: Instant(0), has_answered_query: false }
+        Self { cpu, transport, bell, shared, poll, idle: None, adaptive: idle::Adaptive::default() }
     }
 
     pub(crate) fn cpu_mut(&mut self) -> &mut Cpu {
@@ -104,9 +96,7 @@ impl Driver {
         if wait == Wait::No && self.idle.is_some_and(|idle| !expects_ack(idle)) {
             std::thread::yield_now();
             let now = clock::now();
-            if now.since(self.cpu.now()) > CONTENDED_AWAY {
-                self.contended_until = now.saturating_add(CONTENDED_FOR);
-            }
+            self.adaptive.record_yield(now, now.since(self.cpu.now()));
         }
         let mut began = self.cpu.now();
         let stats = self.transport.turn(&mut self.cpu, wait);
@@ -116,7 +106,7 @@ impl Driver {
         }
         let has_worked = self.cpu.end_turn(stats.events > 0);
         if has_worked {
-            self.has_answered_query = self.cpu.take_has_answered_query();
+            self.adaptive.record_work(self.cpu.now(), self.cpu.take_request_count());
         }
         // The turn after one with work sends its output.
         if has_worked || self.idle.is_none() {
@@ -137,11 +127,7 @@ impl Driver {
             Poll::Spin => false,
             Poll::Park => true,
             // After a spurious wakeup, it sleeps again at once.
-            Poll::Adaptive => {
-                idle.until.since(idle.since) >= AWAKE_FOR
-                    || idle.away > AWAY_MAX
-                    || (self.has_answered_query && idle.until < self.contended_until)
-            }
+            Poll::Adaptive => idle.away > AWAY_MAX || self.adaptive.sleeps(idle.until),
         };
         if !is_sleepy {
             return Wait::No;

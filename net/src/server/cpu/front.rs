@@ -37,6 +37,8 @@ pub(crate) struct Front {
     pub(super) listings: Listings,
     pub(super) callers: Callers,
     pub(super) loading: Loading,
+    /// Recent requests, for the idle policy.
+    pub(super) request_count: usize,
     events: EventLog,
     kills: Kills,
 }
@@ -46,7 +48,19 @@ impl Front {
         let (conns, peers) = (Connections::new(transport), Peers::new(&env.facts, &env.members));
         let mailboxes = Mailboxes::new(env.id, links);
         let (subscriptions, listings, callers, loading, events, kills) = Default::default();
-        Self { env, conns, peers, mailboxes, subscriptions, listings, callers, loading, events, kills }
+        Self {
+            env,
+            conns,
+            peers,
+            mailboxes,
+            subscriptions,
+            listings,
+            callers,
+            loading,
+            request_count: 0,
+            events,
+            kills,
+        }
     }
 
     pub(super) fn view<'a>(&'a self, shard: &'a Shard) -> CpuView<'a> {

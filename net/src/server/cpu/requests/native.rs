@@ -28,17 +28,13 @@ struct Handler<'a> {
     shard: &'a mut Shard,
     front: &'a mut Front,
     conn: ConnId,
-    has_answered_query: bool,
 }
 
-/// Returns whether a read index query was answered.
-pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes: &[u8]) -> bool {
+pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes: &[u8]) {
     let Some(mut reader) = front.conns.table.native_mut(conn).and_then(|native| native.reader.take()) else {
-        return false;
+        return;
     };
-    let mut handler = Handler { shard, front, conn, has_answered_query: false };
-    let (is_open, has_answered_query) = (handler.handle_all(&mut reader, bytes).is_some(), handler.has_answered_query);
-    if !is_open {
+    if (Handler { shard, front, conn }).handle_all(&mut reader, bytes).is_none() {
         front.conns.outbox.close(conn, Close::AfterFlush);
     }
     if let Some(native) = front.conns.table.native_mut(conn) {
@@ -47,7 +43,6 @@ pub(crate) fn receive(shard: &mut Shard, front: &mut Front, conn: ConnId, bytes:
             native.active_at = front.env.now;
         }
     }
-    has_answered_query
 }
 
 pub(crate) fn handle_call(shard: &mut Shard, front: &mut Front, call: Call) {
@@ -161,7 +156,9 @@ impl Handler<'_> {
                 (group, request),
             );
         } else if let Some(reply) = self.shard.receive_read_index(front.env.now, &request.command) {
-            self.has_answered_query |= front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
+            // It names each group in four bytes.
+            front.request_count += request.command.value.len() / size_of::<u32>();
+            front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
         } else {
             front.conns.backlog.retry_reads();
         }
@@ -184,6 +181,7 @@ fn serve_client(shard: &mut Shard, front: &mut Front, origin: Origin, (group, re
 }
 
 fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (group, request): (GroupId, &Request<'_>)) {
+    front.request_count += 1;
     let (task, command) = (frames::decode_task(&front.env.facts, group, request), &request.command);
     let (code, text) = if command.is_internal() {
         (Code::NotBuilt, "ERR this command is internal; only the leader may issue it")

@@ -142,6 +142,7 @@ impl Handler<'_> {
                         Err(Stop::Stall) => return Err(Stop::Stall),
                         result => {
                             self.front.env.count(|counters| &counters.commands);
+                            self.front.request_count += 1;
                             *start += consumed;
                             result?;
                         }
