@@ -276,10 +276,13 @@ impl<'a> Command<'a> {
         items(if self.is_extension() { self.value } else { &[] }).skip(1).map_while(|bytes| Command::decode(bytes).ok())
     }
 
-    /// Returns the `key` of an encoded command without checking the rest.
+    /// Returns the first key of an encoded command without decoding the rest. It is empty if there is none.
     #[inline]
     pub(crate) fn key_in(bytes: &[u8]) -> Option<&[u8]> {
         let len = u32::from_le_bytes(*bytes.get(KEY_LEN_AT..)?.first_chunk()?);
+        if len == 0 {
+            return Some(Command::decode(bytes).ok()?.routing_key());
+        }
         bytes.get(HEAD_BYTES..)?.get(..len as usize)
     }
 

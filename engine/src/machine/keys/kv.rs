@@ -240,7 +240,7 @@ impl Kv {
             Op::SetMany => strings::set_many(self, command, answer),
             Op::SetRange => strings::set_range(self, command, answer),
             Op::Append => strings::append(self, command, answer),
-            Op::Increment => strings::increment(self, command, answer),
+            Op::Increment => strings::increment(self, slot, command, answer),
             Op::IncrementFloat => strings::increment_float(self, command, |_, _| None, answer),
             Op::GetDelete => strings::get_delete(self, command, answer),
             Op::GetExpire => strings::get_expire(self, moment, command, answer),
@@ -403,10 +403,11 @@ impl Kv {
 
     /// Changes the value of a key that is there, and keeps its deadline.
     pub(in crate::machine) fn edit<R>(&mut self, key: &[u8], edit: impl FnOnce(&mut OwnedValue) -> R) -> R {
-        let item = self.item_mut(key).expect("the caller has looked it up");
+        let (position, key_digest) = (self.position(slot_of(key)), digest_of_key(key));
+        let item = self.tables[position].get_mut(key_digest, key).expect("the caller has looked it up");
         let (before, result, after) = (size_of_item(item), item.edit(edit), size_of_item(item));
         self.used_bytes = self.used_bytes - before + after;
-        self.settle(key);
+        self.settle_at((position, key_digest), key);
         result
     }
 
@@ -502,7 +503,10 @@ impl Kv {
 
     /// Brings the digest up to date after the item of `key` was changed in place.
     fn settle(&mut self, key: &[u8]) {
-        let (position, key_digest) = (self.position(slot_of(key)), digest_of_key(key));
+        self.settle_at((self.position(slot_of(key)), digest_of_key(key)), key);
+    }
+
+    fn settle_at(&mut self, (position, key_digest): (usize, u64), key: &[u8]) {
         let Some(item) = self.tables[position].get_mut(key_digest, key) else { return };
         if let Some(unsettled) = &mut self.unsettled {
             unsettled.insert(Key::new(key));
@@ -542,7 +546,12 @@ impl Kv {
     /// Gives the deadline of `key`, if it has one, another name.
     pub(crate) fn name_deadline(&mut self, slot: Slot, key: &[u8], name: i64) {
         let Some(deadline) = self.table(slot).get(digest_of_key(key), key).and_then(Item::deadline) else { return };
-        let kept = self.deadlines.get_mut(&(deadline, slot, Key::new(key))).expect("I2: it has a deadline");
+        let wanted = (deadline, slot, Key::new(key));
+        // A deadline that was just set is usually the latest.
+        let kept = match self.deadlines.last_entry().filter(|last| *last.key() == wanted) {
+            Some(last) => last.into_mut(),
+            None => self.deadlines.get_mut(&wanted).expect("the key has a deadline"),
+        };
         let before = core::mem::replace(kept, name);
         let change = digest_of_name(key, name).wrapping_sub(digest_of_name(key, before));
         self.add_to_digest(self.position(slot), key, change);

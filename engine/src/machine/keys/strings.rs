@@ -146,7 +146,7 @@ pub(in crate::machine) fn set(
     command: &Command<'_>,
     answer: &mut AnswerSink<'_>,
 ) {
-    let item = kv.item(command.key);
+    let item = kv.item_in(slot, command.key);
     let wants_old = command.flags.has(Flags::GET);
     if wants_old && text_of(item).is_err() {
         return answer.error(WRONG_TYPE);
@@ -242,13 +242,13 @@ fn text_len(kv: &Kv, key: &[u8]) -> usize {
     text_of(kv.item(key)).ok().flatten().map_or(0, <[u8]>::len)
 }
 
-pub(in crate::machine) fn increment(kv: &mut Kv, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
-    let item = kv.item(command.key);
+pub(in crate::machine) fn increment(kv: &mut Kv, slot: Slot, command: &Command<'_>, answer: &mut AnswerSink<'_>) {
+    let item = kv.item_in(slot, command.key);
     let Ok(text) = text_of(item) else { return answer.error(WRONG_TYPE) };
     let Some(before) = text.map_or(Some(0), parse_integer) else { return answer.error(NOT_INTEGER) };
     let Some(after) = before.checked_add(command.number) else { return answer.error(OVERFLOW) };
     let deadline = item.and_then(Item::deadline);
-    with_decimal(after, |text| kv.put_text(command.key, text, deadline));
+    with_decimal(after, |text| kv.put_text_in(slot, command.key, text, deadline));
     answer.int(after);
 }
 

@@ -209,8 +209,8 @@ fn decisions(cpu: CpuView<'_>) -> Value {
 impl Format {
     fn finish(self) -> Finish {
         Finish::With(match self {
-            Self::Maps => |answers, _, out| Self::Maps.write_report(&answers[0], out),
-            Self::Json => |answers, _, out| Self::Json.write_report(&answers[0], out),
+            Self::Maps => |answers, _, out| Self::Maps.write_report(answers[0], out),
+            Self::Json => |answers, _, out| Self::Json.write_report(answers[0], out),
         })
     }
 

@@ -238,7 +238,7 @@ fn list_conflicts(cx: &mut Context<'_>, args: Args<'_>) -> Result<(), PlanError>
 }
 
 /// Writes the first `count` keys of the groups' lists.
-fn write_conflicts(answers: &[Vec<u8>], count: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+fn write_conflicts(answers: &[&[u8]], count: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     let count = count.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes));
     let members =
         answers.iter().flat_map(|list| std::iter::successors(Answer::read(list), |(_, rest)| Answer::read(rest)));

@@ -1,5 +1,8 @@
 //! How the answers of a request become its RESP reply.
 
+use std::borrow::Cow;
+use std::ops::Range;
+
 use quorate_engine::ids::GroupId;
 use quorate_engine::machine::answer::{Answer, AnswerSink};
 use quorate_engine::serving::Response;
@@ -9,7 +12,7 @@ use crate::protocol::resp::Encoder;
 use crate::protocol::resp::render::{Shape, write_many, write_one};
 
 /// Writes a reply from the answers and the request's own bytes.
-pub(crate) type Renderer = fn(&[Vec<u8>], &[u8], &mut Encoder<'_, Vec<u8>>);
+pub(crate) type Renderer = fn(&[&[u8]], &[u8], &mut Encoder<'_, Vec<u8>>);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Finish {
@@ -37,25 +40,26 @@ impl Finish {
                 write_one(shape, answer, pattern, wall_clock_for(shape), out)
             }
             Self::Encoded => out.encoded(answer),
-            Self::With(_) | Self::PerReplica(_) | Self::Scan(_) => self.write_many(&[answer.to_vec()], pattern, out),
+            Self::With(render) | Self::PerReplica(render) | Self::Scan(render) => render(&[answer], pattern, out),
         }
     }
 
-    pub(crate) fn write_many(self, answers: &[Vec<u8>], pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+    pub(crate) fn write_many(self, answers: &Answers, pattern: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
         match self {
             Self::Render(shape) => {
-                write_many(shape, &answers.concat(), answers.len(), pattern, wall_clock_for(shape), out)
+                write_many(shape, &answers.joined(), answers.len(), pattern, wall_clock_for(shape), out)
             }
             Self::FirstFound { first, .. } => {
+                let answers = answers.list();
                 let (before, from) = answers.split_at((first.0 as usize).min(answers.len()));
-                let is_found = |answer: &&Vec<u8>| !matches!(Answer::read(answer), Some((Answer::Nil, _)));
+                let is_found = |answer: &&&[u8]| !matches!(Answer::read(answer), Some((Answer::Nil, _)));
                 match from.iter().chain(before).find(is_found) {
                     Some(answer) => self.write_one(answer, pattern, out),
                     None => out.null(),
                 }
             }
-            Self::Encoded => answers.iter().for_each(|answer| out.encoded(answer)),
-            Self::With(render) | Self::PerReplica(render) | Self::Scan(render) => render(answers, pattern, out),
+            Self::Encoded => out.encoded(&answers.joined()),
+            Self::With(render) | Self::PerReplica(render) | Self::Scan(render) => render(&answers.list(), pattern, out),
         }
     }
 
@@ -71,6 +75,54 @@ impl Finish {
             Response::Failed(failed) => AnswerSink::into(&mut out).error(&failed.text),
         }
         out
+    }
+}
+
+/// The answers to the parts of a request, in one buffer.
+#[derive(Debug)]
+pub(crate) struct Answers {
+    /// In the order of their arrival.
+    bytes: Vec<u8>,
+    /// By part.
+    ranges: Vec<Range<usize>>,
+}
+
+impl Answers {
+    /// What is reserved at most, on the guess that all answers are as long as the first.
+    const RESERVED_BYTES_MAX: usize = 4 << 10;
+
+    pub(super) fn new(count: usize) -> Self {
+        Self { bytes: Vec::new(), ranges: vec![0..0; count] }
+    }
+
+    #[inline]
+    pub(super) fn set(&mut self, part: usize, answer: &[u8]) {
+        let start = self.bytes.len();
+        if start == 0 {
+            self.bytes.reserve(answer.len().saturating_mul(self.len()).min(Self::RESERVED_BYTES_MAX));
+        }
+        self.bytes.extend_from_slice(answer);
+        self.ranges[part] = start..self.bytes.len();
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.ranges.len()
+    }
+
+    pub(super) fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn list(&self) -> Vec<&[u8]> {
+        self.ranges.iter().map(|range| &self.bytes[range.clone()]).collect()
+    }
+
+    fn joined(&self) -> Cow<'_, [u8]> {
+        if self.ranges.is_sorted_by_key(|range| range.start) {
+            Cow::Borrowed(&self.bytes)
+        } else {
+            self.list().concat().into()
+        }
     }
 }
 

@@ -16,7 +16,7 @@ use quorate_engine::ids::{GroupId, LogIndex};
 use quorate_engine::router::{Effect, Session};
 use quorate_engine::serving::Response;
 
-use super::finish::Finish;
+use super::finish::{Answers, Finish};
 use super::meta::Meta;
 use super::timing::Started;
 use crate::io::clock;
@@ -138,9 +138,7 @@ pub(crate) enum Parts {
         /// How many are still to come.
         missing: usize,
         /// The answers.
-        answers: Vec<Vec<u8>>,
-        /// How many bytes they have.
-        bytes: usize,
+        answers: Answers,
         /// The first error among them; then the answers are dropped.
         error: Option<String>,
         /// Whether some of it has happened, or may have.
@@ -181,14 +179,14 @@ impl Parts {
 
     /// As [`Parts::of`], for answers that are looked at together even if there is one.
     pub(crate) fn all_of(count: usize) -> Self {
-        Self::Many { missing: count, answers: vec![Vec::new(); count], bytes: 0, error: None, is_begun: false }
+        Self::Many { missing: count, answers: Answers::new(count), error: None, is_begun: false }
     }
 
     /// Returns how many bytes of answers wait for others.
     fn bytes(&self) -> usize {
         match self {
             Self::One => 0,
-            Self::Many { bytes, .. } => *bytes,
+            Self::Many { answers, .. } => answers.len_bytes(),
         }
     }
 }
@@ -270,27 +268,26 @@ impl Replies {
     ) -> Option<bool> {
         let position = usize::try_from(sequence.checked_sub(self.first)?).ok()?;
         let Some(Reply::Waiting(waiting)) = self.queue.get_mut(position) else { return None };
-        let Parts::Many { missing, answers, bytes, error, is_begun } = &mut waiting.parts else { return Some(true) };
+        let Parts::Many { missing, answers, error, is_begun } = &mut waiting.parts else { return Some(true) };
         *missing -= 1;
         *is_begun |= !response.is_refusal();
         match response {
             Response::Accepted(..) => {}
             Response::Done(..) if error.is_some() => {}
-            Response::Done(_, answer) if *bytes + answer.len() > bytes_max => {
+            Response::Done(_, answer) if answers.len_bytes() + answer.len() > bytes_max => {
                 *error = Some(too_long(bytes_max));
             }
             Response::Done(_, answer) => {
-                answers[part as usize].extend_from_slice(answer);
-                *bytes += answer.len();
+                answers.set(part as usize, answer);
                 self.held.add(answer.len());
             }
             Response::Failed(failed) => {
                 error.get_or_insert_with(|| failed.text.clone());
             }
         }
-        if error.is_some() && *bytes > 0 {
-            self.held.remove(core::mem::take(bytes));
-            answers.iter_mut().for_each(|answer| *answer = Vec::new());
+        if error.is_some() && answers.len_bytes() > 0 {
+            self.held.remove(answers.len_bytes());
+            *answers = Answers::new(answers.len());
         }
         // A refusal promises the client that no part took effect.
         if *missing == 0

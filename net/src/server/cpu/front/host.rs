@@ -214,7 +214,7 @@ impl Front {
             let readers = &mut self.subscriptions.readers;
             let continues = match resp.replies.waiting(sequence) {
                 Some(Waiting { parts: Parts::Many { answers, error: None, .. }, .. }) => {
-                    readers.record_scan((conn, sequence), answers)
+                    readers.record_scan((conn, sequence), &answers.list())
                 }
                 Some(_) | None => readers.on_scan_failed((conn, sequence)),
             };

@@ -26,7 +26,7 @@ pub(crate) fn serve(cx: &mut Context<'_>, key: &[u8]) -> Served {
 }
 
 /// Writes the reply; `names` are number and role of each node.
-fn write(answers: &[Vec<u8>], names: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+fn write(answers: &[&[u8]], names: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     out.array(answers.len());
     let names = items(names).step_by(2).zip(items(names).skip(1).step_by(2));
     for ((node, role), answer) in names.zip(answers) {

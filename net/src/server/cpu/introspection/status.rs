@@ -124,7 +124,7 @@ fn group(status: &GroupStatus, directory: &RoutingTable, is_registered: bool) ->
 }
 
 /// Puts the reports of all CPUs together: they differ in their groups only.
-fn merge(answers: &[Vec<u8>]) -> Option<Report> {
+fn merge(answers: &[&[u8]]) -> Option<Report> {
     let mut reports = answers.iter().map(|answer| serde_json::from_slice::<Report>(text_of(answer)?).ok());
     let mut all = reports.next()??;
     for report in reports {
@@ -144,13 +144,13 @@ fn text_of(answer: &[u8]) -> Option<&[u8]> {
 const NO_REPORT: &str = "ERR a CPU of this node gave no report";
 
 /// `NODE STATS`: one JSON object per CPU.
-pub(crate) fn write_stats(answers: &[Vec<u8>], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+pub(crate) fn write_stats(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     let cpus: Vec<&[u8]> = answers.iter().filter_map(|answer| text_of(answer)).collect();
     out.bulk(&[b"[", &cpus.join(&b',')[..], b"]"].concat());
 }
 
 /// `NODE STATUS`: one JSON object.
-pub(crate) fn write_node(answers: &[Vec<u8>], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+pub(crate) fn write_node(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     match answers {
         [answer] if let Some(text) = text_of(answer) => out.bulk(text),
         _ if let Some(all) = merge(answers) => out.text(&serde_json::to_string(&all).expect("plain data")),
@@ -159,7 +159,7 @@ pub(crate) fn write_node(answers: &[Vec<u8>], _: &[u8], out: &mut Encoder<'_, Ve
 }
 
 /// `LOG DIGEST`.
-pub(crate) fn write_digests(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+pub(crate) fn write_digests(answers: &[&[u8]], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     for group in begin_groups(answers, wanted, out) {
         out.map(3);
         write_numbers([("group", group.group.into()), ("digest_index", group.digest_index)], out);
@@ -169,7 +169,7 @@ pub(crate) fn write_digests(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encode
 }
 
 /// `LOG STATUS`.
-pub(crate) fn write_logs(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+pub(crate) fn write_logs(answers: &[&[u8]], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     for GroupEntry { group, epoch, leader, state, first, last, commit, applied, .. } in
         begin_groups(answers, wanted, out)
     {
@@ -182,7 +182,7 @@ pub(crate) fn write_logs(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encoder<'
 }
 
 /// Begins a list of the group that is `wanted`, or of all if that is empty. Returns its elements.
-fn begin_groups(answers: &[Vec<u8>], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) -> Vec<GroupEntry> {
+fn begin_groups(answers: &[&[u8]], wanted: &[u8], out: &mut Encoder<'_, Vec<u8>>) -> Vec<GroupEntry> {
     let Some(Report { mut groups, .. }) = merge(answers) else {
         out.error(NO_REPORT);
         return Vec::new();

@@ -121,7 +121,7 @@ impl<'a> Scanned<'a> {
 }
 
 /// Writes the reply to `XREAD`; `names` are those of the streams.
-pub(crate) fn write_streams(answers: &[Vec<u8>], names: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+pub(crate) fn write_streams(answers: &[&[u8]], names: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     let found = answers.iter().map(|answer| Scanned::read(answer).and_then(|scanned| scanned.changes));
     let found: Vec<(&[u8], &[u8])> =
         items(names).zip(found).filter_map(|(name, changes)| Some((name, changes?))).collect();
@@ -141,7 +141,7 @@ pub(crate) fn write_streams(answers: &[Vec<u8>], names: &[u8], out: &mut Encoder
 }
 
 /// Writes the reply to `XRANGE`.
-pub(crate) fn write_changes(answers: &[Vec<u8>], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
+pub(crate) fn write_changes(answers: &[&[u8]], _: &[u8], out: &mut Encoder<'_, Vec<u8>>) {
     match answers.first().and_then(|answer| Scanned::read(answer)).and_then(|scanned| scanned.changes) {
         Some(changes) => write_one(Shape::Reply, changes, &[], 0, out),
         None => out.array(0),

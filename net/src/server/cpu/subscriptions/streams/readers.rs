@@ -89,7 +89,7 @@ impl Reader {
 
     /// Handles scan results. Returns `None` to reply with them, `Some(true)` to scan again now, or `Some(false)` to
     /// block.
-    fn record_scan(&mut self, answers: &[Vec<u8>]) -> Option<bool> {
+    fn record_scan(&mut self, answers: &[&[u8]]) -> Option<bool> {
         self.is_periodic = false;
         let found = answers.iter().map(|answer| Scanned::read(answer)).collect::<Option<Vec<Scanned<'_>>>>()?;
         for (stream, found) in self.streams.iter_mut().zip(&found).filter(|(_, found)| found.is_empty()) {
@@ -167,7 +167,7 @@ impl Readers {
     }
 
     /// Handles a reader's scan results. Returns whether it continues, and so gets no reply yet.
-    pub(crate) fn record_scan(&mut self, name: Name, answers: &[Vec<u8>]) -> bool {
+    pub(crate) fn record_scan(&mut self, name: Name, answers: &[&[u8]]) -> bool {
         let Some(is_due) = self.all.get_mut(&name).and_then(|reader| reader.record_scan(answers)) else { return false };
         if is_due {
             self.due.push(name);
