@@ -20,11 +20,11 @@ pub enum Exit {
     Failed,
     /// The call itself is wrong: arguments or flags.
     Usage,
-    /// Nobody answered at the address.
+    /// No node answered at the address.
     Unreachable,
     /// Too few nodes answered each other to decide.
     NoQuorum,
-    /// Somebody else has changed or holds what was to be changed.
+    /// Another client has changed or holds what was to be changed.
     Conflict,
 }
 

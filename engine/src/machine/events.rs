@@ -24,7 +24,7 @@
 //! ```
 //!
 //! # Invariants
-//! I9. All replicas give events the same positions. I11. Per stream, in = applied + side + rejected + held.
+//! Agreement: all replicas give events the same positions. I11. Per stream, in = applied + side + rejected + held.
 //!
 //! # Time and units
 //! Event time is nanoseconds since the Unix epoch, by the producer's clock. Timeouts use logged time.

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! # Invariants
-//! I8. A request finishes once, and its outcome never changes.
+//! Single reply: a request finishes once, and its outcome never changes.
 //!
 //! # Time and units
 //! Log time, in nanoseconds. A deadline counts from the submitting entry, and pauses while the group has no leader.

@@ -4,11 +4,11 @@
 //! executes a request with an id only once.
 //!
 //! # Invariants
-//! I6. See [`lease`]. I1. `digest`, `used_bytes` and deadlines are those of all tables together.
+//! Fencing: see [`lease`]. I1. `digest`, `used_bytes` and deadlines are those of all tables together.
 //!
 //! # Time and units
 //! Logged time. Nothing ends by itself: [`State::ends_due`] gives the leader the commands that end what is due. It stands still while
-//! nobody leads, and goes on from the last entry: [`State::tick`]. The deadlines of keys are in key time, which does not.
+//! there is no leader, and goes on from the last entry: [`State::tick`]. The deadlines of keys are in key time, which does not.
 
 mod access;
 mod clock;

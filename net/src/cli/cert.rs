@@ -23,6 +23,7 @@ use super::terminal::write_output;
 use super::{Exit, Failure};
 use crate::client::tls::explain;
 use crate::client::trust::{TlsError, read, read_certificates};
+use crate::io::random::random_id;
 use crate::io::security::certificates::{check_validity, node_name, parse, read_identity};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -166,7 +167,7 @@ fn authority(
         return Ok((issuer, Duration::from_secs(expires_at.cast_unsigned()).saturating_sub(now)));
     }
     // Two authorities in one bundle need different names.
-    let name = format!("Quorate CA {:016x}", crate::server::control::store::draw()?);
+    let name = format!("Quorate CA {:016x}", random_id()?);
     let mut params = parameters(&name, Vec::new(), now..now + DAY * CA_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -214,7 +214,7 @@ impl NodeView {
     async fn census(&self) -> Vec<Option<Census>> {
         let _turn = self.census.lock().await;
         let cpus = (0..self.facts.cpu_count).map(CpuId);
-        let answers: Vec<_> = cpus.map(|cpu| self.shared.exchange.ask_census(cpu)).collect();
+        let answers: Vec<_> = cpus.map(|cpu| self.shared.exchange.request_census(cpu)).collect();
         let deadline = tokio::time::Instant::now() + ANSWER_TIME_MAX;
         let mut census = Vec::with_capacity(answers.len());
         for answer in answers {

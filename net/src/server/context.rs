@@ -39,7 +39,7 @@ use crate::protocol::resp::session::{ClientRecord, Password, Pause};
 use crate::server::access::Directory;
 use crate::server::access::log::AclLog;
 
-use bell::Bell;
+use bell::Wakeup;
 use client_slots::ClientSlots;
 use exchange::Exchange;
 use facts::Facts;
@@ -47,7 +47,7 @@ use huge_pages::HugePages;
 use key_counters::KeyCounters;
 use latency::Histogram;
 use pubsub::Channels;
-use sink_queue::Outlet;
+use sink_queue::SinkQueue;
 use slow_log::SlowLog;
 use upgrade::UpgradeView;
 
@@ -109,12 +109,12 @@ pub(crate) struct Shared {
     /// Whether the kernel may give it huge pages.
     pub huge_pages: HugePages,
     /// The queue to the database sink, if there is one.
-    pub outlet: Option<Outlet>,
+    pub sink_queue: Option<SinkQueue>,
     counters: Vec<CachePadded<Counters>>,
 }
 
 impl Shared {
-    pub(crate) fn new(facts: &Facts, bells: &[Arc<Bell>], outlet: Option<Outlet>) -> Self {
+    pub(crate) fn new(facts: &Facts, bells: &[Arc<Wakeup>], sink_queue: Option<SinkQueue>) -> Self {
         Self {
             clients: DashMap::new(),
             channels: Channels::default(),
@@ -145,7 +145,7 @@ impl Shared {
             wal: std::sync::OnceLock::new(),
             exchange: Exchange::new(bells),
             huge_pages: HugePages::default(),
-            outlet,
+            sink_queue,
             counters: bells.iter().map(|_| CachePadded::default()).collect(),
         }
     }
@@ -156,17 +156,17 @@ impl Shared {
     }
 
     /// Whether this node receives all changes of a group.
-    pub(crate) fn is_heard(&self, group: GroupId) -> bool {
+    pub(crate) fn is_followed(&self, group: GroupId) -> bool {
         self.tracked
             .get(group.0 as usize)
             .map_or_else(|| self.tracked_successors.contains(&group), |tracked| tracked.load(Ordering::Acquire))
     }
 
-    /// Sets the value of `is_heard` and returns the previous one.
-    pub(crate) fn set_heard(&self, group: GroupId, is_heard: bool) -> bool {
+    /// Sets the value of `is_followed` and returns the previous one.
+    pub(crate) fn set_followed(&self, group: GroupId, is_followed: bool) -> bool {
         match self.tracked.get(group.0 as usize) {
-            Some(tracked) => tracked.swap(is_heard, Ordering::AcqRel),
-            None if is_heard => !self.tracked_successors.insert(group),
+            Some(tracked) => tracked.swap(is_followed, Ordering::AcqRel),
+            None if is_followed => !self.tracked_successors.insert(group),
             None => self.tracked_successors.remove(&group).is_some(),
         }
     }

@@ -115,7 +115,7 @@ impl Cpu {
     }
 
     /// Records what a listener is for.
-    pub(crate) fn add_door(&mut self, listener: ListenerId, kind: ListenerKind, address: &Address) {
+    pub(crate) fn add_listener(&mut self, listener: ListenerId, kind: ListenerKind, address: &Address) {
         self.front.conns.add_listener(listener, kind, Scope::of_listener(&self.front.env, address));
     }
 

@@ -17,7 +17,7 @@ use quorate_engine::time::Instant;
 use crate::config::Poll;
 use crate::io::clock;
 use crate::io::transport::{AnyTransport, Wait};
-use crate::server::context::bell::Bell;
+use crate::server::context::bell::Wakeup;
 use crate::server::context::{STOP_GRACE, Shared};
 use crate::server::cpu::Cpu;
 
@@ -34,7 +34,7 @@ const SINK_GRACE: Duration = Duration::from_secs(15);
 pub(crate) struct Driver {
     cpu: Cpu,
     transport: AnyTransport,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeup>,
     shared: Arc<Shared>,
     poll: Poll,
     /// The current streak of idle turns; `None` after a turn with work.
@@ -52,7 +52,7 @@ struct Idle {
 }
 
 impl Driver {
-    pub(crate) fn new(cpu: Cpu, transport: AnyTransport, bell: Arc<Bell>, shared: Arc<Shared>, poll: Poll) -> Self {
+    pub(crate) fn new(cpu: Cpu, transport: AnyTransport, bell: Arc<Wakeup>, shared: Arc<Shared>, poll: Poll) -> Self {
         Self { cpu, transport, bell, shared, poll, idle: None, adaptive: idle::Adaptive::default() }
     }
 

@@ -20,17 +20,18 @@ use thiserror::Error;
 
 use crate::config::{Door, Io, Settings};
 use crate::io::clock;
+use crate::io::random::random_id;
 use crate::io::transport::{
     self, Address, Choice, IoChoice, ListenError, ListenOptions, OpenError, Outbox, PortSharing, Remote,
     TransportSettings,
 };
 use crate::server::admin::{self, Admin};
 use crate::server::context::Shared;
-use crate::server::context::bell::Bell;
+use crate::server::context::bell::Wakeup;
 use crate::server::context::conflict::marker_path;
 use crate::server::context::greeting::ListenerKind;
-use crate::server::context::sink_queue::{Job, Outlet};
-use crate::server::control::store::{Store, StoreError, Use, draw};
+use crate::server::context::sink_queue::{Job, SinkQueue};
+use crate::server::control::store::{Store, StoreError, Use};
 use crate::server::control::{Control, FOUNDING_DELAY, LocalCore, Registration, store_of};
 use crate::server::cpu::{Cpu, Link};
 use crate::server::driver::Driver;
@@ -148,7 +149,7 @@ pub enum StartError {
 pub struct Node {
     facts: Arc<Facts>,
     shared: Arc<Shared>,
-    bells: Vec<Arc<Bell>>,
+    bells: Vec<Arc<Wakeup>>,
     dir: WalDir,
     threads: Vec<CpuThread>,
     control: Option<JoinHandle<Option<Manifest>>>,
@@ -177,9 +178,9 @@ impl Node {
         let facts = Arc::new(Facts::new(settings, clock::now())?);
         let dir = WalDir::new(&facts);
         let cpus: Vec<CpuId> = (0..facts.cpu_count).map(CpuId).collect();
-        let bells: Vec<Arc<Bell>> = cpus.iter().map(|_| Bell::new()).collect();
-        let (outlet, receiver) = facts.settings.sink().map(|_| Outlet::new(facts.cpu_count)).unzip();
-        let shared = Arc::new(Shared::new(&facts, &bells, outlet));
+        let bells: Vec<Arc<Wakeup>> = cpus.iter().map(|_| Wakeup::new()).collect();
+        let (sink_queue, receiver) = facts.settings.sink().map(|_| SinkQueue::new(facts.cpu_count)).unzip();
+        let shared = Arc::new(Shared::new(&facts, &bells, sink_queue));
         shared.security.load()?;
         // A joining node is about to copy state. Decide on huge pages first: the log memory is touched now and keeps
         // its pages.
@@ -243,7 +244,7 @@ impl Node {
         }
         tracing::info!(path = %found.path().display(), "loading the saved data");
         if found.manifest().cpus != self.facts.cpu_count {
-            self.dir.regroup(&mut found, &self.facts, draw().map_err(StartError::Random)?)?;
+            self.dir.regroup(&mut found, &self.facts, random_id().map_err(StartError::Random)?)?;
         }
         self.threads.iter_mut().for_each(|thread| thread.begin_serving(Some(&found)));
         let keys = self.threads.iter().map(CpuThread::wait_until_loaded).sum::<Result<usize, _>>()?;
@@ -261,7 +262,7 @@ impl Node {
 
     fn start_control(&mut self, birth: Birth, saved: Option<Found>) -> Result<(), StartError> {
         let (facts, shared) = (Arc::clone(&self.facts), Arc::clone(&self.shared));
-        let nonce = draw().map_err(StartError::Random)?;
+        let nonce = random_id().map_err(StartError::Random)?;
         let (started, has_started) = mpsc::channel();
         let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
             match open_control(facts, shared, (birth, saved), nonce) {
@@ -342,8 +343,8 @@ impl Node {
         }
         self.threads.iter_mut().for_each(|thread| thread.begin_serving(None));
         self.threads.iter().for_each(CpuThread::wait_until_stopped);
-        if let Some(outlet) = &self.shared.outlet {
-            outlet.end();
+        if let Some(sink_queue) = &self.shared.sink_queue {
+            sink_queue.end();
         }
         // Do not wait for a stalled database. Its server discards the unfinished work.
         if let Some(thread) = self.sink.filter(has_ended) {
@@ -468,7 +469,7 @@ fn open_cpu(
     facts: Arc<Facts>,
     shared: Arc<Shared>,
     links: Vec<Link>,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeup>,
 ) -> Result<Driver, StartError> {
     if let Some(number) = facts.settings.node().cpus.pinned(usize::from(cpu.0)) {
         scheduler::pin(number);
@@ -493,7 +494,7 @@ fn open_cpu(
             let listener = transport.listen(&address, options);
             let listener =
                 listener.map_err(|source| StartError::Listen { address: address.to_string(), key, source })?;
-            state.add_door(listener, kind, &address);
+            state.add_listener(listener, kind, &address);
         }
     }
     Ok(Driver::new(state, transport, bell, shared, facts.settings.node().poll))

@@ -30,10 +30,10 @@ use quorate_engine::time::Instant;
 
 use crate::config::{DatabaseAddress, SinkSettings};
 use crate::io::clock;
+use crate::io::random::random_id;
 use crate::server::context::Shared;
-use crate::server::context::exchange::FromDatabase;
-use crate::server::context::sink_queue::{Job, Outlet, Refused, RefusedRow, Request};
-use crate::server::control::store::draw;
+use crate::server::context::exchange::SinkMessage;
+use crate::server::context::sink_queue::{Job, Refused, RefusedRow, Request, SinkQueue};
 
 use self::redb::Redb;
 use copies::Age;
@@ -172,7 +172,7 @@ impl Writer<'_> {
                     Ok(()) => (self.is_open, self.verify_at) = (true, Some(clock::now())),
                     Err(why) => self.record_failure(why),
                 }
-                if !self.outlet().wait_while_paused() {
+                if !self.sink_queue().wait_while_paused() {
                     return;
                 }
             }
@@ -223,7 +223,7 @@ impl Writer<'_> {
         };
         self.verify_at = Some(clock::now().saturating_add(VERIFY_EVERY));
         for cpu in (0..).map(CpuId).take(self.shared.all_counters().count()) {
-            self.shared.exchange.post_database(cpu, FromDatabase::Records(Arc::clone(&records)));
+            self.shared.exchange.post_sink_message(cpu, SinkMessage::Records(Arc::clone(&records)));
         }
         self.shared.exchange.wake_cpus();
     }
@@ -235,22 +235,22 @@ impl Writer<'_> {
             match self.receiver.recv_timeout(POLL_EVERY) {
                 Ok(job) => break Some(job),
                 Err(mpsc::RecvTimeoutError::Timeout) if self.is_verification_due() => break None,
-                Err(mpsc::RecvTimeoutError::Timeout) if !self.outlet().is_closed() => {}
+                Err(mpsc::RecvTimeoutError::Timeout) if !self.sink_queue().is_closed() => {}
                 Err(_) => return None,
             }
         };
         // A transaction may have timed out for its size.
         let count = REQUESTS_MAX >> (3 * self.failures_in_a_row.min(2));
-        self.outlet()
+        self.sink_queue()
             .wait_while_paused()
             .then(|| first.into_iter().chain(self.receiver.try_iter()).take(count).collect())
     }
 
     fn retry_refused(&self) {
-        let due = self.outlet().take_due_retries(clock::now());
+        let due = self.sink_queue().take_due_retries(clock::now());
         if !due.is_empty() {
             for Refused { cpu, group, key, .. } in due {
-                self.shared.exchange.post_database(cpu, FromDatabase::Again { group, key });
+                self.shared.exchange.post_sink_message(cpu, SinkMessage::Again { group, key });
             }
             self.shared.exchange.wake_cpus();
         }
@@ -268,7 +268,7 @@ impl Writer<'_> {
                 *known = Some(history.ok_or_else(|| format!("the core key {HISTORY_KEY} is unreadable; {remedy}"))?);
                 continue;
             }
-            let value = format!("{:016x}", draw().map_err(|error| error.to_string())?).into_bytes();
+            let value = format!("{:016x}", random_id().map_err(|error| error.to_string())?).into_bytes();
             // On a conflict another node was faster, and its id counts.
             if let Outcome::Refused(refusal) =
                 self.call_core(Operation::Set { key: HISTORY_KEY.into(), value, version: Some(0) })?
@@ -293,8 +293,8 @@ impl Writer<'_> {
         outcome.recv_timeout(ANSWER_WITHIN).map_err(|_| String::from(unreachable))
     }
 
-    fn outlet(&self) -> &Outlet {
-        self.shared.outlet.as_ref().expect("this thread runs for it")
+    fn sink_queue(&self) -> &SinkQueue {
+        self.shared.sink_queue.as_ref().expect("this thread runs for it")
     }
 
     /// Marks the connection as broken, and waits before the next attempt.
@@ -311,14 +311,14 @@ impl Writer<'_> {
             );
         }
         self.failures_in_a_row += 1;
-        self.outlet().back_off(why, wait);
+        self.sink_queue().back_off(why, wait);
     }
 
     fn record_success(&mut self) {
         if core::mem::take(&mut self.failures_in_a_row) > 0 {
             tracing::info!(database = self.display_name, "the database is available again");
         }
-        self.outlet().record_connected();
+        self.sink_queue().record_connected();
     }
 
     fn complete(&mut self, requests: &[Request], done: Done) {
@@ -326,7 +326,7 @@ impl Writer<'_> {
         if self.failures_in_a_row == 0 || done.rows > 0 || !done.refused.is_empty() {
             self.record_success();
         }
-        let refused = self.outlet().record_commit(requests, done.rows, done.refused);
+        let refused = self.sink_queue().record_commit(requests, done.rows, done.refused);
         for ((request, answer), refused) in requests.iter().zip(done.answers).zip(refused) {
             if let Answer::Claimed { .. } = answer {
                 self.claimed.insert(request.ask.group);
@@ -338,7 +338,7 @@ impl Writer<'_> {
     fn post(&self, request: &Request, answer: Answer, refused: Vec<sink::Refused>) {
         let Ask { group, number, .. } = request.ask;
         let at = request.batch().map_or(LogIndex(0), |batch| batch.at);
-        self.shared.exchange.post_database(request.cpu, FromDatabase::Answer { group, number, answer, refused, at });
+        self.shared.exchange.post_sink_message(request.cpu, SinkMessage::Answer { group, number, answer, refused, at });
     }
 }
 

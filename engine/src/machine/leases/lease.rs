@@ -9,7 +9,7 @@
 //! [`staged`](super::staged).
 //!
 //! # Invariants
-//! I6. An accepted fenced write carries the largest token ever granted for its resource: it matches the current lease,
+//! Fencing: an accepted fenced write carries the largest token ever granted for its resource: it matches the current lease,
 //! which any later grant would have replaced.
 //!
 //! # Time and units

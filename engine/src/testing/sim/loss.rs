@@ -38,7 +38,7 @@ impl Sim {
                 self.end(node, length);
             }
         }
-        // Whoever is left may seem to be gone as well.
+        // The remaining nodes may seem to be gone as well.
         let left: Vec<NodeId> = self.nodes.keys().copied().filter(|node| self.nodes[node].shard.is_some()).collect();
         let Some(node) = self.rng.choice(left).filter(|_| self.rng.bool()) else { return };
         if let Some(core) = &mut self.core {
@@ -75,7 +75,7 @@ impl Sim {
         self.decide(&Command::Operate { caller, number, decision });
     }
 
-    /// A node hears that this is its latest name, which nobody has: if its process has an earlier one, it ends.
+    /// A node hears that this is its latest incarnation, which no process has: if its process has an earlier one, it ends.
     pub(super) fn hear_buried(&mut self, latest: ReplicaId) {
         let node = &self.nodes[&latest.node];
         if node.shard.is_some() && node.incarnation < latest.incarnation {
@@ -94,7 +94,7 @@ impl Sim {
         config.members.iter().any(|member| member.node == config.leader && self.lives(member))
     }
 
-    /// Whether nobody can lead a group: its leader has ended, and so have too many members.
+    /// Whether no replica can lead a group: its leader has ended, and so have too many members.
     fn is_lost(&self, group: GroupId) -> bool {
         let Some(config) = self.core.as_ref().and_then(|core| core.active(group)) else { return false };
         let living = config.members.iter().filter(|member| self.lives(member)).count();

@@ -485,7 +485,7 @@ impl Performer<'_> {
         }
     }
 
-    /// Returns who gets an answer now: whoever has proposed a write gets that of the entry that settles it.
+    /// Returns who gets an answer now: a client that has proposed a write gets that of the entry that settles it.
     fn asker(&mut self, token: Token, outcome: &Outcome<'_>) -> Option<Token> {
         if token.0 & SETTLES != 0 {
             let (group, id) = self.deciding.settles.remove(&(token.0 & !SETTLES))?;
@@ -493,7 +493,7 @@ impl Performer<'_> {
             return match outcome {
                 // It is said again.
                 Outcome::Refused(_) => None,
-                // Nobody knows, and whoever waits finds that out by himself.
+                // The outcome is unknown, and the client times out.
                 Outcome::Unknown { .. } => release().and(None),
                 Outcome::Done { .. } | Outcome::Accepted { .. } => release().map(|(_, token)| token),
             };

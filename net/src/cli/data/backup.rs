@@ -19,7 +19,7 @@ use super::replay::tally::grouped;
 use crate::cli::endpoint::Door;
 use crate::cli::terminal::{escaped, write_output};
 use crate::cli::{Exit, Failure};
-use crate::server::control::store::draw;
+use crate::io::random::random_id;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -71,7 +71,7 @@ pub(in crate::cli) fn progress(what: &'static str) -> ProgressBar {
 fn create(dir: &Path, endpoint: &Door) -> Result<Catalog, Failure> {
     let (mut source, report) = Source::connect(endpoint)?;
     create_empty(dir).map_err(failed)?;
-    let id = draw().context("cannot read /dev/urandom").map_err(failed)?;
+    let id = random_id().context("cannot read /dev/urandom").map_err(failed)?;
     let (mut catalog, bar) = (Catalog::new(dir, id, report.cluster, source.partitions()?), progress("backing up"));
     while let Some(slot) = catalog.next_slot() {
         bar.set_position(slot.0.into());

@@ -17,8 +17,8 @@ use crate::cli::start_flags::StartFlags;
 use crate::cli::terminal::{Paint, Stream, Tone, escaped, write_output};
 use crate::cli::{Exit, Failure};
 use crate::io::clock;
+use crate::io::random::random_id;
 use crate::server::context::facts::Facts;
-use crate::server::control::store::draw;
 use crate::server::control::store_path;
 use crate::server::wal::dir::WalDir;
 use crate::server::wal::disk::FileDisk;
@@ -73,7 +73,7 @@ fn restore(catalog: &Catalog, facts: &Facts) -> anyhow::Result<u64> {
         ensure!(!path.exists(), "{} exists; restore into an empty node.data_dir", path.display());
     }
     let (run, stamp) =
-        (ReplicaId { node: facts.node, incarnation: Incarnation(0) }, draw().context("cannot read /dev/urandom")?);
+        (ReplicaId { node: facts.node, incarnation: Incarnation(0) }, random_id().context("cannot read /dev/urandom")?);
     let unwritable = format!("cannot write to {}", dir.path().display());
     dir.clear().context(unwritable.clone())?;
     let (ends, keys) = write_logs(catalog, facts, (dir.path(), stamp)).inspect_err(|_| drop(dir.clear()))?;

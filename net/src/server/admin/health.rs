@@ -8,8 +8,8 @@ use quorate_engine::GroupState;
 use quorate_engine::ids::{CpuId, NodeId, ReplicaId};
 use quorate_engine::serving::incarnation_names;
 
-use crate::server::context::census::{Census, GroupCensus, Lead};
-use crate::server::context::exchange::CorePart;
+use crate::server::context::census::{Census, GroupCensus, Leadership};
+use crate::server::context::exchange::CoreRole;
 use crate::server::context::facts::Facts;
 use crate::server::context::{Counters, Shared};
 
@@ -43,7 +43,7 @@ pub(super) fn obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>
         reasons.push(not_registered(part));
         return reasons;
     }
-    if part == CorePart::Joining {
+    if part == CoreRole::Joining {
         reasons
             .push(format!("the node lost its core store and does not vote; run `quorate core replace {}`", facts.node));
     }
@@ -65,7 +65,7 @@ pub(super) fn unavailable_groups(facts: &Facts, shared: &Shared, census: &[Optio
 /// Returns what keeps a node from becoming ready for the first time, beside [`obstacles`].
 pub(super) fn startup_obstacles(facts: &Facts, shared: &Shared, census: &[Option<Census>]) -> Vec<String> {
     let mut reasons = unconnected_members(shared, census);
-    if shared.exchange.core().part == CorePart::Suspended {
+    if shared.exchange.core().part == CoreRole::Suspended {
         reasons.push("the node cannot write its core store; free space in node.data_dir".to_owned());
     }
     // A version 1 core sends a node its incarnation, then its groups, and the event of its registration last.
@@ -101,10 +101,10 @@ fn is_copying(group: &GroupCensus) -> bool {
     group.is_rejoining || (group.is_member && lacks_data)
 }
 
-fn not_registered(part: CorePart) -> String {
+fn not_registered(part: CoreRole) -> String {
     let why = match part {
-        CorePart::Meeting => "creating the cluster needs every core node; start the others",
-        CorePart::Restoring => "restoring the consistent core needs every core node; start the others",
+        CoreRole::Bootstrapping => "creating the cluster needs every core node; start the others",
+        CoreRole::Restoring => "restoring the consistent core needs every core node; start the others",
         _ => "no majority of the consistent core is reachable",
     };
     format!("the node has not been registered: {why}")
@@ -115,8 +115,8 @@ fn obstacle(own: NodeId, census: &GroupCensus, is_down: impl Fn(NodeId) -> bool)
     let group = census.group;
     let state = census.held.as_ref().map(|status| status.state);
     match &census.lead {
-        Lead::Unformed => Some(format!("group {group} has not been formed")),
-        Lead::Lost(missing) => Some(format!(
+        Leadership::Unformed => Some(format!("group {group} has not been formed")),
+        Leadership::Lost(missing) => Some(format!(
             "group {group} is unavailable: replicas {} (node.incarnation) lost their data; `quorate core accept-loss {group}` \
              recovers it from the remaining replicas",
             incarnation_names(missing)
@@ -124,16 +124,16 @@ fn obstacle(own: NodeId, census: &GroupCensus, is_down: impl Fn(NodeId) -> bool)
         _ if matches!(state, Some(GroupState::Diverged { why: Some(_) })) => {
             Some(format!("group {group} has diverged on this node; restart the node"))
         }
-        Lead::Node { leader, .. } if *leader == own => {
+        Leadership::Node { leader, .. } if *leader == own => {
             (state != Some(GroupState::Serving)).then(|| format!("group {group} is led here but {}", why_not(state)))
         }
-        Lead::Node { leader, .. } if is_down(*leader) => {
+        Leadership::Node { leader, .. } if is_down(*leader) => {
             Some(format!("group {group} has no leader: node {leader} is down and failover has not finished"))
         }
-        Lead::Node { leader, is_reached: false } => {
+        Leadership::Node { leader, is_reached: false } => {
             Some(format!("group {group} is led by node {leader}, which is not connected to this node"))
         }
-        Lead::Node { .. } => None,
+        Leadership::Node { .. } => None,
     }
 }
 

@@ -17,8 +17,8 @@ use quorate_engine::ids::NodeId;
 use super::health::unavailable_groups;
 use crate::io::clock;
 use crate::program::{COMMIT, VERSION};
-use crate::server::context::census::{Census, Lead, replica_lags};
-use crate::server::context::exchange::{CoreLog, CorePart, CoreView};
+use crate::server::context::census::{Census, Leadership, replica_lags};
+use crate::server::context::exchange::{CoreLog, CoreRole, CoreView};
 use crate::server::context::facts::Facts;
 use crate::server::context::{Counters, Shared};
 use crate::server::cpu::commands::add_metrics;
@@ -114,7 +114,7 @@ impl Page {
             "The node's role in the consistent core",
             [(vec![("part", part.word().to_owned())], 1.0)],
         );
-        if let CorePart::Voting(era) = part {
+        if let CoreRole::Voting(era) = part {
             self.one(
                 "core_era",
                 "Configuration number of the consistent core; grows with each replace or restore",
@@ -160,7 +160,7 @@ impl Page {
         self.one("cpus_unresponsive", "Data threads that did not answer this scrape", whole(unresponsive as u64));
         let groups = || census.iter().flatten().flat_map(|census| &census.groups);
         // The highest of only some groups would rise again after a restart, which looks like a new loss.
-        if unresponsive == 0 && groups().all(|group| group.lead != Lead::Unformed) {
+        if unresponsive == 0 && groups().all(|group| group.lead != Leadership::Unformed) {
             let loss_gen = groups().map(|group| group.loss_gen).max().unwrap_or(0);
             self.one("loss_gen", "Highest number of accepted data losses of any group", whole(loss_gen));
         }

@@ -9,13 +9,13 @@ use crate::io::transport::Waker;
 
 /// How a sleeping CPU is woken.
 #[derive(Debug)]
-pub(crate) struct Bell {
+pub(crate) struct Wakeup {
     pub(crate) doorbell: Doorbell,
     /// Set once by the CPU, when its transport is ready.
     pub(crate) waker: std::sync::OnceLock<Waker>,
 }
 
-impl Bell {
+impl Wakeup {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self { doorbell: Doorbell::new(), waker: std::sync::OnceLock::new() })
     }

@@ -50,7 +50,7 @@ pub(crate) fn replica_lags<'a>(led: impl Iterator<Item = &'a GroupStatus>, leade
 pub(crate) struct GroupCensus {
     pub(crate) group: GroupId,
     pub(crate) loss_gen: u64,
-    pub(crate) lead: Lead,
+    pub(crate) lead: Leadership,
     /// Whether this incarnation counts in its quorums.
     pub(crate) is_member: bool,
     /// Whether this node has yet to take up its membership, after starting or being dropped from the group.
@@ -71,7 +71,7 @@ pub(crate) struct OtherMember {
 
 /// A group's leadership, as last reported by the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Lead {
+pub(crate) enum Leadership {
     /// The core has not formed it.
     Unformed,
     /// It cannot get a leader without these incarnations, which are gone.

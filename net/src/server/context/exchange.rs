@@ -31,12 +31,12 @@ use quorate_engine::sink::{Answer, Kept, Refused, Row};
 use quorate_engine::time::Instant;
 use tokio::sync::oneshot;
 
-use super::bell::Bell;
+use super::bell::Wakeup;
 use super::census::Census;
 use super::declines::Declines;
 use super::members::Members;
 use super::quorums::QuorumView;
-use super::sink_queue::Halt;
+use super::sink_queue::LoadHalt;
 use super::summary::{EventSummary, NodeIncarnation};
 use crate::io::transport::Waker;
 
@@ -64,12 +64,12 @@ pub(crate) struct Exchange {
 
 /// A node's role in the consistent core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum CorePart {
+pub(crate) enum CoreRole {
     /// Not a core node.
     #[default]
     None,
     /// Bootstrapping: it waits for the other core nodes.
-    Meeting,
+    Bootstrapping,
     /// It has lost its store, and waits to be readmitted.
     Joining,
     /// It waits to restore the core from its own store.
@@ -80,12 +80,12 @@ pub(crate) enum CorePart {
     Voting(u32),
 }
 
-impl CorePart {
+impl CoreRole {
     /// Returns the name used in status replies and metrics.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::None => "none",
-            Self::Meeting => "meeting",
+            Self::Bootstrapping => "meeting",
             Self::Joining => "joining",
             Self::Restoring => "restoring",
             Self::Suspended => "suspended",
@@ -97,7 +97,7 @@ impl CorePart {
 /// A node's view of the consistent core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CoreView {
-    pub(crate) part: CorePart,
+    pub(crate) part: CoreRole,
     /// Whether it is connected to a majority of the core nodes, counting itself if it votes.
     pub(crate) reaches_majority: bool,
     pub(crate) leader: Option<NodeId>,
@@ -138,7 +138,7 @@ struct Mailbox {
     /// Groups that are led here and have no quorum.
     without_quorum: Mutex<Vec<GroupId>>,
     load: Mutex<LoadSample>,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeup>,
 }
 
 impl Mailbox {
@@ -169,7 +169,7 @@ pub(crate) struct Mail {
     pub(crate) groups: BTreeMap<GroupId, GroupNews>,
     /// The outcomes of this CPU's core operations.
     pub(crate) outcomes: Vec<(Token, Outcome)>,
-    pub(crate) database: Vec<FromDatabase>,
+    pub(crate) database: Vec<SinkMessage>,
     pub(crate) has_events: bool,
     /// Requests for the status of its groups.
     pub(crate) census: Vec<oneshot::Sender<Census>>,
@@ -188,7 +188,7 @@ pub(crate) struct Call {
 
 /// A message about the sink, for a CPU.
 #[derive(Clone, Debug)]
-pub(crate) enum FromDatabase {
+pub(crate) enum SinkMessage {
     /// The reply to a request of this CPU. `at`: the entry at which refused rows were read.
     Answer { group: GroupId, number: u64, answer: Answer, refused: Vec<Refused>, at: LogIndex },
     /// Retry a refused row.
@@ -198,7 +198,7 @@ pub(crate) enum FromDatabase {
     /// Load the rows that only the database has.
     Load,
     /// The next rows of a load, which are empty at its end, or why it has stopped.
-    Rows { group: GroupId, rows: Result<Vec<Row>, Halt> },
+    Rows { group: GroupId, rows: Result<Vec<Row>, LoadHalt> },
     /// The database's records of the groups that were claimed on the current connection.
     Records(Arc<BTreeMap<GroupId, Kept>>),
 }
@@ -228,8 +228,8 @@ const CONTROL_BIT: u32 = 62;
 const OPERATIONS_MAX: usize = 256;
 
 impl Exchange {
-    pub(crate) fn new(bells: &[Arc<Bell>]) -> Self {
-        let mailbox = |bell: &Arc<Bell>| {
+    pub(crate) fn new(bells: &[Arc<Wakeup>]) -> Self {
+        let mailbox = |bell: &Arc<Wakeup>| {
             CachePadded::new(Mailbox {
                 has_mail: AtomicBool::new(false),
                 mail: Mutex::default(),
@@ -335,7 +335,7 @@ impl Exchange {
     }
 
     /// The caller must wake the CPU.
-    pub(crate) fn post_database(&self, cpu: CpuId, message: FromDatabase) {
+    pub(crate) fn post_sink_message(&self, cpu: CpuId, message: SinkMessage) {
         self.mailbox(cpu).post(|mail| mail.database.push(message));
     }
 
@@ -377,7 +377,7 @@ impl Exchange {
     }
 
     /// Requests the status of a CPU's groups.
-    pub(crate) fn ask_census(&self, cpu: CpuId) -> oneshot::Receiver<Census> {
+    pub(crate) fn request_census(&self, cpu: CpuId) -> oneshot::Receiver<Census> {
         let (reply, answer) = oneshot::channel();
         self.mailbox(cpu).post(|mail| {
             mail.census.retain(|earlier| !earlier.is_closed());
@@ -484,7 +484,7 @@ impl Exchange {
     }
 
     /// Sets the groups that a CPU leads without a quorum, for the next heartbeat.
-    pub(crate) fn set_unled(&self, cpu: CpuId, groups: Vec<GroupId>) {
+    pub(crate) fn set_without_quorum(&self, cpu: CpuId, groups: Vec<GroupId>) {
         *self.mailbox(cpu).without_quorum.lock() = groups;
     }
 

@@ -22,7 +22,7 @@ pub(crate) enum ListenerKind {
 }
 
 /// A handshake rejection: the code, the remote and local values, and a readable message.
-pub(crate) type Objection = (RejectCode, [u64; 2], String);
+pub(crate) type Rejection = (RejectCode, [u64; 2], String);
 
 /// Returns the dialler's opening message. `replica` is `None` until this process is registered.
 pub(crate) fn hello(facts: &Facts, role: Role, replica: Option<ReplicaId>, cpu: CpuId) -> Hello<'_> {
@@ -65,12 +65,12 @@ pub(crate) fn welcome<'a>(
 }
 
 /// Returns the reason to reject `hello`, if any. On the control listener, the membership check is left to the core.
-pub(crate) fn objection(
+pub(crate) fn rejection(
     facts: &Facts,
     members: &Members,
     hello: &Hello<'_>,
     listener: ListenerKind,
-) -> Option<Objection> {
+) -> Option<Rejection> {
     let own = &facts.settings.cluster().id;
     let is_any_cluster = hello.cluster.is_empty() && hello.role == Role::Client;
     if hello.cluster != own && !is_any_cluster {
@@ -133,7 +133,7 @@ pub(crate) fn objection(
 }
 
 /// Rejects a node whose certificate was issued for another one.
-pub(crate) fn check_certificate(outbox: &Outbox, conn: ConnId, hello: &Hello<'_>) -> Option<Objection> {
+pub(crate) fn check_certificate(outbox: &Outbox, conn: ConnId, hello: &Hello<'_>) -> Option<Rejection> {
     (hello.role != Role::Client && !outbox.permits(conn, hello.node)).then(|| {
         let text = format!("the certificate is not that of node {}; give each node its own", hello.node);
         (RejectCode::UnknownNode, [u64::from(hello.node.0), 0], text)
@@ -141,7 +141,7 @@ pub(crate) fn check_certificate(outbox: &Outbox, conn: ConnId, hello: &Hello<'_>
 }
 
 /// Rejects a native client that does not present `password`, the node's current password for all client ports.
-pub(crate) fn authenticate(hello: &Hello<'_>, password: Option<Password>) -> Option<Objection> {
+pub(crate) fn authenticate(hello: &Hello<'_>, password: Option<Password>) -> Option<Rejection> {
     let is_wrong = hello.role == Role::Client && password.is_some_and(|password| !password.is(hello.password));
     let text = "wrong password: give the one in security.requirepass, or the one last set on this node with CONFIG SET";
     is_wrong.then(|| (RejectCode::WrongPassword, [0; 2], text.to_owned()))

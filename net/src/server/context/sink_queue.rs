@@ -20,13 +20,13 @@ const REFUSED_MAX: usize = 64 << 10;
 
 /// The sink's request queue and shared status.
 #[derive(Debug)]
-pub(crate) struct Outlet {
+pub(crate) struct SinkQueue {
     jobs: mpsc::Sender<Job>,
-    board: Mutex<Board>,
+    board: Mutex<SinkStatus>,
     /// The latest report of each CPU.
     progress: Vec<Mutex<CpuProgress>>,
     /// Why loads have stopped since they were last started.
-    halts: Mutex<BTreeMap<GroupId, Halt>>,
+    halts: Mutex<BTreeMap<GroupId, LoadHalt>>,
     /// How many groups were loaded from an unfinished copy.
     partial: Mutex<u64>,
     /// Notified when a pause ends or the node stops.
@@ -85,7 +85,7 @@ pub(crate) struct Page {
 
 /// The status and counters of the sink.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Board {
+pub(crate) struct SinkStatus {
     pub(crate) state: State,
     pub(crate) is_paused: bool,
     is_closed: bool,
@@ -124,7 +124,7 @@ pub(crate) struct Refused {
     is_retrying: bool,
 }
 
-impl Outlet {
+impl SinkQueue {
     /// Creates the queue and the receiver for the sink thread.
     pub(crate) fn new(cpu_count: u16) -> (Self, mpsc::Receiver<Job>) {
         let (jobs, receiver) = mpsc::channel();
@@ -146,7 +146,7 @@ impl Outlet {
         let _ = self.jobs.send(Job::Read(cpu, page));
     }
 
-    pub(crate) fn board(&self) -> Board {
+    pub(crate) fn board(&self) -> SinkStatus {
         self.board.lock().clone()
     }
 
@@ -160,7 +160,7 @@ impl Outlet {
         self.progress.iter().map(|of_cpu| figure(&of_cpu.lock())).sum()
     }
 
-    pub(crate) fn record_halt(&self, group: GroupId, halt: Halt) {
+    pub(crate) fn record_halt(&self, group: GroupId, halt: LoadHalt) {
         self.halts.lock().insert(group, halt);
     }
 
@@ -173,9 +173,9 @@ impl Outlet {
     }
 
     /// Returns why a load has stopped, failures first.
-    pub(crate) fn halt(&self) -> Option<(GroupId, Halt)> {
+    pub(crate) fn halt(&self) -> Option<(GroupId, LoadHalt)> {
         let halts = self.halts.lock();
-        let worst = halts.iter().min_by_key(|(_, halt)| matches!(halt, Halt::Retry(_)));
+        let worst = halts.iter().min_by_key(|(_, halt)| matches!(halt, LoadHalt::Retry(_)));
         worst.map(|(group, halt)| (*group, halt.clone()))
     }
 
@@ -217,7 +217,7 @@ impl Outlet {
 }
 
 /// For the sink thread.
-impl Outlet {
+impl SinkQueue {
     pub(crate) fn is_closed(&self) -> bool {
         self.board.lock().is_closed
     }
@@ -296,7 +296,7 @@ pub(crate) type RefusedRow = (usize, Vec<u8>, String);
 
 /// Why the load of a group has stopped. `SINK LOAD` starts it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Halt {
+pub(crate) enum LoadHalt {
     /// Another attempt may succeed as it is.
     Retry(String),
     /// An operator has to act first.

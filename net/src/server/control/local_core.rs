@@ -26,7 +26,7 @@ use super::messages::{FromCore, StoreInfo, ToCore};
 use super::network::{Network, Peer};
 use super::store::{Store, Use, store_of, store_path};
 use crate::io::clock;
-use crate::server::context::exchange::{CoreLog, CorePart, CoreView};
+use crate::server::context::exchange::{CoreLog, CoreRole, CoreView};
 use crate::server::context::facts::Facts;
 use bootstrap::{Bootstrap, Outcome};
 use restoring::Restoring;
@@ -45,7 +45,7 @@ pub(crate) struct LocalCore {
     unknown_stores: BTreeMap<NodeId, u64>,
 }
 
-/// See [`CorePart`].
+/// See [`CoreRole`].
 #[derive(Default)]
 enum Role {
     #[default]
@@ -184,16 +184,16 @@ impl LocalCore {
     /// Returns the status for other threads.
     pub(super) fn view(&self, env: &Env, net: &Network) -> CoreView {
         let part = match &self.role {
-            Role::None => CorePart::None,
-            Role::Bootstrapping(..) => CorePart::Meeting,
-            Role::Joining(_) => CorePart::Joining,
-            Role::Restoring(_) => CorePart::Restoring,
-            Role::Suspended(_) => CorePart::Suspended,
-            Role::Voting(core, _) => CorePart::Voting(core.era().number),
+            Role::None => CoreRole::None,
+            Role::Bootstrapping(..) => CoreRole::Bootstrapping,
+            Role::Joining(_) => CoreRole::Joining,
+            Role::Restoring(_) => CoreRole::Restoring,
+            Role::Suspended(_) => CoreRole::Suspended,
+            Role::Voting(core, _) => CoreRole::Voting(core.era().number),
         };
         // Core nodes send each other their store status when they connect, unless they are suspended.
         let has_store = |node| net.peers().any(|peer| peer.node == Some(node) && peer.store.is_some());
-        let others = net.connected_core_nodes().filter(|node| part == CorePart::None || has_store(*node)).count();
+        let others = net.connected_core_nodes().filter(|node| part == CoreRole::None || has_store(*node)).count();
         let voter = self.voter();
         let reaches_majority = 2 * (others + usize::from(voter.is_some())) > env.facts.settings.core_nodes().len();
         let log = voter.map(|core| CoreLog {

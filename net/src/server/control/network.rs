@@ -25,7 +25,7 @@ use crate::config::Door;
 use crate::io::transport::{Close, ConnId, Outbox, PeerAddr};
 use crate::protocol::wire::{AddressList, BodyLimits, FrameReader, Hello, Reject, Role, Stage};
 use crate::server::context::exchange::SentCounts;
-use crate::server::context::greeting::{self, Objection};
+use crate::server::context::greeting::{self, Rejection};
 
 const REDIAL_EVERY: Duration = Duration::from_millis(50);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -269,7 +269,7 @@ impl Network {
         self.outbox.prefer(conn);
     }
 
-    pub(super) fn reject(&mut self, conn: ConnId, (code, [theirs, ours], text): Objection) {
+    pub(super) fn reject(&mut self, conn: ConnId, (code, [theirs, ours], text): Rejection) {
         tracing::warn!(?code, text, "connection to the consistent core refused");
         if let Ok(buffer) = self.outbox.buffer(conn) {
             Reject { code, theirs, ours, text: &text }.encode(buffer.as_vec());

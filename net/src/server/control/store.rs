@@ -33,7 +33,7 @@ mod encoding;
 
 use std::fmt;
 use std::fs;
-use std::io::{self, Read as _};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,6 +54,7 @@ use self::backend::{Backend, Fallback};
 use self::encoding::Encoding;
 use super::env::fatal;
 use crate::config::Settings;
+use crate::io::random::random_id;
 use crate::server::context::facts::Facts;
 
 /// The on-disk consensus state of a core node. Clones share the same store.
@@ -191,7 +192,7 @@ impl Store {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
             Ok(()) | Err(_) => {}
         }
-        let number = draw().map_err(io)?;
+        let number = random_id().map_err(io)?;
         crate::io::private_file::open(&new).map_err(io)?;
         let database = redb::Builder::new().set_cache_size(CACHE_BYTES).create(&new);
         let database = database.map_err(|error| failed(path, error.into()))?;
@@ -646,13 +647,6 @@ fn failed(path: &Path, error: redb::Error) -> StoreError {
 /// Whether this error from redb indicates corrupt contents.
 fn is_of_content(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
-}
-
-/// Returns a random 64-bit id.
-pub(crate) fn draw() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u64::from_le_bytes(bytes))
 }
 
 const ABOUT: Values = TableDefinition::new("about");

@@ -16,7 +16,7 @@ use super::local_core::LocalCore;
 use super::messages::FromCore;
 use super::network::Network;
 use crate::protocol::wire::RejectCode;
-use crate::server::context::greeting::Objection;
+use crate::server::context::greeting::Rejection;
 
 /// A core node's part in an upgrade.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Upgrade {
     }
 
     /// Returns why the last process of `node` was not admitted. Only once, as the next one may be a newer build.
-    pub(super) fn take_rejection(&mut self, node: NodeId) -> Option<Objection> {
+    pub(super) fn take_rejection(&mut self, node: NodeId) -> Option<Rejection> {
         self.outdated.remove(&node).then(|| {
             let required = self.status.required();
             let text = format!(

@@ -124,7 +124,7 @@ impl Front {
             }
             let is_received = shard.receives_changes(self, group);
             // Set before invalidating, so that a concurrent read sees the flag or gets the invalidation.
-            if self.env.shared.set_heard(group, is_received) && !is_received && shard.is_following() {
+            if self.env.shared.set_followed(group, is_received) && !is_received && shard.is_following() {
                 // No key event: the log will supply them later.
                 Host::changed(self, &Changed::missed(shard.table(), group, ""));
             }

@@ -16,7 +16,7 @@ use super::origin::{Origin, Shard};
 use super::peers::links::RecordKind;
 use super::subscriptions::streams;
 use crate::io::transport::ConnId;
-use crate::server::context::exchange::CorePart;
+use crate::server::context::exchange::CoreRole;
 
 /// Has a CPU of this node answer a query.
 pub(super) fn ask(
@@ -80,7 +80,7 @@ pub(super) fn scan_streams(shard: &mut Shard, front: &mut Front, (conn, sequence
 /// Submits an operation to the consistent core. If one that writes times out, its outcome is unknown.
 pub(super) fn submit_to_core(shard: &mut Shard, front: &mut Front, origin: Origin, operation: Operation) {
     let core = front.env.shared.exchange.core();
-    if core.part == CorePart::Suspended && !core.reaches_majority {
+    if core.part == CoreRole::Suspended && !core.reaches_majority {
         let text = "UNAVAILABLE the core store cannot be written; free space in node.data_dir; nothing was changed";
         return front.deliver(origin, &Failed::refused(Code::Unavailable, text).into());
     }

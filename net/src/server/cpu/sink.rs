@@ -21,8 +21,8 @@ use super::front::Front;
 use super::origin::{Origin, Shard};
 use crate::config::{DatabaseAddress, SinkSettings};
 use crate::protocol::wire::{Audience, Publish};
-use crate::server::context::exchange::FromDatabase;
-use crate::server::context::sink_queue::{CpuProgress, Outlet};
+use crate::server::context::exchange::SinkMessage;
+use crate::server::context::sink_queue::{CpuProgress, SinkQueue};
 
 pub(crate) use commands::serve;
 pub(crate) use loading::Loading;
@@ -62,7 +62,7 @@ impl Database {
             // Sharing a page of a large value counts as a row.
             rows += ask.row_count() + large.len_bytes() / 1024;
             let guard = self.sink.guard(&ask);
-            outlet(env).ask(env.id, (ask, large), guard);
+            sink_queue(env).ask(env.id, (ask, large), guard);
         }
         shard.follow_sink(front, &mut self.sink);
         for group in front.loading.groups() {
@@ -77,10 +77,10 @@ impl Database {
     }
 
     /// Handles a response of the database or a command of an operator.
-    pub(crate) fn receive(&mut self, shard: &mut Shard, front: &mut Front, message: FromDatabase) {
+    pub(crate) fn receive(&mut self, shard: &mut Shard, front: &mut Front, message: SinkMessage) {
         let (sink, now) = (&mut self.sink, front.env.now);
         match message {
-            FromDatabase::Answer { group, number, answer, refused, at } => {
+            SinkMessage::Answer { group, number, answer, refused, at } => {
                 self.rewritten += u64::from(answer == Answer::Written && sink.through(group) == Some(LogIndex(0)));
                 sink.hear(now, shard.engine(), (group, number), (answer, &refused));
                 for row in &refused {
@@ -89,10 +89,10 @@ impl Database {
                     shard.refuse_held(front, (group, at), row);
                 }
             }
-            FromDatabase::Again { group, key } => sink.write_again(now, group, &key),
-            FromDatabase::Overwrite => sink.overwrite(now, shard.engine(), None),
-            FromDatabase::Records(records) => sink.verify(now, &records),
-            FromDatabase::Load => {
+            SinkMessage::Again { group, key } => sink.write_again(now, group, &key),
+            SinkMessage::Overwrite => sink.overwrite(now, shard.engine(), None),
+            SinkMessage::Records(records) => sink.verify(now, &records),
+            SinkMessage::Load => {
                 for Progress { group, state, .. } in sink.progress() {
                     match state {
                         State::Foreign => front.loading.begin(shard.table(), group),
@@ -103,7 +103,7 @@ impl Database {
                     }
                 }
             }
-            FromDatabase::Rows { group, rows } => {
+            SinkMessage::Rows { group, rows } => {
                 if front.loading.take_page(shard.table(), group, rows) {
                     sink.overwrite(now, shard.engine(), Some(group));
                 }
@@ -114,7 +114,7 @@ impl Database {
     /// Writes from here what is led here, and nothing else; gives up on the database where that is due.
     pub(crate) fn follow_leaders(&mut self, shard: &mut Shard, front: &mut Front) {
         let (Self { sink, is_own, rewritten, .. }, shared) = (self, Arc::clone(&front.env.shared));
-        let Some(outlet) = &shared.outlet else { return };
+        let Some(sink_queue) = &shared.sink_queue else { return };
         let deposed = || String::from("this node is no longer the leader");
         for group in sink.groups().filter(|group| !shard.engine().has_group(*group)).collect::<Vec<_>>() {
             sink.leave_if_retired(shard.engine(), group);
@@ -139,7 +139,7 @@ impl Database {
                 None => {}
             }
         }
-        shard.expire_held(front, None, || outlet.reason());
+        shard.expire_held(front, None, || sink_queue.reason());
         let claimed = sink.progress().filter(|one| matches!(one.state, State::Following | State::Copying));
         let claimed: BTreeSet<GroupId> = claimed.map(|one| one.group).collect();
         // Until a claim succeeds, the contents of the database are unknown. Every new epoch starts with a claim.
@@ -149,7 +149,7 @@ impl Database {
             Route::Led(leader) => leader == front.env.facts.node || (*is_own && shard.holds(*group)),
         });
         let (unrestored, loaded) = (unrestored.count() as u64, front.loading.loaded());
-        outlet.set_progress(
+        sink_queue.set_progress(
             front.env.id,
             CpuProgress { groups: sink.progress().collect(), unrestored, loaded, rewritten: *rewritten },
         );
@@ -162,7 +162,7 @@ impl Database {
 
     /// Whether the database is writable and still lacks changes from this CPU.
     pub(crate) fn has_unwritten(&self, env: &Env) -> bool {
-        !outlet(env).is_stuck() && self.sink.progress().any(|progress| is_behind(&progress))
+        !sink_queue(env).is_stuck() && self.sink.progress().any(|progress| is_behind(&progress))
     }
 
     /// Whether it lacks entries that were applied before the first call. This ends even if writes keep arriving.
@@ -190,6 +190,6 @@ fn is_behind(progress: &Progress) -> bool {
     }
 }
 
-fn outlet(env: &Env) -> &Outlet {
-    env.shared.outlet.as_ref().expect("a node with a sink has one")
+fn sink_queue(env: &Env) -> &SinkQueue {
+    env.shared.sink_queue.as_ref().expect("a node with a sink has one")
 }

@@ -83,7 +83,7 @@ impl Subscriptions {
     pub(super) fn end_reads(&mut self, env: &Env, conn: ConnId, resp: &mut Resp) {
         while let Some(Read { keys, at }) = resp.replies.take_read() {
             let (seen, is_followed) =
-                (at.map(|(_, index)| index), at.is_none_or(|(group, _)| env.shared.is_heard(group)));
+                (at.map(|(_, index)| index), at.is_none_or(|(group, _)| env.shared.is_followed(group)));
             keys.iter().for_each(|key| self.tracker.end_read(env.now, (conn, key), seen, is_followed));
         }
     }

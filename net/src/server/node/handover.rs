@@ -18,7 +18,7 @@ use quorate_engine::ids::{CpuId, GroupId};
 
 use super::Shared;
 use super::facts::Facts;
-use crate::server::context::census::{Census, GroupCensus, Lead};
+use crate::server::context::census::{Census, GroupCensus, Leadership};
 
 /// Limit of the whole handover: half of the 10 s that Docker allows before SIGKILL.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
@@ -95,7 +95,7 @@ impl Handover<'_> {
     /// Whether this node is taking the group over. It finishes that first: only a leader writes the sink's backlog.
     fn is_arriving(&self, group: &GroupCensus) -> bool {
         let has_other_leader =
-            matches!(group.lead, Lead::Node { leader, is_reached: true } if leader != self.facts.node);
+            matches!(group.lead, Leadership::Node { leader, is_reached: true } if leader != self.facts.node);
         group.is_led_here && has_other_leader && self.shared.exchange.core().reaches_majority
     }
 
@@ -108,7 +108,7 @@ impl Handover<'_> {
     /// Polls all CPUs; takes at least [`POLL_EVERY`].
     fn census(&self) -> Option<Vec<Census>> {
         let cpus = (0..self.facts.cpu_count).map(CpuId);
-        let mut pending: Vec<_> = cpus.map(|cpu| self.shared.exchange.ask_census(cpu)).collect();
+        let mut pending: Vec<_> = cpus.map(|cpu| self.shared.exchange.request_census(cpu)).collect();
         let mut census = Vec::new();
         while !pending.is_empty() {
             if Instant::now() >= self.deadline {

@@ -7,8 +7,8 @@ use quorate_engine::ids::CpuId;
 use quorate_engine::sink::Row;
 use serde::{Deserialize, Serialize};
 
-use crate::server::context::exchange::FromDatabase;
-use crate::server::context::sink_queue::{Halt, Page};
+use crate::server::context::exchange::SinkMessage;
+use crate::server::context::sink_queue::{LoadHalt, Page};
 
 use super::copies::{Age, BUNDLE, Bundle, Copies, Verdict};
 use super::{Database, Writer};
@@ -47,7 +47,7 @@ impl Writer<'_> {
             let read = self.read_bundle(database, &format!("{COPIES_KEY}{number}"), &pages);
             let read = read.unwrap_or_else(|halt| vec![Err(halt); pages.len()]);
             for ((cpu, page), rows) in requests.into_iter().zip(read).filter(|((_, page), _)| page.is_old) {
-                self.shared.exchange.post_database(*cpu, FromDatabase::Rows { group: page.group, rows });
+                self.shared.exchange.post_sink_message(*cpu, SinkMessage::Rows { group: page.group, rows });
             }
             self.shared.exchange.wake_cpus();
         }
@@ -58,7 +58,7 @@ impl Writer<'_> {
         database: &mut impl Database,
         key: &str,
         pages: &[&Page],
-    ) -> Result<Vec<Result<Vec<Row>, Halt>>, Halt> {
+    ) -> Result<Vec<Result<Vec<Row>, LoadHalt>>, LoadHalt> {
         let mut ages = Vec::new();
         for page in pages.iter().filter(|page| page.after.is_none()) {
             let age = if page.is_old { database.age(page.group, page.slots) } else { Ok(Some(Age::default())) };
@@ -76,13 +76,13 @@ impl Writer<'_> {
                     }
                     if rows.is_empty() && self.checked(database.is_partial(page.group, page.slots))? {
                         tracing::warn!(group = page.group.0, "loaded an unfinished copy; keys may be missing");
-                        self.outlet().record_partial();
+                        self.sink_queue().record_partial();
                     }
                     Ok(rows)
                 }
                 Verdict::Load | Verdict::Replace => Ok(Vec::new()),
-                Verdict::Wait(why) => Err(Halt::Retry(why)),
-                Verdict::TooLate => Err(Halt::Failed(String::from(
+                Verdict::Wait(why) => Err(LoadHalt::Retry(why)),
+                Verdict::TooLate => Err(LoadHalt::Failed(String::from(
                     "this node's file is newer than the one that was already loaded; save a copy of it, then discard \
                      its rows with SINK OVERWRITE on this node",
                 ))),
@@ -92,12 +92,12 @@ impl Writer<'_> {
         Ok(read)
     }
 
-    fn checked<T>(&mut self, result: Result<T, String>) -> Result<T, Halt> {
+    fn checked<T>(&mut self, result: Result<T, String>) -> Result<T, LoadHalt> {
         result.map_err(|why| {
             if self.is_open {
                 self.record_failure(why.clone());
             }
-            Halt::Retry(why)
+            LoadHalt::Retry(why)
         })
     }
 
@@ -108,7 +108,7 @@ impl Writer<'_> {
         key: &str,
         pages: &[(&Page, T)],
         change: impl Fn(&mut Copies, &Page, &T),
-    ) -> Result<Bundle, Halt> {
+    ) -> Result<Bundle, LoadHalt> {
         if pages.is_empty() {
             return Ok(Bundle::new());
         }
@@ -125,19 +125,21 @@ impl Writer<'_> {
             }
             let value = serde_json::to_vec(&bundle).expect("plain data");
             let set = Operation::Set { key: key.to_owned(), value, version: Some(version) };
-            match self.call_core(set).map_err(Halt::Retry)? {
+            match self.call_core(set).map_err(LoadHalt::Retry)? {
                 Outcome::Refused(refusal) if refusal.to_string().starts_with("CONFLICT") => {}
-                Outcome::Refused(refusal) => return Err(Halt::Retry(refusal.to_string())),
+                Outcome::Refused(refusal) => return Err(LoadHalt::Retry(refusal.to_string())),
                 _ => return Ok(bundle),
             }
         }
-        Err(Halt::Retry(format!("other nodes keep changing the core key {key}")))
+        Err(LoadHalt::Retry(format!("other nodes keep changing the core key {key}")))
     }
 
     /// Returns a bundle and its version in the core.
-    fn stored_bundle(&self, key: &str) -> Result<(Bundle, u64), Halt> {
-        let Some((value, version)) = self.core_value(key).map_err(Halt::Retry)? else { return Ok((Bundle::new(), 0)) };
-        Ok((parse_bundle(key, &value).map_err(Halt::Failed)?, version))
+    fn stored_bundle(&self, key: &str) -> Result<(Bundle, u64), LoadHalt> {
+        let Some((value, version)) = self.core_value(key).map_err(LoadHalt::Retry)? else {
+            return Ok((Bundle::new(), 0));
+        };
+        Ok((parse_bundle(key, &value).map_err(LoadHalt::Failed)?, version))
     }
 }
 

@@ -10,7 +10,7 @@ use crate::util::lazy_box::LazyBox;
 /// A slice is at least so many items, or this fraction of all: freeing outpaces any rate of writes and flushes.
 const SLICE_LEN_MIN: usize = 1024;
 const SLICES: usize = 512;
-/// More collections than this are freed at once, which bounds the garbage of a store that nobody collects.
+/// More collections than this are freed at once, which bounds the garbage of a store without a collector.
 const COLLECTIONS_MAX: usize = 256;
 /// A hash with no more pages is freed at once.
 const PAGES_AT_ONCE: usize = 256;

@@ -14,7 +14,7 @@ use quorate_engine::wal::salvage::{Salvage, Salvaged};
 
 use super::catalog::Catalog;
 use super::create_empty;
-use crate::server::control::store::draw;
+use crate::io::random::random_id;
 use crate::server::wal::dir::{Found, LoadError, WalDir};
 use crate::server::wal::manifest::{self, Manifest};
 
@@ -45,7 +45,7 @@ pub(super) fn run(Arguments { dir, from, accept_loss }: &Arguments) -> anyhow::R
     let groups = salvage.into_groups();
     check(&groups, *accept_loss)?;
     create_empty(dir)?;
-    let id = draw().context("cannot read /dev/urandom")?;
+    let id = random_id().context("cannot read /dev/urandom")?;
     let mut catalog = Catalog::new(dir, id, manifests[0].cluster.clone(), manifests[0].partitions);
     for group in groups {
         let slots = group.slots();

@@ -6,7 +6,7 @@ use quorate_engine::ids::{Incarnation, NodeId};
 use super::{Next, read};
 use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{Body, RejectCode};
-use crate::server::context::greeting::{self, ListenerKind, Objection};
+use crate::server::context::greeting::{self, ListenerKind, Rejection};
 use crate::server::control::Control;
 use crate::server::control::membership::check_peer;
 use crate::server::control::messages::{FromCore, ToCore};
@@ -28,14 +28,14 @@ impl Control {
         self.net.restore_reader(index, reader);
     }
 
-    fn handle_inbound_frame(&mut self, index: usize, conn: ConnId, body: Body<'_>) -> Result<Next, Objection> {
+    fn handle_inbound_frame(&mut self, index: usize, conn: ConnId, body: Body<'_>) -> Result<Next, Rejection> {
         let Self { env, net, core, .. } = self;
         let Peer { node, is_ignored, .. } = *net.peer(index);
         match (body, node) {
             _ if net.is_closed(index) => Ok(Next::Close),
             _ if is_ignored => Ok(Next::Continue),
             (Body::Hello(hello), None) => {
-                greeting::objection(&env.facts, self.membership.members(), &hello, ListenerKind::Control)
+                greeting::rejection(&env.facts, self.membership.members(), &hello, ListenerKind::Control)
                     .or_else(|| greeting::check_certificate(net.outbox(), conn, &hello))
                     .or_else(|| self.upgrade.take_rejection(hello.node))
                     .map_or(Ok(()), Err)?;

@@ -183,15 +183,16 @@ fn parse_split(cpu: CpuView<'_>, args: Args<'_>) -> Result<Reshape, String> {
 
 /// Describes a group as this CPU last heard of it.
 fn describe(cpu: CpuView<'_>, group: GroupId) -> Value {
-    let (slots, news) = (cpu.shard.table().slots_around(group), cpu.shard.table().news(group));
-    let members: Vec<NodeId> = news.iter().flat_map(|news| &news.active.members).map(|member| member.node).collect();
-    let learners: Vec<NodeId> = news.iter().flat_map(|news| &news.learners).map(|learner| learner.node).collect();
+    let (slots, update) = (cpu.shard.table().slots_around(group), cpu.shard.table().news(group));
+    let members: Vec<NodeId> =
+        update.iter().flat_map(|update| &update.active.members).map(|member| member.node).collect();
+    let learners: Vec<NodeId> = update.iter().flat_map(|update| &update.learners).map(|learner| learner.node).collect();
     json!({
         "group": group,
         "partition": cpu.shard.table().first_group(group),
         "slots": [slots.first.0, slots.last.0],
-        "epoch": news.map(|news| news.active.epoch),
-        "leader": news.map(|news| news.active.leader),
+        "epoch": update.map(|update| update.active.epoch),
+        "leader": update.map(|update| update.active.leader),
         "members": members,
         "learners": learners,
     })

@@ -95,11 +95,11 @@ impl Family for Sink {
     }
 
     fn metrics(&self, scrape: &Scrape<'_>, page: &mut Page) {
-        let Some(outlet) = &scrape.shared.outlet else { return };
-        let (board, groups) = (outlet.board(), outlet.progress());
+        let Some(sink_queue) = &scrape.shared.sink_queue else { return };
+        let (board, groups) = (sink_queue.board(), sink_queue.progress());
         let waiting = groups.iter().map(|group| group.waiting as u64).sum();
         page.one("sink_queue_entries", "Keys that the database has still to get from this node", whole(waiting));
-        let is_stuck = f64::from(u8::from(outlet.is_stuck()));
+        let is_stuck = f64::from(u8::from(sink_queue.is_stuck()));
         page.one("sink_stuck", "Whether nothing can be written to the database: it fails, or that is paused", is_stuck);
         for (name, help, count) in [
             ("sink_transactions", "Transactions of this node that the database has committed", board.transactions),

@@ -20,7 +20,7 @@ use crate::protocol::wire::{Body, Frame, Hello, RejectCode, Request, Role, split
 use crate::server::access::in_use::RightsInUse;
 use crate::server::access::needs::{self, Need, Right};
 use crate::server::access::{Denial, User};
-use crate::server::context::greeting::{self, Objection};
+use crate::server::context::greeting::{self, Rejection};
 use crate::server::cpu::commands::{CATALOG, check_needs, plan};
 use crate::server::cpu::env::Env;
 use crate::server::cpu::frames;
@@ -108,7 +108,7 @@ pub(crate) fn deny_frame(env: &Env, conns: &mut Connections, (conn, user): (Conn
 }
 
 /// Returns the user of a native connection; `None` for `default` and for nodes.
-pub(crate) fn log_in(env: &Env, hello: &Hello<'_>) -> Result<Option<Arc<User>>, Objection> {
+pub(crate) fn log_in(env: &Env, hello: &Hello<'_>) -> Result<Option<Arc<User>>, Rejection> {
     let login = split_login(hello.password).filter(|_| hello.role == Role::Client);
     let (name, password) = login.unwrap_or((DEFAULT_USER, hello.password));
     if name == DEFAULT_USER {

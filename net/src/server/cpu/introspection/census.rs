@@ -3,7 +3,7 @@
 use quorate_engine::router::Route;
 
 use super::CpuView;
-use crate::server::context::census::{Census, GroupCensus, Lead, OtherMember};
+use crate::server::context::census::{Census, GroupCensus, Leadership, OtherMember};
 
 /// Returns the state of this CPU's groups. Cost: one pass over them.
 pub(crate) fn take(cpu: CpuView<'_>) -> Census {
@@ -12,25 +12,26 @@ pub(crate) fn take(cpu: CpuView<'_>) -> Census {
     let home = cpu.shard.table().groups().filter(|group| cpu.env.owns(*group));
     let groups = home.map(|group| {
         let lead = match cpu.shard.table().route(group) {
-            Route::Unformed => Lead::Unformed,
-            Route::Lost(missing) => Lead::Lost(missing.to_vec()),
+            Route::Unformed => Leadership::Unformed,
+            Route::Lost(missing) => Leadership::Lost(missing.to_vec()),
             Route::Led(leader) => {
                 let is_reached = leader == cpu.env.facts.node || cpu.peers.conn_for(leader, group).is_some();
-                Lead::Node { leader, is_reached }
+                Leadership::Node { leader, is_reached }
             }
         };
         let node = cpu.env.facts.node;
-        let news = cpu.shard.table().news(group);
-        let is_member = news.zip(cpu.env.own).is_some_and(|(news, own)| news.active.counts(own));
+        let update = cpu.shard.table().news(group);
+        let is_member = update.zip(cpu.env.own).is_some_and(|(update, own)| update.active.counts(own));
         // The target of a move adds a replica to a full group.
-        let is_surplus = news.is_some_and(|news| !news.active.has_node(node) && news.active.members.len() >= replicas);
+        let is_surplus =
+            update.is_some_and(|update| !update.active.has_node(node) && update.active.members.len() >= replicas);
         let is_rejoining =
             cpu.shard.holds(group) && !is_member && !is_surplus && !cpu.shard.table().is_additional(group);
-        let is_led_here = news.zip(cpu.env.own).is_some_and(|(news, own)| {
-            let mut configs = news.pending.iter().map(|change| &change.config).chain([&news.active]);
+        let is_led_here = update.zip(cpu.env.own).is_some_and(|(update, own)| {
+            let mut configs = update.pending.iter().map(|change| &change.config).chain([&update.active]);
             configs.any(|config| config.leader_replica() == Some(own))
         });
-        let members = news.iter().flat_map(|news| &news.active.members).filter_map(|member| member.replica());
+        let members = update.iter().flat_map(|update| &update.active.members).filter_map(|member| member.replica());
         let other = |replica| OtherMember { replica, is_connected: cpu.peers.conn_to(replica, group).is_some() };
         let other_members = members.filter(|member| member.node != node).map(other).collect();
         let position = held.iter().position(|status| status.group == group).filter(|_| cpu.shard.holds(group));

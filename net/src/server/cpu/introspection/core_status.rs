@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::CpuView;
 use crate::protocol::resp::Args;
-use crate::server::context::exchange::CorePart;
+use crate::server::context::exchange::CoreRole;
 use crate::server::cpu::commands::{Context, Served};
 use crate::server::cpu::subscriptions::core_events::{SYNTAX, write_value};
 
@@ -25,8 +25,10 @@ fn core_status(cpu: CpuView<'_>) -> Value {
     let exchange = &cpu.env.shared.exchange;
     let core = exchange.core();
     let era = match core.part {
-        CorePart::Voting(era) => Some(era),
-        CorePart::None | CorePart::Meeting | CorePart::Joining | CorePart::Restoring | CorePart::Suspended => None,
+        CoreRole::Voting(era) => Some(era),
+        CoreRole::None | CoreRole::Bootstrapping | CoreRole::Joining | CoreRole::Restoring | CoreRole::Suspended => {
+            None
+        }
     };
     let registered = exchange.nodes();
     // Only a voter knows every registration. Other nodes may have missed those before they joined.
@@ -54,7 +56,7 @@ fn core_status(cpu: CpuView<'_>) -> Value {
         "core_nodes": cpu.env.facts.settings.core_nodes().iter().map(|node| node.0).collect::<Vec<u16>>(),
         "nodes": nodes,
         "groups": groups().count(),
-        "changing": groups().filter(|group| cpu.shard.table().news(*group).is_some_and(|news| news.pending.is_some())).count(),
+        "changing": groups().filter(|group| cpu.shard.table().news(*group).is_some_and(|update| update.pending.is_some())).count(),
         "loss_gen": groups().map(|group| cpu.shard.table().loss_gen(group)).max().unwrap_or(0),
         "first_event": first,
         "last_event": next - 1,

@@ -12,7 +12,7 @@ use crate::io::clock;
 use crate::program::VERSION;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::session::REDIS_VERSION;
-use crate::server::context::exchange::CorePart;
+use crate::server::context::exchange::CoreRole;
 use crate::server::cpu::connections::scope::{Scope, shard_groups};
 
 /// Writes the lines of one section.
@@ -163,7 +163,7 @@ fn core(text: &mut String, cpu: CpuView<'_>) {
     line(text, format_args!("core_feature_version:{}", cpu.env.shared.feature_version()));
     let part = cpu.env.shared.exchange.core().part;
     line(text, format_args!("core_part:{}", part.word()));
-    if let CorePart::Voting(era) = part {
+    if let CoreRole::Voting(era) = part {
         line(text, format_args!("core_era:{era}"));
     }
 }

@@ -45,7 +45,7 @@ impl Meter {
         counters.used_bytes.store(engine.used_bytes() as u64, Ordering::Relaxed);
         counters.under_way.store(shard.in_flight_len() as u64, Ordering::Relaxed);
         counters.keys.store(engine.key_count() as u64, Ordering::Relaxed);
-        env.shared.exchange.set_unled(env.id, engine.unled(env.now).collect());
+        env.shared.exchange.set_without_quorum(env.id, engine.unled(env.now).collect());
         publish_key_stats(env, shard);
         publish_quorums(env, shard);
         true

@@ -10,7 +10,7 @@ use super::CpuView;
 use super::cluster::Map;
 use crate::protocol::report::{DRAIN_NOTE, GroupEntry, NodeEntry, Report, UNREACHABLE, UP};
 use crate::protocol::resp::Encoder;
-use crate::server::context::exchange::CorePart;
+use crate::server::context::exchange::CoreRole;
 
 /// Returns the node, and the groups of this CPU, as one JSON object.
 pub(crate) fn report(cpu: CpuView<'_>) -> String {
@@ -60,17 +60,17 @@ pub(crate) fn report(cpu: CpuView<'_>) -> String {
 }
 
 /// Returns a warning if the node's state in the consistent core is abnormal.
-fn note(part: CorePart, node: NodeId) -> Option<String> {
+fn note(part: CoreRole, node: NodeId) -> Option<String> {
     match part {
-        CorePart::None | CorePart::Voting(_) => None,
-        CorePart::Meeting => Some(String::from("waiting for all core nodes to create the cluster")),
-        CorePart::Joining => Some(format!(
+        CoreRole::None | CoreRole::Voting(_) => None,
+        CoreRole::Bootstrapping => Some(String::from("waiting for all core nodes to create the cluster")),
+        CoreRole::Joining => Some(format!(
             "does not vote in the consistent core, as it has lost its disk; run `quorate core replace {node}`"
         )),
-        CorePart::Suspended => {
+        CoreRole::Suspended => {
             Some(String::from("cannot write its core store and does not vote; free space in node.data_dir"))
         }
-        CorePart::Restoring => {
+        CoreRole::Restoring => {
             Some(String::from("waiting for all core nodes to restore the core; its log names the missing ones"))
         }
     }

@@ -19,7 +19,7 @@ use crossbeam::queue::ArrayQueue;
 use quorate_engine::ids::CpuId;
 use quorate_engine::sync::mailbox::{self, Consumer, Producer};
 
-use crate::server::context::bell::Bell;
+use crate::server::context::bell::Wakeup;
 
 /// Bytes of the ring from one CPU to another.
 const RING_BYTES: usize = 1 << 20;
@@ -63,7 +63,7 @@ pub(crate) struct Link {
     backlog_bytes: usize,
     incoming: Consumer,
     incoming_large: Arc<Large>,
-    bell: Arc<Bell>,
+    bell: Arc<Wakeup>,
     /// Whether something was sent since the bell was rung.
     is_unannounced: bool,
 }
@@ -82,7 +82,7 @@ pub(crate) struct LinkFull;
 
 impl Link {
     /// Joins two CPUs: returns the end of `one` towards `two` and the other way round. `bells`: theirs, in this order.
-    pub(crate) fn pair(one: CpuId, two: CpuId, bells: [&Arc<Bell>; 2]) -> (Self, Self) {
+    pub(crate) fn pair(one: CpuId, two: CpuId, bells: [&Arc<Wakeup>; 2]) -> (Self, Self) {
         let (to_two, from_one) = mailbox::channel(RING_BYTES);
         let (to_one, from_two) = mailbox::channel(RING_BYTES);
         let large = || Arc::new(Large { queue: ArrayQueue::new(LARGE_MAX), bytes: AtomicUsize::new(0) });
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     fn pair() -> (Link, Link) {
-        let bells = [Bell::new(), Bell::new()];
+        let bells = [Wakeup::new(), Wakeup::new()];
         Link::pair(CpuId(0), CpuId(1), [&bells[0], &bells[1]])
     }
 

@@ -9,7 +9,7 @@ use crate::io::transport::{Close, ConnId};
 use crate::protocol::wire::{
     AddressList, Body, DecodeError, Frame, Hello, Reject, RejectCode, Role, Stage, WIRE_VERSION, push_address,
 };
-use crate::server::context::greeting::{self, ListenerKind, Objection};
+use crate::server::context::greeting::{self, ListenerKind, Rejection};
 use crate::server::cpu::connections::native::{Party, join};
 use crate::server::cpu::connections::{Connections, permissions};
 use crate::server::cpu::env::Env;
@@ -79,11 +79,11 @@ fn welcome(
         let text = format!("node {} has not been registered with the consistent core yet", env.facts.node);
         (hello.role == Role::Peer && env.own.is_none()).then_some((RejectCode::NotRegistered, [0; 2], text))
     };
-    let objection = greeting::objection(&env.facts, &env.members, hello, listener)
+    let rejection = greeting::rejection(&env.facts, &env.members, hello, listener)
         .or_else(|| greeting::check_certificate(&conns.outbox, conn, hello))
         .or_else(too_early);
-    let login = objection.map_or_else(|| permissions::log_in(env, hello), Err);
-    let user = login.map_err(|objection| reject(env, conns, conn, objection)).ok()?;
+    let login = rejection.map_or_else(|| permissions::log_in(env, hello), Err);
+    let user = login.map_err(|rejection| reject(env, conns, conn, rejection)).ok()?;
     conns.table.native_mut(conn)?.user = user;
     let mut addresses = Vec::new();
     for (node, at) in env.members.nodes().filter(|_| hello.role == Role::Client) {
@@ -95,7 +95,7 @@ fn welcome(
     Some(())
 }
 
-fn reject(env: &Env, conns: &mut Connections, conn: ConnId, (code, [theirs, ours], text): Objection) {
+fn reject(env: &Env, conns: &mut Connections, conn: ConnId, (code, [theirs, ours], text): Rejection) {
     tracing::warn!(cpu = env.id.0, ?code, text, "connection refused");
     conns.send_frame(conn, |out| Reject { code, theirs, ours, text: &text }.encode(out));
 }

@@ -10,8 +10,8 @@ use crate::config::{SinkMode, SinkSettings};
 use crate::io::clock;
 use crate::protocol::resp::Encoder;
 use crate::protocol::resp::table::CommandId;
-use crate::server::context::exchange::FromDatabase;
-use crate::server::context::sink_queue::{Board, Outlet, State};
+use crate::server::context::exchange::SinkMessage;
+use crate::server::context::sink_queue::{SinkQueue, SinkStatus, State};
 use crate::server::cpu::commands::{Context, Served};
 
 /// Maximum number of refused rows to report.
@@ -20,40 +20,40 @@ const SHOWN_MAX: usize = 16;
 /// Serves `SINK` commands.
 pub(crate) fn serve(cx: &mut Context<'_>, id: CommandId) -> Served {
     let (facts, shared) = (Arc::clone(&cx.env().facts), Arc::clone(&cx.env().shared));
-    let (settings, outlet) = facts.settings.sink().zip(shared.outlet.as_ref()).ok_or(NO_DATABASE)?;
+    let (settings, sink_queue) = facts.settings.sink().zip(shared.sink_queue.as_ref()).ok_or(NO_DATABASE)?;
     match id {
         CommandId::SinkPause | CommandId::SinkResume => {
-            outlet.pause(id == CommandId::SinkPause);
+            sink_queue.pause(id == CommandId::SinkPause);
             cx.reply(|out| out.ok());
         }
         CommandId::SinkRetry => {
-            let refused = outlet.take_refused();
+            let refused = sink_queue.take_refused();
             let count = refused.len() as u64;
             for row in refused {
-                shared.exchange.post_database(row.cpu, FromDatabase::Again { group: row.group, key: row.key });
+                shared.exchange.post_sink_message(row.cpu, SinkMessage::Again { group: row.group, key: row.key });
             }
             shared.exchange.wake_cpus();
             cx.reply(|out| out.count(count));
         }
         CommandId::SinkLoad | CommandId::SinkOverwrite => {
             let (word, count) = if id == CommandId::SinkLoad {
-                (FromDatabase::Load, outlet.sum(|cpu| cpu.unrestored))
+                (SinkMessage::Load, sink_queue.sum(|cpu| cpu.unrestored))
             } else {
-                (FromDatabase::Overwrite, outlet.progress().len() as u64)
+                (SinkMessage::Overwrite, sink_queue.progress().len() as u64)
             };
-            outlet.clear_halts();
-            (0..facts.cpu_count).map(CpuId).for_each(|cpu| shared.exchange.post_database(cpu, word.clone()));
+            sink_queue.clear_halts();
+            (0..facts.cpu_count).map(CpuId).for_each(|cpu| shared.exchange.post_sink_message(cpu, word.clone()));
             shared.exchange.wake_cpus();
             cx.reply(|out| out.count(count));
         }
-        _ => cx.reply(|out| write_status(settings, outlet, out)),
+        _ => cx.reply(|out| write_status(settings, sink_queue, out)),
     }
     Ok(())
 }
 
-fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, Vec<u8>>) {
-    let board = outlet.board();
-    let groups = outlet.progress();
+fn write_status(settings: &SinkSettings, sink_queue: &SinkQueue, out: &mut Encoder<'_, Vec<u8>>) {
+    let board = sink_queue.board();
+    let groups = sink_queue.progress();
     out.map(11);
     let text = |out: &mut Encoder<'_, Vec<u8>>, name: &str, value: &str| {
         out.text(name);
@@ -99,7 +99,7 @@ fn write_status(settings: &SinkSettings, outlet: &Outlet, out: &mut Encoder<'_, 
 }
 
 /// Summarizes the state of the sink.
-fn state_of(board: &Board, groups: &[Progress]) -> String {
+fn state_of(board: &SinkStatus, groups: &[Progress]) -> String {
     let foreign = groups.iter().filter(|group| group.state == Stage::Foreign).count();
     match &board.state {
         _ if board.is_paused => String::from("paused: run SINK RESUME to continue"),

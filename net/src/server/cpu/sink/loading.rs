@@ -21,7 +21,7 @@ use quorate_engine::sink::Row;
 use quorate_engine::time::Instant;
 
 use crate::io::clock;
-use crate::server::context::sink_queue::{Halt, Page};
+use crate::server::context::sink_queue::{LoadHalt, Page};
 use crate::server::cpu::env::Env;
 
 /// Maximum number of writes in flight per group.
@@ -57,7 +57,7 @@ struct Load {
     rows: VecDeque<Writes>,
     in_flight: usize,
     /// Why not all can be loaded.
-    halt: Option<Halt>,
+    halt: Option<LoadHalt>,
 }
 
 impl Loading {
@@ -71,13 +71,13 @@ impl Loading {
         load.in_flight = load.in_flight.saturating_sub(1);
         let halt = match response {
             Response::Failed(failed) if matches!(failed.code, Code::OutOfMemory | Code::TooLarge) => {
-                Halt::Failed(failed.text.clone())
+                LoadHalt::Failed(failed.text.clone())
             }
-            Response::Failed(failed) => Halt::Retry(failed.text.clone()),
+            Response::Failed(failed) => LoadHalt::Retry(failed.text.clone()),
             Response::Done(_, answer) => match Answer::read(answer) {
                 // WRONGTYPE: the key was written since the loss, and that write wins.
                 Some((Answer::Error(text), _)) if !text.starts_with(b"WRONGTYPE") => {
-                    Halt::Failed(String::from_utf8_lossy(text).into_owned())
+                    LoadHalt::Failed(String::from_utf8_lossy(text).into_owned())
                 }
                 _ => return,
             },
@@ -97,7 +97,7 @@ impl Loading {
     pub(super) fn announce_empty(&mut self, env: &Env, table: &RoutingTable, group: GroupId) {
         if self.announced.get(&group).is_none_or(|at| env.now >= at.saturating_add(ANNOUNCE_AGAIN_AFTER)) {
             self.announced.insert(group, env.now);
-            super::outlet(env).read(env.id, Page { is_old: false, ..page(env, table, group, None) });
+            super::sink_queue(env).read(env.id, Page { is_old: false, ..page(env, table, group, None) });
         }
     }
 
@@ -118,7 +118,7 @@ impl Loading {
     }
 
     /// Takes a page of rows, or why there is none. Returns whether the group is now restored.
-    pub(super) fn take_page(&mut self, table: &RoutingTable, group: GroupId, rows: Result<Vec<Row>, Halt>) -> bool {
+    pub(super) fn take_page(&mut self, table: &RoutingTable, group: GroupId, rows: Result<Vec<Row>, LoadHalt>) -> bool {
         let Some(load) = self.groups.get_mut(&group) else { return false };
         load.is_reading = false;
         let rows = match rows {
@@ -139,7 +139,7 @@ impl Loading {
         for Row { key, stored, .. } in rows {
             let Some(stored) = stored else {
                 let why = format!("the stored value of key {} is unreadable; correct or delete it", key.escape_ascii());
-                load.halt = Some(Halt::Failed(why));
+                load.halt = Some(LoadHalt::Failed(why));
                 return false;
             };
             if !is_over(&stored) {
@@ -155,26 +155,26 @@ impl Loading {
             return;
         };
         if load.loss_gen != table.loss_gen(group) {
-            load.halt = Some(Halt::Retry(String::from("the group lost data again during the load")));
+            load.halt = Some(LoadHalt::Retry(String::from("the group lost data again during the load")));
         }
         if let Some(halt) = load.halt.take() {
             let (loss_gen, last) = (load.loss_gen, load.before.take());
             let resumed = Load { loss_gen, before: last.clone(), last, ..Load::default() };
             self.groups.remove(&group);
             match &halt {
-                Halt::Retry(why) => {
+                LoadHalt::Retry(why) => {
                     tracing::debug!(group = group.0, why, "the load is suspended");
                     self.suspended.insert(group, resumed);
                 }
-                Halt::Failed(why) => tracing::warn!(group = group.0, why, "cannot restore the group"),
+                LoadHalt::Failed(why) => tracing::warn!(group = group.0, why, "cannot restore the group"),
             }
-            return super::outlet(env).record_halt(group, halt);
+            return super::sink_queue(env).record_halt(group, halt);
         }
         load.is_reading = true;
         let after = load.last.take();
         self.loaded += u64::from(after != load.before);
         load.before.clone_from(&after);
-        super::outlet(env).read(env.id, page(env, table, group, after));
+        super::sink_queue(env).read(env.id, page(env, table, group, after));
     }
 }
 

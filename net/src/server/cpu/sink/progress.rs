@@ -6,7 +6,7 @@ use quorate_engine::serving::NO_DATABASE;
 use crate::config::DatabaseAddress;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::table::{Categories, CommandSpec, Flags, Group};
-use crate::server::context::sink_queue::{Halt, Outlet};
+use crate::server::context::sink_queue::{LoadHalt, SinkQueue};
 use crate::server::cpu::commands::{Context, Family, Served};
 use crate::server::sink::RestoreProgress;
 
@@ -23,30 +23,30 @@ impl Family for SinkProgress {
     }
 
     fn serve(&self, cx: &mut Context<'_>, _name: &str, _args: Args<'_>) -> Served {
-        let (settings, outlet) =
-            cx.env().facts.settings.sink().zip(cx.env().shared.outlet.as_ref()).ok_or(NO_DATABASE)?;
-        let json = serde_json::to_string(&progress(&settings.database, outlet)).expect("plain data");
+        let (settings, sink_queue) =
+            cx.env().facts.settings.sink().zip(cx.env().shared.sink_queue.as_ref()).ok_or(NO_DATABASE)?;
+        let json = serde_json::to_string(&progress(&settings.database, sink_queue)).expect("plain data");
         cx.reply(|out| out.text(&json));
         Ok(())
     }
 }
 
-fn progress(database: &DatabaseAddress, outlet: &Outlet) -> RestoreProgress {
-    let groups = outlet.progress();
-    let (waiting, error) = match outlet.halt() {
-        Some((group, Halt::Failed(why))) => (None, Some(format!("group {group}: {why}"))),
-        _ if outlet.is_stuck() => (Some(outlet.reason()), None),
-        Some((group, Halt::Retry(why))) => (Some(format!("group {group}: {why}")), None),
+fn progress(database: &DatabaseAddress, sink_queue: &SinkQueue) -> RestoreProgress {
+    let groups = sink_queue.progress();
+    let (waiting, error) = match sink_queue.halt() {
+        Some((group, LoadHalt::Failed(why))) => (None, Some(format!("group {group}: {why}"))),
+        _ if sink_queue.is_stuck() => (Some(sink_queue.reason()), None),
+        Some((group, LoadHalt::Retry(why))) => (Some(format!("group {group}: {why}")), None),
         None => (None, None),
     };
     let restored = groups.iter().filter(|one| one.through > LogIndex(0));
     RestoreProgress {
         per_node: matches!(database, DatabaseAddress::Redb(_)),
         restored: restored.map(|one| one.group.0).collect(),
-        unrestored: outlet.sum(|cpu| cpu.unrestored),
-        loaded: outlet.sum(|cpu| cpu.loaded),
-        rewritten: outlet.sum(|cpu| cpu.rewritten),
-        partial: outlet.partial_count(),
+        unrestored: sink_queue.sum(|cpu| cpu.unrestored),
+        loaded: sink_queue.sum(|cpu| cpu.loaded),
+        rewritten: sink_queue.sum(|cpu| cpu.rewritten),
+        partial: sink_queue.partial_count(),
         waiting,
         error,
     }
