@@ -31,7 +31,8 @@ impl KeyCounters {
                 Answer::Bulk(_) | Answer::Map { .. } => &self.hits,
                 _ => continue,
             };
-            counter.fetch_add(1, Relaxed);
+            // Only this CPU writes it, except for a statistics reset.
+            counter.store(counter.load(Relaxed) + 1, Relaxed);
         }
     }
 
