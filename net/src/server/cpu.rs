@@ -63,6 +63,7 @@ use requests::{native, reads, resp};
 use saving::Wal;
 use sink::Database;
 
+pub(crate) use front::CLIENT_LOAD;
 pub(crate) use peers::links::Link;
 
 /// How often a CPU dials peers, and closes or resumes clients.
@@ -181,9 +182,9 @@ impl Cpu {
         (1..=2).contains(&self.shard.engine().waiter_count())
     }
 
-    /// Returns how many requests of clients, peers and other CPUs have arrived since the last call.
-    pub(crate) fn take_request_count(&mut self) -> usize {
-        core::mem::take(&mut self.front.request_count)
+    /// Returns the load of the requests that have arrived since the last call; see [`CLIENT_LOAD`].
+    pub(crate) fn take_load(&mut self) -> usize {
+        core::mem::take(&mut self.front.load)
     }
 
     /// Counts the time from `began` until the end of the last turn as busy.

@@ -106,7 +106,7 @@ impl Driver {
         }
         let has_worked = self.cpu.end_turn(stats.events > 0);
         if has_worked {
-            self.adaptive.record_work(self.cpu.now(), self.cpu.take_request_count());
+            self.adaptive.record_work(self.cpu.now(), self.cpu.take_load());
         }
         // The turn after one with work sends its output.
         if has_worked || self.idle.is_none() {

@@ -26,6 +26,9 @@ use super::subscriptions::Subscriptions;
 use crate::io::transport::{Close, CloseReason, ConnId, TransportSettings};
 use crate::protocol::wire::Publish;
 
+/// The load of input that may come from a client of its own.
+pub(crate) const CLIENT_LOAD: usize = 16;
+
 /// The host of a [`Shard`].
 #[derive(Debug)]
 pub(crate) struct Front {
@@ -37,8 +40,8 @@ pub(crate) struct Front {
     pub(super) listings: Listings,
     pub(super) callers: Callers,
     pub(super) loading: Loading,
-    /// Recent requests, for the idle policy.
-    pub(super) request_count: usize,
+    /// Recent input, for the idle policy, in pipelined requests.
+    pub(super) load: usize,
     events: EventLog,
     kills: Kills,
 }
@@ -48,19 +51,7 @@ impl Front {
         let (conns, peers) = (Connections::new(transport), Peers::new(&env.facts, &env.members));
         let mailboxes = Mailboxes::new(env.id, links);
         let (subscriptions, listings, callers, loading, events, kills) = Default::default();
-        Self {
-            env,
-            conns,
-            peers,
-            mailboxes,
-            subscriptions,
-            listings,
-            callers,
-            loading,
-            request_count: 0,
-            events,
-            kills,
-        }
+        Self { env, conns, peers, mailboxes, subscriptions, listings, callers, loading, load: 0, events, kills }
     }
 
     pub(super) fn view<'a>(&'a self, shard: &'a Shard) -> CpuView<'a> {

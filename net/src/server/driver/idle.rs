@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use quorate_engine::time::Instant;
 
+use crate::server::cpu::CLIENT_LOAD;
+
 /// A sleeping thread takes some 30 µs to wake, so this is long enough that a steady trickle never finds it asleep, and short
 /// enough to cost nothing when it stops.
 const AWAKE_FOR: Duration = Duration::from_millis(1);
@@ -15,8 +17,8 @@ const STREAK_MIN: u32 = 12;
 /// A yield that takes this long shows that other threads want the processor. That is assumed for a while.
 const CONTENDED_YIELD: Duration = Duration::from_micros(100);
 const CONTENDED_FOR: Duration = Duration::from_secs(1);
-/// This many requests in one turn show concurrent load. That too is assumed for a while.
-const CONCURRENT_REQUESTS_MIN: usize = 4;
+/// This much load in one turn shows concurrent clients. For a single one, wakeups would add up. That too is assumed for a while.
+const CONCURRENT_LOAD_MIN: usize = 4 * CLIENT_LOAD;
 const CONCURRENT_FOR: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
@@ -29,10 +31,10 @@ pub(super) struct Adaptive {
 }
 
 impl Adaptive {
-    pub(super) fn record_work(&mut self, now: Instant, requests: usize) {
+    pub(super) fn record_work(&mut self, now: Instant, load: usize) {
         let before = if now.since(self.worked_at) < AWAKE_FOR { self.streak } else { 0 };
-        (self.worked_at, self.streak) = (now, if requests > 0 { STREAK_MIN } else { before.saturating_add(1) });
-        if requests >= CONCURRENT_REQUESTS_MIN {
+        (self.worked_at, self.streak) = (now, if load > 0 { STREAK_MIN } else { before.saturating_add(1) });
+        if load >= CONCURRENT_LOAD_MIN {
             self.concurrent_until = now.saturating_add(CONCURRENT_FOR);
         }
     }
@@ -68,11 +70,11 @@ mod tests {
 
     #[test]
     fn under_load_it_sleeps_only_on_a_shared_processor_with_concurrent_requests() {
-        for (requests, yield_us, sleeps) in [(64, 1, false), (1, 500, false), (64, 500, true)] {
+        for (load, yield_us, sleeps) in [(64, 1, false), (1, 500, false), (64, 500, true)] {
             let mut policy = Adaptive::default();
             policy.record_yield(NOW, Duration::from_micros(yield_us));
-            policy.record_work(NOW, requests);
-            assert_eq!(policy.sleeps(NOW), sleeps, "{requests} requests, {yield_us} µs");
+            policy.record_work(NOW, load);
+            assert_eq!(policy.sleeps(NOW), sleeps, "load {load}, {yield_us} µs");
         }
     }
 }

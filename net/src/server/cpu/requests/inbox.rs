@@ -49,7 +49,7 @@ fn handle(shard: &mut Shard, front: &mut Front, kind: RecordKind, record: &[u8])
         }
         (_, Body::Publish(publish)) => front.subscriptions.channels.deliver(&mut front.conns, publish),
         (_, Body::Request(request)) => {
-            front.request_count += 1;
+            front.load += 1;
             let origin = Origin::Cpu { cpu, token: request.head.number };
             let task = frames::decode_task(&front.env.facts, frame.about.group, request);
             if kind == RecordKind::Frame {

@@ -18,7 +18,7 @@ use crate::server::cpu::connections::native::Party;
 use crate::server::cpu::connections::permissions;
 use crate::server::cpu::connections::timing::Stamp;
 use crate::server::cpu::env::STOPPING;
-use crate::server::cpu::front::Front;
+use crate::server::cpu::front::{CLIENT_LOAD, Front};
 use crate::server::cpu::introspection::{cluster, status};
 use crate::server::cpu::origin::{Origin, Shard};
 use crate::server::cpu::{frames, queries};
@@ -156,8 +156,8 @@ impl Handler<'_> {
                 (group, request),
             );
         } else if let Some(reply) = self.shard.receive_read_index(front.env.now, &request.command) {
-            // It names each group in four bytes.
-            front.request_count += request.command.value.len() / size_of::<u32>();
+            // Four bytes for each group, so a quarter of a client.
+            front.load += request.command.value.len();
             front.conns.try_send(conn, |out| frames::encode_message(out, group, &reply));
         } else {
             front.conns.backlog.retry_reads();
@@ -181,7 +181,7 @@ fn serve_client(shard: &mut Shard, front: &mut Front, origin: Origin, (group, re
 }
 
 fn serve(shard: &mut Shard, front: &mut Front, origin: Origin, (group, request): (GroupId, &Request<'_>)) {
-    front.request_count += 1;
+    front.load += CLIENT_LOAD;
     let (task, command) = (frames::decode_task(&front.env.facts, group, request), &request.command);
     let (code, text) = if command.is_internal() {
         (Code::NotBuilt, "ERR this command is internal; only the leader may issue it")

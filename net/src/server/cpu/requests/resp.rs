@@ -22,7 +22,7 @@ use crate::server::cpu::connections::transaction::{self, Action, TransactionStat
 use crate::server::cpu::connections::view::SessionView;
 use crate::server::cpu::connections::{clients, permissions};
 use crate::server::cpu::env::STOPPING;
-use crate::server::cpu::front::Front;
+use crate::server::cpu::front::{CLIENT_LOAD, Front};
 use crate::server::cpu::origin::Shard;
 use crate::server::cpu::peers::links::RecordKind;
 
@@ -62,6 +62,7 @@ impl From<Stall> for Stop {
 pub(crate) fn receive(shard: &mut Shard, front: &mut Front, buffers: &mut Buffers, conn: ConnId, bytes: &[u8]) {
     front.env.wall_now_ns = clock::wall_clock_ns();
     front.close_killed();
+    front.load += CLIENT_LOAD;
     Handler { shard, front, buffers, conn }.receive(bytes);
     if front.conns.throttle(conn) {
         front.on_ended(conn);
@@ -142,7 +143,7 @@ impl Handler<'_> {
                         Err(Stop::Stall) => return Err(Stop::Stall),
                         result => {
                             self.front.env.count(|counters| &counters.commands);
-                            self.front.request_count += 1;
+                            self.front.load += 1;
                             *start += consumed;
                             result?;
                         }
