@@ -341,6 +341,11 @@ impl<O: Copy> Shard<O> {
     }
 
     #[cfg(feature = "testing")]
+    pub(crate) fn acknowledge_early(&mut self, host: &mut impl Host<O>) {
+        self.pending.perform(self.engine.flush(), host);
+    }
+
+    #[cfg(feature = "testing")]
     pub(crate) fn router(&self) -> &Router<impl Copy> {
         &self.pending.router
     }

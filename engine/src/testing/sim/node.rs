@@ -373,7 +373,7 @@ impl Performer<'_> {
     fn end_turn(&mut self, shard: &mut Shard<Origin>, is_idle: bool, acknowledges_early: bool) -> Option<Batch> {
         self.serve_all(shard);
         if acknowledges_early {
-            shard.engine_mut().flush().for_each(|output| self.perform_output(output));
+            shard.acknowledge_early(self);
         }
         shard.end_turn(self, is_idle);
         self.review_caches(shard);
@@ -465,6 +465,7 @@ impl Performer<'_> {
                 self.sent.push(sent.map_or(Sent::Lost, |(parcel, arrivals)| Sent::Parcel { parcel, arrivals }));
             }
             Output::Reply { token, outcome } => {
+                assert!(token.0 & (DIRECT | SETTLES) != 0, "Single reply: {token:?} has ended before {outcome:?}");
                 let Some(token) = self.asker(Token(token.0 & !DIRECT), &outcome) else { return };
                 let heard = self.heard(token);
                 let end = match outcome {

@@ -148,6 +148,8 @@ impl Sim {
         lines.extend(
             self.core.iter().map(|core| format!("{:?}", core.balancer.progress(&core.state, Instant(self.now)))),
         );
+        lines.extend(self.pipelines.describe());
+        lines.push(format!("errands done: {}; the database has everything: {}", self.errands_done, self.is_written()));
         let shards = self.nodes.values().flat_map(|node| &node.shard).filter(|_| self.versions.is_some());
         lines.extend(shards.map(|shard| format!("{:?}", shard.versions())));
         let busy = self.clients.iter().filter(|client| !client.is_idle());

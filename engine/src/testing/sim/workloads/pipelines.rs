@@ -136,6 +136,13 @@ impl Pipelines {
         self.clients.iter().all(|client| client.pending.is_empty())
     }
 
+    /// Returns a line for each client that waits.
+    pub(in crate::testing::sim) fn describe(&self) -> impl Iterator<Item = String> {
+        self.clients
+            .iter()
+            .filter_map(|client| Some(format!("at {:?} waits {:?}", client.node, client.pending.front()?)))
+    }
+
     /// Draws a client's next request.
     fn draw(&mut self, client: usize, write_percent: u8, takes_leases: bool) -> Operation {
         let all: Vec<usize> = self.clients.iter().flat_map(|other| other.keys).collect();
