@@ -10,7 +10,7 @@ use quorate_engine::time::LogTime;
 
 /// Encodes a record that ends at index 4 of epoch 3.
 fn record(group: u8, count: u8, entries: &[u8]) -> Vec<u8> {
-    let sizes = [group, 0, 0, 0, entries.len().try_into().unwrap(), 0, count, 0];
+    let sizes = [group, 0, 0, 0, entries.len().try_into().expect("few entries"), 0, count, 0];
     [&sizes, &3_u64.to_le_bytes(), &4_u64.to_le_bytes(), entries].concat()
 }
 

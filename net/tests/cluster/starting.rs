@@ -17,8 +17,7 @@ fn refused_as(config: &str, flags: &[&str]) -> String {
     fs::write(&path, config).expect("a file of our own");
     let path = path.display().to_string();
     let arguments = [&["--config", &path, "--data-dir", &data][..], flags].concat();
-    let said = refused_with(&arguments).replace(&path, "node.toml");
-    said
+    refused_with(&arguments).replace(&path, "node.toml")
 }
 
 fn refused_with(arguments: &[&str]) -> String {

@@ -149,9 +149,8 @@ impl Session {
         self.waiting_reads_end = sequence + 1;
     }
 
-    /// Returns how many reads have been dispatched and not answered, given how many are still `queued`.
-
-    /// Whether another read may be dispatched, given how many are still `queued`. The window grows with every answer, and shrinks with large ones.
+    /// Whether another read may be dispatched, given how many are still `queued`. The window grows with every answer,
+    /// and shrinks with large ones.
     #[inline]
     #[must_use]
     pub fn has_read_window(&self, queued: usize) -> bool {

@@ -16,6 +16,7 @@ use crate::base::slots::slot_of;
 use crate::base::time::{Instant, earlier};
 use crate::config::{GroupConfig, Placement};
 use crate::control::record::Ask;
+use crate::control::update::GroupNews;
 use crate::engine::{Engine, Input};
 use crate::group::output::{Event as Notice, Outcome, Output, Token};
 use crate::group::{self, Level};
@@ -402,16 +403,7 @@ impl Performer<'_> {
                 Input::PeerBusy(*peer)
             }
             Inbound::Ready(peer) => Input::PeerReady(*peer),
-            Inbound::News((group, update)) => {
-                let news = &update.news;
-                let active = news.active.loss_gen;
-                let pending = news.pending.as_ref().map_or(active, |change| change.config.loss_gen);
-                let heard = self.heard.entry(*group).or_default();
-                *heard = (*heard).max(Heard { version: news.version, active, pending });
-                shard.update_route(clock, *group, update.clone());
-                shard.reconfigure(self, *group);
-                return shard.retry_parked(self);
-            }
+            Inbound::News((group, update)) => return self.reconfigure(shard, *group, update),
             Inbound::Answered(request, end) => {
                 let Request { token, key, .. } = request;
                 if let (End::Done(id, answer, _), Some(command)) = (end, request.read_anywhere()) {
@@ -456,6 +448,17 @@ impl Performer<'_> {
             }
         };
         shard.handle(self, input);
+    }
+
+    fn reconfigure(&mut self, shard: &mut Shard<Origin>, group: GroupId, update: &GroupNews) {
+        let news = &update.news;
+        let active = news.active.loss_gen;
+        let pending = news.pending.as_ref().map_or(active, |change| change.config.loss_gen);
+        let heard = self.heard.entry(group).or_default();
+        *heard = (*heard).max(Heard { version: news.version, active, pending });
+        shard.update_route(self.clock, group, update.clone());
+        shard.reconfigure(self, group);
+        shard.retry_parked(self);
     }
 
     pub(super) fn perform_output(&mut self, output: Output<'_>) {
