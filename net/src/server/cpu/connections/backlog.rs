@@ -25,7 +25,7 @@ const ELSEWHERE_MAX: usize = 8192;
 const CROWDED_PIPELINE_MAX: usize = 16;
 /// A pass over queued reads begins no further connection after this many, so that clients work on their replies while the next pass
 /// answers the others. Otherwise all connections move in lockstep, and node and clients wait for each other.
-const READS_PER_FLUSH: usize = 256;
+const READS_PER_FLUSH: usize = 512;
 
 /// The limits of one pass over the connections with queued reads.
 #[derive(Clone, Copy, Debug)]

@@ -15,9 +15,8 @@ use quorate_engine::time::Instant;
 use crate::io::transport::ConnId;
 
 const HOLD_MAX: Duration = Duration::from_millis(1);
-/// Replies are held only while this many are owed, and no fewer than are held, so a client with a sliding window keeps half of it
-/// in flight.
-const OWED_MIN: u64 = 8;
+/// Replies are held only while this many times as many are owed, so a client with a sliding window keeps most of it in flight.
+const OWED_PER_HELD: u64 = 8;
 const HELD_BYTES_MAX: usize = 4 << 10;
 const DEADLINES_MAX: usize = 1024;
 
@@ -56,7 +55,7 @@ impl<C: Copy> Corks<C> {
     #[inline]
     pub(crate) fn hold(&mut self, now: Instant, conn: C, cork: &mut Cork, appended: Appended) -> bool {
         cork.held = appended.count + if appended.is_first { 0 } else { cork.held };
-        if cork.held.max(OWED_MIN) > appended.owed || appended.output_bytes > HELD_BYTES_MAX {
+        if cork.held * OWED_PER_HELD > appended.owed || appended.output_bytes > HELD_BYTES_MAX {
             cork.until = None;
         } else if appended.is_first {
             cork.until = (self.deadlines.len() < DEADLINES_MAX).then(|| now.saturating_add(HOLD_MAX));
@@ -92,8 +91,8 @@ mod tests {
     const NEXT: Appended = Appended { is_first: false, ..FIRST };
 
     #[test]
-    fn at_most_half_of_a_pipeline_is_held() {
-        for (pipeline_len, expected) in [(1, 0), (8, 0), (9, 1), (16, 8), (64, 32)] {
+    fn only_a_small_share_of_a_pipeline_is_held() {
+        for (pipeline_len, expected) in [(1, 0), (8, 0), (9, 1), (64, 7)] {
             let (mut corks, mut cork) = (Corks::new(), Cork::default());
             let replies = (1..=pipeline_len).map(|n| Appended { is_first: n == 1, owed: pipeline_len - n, ..FIRST });
             assert_eq!(replies.filter(|reply| corks.hold(START, 'a', &mut cork, *reply)).count(), expected);
