@@ -145,7 +145,7 @@ impl Engine {
 
     /// Calls `visit` for each matching change of a group, in log order, and returns where to resume.
     ///
-    /// Cost: a look at each entry, and what `visit` does for each change; see [`changes`] for how many at most.
+    /// Cost: a look at each entry, and what `visit` does for each change; [`crate::changes`] has the limits.
     ///
     /// # Errors
     /// This replica cannot tell: another one may.
