@@ -35,8 +35,8 @@ const SEEDS: u64 = 20_000;
 /// Bugs, and the seed that each of them was found with last. The search begins there: whatever changes in the engine has seeds tell other
 /// stories, and where to begin next time is printed.
 const FOUND: [(u32, u64); 27] = [
-    (1, 37),
-    (3, 22),
+    (1, 54),
+    (3, 24),
     (4, 58),
     (5, 104),
     (6, 5),
@@ -44,13 +44,13 @@ const FOUND: [(u32, u64); 27] = [
     (8, 5),
     (10, 2),
     (11, 23),
-    (13, 21),
+    (13, 23),
     (15, 4),
     (16, 2),
     (17, 15),
     (20, 7),
     (23, 75),
-    (24, 851),
+    (24, 984),
     (26, 14),
     (28, 5),
     (30, 3_000_002),
@@ -59,17 +59,17 @@ const FOUND: [(u32, u64); 27] = [
     (36, 53),
     (37, 15),
     (41, 2107),
-    (42, 130),
-    (43, 83),
+    (42, 270),
+    (43, 223),
     (99, 13),
 ];
 
 /// Rules of reads at followers, and the same for each of them.
 const COHERENCE: [(u32, u64); 10] =
-    [(201, 9), (202, 110), (203, 105), (204, 888), (205, 136), (208, 11), (209, 136), (210, 11), (211, 136), (221, 9)];
+    [(201, 17), (202, 110), (203, 105), (204, 888), (205, 136), (208, 11), (209, 387), (210, 11), (211, 136), (221, 9)];
 
 /// Bugs of version vectors, and the same for each of them.
-const VERSIONS: [(u32, u64); 2] = [(39, 4_000_004), (40, 4_000_001)];
+const VERSIONS: [(u32, u64); 2] = [(39, 4_000_022), (40, 4_000_001)];
 
 /// Bugs that are found otherwise, and how. Each is a story that has to end well without the bug, and not with it.
 const STORIES: [(u32, fn()); 17] = [
@@ -100,17 +100,17 @@ const QUORUM_STORIES: [(u32, fn()); 2] = [
 ];
 
 const ROUTER: [(u32, u64); 7] = [
-    (router::WRITE_RESENT, 6_000_001),
-    (router::READ_IGNORES_WRITES, 6_000_000),
-    (router::READ_INDEX_IGNORED, 6_000_000),
-    (router::WRITE_NOT_COHERENT, 6_000_000),
-    (router::CHANGE_DURING_READ_IGNORED, 6_000_000),
-    (router::ORPHAN_KEPT, 7_000_000),
+    (router::WRITE_RESENT, 6_000_002),
+    (router::READ_IGNORES_WRITES, 6_000_001),
+    (router::READ_INDEX_IGNORED, 6_000_001),
+    (router::WRITE_NOT_COHERENT, 6_000_006),
+    (router::CHANGE_DURING_READ_IGNORED, 6_000_054),
+    (router::ORPHAN_KEPT, 7_000_001),
     (router::WRITE_OVERTAKES_READ, 6_000_000),
 ];
 
 const MOVES: [(u32, u64); 3] =
-    [(moves::RELEASED_EARLY, 7_000_002), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_077)];
+    [(moves::RELEASED_EARLY, 7_000_002), (moves::NEVER_RELEASED, 7_000_000), (moves::CLOSED_GROUP_WRITES, 8_000_146)];
 const CUTOVER_STORIES: [(u32, fn()); 3] = [
     (moves::CUTOVER_BY_QUORUM, cutovers::a_cutover_waits_for_every_member),
     (moves::DEADLINES_NOT_DELAYED, cutovers::a_merge_keeps_the_time_that_keys_have_left),
@@ -125,10 +125,10 @@ const STOP_STORIES: [(u32, fn()); 3] = [
 
 /// Bugs of the write-ahead log, with their seeds or stories.
 const WAL_FOUND: [(u32, u64); 4] = [
-    (durability::ACK_BEFORE_SYNC, 10_000_000),
+    (durability::ACK_BEFORE_SYNC, 10_000_015),
     (durability::FSYNC_RETRIED, 10_000_000),
-    (durability::LEADER_NOT_SYNCED, 10_000_014),
-    (durability::PAGE_CACHE_TRUSTED, 10_000_000),
+    (durability::LEADER_NOT_SYNCED, 10_000_016),
+    (durability::PAGE_CACHE_TRUSTED, 10_000_010),
 ];
 const WAL_STORIES: [(u32, fn()); 1] =
     [(durability::DAMAGE_IS_A_TAIL, stops::damage_inside_a_log_is_not_taken_for_a_torn_tail)];
